@@ -50,14 +50,14 @@ install(TARGETS lockstep RUNTIME DESTINATION bin)
 install(DIRECTORY "${recipes_folder}" DESTINATION share/lockstep)
 install(FILES "${PROJECT_SOURCE_DIR}/LICENSE" DESTINATION share/doc/lockstep RENAME copyright)
 
-# The library is in lib/ on every system, because the Python package looks for it there (python/lockstep/_library.py).
+# The library is in lib/ on every system, because the Python package looks for it there (python/lockstep/_base/library.py).
 install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_SKIP)
 if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
   install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
 endif()
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
 
-# A Python from outside the conda environment would load the system's older versions of these first (python/lockstep/_library.py).
+# A Python from outside the conda environment would load the system's older versions of these first (python/lockstep/_base/library.py).
 set(preload_list "${PROJECT_BINARY_DIR}/lib/lockstep-preload.txt")
 file(REMOVE "${preload_list}")
 if(LOCKSTEP_CONDA_PREFIX)

@@ -11,7 +11,7 @@ namespace lockstep::slurm {
 /// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
 inline constexpr const char* kSubmissionFile = ".submission.yaml";
 
-/// Names the file to which a job has written Job::code (python/lockstep/_code.py).
+/// Names the file to which a job has written Job::code (python/lockstep/_train/recipe/code.py).
 inline constexpr const char* kCodeVariable = "LOCKSTEP_SUBMITTED_CODE";
 
 /// One member of a sweep.

@@ -3,24 +3,24 @@
 import importlib
 from typing import TYPE_CHECKING
 
-from ._horovod.process_sets import ProcessSet, add_process_set, global_process_set, remove_process_set
-from ._horovod.queries import ccl_built, cross_rank, cross_size, cuda_built, ddl_built, gloo_built, gloo_enabled
-from ._horovod.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_supported, nccl_built, rocm_built
-from ._job import allgather_object, barrier, broadcast_object, init, is_initialized, local_rank, local_size, rank
-from ._job import shutdown, size
-from ._library import LockstepError
-from ._stop import should_stop
+from ._base.process_sets import ProcessSet, add_process_set, global_process_set, remove_process_set
+from ._loop.queries import ccl_built, cross_rank, cross_size, cuda_built, ddl_built, gloo_built, gloo_enabled
+from ._loop.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_supported, nccl_built, rocm_built
+from ._base.job import allgather_object, barrier, broadcast_object, init, is_initialized, local_rank, local_size, rank
+from ._base.job import shutdown, size
+from ._base.library import LockstepError
+from ._base.stop import should_stop
 
 HorovodInternalError = LockstepError
 
 _TORCH_MODULES = (
-    "._horovod.reduction",
-    "._horovod.compression",
-    "._collectives",
-    "._horovod.calls",
-    "._horovod.asynchronous",
-    "._batch_norm",
-    "._optimizer",
+    "._base.reduction",
+    "._base.compression",
+    "._base.collectives",
+    "._loop.calls",
+    "._loop.asynchronous",
+    "._base.batch_norm",
+    "._loop.optimizer",
     "._run.compression",
 )
 _TIMELINE = "use torch.profiler"
@@ -33,18 +33,18 @@ _ABSENT = {
 }
 
 if TYPE_CHECKING:
-    from ._batch_norm import SyncBatchNorm
-    from ._collectives import allgather, allreduce, allreduce_, broadcast, broadcast_, broadcast_optimizer_state
-    from ._collectives import broadcast_parameters
-    from ._horovod.asynchronous import allgather_async, allreduce_async, allreduce_async_, alltoall_async
-    from ._horovod.asynchronous import broadcast_async, broadcast_async_, grouped_allgather_async
-    from ._horovod.asynchronous import grouped_allreduce_async, grouped_allreduce_async_, grouped_reducescatter_async
-    from ._horovod.asynchronous import poll, reducescatter_async, sparse_allreduce_async, synchronize
-    from ._horovod.calls import alltoall, grouped_allgather, grouped_allreduce, grouped_allreduce_
-    from ._horovod.calls import grouped_reducescatter, reducescatter
-    from ._horovod.compression import Compression
-    from ._horovod.reduction import Adasum, Average, Max, Min, Product, Sum
-    from ._optimizer import DistributedOptimizer
+    from ._base.batch_norm import SyncBatchNorm
+    from ._base.collectives import allgather, allreduce, allreduce_, broadcast, broadcast_, broadcast_optimizer_state
+    from ._base.collectives import broadcast_parameters
+    from ._loop.asynchronous import allgather_async, allreduce_async, allreduce_async_, alltoall_async
+    from ._loop.asynchronous import broadcast_async, broadcast_async_, grouped_allgather_async
+    from ._loop.asynchronous import grouped_allreduce_async, grouped_allreduce_async_, grouped_reducescatter_async
+    from ._loop.asynchronous import poll, reducescatter_async, sparse_allreduce_async, synchronize
+    from ._loop.calls import alltoall, grouped_allgather, grouped_allreduce, grouped_allreduce_
+    from ._loop.calls import grouped_reducescatter, reducescatter
+    from ._base.compression import Compression
+    from ._base.reduction import Adasum, Average, Max, Min, Product, Sum
+    from ._loop.optimizer import DistributedOptimizer
     from ._run.compression import compress_replicas
 else:
 

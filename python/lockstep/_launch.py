@@ -80,14 +80,14 @@ def main() -> None:
     # First, so that PyTorch gets its own NCCL, cuDNN and OpenMP.
     require_torch(sys.argv[1], "--python" if runs_script else "model.torch.python")
 
-    from lockstep._library import LockstepError
+    from lockstep._base.library import LockstepError
 
     try:
         if runs_script:
             from lockstep._run.launcher import run_script
 
             sys.exit(run_script(sys.argv[3], sys.argv[4:]))
-        from lockstep._frontend import run_command
+        from lockstep._train.frontend import run_command
 
         sys.exit(run_command(sys.argv[1:]))
     except LockstepError as error:

@@ -25,7 +25,7 @@ def mismatches(struct, name):
 
 def main():
     sys.modules["torch"] = mock.MagicMock()  # the layouts do not depend on it
-    abi = runpy.run_path(str(ROOT / "python/lockstep/_abi.py"))
+    abi = runpy.run_path(str(ROOT / "python/lockstep/_base/abi.py"))
     for python_name, c_name in STRUCTS.items():
         errors = mismatches(abi[python_name], "lockstep_" + c_name)
         assert errors is None, errors

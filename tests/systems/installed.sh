@@ -44,8 +44,8 @@ logged() { "$@" >"$work/log" 2>&1 || { tail -60 "$work/log"; return 1; }; }
 # import_with PREFIX PYTHON...: the package and the library that it loads both come from PREFIX.
 import_with() {
   (cd "$work" && "${@:2}" -B -c '
-import sys, lockstep, lockstep._library
-for path in lockstep.__file__, lockstep._library.library()._name:
+import sys, lockstep, lockstep._base.library
+for path in lockstep.__file__, lockstep._base.library.library()._name:
     assert path.startswith(sys.argv[1]), path' "$1")
 }
 

@@ -54,7 +54,7 @@ try_quickstart() {
   grep -m1 MPICH "$log" || fail "the build does not use MPICH"
   # Like PyTorch, this loads OpenSSL and libstdc++ before liblockstep.
   [ ! -x /usr/bin/python3 ] || as_user "PYTHONPATH=lockstep/build/release/share/lockstep/python /usr/bin/python3 -B -c \
-    'import lockstep, ctypes, ssl; ctypes.CDLL(\"libstdc++.so.6\"); lockstep._library.library()'"
+    'import lockstep, ctypes, ssl; ctypes.CDLL(\"libstdc++.so.6\"); lockstep._base.library.library()'"
 }
 
 try_tests() { readme_command ./test.sh; }

@@ -104,7 +104,7 @@ def test_errors_and_crashes_of_training(project, check):
 
 def test_findings_and_warnings_are_printed_once(project, check):
     project.write("""
-        from lockstep._messages import finding, warn
+        from lockstep._base.messages import finding, warn
         finding("topic", "corrected", "first")
         finding("topic", "warning", "second")
         warn("third")

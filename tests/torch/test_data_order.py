@@ -211,8 +211,8 @@ def test_sharded_streams_are_read_by_one_rank_and_resume_on_any(project):
 
 
 SAVING = """
-    import lockstep._data.bookmarks
-    lockstep._data.bookmarks.SHORTEST_INTERVAL_S = 0
+    import lockstep._train.data.bookmarks
+    lockstep._train.data.bookmarks.SHORTEST_INTERVAL_S = 0
     class Counting(data.IterableDataset):
         start = 0
         def state_dict(self): return {"start": self.next + ERROR}

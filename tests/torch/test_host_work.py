@@ -155,7 +155,7 @@ def test_an_inherited_getitems_does_not_bypass_getitem(project):
 
 def test_buffers_of_workers_are_reused_but_never_while_a_batch_is_alive(project):
     project.write("""
-        from lockstep._runner import Runner
+        from lockstep._train.runner import Runner
         KEPT, ADDRESSES, upload = [], [], Runner.upload
         def spy(self, batch):
             images = batch[0]
@@ -214,7 +214,7 @@ def test_flags_stay_as_set_unless_the_config_names_a_precision(project, code, va
 @on_gpu
 def test_start_up_holds_no_second_copy_of_the_weights_on_the_gpu(project):
     project.write("""
-        from lockstep._replica import Replica
+        from lockstep._train.replica import Replica
         initialise = Replica.initialise
         def spy(self, call):
             print("<memory>", torch.cuda.max_memory_allocated() >> 20, torch.cuda.memory_reserved() >> 20)

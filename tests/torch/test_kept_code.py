@@ -189,7 +189,7 @@ def test_the_digest_covers_local_modules(project):
     project.write("""
         import early
         def model(task):
-            from lockstep._script import _opened
+            from lockstep._train.recipe.script import _opened
             print("digest", _opened[-1].digest, [each.__name__ for each in _opened[-1].local_modules()])
             return network()
         def unused():

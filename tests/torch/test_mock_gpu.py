@@ -9,7 +9,7 @@ import torch
 from conftest import PROGRAM
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
-from lockstep import _flags, _staging  # noqa: E402
+from lockstep._train import flags as _flags, staging as _staging  # noqa: E402
 
 pytestmark = pytest.mark.basic
 

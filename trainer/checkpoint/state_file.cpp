@@ -163,7 +163,7 @@ StoredTensors open_model_state(const std::string& path) {
     StoredTensors tensors;
     const auto file = data::Hdf5File::open(path);
     // Averaged weights come last, for they take the place of the values. Bit patterns
-    // (python/lockstep/_state.py) cannot be averaged.
+    // (python/lockstep/_train/state/buffers.py) cannot be averaged.
     for (const std::string group : {"/model/values", "/model/state", "/average"}) {
       if (!file.has_group(group)) continue;
       for (const std::string& name : file.datasets(group))

@@ -6,8 +6,9 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Buffers named "*:bits" hold bit patterns (python/lockstep/_state.py), whose mean is meaningless once a
-/// replica has skipped a step. Only rank 0 contributes them to the sum. They are the last buffers.
+/// Buffers named "*:bits" hold bit patterns (python/lockstep/_train/state/buffers.py), whose mean is
+/// meaningless once a replica has skipped a step. Only rank 0 contributes them to the sum. They are the last
+/// buffers.
 void take_bits_from_rank_zero(FlatSpan state, FlatSpan contribution, const SyncContext& site) {
   const auto& slots = site.step.replica.store().state_layout().slots();
   std::int64_t first = state.count;

@@ -17,9 +17,9 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from .._collectives import DTYPE_CODES
-from .._job import HOST, U8, Buffer, Group
-from .._library import COMMUNICATION, LockstepError
+from .._base.collectives import DTYPE_CODES
+from .._base.job import HOST, U8, Buffer, Group
+from .._base.library import COMMUNICATION, LockstepError
 from .groups import Groups
 from .options import Options
 

@@ -16,9 +16,9 @@ import torch
 import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
-from .._buckets import Bucket
-from .._exchange import Exchange
-from .._library import LockstepError
+from .._base.buckets import Bucket
+from .._base.exchange import Exchange
+from .._base.library import LockstepError
 from .groups import Groups
 from .options import Options
 from .run_directory import RunDirectory

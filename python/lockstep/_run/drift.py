@@ -19,7 +19,7 @@ from torch._C._distributed_c10d import Store
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from .._messages import listing
+from .._base.messages import listing
 from .groups import Groups
 from .rendezvous import peek
 from .run_directory import RunDirectory

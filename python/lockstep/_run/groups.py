@@ -12,9 +12,9 @@ from typing import Any, NamedTuple, NoReturn
 
 import torch.distributed as dist
 
-from .. import _job
-from .._job import Group
-from .._library import LockstepError, check, library
+from .._base import job as _job
+from .._base.job import Group
+from .._base.library import LockstepError, check, library
 from .options import Options
 
 NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits

@@ -24,8 +24,8 @@ from typing import Any, NamedTuple
 import torch
 from torch._C._distributed_c10d import Store
 
-from .._library import COMMUNICATION, LockstepError
-from .._messages import OWN_FILES
+from .._base.library import COMMUNICATION, LockstepError
+from .._base.messages import OWN_FILES
 from .groups import Groups
 from .options import Options
 from .rendezvous import peek
@@ -36,7 +36,7 @@ ANSWER_WITHIN_S = 5
 AFTER_AN_END_S = 3  # once a rank has finished the script, those that wait for it need not wait for the deadline
 MOST_LINES = 12
 LIBRARIES = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
-COMMUNICATING = ("distributed/distributed_c10d.py", "distributed/rendezvous.py", OWN_FILES + "_job.py")
+COMMUNICATING = ("distributed/distributed_c10d.py", "distributed/rendezvous.py", OWN_FILES + "_base/job.py")
 
 
 class Position(NamedTuple):

@@ -16,9 +16,9 @@ from typing import NoReturn, TypeVar
 
 from torch.optim import Optimizer
 
-from .. import _job, _stop
-from .._library import COMMUNICATION, CONFIG, LockstepError
-from .._messages import as_error
+from .._base import job as _job, stop as _stop
+from .._base.library import COMMUNICATION, CONFIG, LockstepError
+from .._base.messages import as_error
 from . import backend, compression, rendezvous, script
 from .drift import Drift
 from .groups import Groups

@@ -18,8 +18,8 @@ from typing import Any
 import torch
 from torch._C._distributed_c10d import PrefixStore, Store, TCPStore
 
-from .._job import Group
-from .._library import COMMUNICATION, LockstepError
+from .._base.job import Group
+from .._base.library import COMMUNICATION, LockstepError
 from .groups import Groups
 from .options import Options
 from .run_directory import RunDirectory

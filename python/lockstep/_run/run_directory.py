@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 
 import torch
 
-from .._library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
+from .._base.library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
 from .groups import Groups
 from .options import Options
 from .script import OWN_EXIT

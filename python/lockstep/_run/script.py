@@ -14,8 +14,8 @@ import runpy
 import sys
 import types
 
-from .._library import COMMUNICATION, CONFIG, DEVICE, LockstepError
-from .._messages import with_traceback
+from .._base.library import COMMUNICATION, CONFIG, DEVICE, LockstepError
+from .._base.messages import with_traceback
 
 # PyTorch's distributed exceptions, and the plain RuntimeErrors of Gloo and of older releases.
 COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}

@@ -19,7 +19,7 @@ import torch
 import torch.distributed as dist
 from torch.optim import Optimizer
 
-from .._job import Group
+from .._base.job import Group
 from .input_sizes import InputSizes
 from .options import Options
 

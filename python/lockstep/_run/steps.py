@@ -13,7 +13,7 @@ import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
-from .._collectives import uncompiled
+from .._base.collectives import uncompiled
 
 
 def _is_capturing() -> bool:

@@ -19,8 +19,8 @@ from array import array
 from collections.abc import Callable
 from typing import Any
 
-from .._job import Group
-from .._stop import SIGNALS
+from .._base.job import Group
+from .._base.stop import SIGNALS
 from .groups import NO_DEADLINE, Groups
 from .run_directory import RunDirectory
 from .script import Ended

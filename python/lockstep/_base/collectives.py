@@ -1,0 +1,333 @@
+"""Collectives on PyTorch tensors, with Horovod's signatures. Calls are matched by order, so `name` is ignored."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import io
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from ctypes import byref, c_int64, c_void_p
+from typing import Any, TypeVar
+
+import torch
+
+from .abi import CPU, DTYPES
+from .compression import compressor
+from .process_sets import ProcessSet
+from .reduction import FOLDS, Average, ReduceOp, Reduction, chosen_op, is_integer
+from .reduction import Sum as Sum
+from .job import HOST, Buffer, Group, group_of, job, rank
+from .library import ArgumentError, LockstepError
+
+DTYPE_CODES = {dtype: code for code, dtype in DTYPES.items()}
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def uncompiled(function: F) -> F:
+    """Like torch.compiler.disable(), but it imports Dynamo only at the first call."""
+    disable: Callable[[F], F] = vars(torch)["_disable_dynamo"]
+    return disable(function)
+
+
+class Channel:
+    """Where the library takes the tensors of a device: on that GPU if it was built with CUDA, else on the host."""
+
+    def __init__(self, device: torch.device, group: Group | None = None) -> None:
+        self.group, handle = group or job(), c_void_p()
+        if device.type == "cuda":
+            with torch.cuda.device(device):
+                self.group.call("comm_stream", device.index, byref(handle))
+        self.stream = torch.cuda.ExternalStream(handle.value, device) if handle else None
+        self.device = device if handle or self.group.alone else CPU
+        self.gpu: int = device.index if handle else HOST
+
+    @contextlib.contextmanager
+    def ordered(self) -> Iterator[None]:
+        """Library calls in this block behave as if they were enqueued on the current CUDA stream."""
+        if self.stream is None:
+            yield
+            return
+        with torch.cuda.device(self.device):
+            self.stream.wait_stream(torch.cuda.current_stream())
+            yield
+            torch.cuda.current_stream().wait_stream(self.stream)
+
+    def copy(self, tensor: torch.Tensor, dtype: torch.dtype | None = None) -> torch.Tensor:
+        if tensor.layout != torch.strided or tensor.is_quantized:
+            raise LockstepError("this collective needs a dense tensor", "use broadcast_object() or allgather_object()")
+        return torch.empty(tensor.shape, dtype=dtype or tensor.dtype, device=self.device).copy_(tensor.detach())
+
+    def buffer(self, data: torch.Tensor) -> object:
+        return byref(Buffer(data.data_ptr(), data.numel(), DTYPE_CODES[data.dtype], self.gpu))
+
+    def call(self, function: str, data: torch.Tensor, *arguments: object, tag: str) -> None:
+        with self.ordered():
+            self.group.call(function, self.buffer(data), *arguments, tag.encode())
+
+
+class _Differentiable(torch.autograd.Function):
+    @staticmethod
+    def forward(context: Any, tensor: torch.Tensor, function: Callable[..., Any], adjoint: Callable[..., Any]) -> Any:
+        context.adjoint = adjoint
+        return function(tensor)
+
+    @staticmethod
+    def backward(context: Any, gradient: torch.Tensor) -> Any:
+        return context.adjoint(gradient), None, None
+
+
+differentiable: Callable[..., torch.Tensor] = _Differentiable.apply
+
+
+def describe(tensor: torch.Tensor) -> str:
+    if not isinstance(tensor, torch.Tensor):
+        raise LockstepError(f"expected a tensor, but got {type(tensor).__name__}", "convert it with torch.as_tensor()")
+    return f"{tensor.dtype} {list(tensor.shape)}"
+
+
+def _as_bytes(tensor: torch.Tensor) -> torch.Tensor:
+    return tensor.as_strided((tensor.numel(),), (1,)).view(torch.uint8)
+
+
+def _part_sizes(rows: Sequence[int], data: torch.Tensor, unit: int) -> object:
+    """The counts for the library, if an element of `data` has `unit` elements of the buffer."""
+    row = math.prod(data.shape[1:]) * unit
+    return (c_int64 * len(rows))(*(count * row for count in rows))
+
+
+def _even_rows(count: int, ranks: int) -> list[int]:
+    return [count // ranks + (index < count % ranks) for index in range(ranks)]
+
+
+def gather_blocks(mine: torch.Tensor, rows: int, group: Group, tag: str) -> torch.Tensor:
+    """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the host."""
+    channel, place = Channel(mine.device, group), group.visible_place()
+    blocks = torch.empty((place.size, rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
+    blocks[place.rank, : len(mine)] = mine
+    channel.call("allgather", _as_bytes(blocks[place.rank]), c_void_p(blocks.data_ptr()), tag=tag)
+    return blocks
+
+
+def _gather_rows(mine: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
+    blocks = gather_blocks(mine, max(rows), group, tag)
+    return torch.cat([block[:count] for block, count in zip(blocks, rows)]).to(mine.device)
+
+
+def exchange_rows(mine: torch.Tensor, sent: list[int], received: list[int], group: Group, tag: str) -> torch.Tensor:
+    """An all-to-all with so many rows to and from each rank. The result may be on the host."""
+    channel = Channel(mine.device, group)
+    source = channel.copy(mine)
+    target = source.new_empty((sum(received), *mine.shape[1:]))
+    sends, receives = (_part_sizes(rows, mine, mine.itemsize) for rows in (sent, received))
+    channel.call("alltoall", _as_bytes(source), sends, channel.buffer(_as_bytes(target)), receives, tag=tag)
+    return source if group.alone else target
+
+
+def reduce_sparse(tensor: torch.Tensor | None, op: ReduceOp, group: Group) -> torch.Tensor:
+    """All-reduces COO tensors on the host. Some ranks may have none."""
+    mine = None if tensor is None else tensor.detach().coalesce().cpu()
+    first, *rest = (each for each in group.allgather_object(mine) if each is not None)
+    total = sum(rest, first).coalesce()
+    return total if op is Sum else total / group.visible_place().size
+
+
+def _fold_scatter(data: torch.Tensor, rows: list[int], op: ReduceOp, group: Group, tag: str) -> torch.Tensor:
+    """A reduce-scatter with Min, Max or Product. It sends as many bytes as that of a sum."""
+    mine = rows[group.visible_place().rank]
+    parts = exchange_rows(data, rows, [mine] * len(rows), group, tag)
+    return FOLDS[op](parts.view(len(rows), mine, *data.shape[1:]), 0)
+
+
+def _reduce(tensor: torch.Tensor, how: Reduction, group: Group, scatter: bool) -> torch.Tensor:
+    place, tag = group.visible_place(), f"{'reducescatter with ' * scatter}{how} of {describe(tensor)}"
+    how.require_support(tensor)
+    if tensor.is_sparse and not scatter:
+        group.call("barrier", tag.encode())
+        total = reduce_sparse(tensor, how.op, group).to(tensor.device)
+        return total * (how.prescale * how.postscale) if how.scales else total
+    channel = Channel(tensor.device, group)
+    total = channel.copy(tensor, how.working_type(tensor))
+    how.before(total)
+    real = torch.view_as_real(total) if total.is_complex() else total
+    rows = _even_rows(len(total) if scatter else total.numel(), place.size) if scatter or how.op in FOLDS else []
+    if how.op in FOLDS:
+        part = _fold_scatter(total if scatter else total.view(-1), rows, how.op, group, tag)
+        total = part if scatter else _gather_rows(part, rows, group, tag).view(total.shape)
+    elif scatter:
+        channel.call("reduce_scatter", real, _part_sizes(rows, real, 1), tag=tag)
+        total = total.split(rows)[place.rank].clone()  # a view would keep all rows in memory
+    else:
+        channel.call("allreduce", real, tag=tag)
+    return how.after(total, place.size, tensor.dtype).to(tensor.device)
+
+
+def _fold_gradient(tensor: torch.Tensor, total: torch.Tensor, how: Reduction, group: Group) -> torch.Tensor:
+    """Differentiates Min, Max or Product on the inputs of all ranks. `total` is the sum of the output gradients."""
+    inputs = gather_blocks(tensor[None], 1, group, f"the gradient of {how}")[:, 0].to(tensor.device).requires_grad_()
+    with torch.enable_grad():
+        output = FOLDS[how.op](inputs * how.prescale, 0) * how.postscale
+    return torch.autograd.grad(output, inputs, total.to(output.dtype))[0][group.visible_place().rank]
+
+
+def reduce_with_gradient(
+    tensor: torch.Tensor, how: Reduction, group: Group, compression: Any = None, scatter: bool = False
+) -> torch.Tensor:
+    """An all-reduce, or with `scatter` a reduce-scatter."""
+    describe(tensor)
+    if scatter and tensor.ndim == 0:
+        raise ArgumentError("reducescatter cannot split a scalar", "use allreduce()")
+    codec = compressor(compression)
+    sent, context = codec.compress(tensor)
+    if sent is not tensor:
+        how = dataclasses.replace(how, compressed=True)
+    saved = sent.detach().clone() if how.op in FOLDS and sent.requires_grad else None
+    ranks, count = group.visible_place().size, len(sent) if scatter else 0
+
+    def adjoint(gradient: torch.Tensor) -> torch.Tensor:
+        whole = _gather(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter") if scatter else None
+        if saved is not None:
+            total = reduce_with_gradient(gradient, Reduction(Sum), group) if whole is None else whole
+            return _fold_gradient(saved, total, how, group)
+        if whole is None:
+            return reduce_with_gradient(gradient, how, group)
+        return whole * (how.prescale * how.postscale / (ranks if how.op is Average else 1))
+
+    result: torch.Tensor = codec.decompress(
+        differentiable(sent, lambda x: _reduce(x, how, group, scatter), adjoint), context
+    )
+    return result
+
+
+@uncompiled
+def allreduce(
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    compression: Any = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> torch.Tensor:
+    """Returns the average over all ranks, or the result of another op. Differentiable.
+
+    Without scale factors, integers give a float64 average and an int64 sum.
+    """
+    op = chosen_op(average, op)
+    widens = op in (Average, Sum) and prescale_factor == postscale_factor == 1
+    how = Reduction(op, prescale_factor, postscale_factor, widens)
+    return reduce_with_gradient(tensor, how, group_of(process_set), compression)
+
+
+def allreduce_(
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> torch.Tensor:
+    """The in-place version of allreduce(). Not differentiable."""
+    with torch.no_grad():
+        result = allreduce(tensor, average, name, None, op, prescale_factor, postscale_factor, process_set)
+        if is_integer(tensor) and not is_integer(result):
+            raise LockstepError("cannot average an integer tensor in place", "use allreduce(), or op=lockstep.Sum")
+        return tensor.copy_(result)
+
+
+def _gather(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
+    return differentiable(
+        tensor,
+        lambda x: _gather_rows(x, rows, group, tag),
+        lambda x: reduce_with_gradient(x, Reduction(Sum), group).split(rows)[group.visible_place().rank],
+    )
+
+
+@uncompiled
+def allgather(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> torch.Tensor:
+    """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
+    tensor, group = torch.atleast_1d(tensor), group_of(process_set)
+    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
+    return _gather(tensor, group.gather_integers(len(tensor), tag), group, tag)
+
+
+def as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
+    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights that it had."""
+    describe(tensor)
+    for each in () if tensor.is_sparse else job().overwritten:
+        if each.is_stored_in(tensor):
+            job().overwritten.remove(each)
+            return each.own_value(tensor).to(tensor.device) if rank() == root_rank else tensor
+    return tensor
+
+
+def broadcast_from(tensor: torch.Tensor, root: int, group: Group, label: str = "") -> torch.Tensor:
+    """`root` is a rank of the group."""
+    if tensor.is_sparse:
+        return group.broadcast_object(tensor.detach().cpu(), root).to(tensor.device, copy=True)
+    channel = Channel(tensor.device, group)
+    data = channel.copy(tensor)
+    channel.call("broadcast", _as_bytes(data), root, tag=label + describe(tensor))
+    return data.to(tensor.device)
+
+
+def _broadcast(tensor: torch.Tensor, root_rank: int, group: Group, label: str = "") -> torch.Tensor:
+    return broadcast_from(as_initialised(tensor, root_rank), group.index_of(root_rank), group, label)
+
+
+@uncompiled
+def broadcast(
+    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> torch.Tensor:
+    """Returns a copy of the root's tensor. Differentiable."""
+    group = group_of(process_set)
+    return differentiable(
+        tensor,
+        lambda x: _broadcast(x, root_rank, group),
+        lambda x: reduce_with_gradient(x, Reduction(Sum), group) * (rank() == root_rank),
+    )
+
+
+def broadcast_(
+    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> torch.Tensor:
+    """The in-place version of broadcast(). Not differentiable."""
+    with torch.no_grad():
+        return tensor.copy_(_broadcast(tensor, root_rank, group_of(process_set)))
+
+
+def broadcast_parameters(
+    params: Mapping[str, Any] | Iterable[Any], root_rank: int = 0, process_set: ProcessSet | None = None
+) -> None:
+    """Overwrites the tensors of a state_dict(), named_parameters() or parameters() with those of the root."""
+    items: list[Any] = sorted(params.items()) if isinstance(params, Mapping) else list(params)
+    group = group_of(process_set)
+    group.call("barrier", f"broadcast_parameters with {len(items)} entries".encode())
+    for index, item in enumerate(items):
+        name, tensor = item if isinstance(item, tuple) else (index, item)
+        if not isinstance(tensor, torch.Tensor) or tensor.layout != torch.strided:
+            hint = "use model.load_state_dict(lockstep.broadcast_object(model.state_dict()))"
+            raise LockstepError(f"'{name}' is not a dense tensor, so it cannot be overwritten in place", hint)
+        # An expanded buffer can only be written through one of its repetitions.
+        once = tuple(slice(None if stride else 1) for stride in tensor.stride())
+        tensor.detach()[once] = _broadcast(tensor, root_rank, group, f"'{name}' ")[once]
+
+
+def copy_optimizer_state(optimizer: torch.optim.Optimizer, root: int, group: Group) -> None:
+    """`root` is a rank of the group."""
+    file, is_root = io.BytesIO(), group.visible_place().rank == root
+    if is_root:
+        torch.save(optimizer.state_dict(), file)
+    saved = group.broadcast_object(file.getvalue(), root)
+    if not is_root:
+        optimizer.load_state_dict(torch.load(io.BytesIO(saved), map_location="cpu", weights_only=False))
+
+
+def broadcast_optimizer_state(
+    optimizer: torch.optim.Optimizer, root_rank: int = 0, model: object = None, process_set: ProcessSet | None = None
+) -> None:
+    """Loads the root's state_dict(), including its hyperparameters, on all other ranks. `model` is not needed."""
+    group = group_of(process_set)
+    copy_optimizer_state(optimizer, group.index_of(root_rank), group)

@@ -1,0 +1,34 @@
+"""Horovod's `Compression`. Its members are also the names of Lockstep's compressors, as strings."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+from .library import ArgumentError
+
+
+class Compressor(str):
+    def compress(self, tensor: torch.Tensor) -> tuple[torch.Tensor, torch.dtype | None]:
+        if self == "fp16" and tensor.is_floating_point():
+            return tensor.to(torch.float16), tensor.dtype
+        return tensor, None
+
+    def decompress(self, tensor: torch.Tensor, ctx: torch.dtype | None) -> torch.Tensor:
+        return tensor if ctx is None else tensor.to(ctx)
+
+
+class Compression:
+    none = Compressor("none")
+    fp16 = Compressor("fp16")
+
+
+def compressor(compression: Any) -> Any:
+    """For a single collective, which also takes the script's own object with compress() and decompress()."""
+    if hasattr(compression, "compress"):
+        return compression
+    if compression not in (None, "none", "fp16"):
+        hint = "use Compression.fp16; the other compressors keep state, so only DistributedOptimizer has them"
+        raise ArgumentError(f"compression={compression!r} is not supported in a collective", hint)
+    return Compressor(compression or "none")

@@ -1,0 +1,136 @@
+"""A lockstep_exchange: the fp32 gradient buckets of one optimizer, and their compressor state."""
+
+from __future__ import annotations
+
+import math
+import weakref
+from collections.abc import Mapping
+from ctypes import POINTER, Structure, byref, c_float, c_int32, c_int64, c_void_p
+from typing import Any
+
+import torch
+
+from . import abi
+from .buckets import Bucket
+from .collectives import DTYPE_CODES, Channel
+from .job import Group, job, setting_list
+from .library import check, library
+from .messages import with_status
+
+
+class Info(Structure):
+    _fields_ = [
+        ("gradients", POINTER(c_void_p)),
+        ("nonfinite", c_void_p),
+        ("overlap", c_int32),
+        ("bucket_count", c_int64),
+        ("bucket_ends", POINTER(c_int64)),
+    ]
+
+
+def _real_shape(tensor: torch.Tensor) -> list[int]:
+    *leading, last = tensor.shape or (1,)
+    return [*leading, 2 * last if tensor.is_complex() else last]
+
+
+def _free_abandoned(group: Group) -> None:
+    """Freeing is collective, so the garbage collector cannot do it."""
+    exchanges = list(group.exchanges)
+    for exchange, *abandoned in zip(exchanges, *group.allgather_object([each.owner() is None for each in exchanges])):
+        if all(abandoned):
+            exchange.free()
+
+
+class Exchange:
+    def __init__(
+        self,
+        owner: object,
+        parameters: Mapping[str, torch.Tensor],
+        settings: Mapping[str, object],
+        group: Group | None = None,
+    ) -> None:
+        self.group = group or job()
+        _free_abandoned(self.group)
+        self.owner, self.names, self.handle = weakref.ref(owner), list(parameters), c_void_p()
+        self.channel = Channel(parameters[self.names[0]].device, self.group)
+        specs = [abi.parameter(name, _real_shape(each)) for name, each in parameters.items()]
+        layout = (abi.Parameter * len(specs))(*specs), c_int64(len(specs)), self.channel.gpu
+        with self.channel.ordered():
+            self.group.call("exchange_create", *layout, setting_list(settings), byref(self.handle))
+        self.group.exchanges.append(self)
+        library().lockstep_exchange_describe.restype = POINTER(Info)
+        library().lockstep_exchange_bytes_sent.restype = c_int64
+        info, device = library().lockstep_exchange_describe(self.handle).contents, self.channel.device
+        self.overlap, self.compresses = bool(info.overlap), bool(info.nonfinite)
+        self.nonfinite = abi.tensor_at(info.nonfinite, (), device, torch.int64) if self.compresses else 0
+        self.ends: list[int] = info.bucket_ends[: info.bucket_count]  # as indices into `names`
+        self.buckets = [
+            Bucket({name: parameters[name] for name in self.names[first:end]}, info.gradients[first:end], device)
+            for first, end in zip([0, *self.ends], self.ends)
+        ]
+        self.views = {name: view for bucket in self.buckets for name, view in bucket.views.items()}
+        # What error feedback released for parameters without a gradient, times the learning rate. It is sent again.
+        self.deferred: dict[str, torch.Tensor] = {}
+
+    def call(self, function: str, *arguments: object) -> None:
+        with self.channel.ordered():
+            check(getattr(library(), "lockstep_exchange_" + function)(self.handle, *arguments))
+
+    def wait_for_readers(self) -> None:
+        """PyTorch's kernels may still read the buckets."""
+        if self.channel.stream is not None:
+            torch.cuda.synchronize(self.channel.device)
+
+    def free(self) -> None:
+        self.wait_for_readers()
+        self.call("free")
+        self.group.exchanges.remove(self)
+
+    def bytes_sent(self) -> int:
+        return int(library().lockstep_exchange_bytes_sent(self.handle))
+
+    def send(self, index: int, packed: torch.Tensor, rate: float) -> None:
+        """Starts the all-reduce of a bucket, after those before it. `packed` is from its pack()."""
+        bucket = self.buckets[index]
+        bucket.flat.copy_(packed)
+        if self.deferred and rate > 0:
+            for name in self.deferred.keys() & bucket.views.keys():
+                bucket.views[name].add_(self.deferred[name], alpha=1 / rate)
+        self.call("ready", c_int64(self.ends[index]), c_float(rate))
+
+    def finish(self, gradients: Mapping[str, torch.Tensor], divisor: int, rate: float) -> None:
+        """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them all NaN."""
+        self.group.calls += 1
+        self.call("finish")
+        finite: Any = self.nonfinite == 0
+        factor: Any = 1 / divisor
+        if self.compresses:
+            factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
+        if self.compresses and rate > 0:
+            for name in [name for name in self.names if name not in gradients or name in self.deferred]:
+                released = self.views[name] * (0 if name in gradients else rate / self.group.place.size)
+                self.deferred[name] = torch.where(finite, released, self.deferred[name] if name in self.deferred else 0)
+        for bucket in self.buckets:
+            bucket.unpack(gradients, factor)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Collective, between steps. The state of all ranks."""
+        mine = {}
+
+        def visit(_: object, tensor: Any) -> None:
+            mine[tensor.contents.name.decode()] = tensor.contents.view().clone()
+
+        self.call("save", abi.OnTensor(with_status(visit)), None)
+        tensors = {name: tensor for each in self.group.allgather_object(mine) for name, tensor in each.items()}
+        deferred = {name: tensor.cpu() for name, tensor in self.deferred.items()}
+        return {"order": list(self.names), "tensors": tensors, "deferred": deferred}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        host = {name.encode(): tensor.cpu().contiguous() for name, tensor in state["tensors"].items()}
+        tensors = [
+            abi.Tensor(name, DTYPE_CODES[each.dtype], each.ndim, (c_int64 * each.ndim)(*each.shape), each.data_ptr())
+            for name, each in host.items()
+        ]
+        self.call("load", (abi.Tensor * len(tensors))(*tensors), c_int64(len(tensors)))
+        if self.compresses:
+            self.deferred = {name: each.to(self.channel.device) for name, each in state["deferred"].items()}

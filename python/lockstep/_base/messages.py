@@ -1,0 +1,99 @@
+"""Notes for the log, and Python exceptions as Lockstep errors."""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import traceback
+from collections.abc import Callable, Iterable
+from typing import Any, Literal
+
+import torch
+
+from .library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
+
+# The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose the error code.
+HARDWARE_FAULT = re.compile(
+    r"CUDA error: (uncorrectable (ECC|NVLink)|.*busy or unavailable|.*valid Grid license"
+    r"|system not yet initialized|system has unsupported display driver|unknown error)"
+)
+# Likewise kPeerFailure and kContextLosses.
+PEER_FAILURE = re.compile(r"CUDA error: Invalid access of peer GPU memory")
+CONTEXT_LOSS = re.compile(
+    r"CUDA error: (an illegal (memory access|instruction)|unspecified launch failure|the launch timed out"
+    r"|hardware stack error|misaligned address|operation not supported on global/shared|invalid program counter)"
+)
+OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + "/"
+
+notes: list[str] = []
+recipe: dict[str, str] = {}  # for the start-up summary; see Workload::recipe() in trainer/run/workload.h
+findings: list[dict[str, str]] = []  # the results of the checks before step 1, which `lockstep check` prints
+
+
+def note(text: str) -> None:
+    if text not in notes:
+        notes.append(text)
+
+
+def warn(text: str) -> None:
+    """For what probably makes the result differ from that of the user's own loop."""
+    note("warning: " + text)
+
+
+def finding(topic: str, level: Literal["ok", "skipped", "corrected", "warning"], text: str) -> None:
+    """Records the result of a check, and logs it if Lockstep or the user has to act on it."""
+    if (entry := {"topic": topic, "level": level, "text": text}) not in findings:
+        findings.append(entry)
+    if level in ("corrected", "warning"):
+        (warn if level == "warning" else note)(text)
+
+
+def chosen(text: str) -> str:
+    """Marks an entry of `recipe` that neither the file nor the config has set."""
+    return text + " (chosen by Lockstep)"
+
+
+def listing(names: Iterable[str]) -> str:
+    quoted = [f"'{name}'" for name in names]
+    return ", ".join(quoted[:4]) + (f" and {len(quoted) - 4} more" if len(quoted) > 4 else "")
+
+
+def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> LockstepError:
+    return error if isinstance(error, LockstepError) else with_traceback(error, status, context)
+
+
+def with_traceback(error: BaseException, status: int, context: str = "") -> LockstepError:
+    """Keeps the traceback from the first frame outside this package."""
+    frames = error.__traceback__
+    while frames and frames.tb_next and frames.tb_frame.f_code.co_filename.startswith(OWN_FILES):
+        frames = frames.tb_next
+    text = "".join(traceback.format_exception(type(error), error, frames)).rstrip()
+    summary = ": ".join([type(error).__name__, *str(error).splitlines()[:1]])
+    hint = ""
+    if isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)) or "can't allocate memory" in summary:
+        status, hint = DEVICE, "lower batch.microbatch, or set model.recompute=blocks"
+    elif HARDWARE_FAULT.search(summary):
+        status, hint = UNFIT, "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node"
+    elif PEER_FAILURE.search(summary):
+        status, hint = COMMUNICATION, "another GPU has probably failed: check nvidia-smi, then resume the run"
+    elif CONTEXT_LOSS.search(summary):
+        summary += " (the CUDA context is lost)"  # slurm/script/job.sh relaunches once
+        status, hint = DEVICE, "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
+    return LockstepError(f"{context}{summary}\n{text}", hint, status)
+
+
+def with_status(function: Callable[..., object]) -> Callable[..., int]:
+    """Makes a C callback of `function`. Without this, ctypes would print an exception and carry on."""
+
+    @functools.wraps(function)
+    def callback(*arguments: Any) -> int:
+        try:
+            function(*arguments)
+        except BaseException as raised:
+            error = as_error(raised)
+            texts = (text.encode(errors="replace") for text in (error.message, error.hint))
+            return int(library().lockstep_fail(error.status, *texts))
+        return 0
+
+    return callback

@@ -1,0 +1,107 @@
+"""Horovod's process sets: subsets of the ranks that run collectives among themselves."""
+
+from __future__ import annotations
+
+import itertools
+import operator
+from collections.abc import Iterable
+from typing import Any
+
+from .job import Group, Place, current, group_of, job, rank, size
+from .library import ArgumentError
+
+_ids = itertools.count(1)  # not per job, so that a set from before shutdown() is not found afterwards
+_NOT_ADDED, _ALONE = -1, -2  # the latter is the key of the group that has only this rank
+
+
+class ProcessSet:
+    """Ranks, or this rank's mpi4py communicator. The job holds the connection, so a model may copy or pickle a set."""
+
+    def __init__(self, ranks_or_comm: Any) -> None:
+        self.mpi_comm = ranks_or_comm if hasattr(ranks_or_comm, "py2f") else None
+        self._ranks: list[int] | None = None
+        self._id = _NOT_ADDED
+        if self.mpi_comm is None:
+            try:
+                self._ranks = sorted(set(map(operator.index, ranks_or_comm)))
+            except TypeError:
+                raise ArgumentError("a ProcessSet needs a list of ranks or an mpi4py communicator") from None
+
+    @property
+    def process_set_id(self) -> int | None:
+        """None unless the set has been added."""
+        running = current()
+        return self._id if self._id == 0 or (running is not None and self._id in running.groups) else None
+
+    @property
+    def ranks(self) -> list[int] | None:
+        return list(range(size())) if self._id == 0 and current() is not None else self._ranks
+
+    def included(self) -> bool | None:
+        return None if (ranks := self.ranks) is None else rank() in ranks
+
+    def size(self) -> int | None:
+        return None if self.process_set_id is None else len(self.ranks or ())
+
+    def rank(self) -> int | None:
+        """The index of this rank in the set."""
+        return None if self.process_set_id is None else self._group().visible_place().rank
+
+    def _group(self) -> Group:
+        running = job()
+        if self.process_set_id is None:
+            raise ArgumentError(f"{self} has not been added", "call add_process_set() on all ranks first")
+        if (group := running.groups[self._id] if self._id else running) is None:
+            raise ArgumentError(f"rank {rank()} is not in {self}", "make the call only if process_set.included()")
+        return group
+
+    def __repr__(self) -> str:
+        return f"ProcessSet(process_set_id={self.process_set_id}, ranks={self.ranks})"
+
+
+global_process_set = ProcessSet([])
+global_process_set._id = 0
+
+
+def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
+    """Collective over all ranks, including those outside the set."""
+    added, running = process_set if isinstance(process_set, ProcessSet) else ProcessSet(process_set), job()
+    if added.process_set_id is not None:
+        return added
+    running.require_subgroups()
+    worker = running.process == 0  # it imports the script again, but does not communicate
+    if added.mpi_comm is not None:
+        added._ranks = sorted(added.mpi_comm.allgather(rank())) if added.mpi_comm and not worker else []
+    ranks = added._ranks or []
+    if ranks and not 0 <= ranks[0] <= ranks[-1] < size():
+        raise ArgumentError(f"the ranks of a process set must be between 0 and {size() - 1}, but are {ranks}")
+    group = None
+    if not worker:
+        running.call("barrier", f"add_process_set({ranks if added.mpi_comm is None else 'a communicator'})".encode())
+    if rank() in ranks:
+        group = (
+            Group(Place(ranks.index(rank()), len(ranks)), 0) if worker else running.subgroup(ranks, running.settings)
+        )
+    added._id = next(_ids)
+    running.groups[added._id] = group
+    return added
+
+
+def remove_process_set(process_set: ProcessSet) -> bool:
+    """Collective over the ranks of the set. Returns False for the global set and for one that has not been added."""
+    if not (key := process_set.process_set_id):
+        return False
+    if (group := job().groups[key]) is not None:
+        group.close()
+    del job().groups[key]
+    return True
+
+
+def optimizer_group(process_set: ProcessSet | None) -> Group:
+    """As in Horovod, the optimizer of a rank outside the set works alone."""
+    running = job()
+    if not isinstance(process_set, ProcessSet) or process_set.process_set_id is None or process_set.included():
+        return group_of(process_set)
+    if (alone := running.groups.get(_ALONE)) is None:
+        alone = running.groups[_ALONE] = running.subgroup([rank()], {})
+    return alone

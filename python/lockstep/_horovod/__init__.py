@@ -1,1 +1,0 @@
-"""The parts of Horovod's API beyond the basic collectives and DistributedOptimizer."""

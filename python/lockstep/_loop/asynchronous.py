@@ -1,0 +1,209 @@
+"""Horovod's asynchronous collectives. Each copies its input, and runs the blocking call later; see requests.py.
+
+As in Horovod, they return a handle for synchronize() and are not differentiable.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+
+from .._base.collectives import allgather, as_initialised, broadcast, describe, reduce_with_gradient, uncompiled
+from .._base.job import group_of
+from .._base.library import ArgumentError
+from .calls import Tensors, alltoall, grouped_allgather, grouped_allreduce, grouped_reducescatter, row_counts
+from .._base.process_sets import ProcessSet
+from .._base.reduction import Average, ReduceOp, Reduction, chosen_op
+from .._base.requests import Request, Requests
+
+
+@dataclass
+class _Handle:
+    requests: Requests
+    request: Request
+    stream: torch.cuda.Stream | None  # that was current at the call
+    polled: bool = False
+
+
+_handles: dict[int, _Handle] = {}
+_numbers = itertools.count(1)
+
+
+@uncompiled
+def _start(
+    kind: str, name: str | None, process_set: ProcessSet | None, tensors: Tensors, work: Callable[..., Any]
+) -> int:
+    """`work` gets copies of the tensors as its arguments."""
+    requests, copies = group_of(process_set).requests, []
+    for each in tensors:
+        describe(each)
+        copies.append(each.detach().clone())
+    stream = next((torch.cuda.current_stream(each.device) for each in copies if each.is_cuda), None)
+    inference = torch.is_inference_mode_enabled()
+
+    def run() -> Any:
+        on_stream = contextlib.nullcontext() if stream is None else torch.cuda.stream(stream)
+        with on_stream, torch.inference_mode(inference), torch.no_grad():
+            return work(*copies)
+
+    handle = _Handle(requests, requests.add(kind, name, run), stream)
+    number = next(_numbers)
+    _handles[number] = handle
+    return number
+
+
+@uncompiled
+def poll(handle: int) -> bool:
+    """Whether synchronize() would return at once.
+
+    Only the first poll of a handle never blocks. Later ones must make progress for a loop that waits for True, so they
+    wait until the other ranks are in a collective too.
+    """
+    if (found := _handles.get(handle)) is None:
+        raise ArgumentError(f"{handle!r} is not a handle, or has already been synchronized")
+    if found.polled and found.request.work is not None:
+        found.requests.start_round(blocked=False)
+    found.polled = True
+    return found.request.work is None
+
+
+@uncompiled
+def synchronize(handle: int) -> Any:
+    """Waits for an asynchronous call and returns its result. As in Horovod, a second call returns None."""
+    if not isinstance(handle, int):
+        raise ArgumentError(f"{handle!r} is not a handle", "call the result of sparse_allreduce_async() itself")
+    if (found := _handles.pop(handle, None)) is None:
+        return None
+    found.requests.wait(found.request)
+    if found.request.error is not None:
+        raise found.request.error
+    if found.stream is not None:
+        torch.cuda.current_stream(found.stream.device).wait_stream(found.stream)
+    return found.request.result
+
+
+def allreduce_async(
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> int:
+    how = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
+    return _start("allreduce", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how))
+
+
+def allreduce_async_(
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> int:
+    how = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
+    return _start("allreduce", name, process_set, [tensor], lambda x: tensor.copy_(reduce_with_gradient(x, *how)))
+
+
+def sparse_allreduce_async(
+    tensor: torch.Tensor, name: str | None = None, op: ReduceOp = Average, process_set: ProcessSet | None = None
+) -> Callable[[], torch.Tensor]:
+    """Returns a function that waits for the result."""
+    return functools.partial(synchronize, allreduce_async(tensor, name=name, op=op, process_set=process_set))
+
+
+def grouped_allreduce_async(
+    tensors: Tensors,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> int:
+    how = average, name, None, op, prescale_factor, postscale_factor, process_set
+    return _start("grouped_allreduce", name, process_set, tensors, lambda *x: grouped_allreduce(x, *how))
+
+
+def grouped_allreduce_async_(
+    tensors: Tensors,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> int:
+    listed, how = list(tensors), (average, name, None, op, prescale_factor, postscale_factor, process_set)
+
+    def work(*copies: torch.Tensor) -> list[torch.Tensor]:
+        return [each.copy_(result) for each, result in zip(listed, grouped_allreduce(copies, *how))]
+
+    return _start("grouped_allreduce", name, process_set, listed, work)
+
+
+def allgather_async(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> int:
+    return _start("allgather", name, process_set, [tensor], lambda x: allgather(x, name, process_set))
+
+
+def grouped_allgather_async(tensors: Tensors, name: str | None = None, process_set: ProcessSet | None = None) -> int:
+    return _start("grouped_allgather", name, process_set, tensors, lambda *x: grouped_allgather(x, name, process_set))
+
+
+def broadcast_async(
+    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> int:
+    source = as_initialised(tensor, root_rank)
+    return _start("broadcast", name, process_set, [source], lambda x: broadcast(x, root_rank, name, process_set))
+
+
+def broadcast_async_(
+    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> int:
+    source, how = as_initialised(tensor, root_rank), (root_rank, name, process_set)
+    return _start("broadcast", name, process_set, [source], lambda x: tensor.copy_(broadcast(x, *how)))
+
+
+def alltoall_async(
+    tensor: torch.Tensor,
+    splits: torch.Tensor | Sequence[int] | None = None,
+    name: str | None = None,
+    process_set: ProcessSet | None = None,
+) -> int:
+    """Its result always includes the number of rows from each rank."""
+    counts = row_counts(tensor, splits, group_of(process_set).visible_place().size)
+    given = splits.clone() if isinstance(splits, torch.Tensor) else counts
+    return _start("alltoall", name, process_set, [tensor], lambda x: alltoall(x, given, name, process_set))
+
+
+def reducescatter_async(
+    tensor: torch.Tensor,
+    name: str | None = None,
+    op: ReduceOp = Average,
+    process_set: ProcessSet | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+) -> int:
+    how = Reduction(op, prescale_factor, postscale_factor), group_of(process_set)
+    return _start("reducescatter", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how, scatter=True))
+
+
+def grouped_reducescatter_async(
+    tensors: Tensors,
+    name: str | None = None,
+    op: ReduceOp = Average,
+    process_set: ProcessSet | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+) -> int:
+    how = name, None, op, process_set, prescale_factor, postscale_factor
+    return _start("grouped_reducescatter", name, process_set, tensors, lambda *x: grouped_reducescatter(x, *how))

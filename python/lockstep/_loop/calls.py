@@ -1,0 +1,163 @@
+"""Horovod's reducescatter, alltoall and grouped collectives.
+
+As in _collectives.py, a gradient is that of the sum of all ranks' losses. Horovod's are that divided by the number of
+ranks for allgather and multiplied by it for reducescatter, so the two together have the same gradient in both.
+"""
+
+from __future__ import annotations
+
+import operator
+import zlib
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import torch
+
+from .._base.collectives import allgather, describe, differentiable, exchange_rows, reduce_with_gradient, uncompiled
+from .._base.job import Group, group_of
+from .._base.library import ArgumentError
+from .._base.process_sets import ProcessSet
+from .._base.reduction import Average, ReduceOp, Reduction, chosen_op
+
+Tensors = Iterable[torch.Tensor]
+
+
+@uncompiled
+def reducescatter(
+    tensor: torch.Tensor,
+    name: str | None = None,
+    compression: Any = None,
+    op: ReduceOp = Average,
+    process_set: ProcessSet | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+) -> torch.Tensor:
+    """This rank's rows of the all-reduce. If they do not divide evenly, the first ranks get one more. Differentiable."""
+    reduction = Reduction(op, prescale_factor, postscale_factor)
+    return reduce_with_gradient(tensor, reduction, group_of(process_set), compression, scatter=True)
+
+
+def row_counts(tensor: torch.Tensor, splits: torch.Tensor | Sequence[int] | None, ranks: int) -> list[int]:
+    """How many rows an all-to-all sends to each rank."""
+    what = f"alltoall of {describe(tensor)} on {ranks} ranks"
+    if tensor.ndim == 0 or (splits is None and len(tensor) % ranks):
+        raise ArgumentError(f"{what}: the rows cannot be split evenly", "pass splits, the number of rows for each rank")
+    if splits is None:
+        return [len(tensor) // ranks] * ranks
+    try:
+        counts = list(map(operator.index, splits.tolist() if isinstance(splits, torch.Tensor) else splits))
+    except TypeError:
+        raise ArgumentError(f"{what}: splits must be a list or vector of integers") from None
+    if len(counts) != ranks or min(counts) < 0 or sum(counts) > len(tensor):
+        hint = f"pass {ranks} numbers of rows whose sum is at most {len(tensor)}"
+        raise ArgumentError(f"{what}: the splits {counts} do not fit", hint)
+    return counts
+
+
+def _exchange(tensor: torch.Tensor, sent: list[int], received: list[int], group: Group) -> torch.Tensor:
+    return differentiable(
+        tensor,
+        lambda x: exchange_rows(x, sent, received, group, "alltoall").to(x.device),
+        lambda x: _exchange(x, received, sent, group),
+    )
+
+
+@uncompiled
+def alltoall(
+    tensor: torch.Tensor,
+    splits: torch.Tensor | Sequence[int] | None = None,
+    name: str | None = None,
+    process_set: ProcessSet | None = None,
+) -> Any:
+    """Sends splits[r] rows to rank r, or equally many to all, and concatenates those that arrive. Differentiable.
+
+    With `splits`, it returns that tensor and the number of rows from each rank.
+    """
+    group = group_of(process_set)
+    sent = row_counts(tensor, splits, group.visible_place().size)
+    ones, tag = [1] * len(sent), f"alltoall of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
+    received = exchange_rows(torch.tensor(sent, device="cpu"), ones, ones, group, tag)
+    output = _exchange(tensor[: sum(sent)], sent, received.tolist(), group)
+    if splits is None:
+        return output
+    return output, received.to(splits) if isinstance(splits, torch.Tensor) else received.int()
+
+
+def _matched(
+    tensors: Tensors, call: str, process_set: ProcessSet | None, first_dimension: int = 0
+) -> list[torch.Tensor]:
+    """Collective. Compares the whole list between the ranks, before it is concatenated or any part is sent."""
+    listed = list(tensors)
+    for each in listed:
+        describe(each)
+    shapes = zlib.crc32(repr([(each.dtype, each.shape[first_dimension:]) for each in listed]).encode())
+    group_of(process_set).call("barrier", f"{call} of {len(listed)} tensors with types and shapes {shapes:x}".encode())
+    return listed
+
+
+@uncompiled
+def grouped_allreduce(
+    tensors: Tensors,
+    average: bool | None = None,
+    name: str | None = None,
+    compression: Any = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> list[torch.Tensor]:
+    """One all-reduce for all dense tensors of the same type and device. Differentiable."""
+    reduction, group = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
+    results = _matched(tensors, "grouped_allreduce", process_set)
+    fused: dict[object, list[int]] = {}
+    for index, each in enumerate(results):
+        if each.is_sparse:
+            results[index] = reduce_with_gradient(each, reduction, group, compression)
+        else:
+            fused.setdefault((each.dtype, each.device), []).append(index)
+    for indices in fused.values():
+        flat = torch.cat([results[index].reshape(-1) for index in indices])
+        total = reduce_with_gradient(flat, reduction, group, compression)
+        for index, part in zip(indices, total.split([results[index].numel() for index in indices])):
+            results[index] = part.view(results[index].shape).clone()  # autograd forbids writes to the views of split()
+    return results
+
+
+def grouped_allreduce_(
+    tensors: Tensors,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> list[torch.Tensor]:
+    """The in-place version of grouped_allreduce(). Not differentiable."""
+    listed = list(tensors)
+    with torch.no_grad():
+        results = grouped_allreduce(listed, average, name, None, op, prescale_factor, postscale_factor, process_set)
+        return [each.copy_(result) for each, result in zip(listed, results)]
+
+
+@uncompiled
+def grouped_allgather(
+    tensors: Tensors, name: str | None = None, process_set: ProcessSet | None = None
+) -> list[torch.Tensor]:
+    listed = _matched(tensors, "grouped_allgather", process_set, first_dimension=1)
+    return [allgather(each, name, process_set) for each in listed]
+
+
+@uncompiled
+def grouped_reducescatter(
+    tensors: Tensors,
+    name: str | None = None,
+    compression: Any = None,
+    op: ReduceOp = Average,
+    process_set: ProcessSet | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+) -> list[torch.Tensor]:
+    listed = _matched(tensors, "grouped_reducescatter", process_set)
+    return [
+        reducescatter(each, name, compression, op, process_set, prescale_factor, postscale_factor) for each in listed
+    ]

@@ -1,0 +1,178 @@
+"""DistributedOptimizer: any torch.optim.Optimizer, with gradients averaged over the ranks."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NoReturn, cast
+
+import torch
+
+from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
+from .._base.reduction import Average, ReduceOp
+from .._base.library import ArgumentError, LockstepError
+from .reducer import Reducer
+from .replicas import Replicas
+
+
+def _component(kind: str, text: str | None) -> dict[str, object]:
+    """The settings for a text such as "powersgd:rank=2"."""
+    if text is None:
+        return {}
+    if not isinstance(text, str) and hasattr(text, "compress"):
+        hint = "use Compression.fp16, or the name of one of Lockstep's compressors, such as 'topk:density=0.01'"
+        raise ArgumentError("DistributedOptimizer does not support a compressor class of your own", hint)
+    name, _, options = str(text).partition(":")
+    pairs = [option.split("=", 1) for option in options.split(",") if option]
+    if not isinstance(text, str) or any(len(pair) != 2 for pair in pairs):
+        raise LockstepError(f"{text!r} is not of the form 'name' or 'name:key=value,key=value'")
+    return {f"{kind}.name": name, **{f"{kind}.{name}.{key.strip()}": value for key, value in pairs}}
+
+
+class DistributedOptimizer(torch.optim.Optimizer):
+    """Extends `optimizer` in place and returns it, so that LR schedulers can be created before or afterwards.
+
+    `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are accepted for Horovod scripts
+    and have no effect: any number of backward passes may precede a step, and gradients are always sent in buckets.
+    With a `process_set`, its first rank takes the place of rank 0, and ranks outside it train alone.
+
+    Collective. As with DDP, all ranks start from rank 0's weights, and there is a warning if they drift apart later.
+    `check_replicas=False` turns both off.
+    """
+
+    _reducer: Reducer
+    _replicas: Replicas
+    _skips_synchronize = False
+
+    def __new__(cls, optimizer: torch.optim.Optimizer, *arguments: Any, **options: Any) -> DistributedOptimizer:
+        if not isinstance(optimizer, torch.optim.Optimizer) or isinstance(optimizer, DistributedOptimizer):
+            raise LockstepError("expected a torch.optim.Optimizer that is not distributed yet")
+        extended = type("Distributed" + type(optimizer).__name__, (cls, type(optimizer)), {"__init__": _initialised})
+        self: Any = optimizer
+        cls.__init__(self, optimizer, *arguments, **options)  # an error leaves the optimizer unchanged
+        optimizer.__class__ = extended
+        if "step" in vars(optimizer):  # an LR scheduler's wrapper, which calls the original class
+            self.step = functools.wraps(self.step)(functools.partial(self._run_step, self.step))
+        return cast(DistributedOptimizer, optimizer)
+
+    def __init__(
+        self,
+        optimizer: torch.optim.Optimizer,
+        named_parameters: Iterable[tuple[str, torch.Tensor]] | None = None,
+        compression: str | None = None,
+        backward_passes_per_step: int = 1,
+        op: ReduceOp = Average,
+        gradient_predivide_factor: float = 1.0,
+        num_groups: int = 0,
+        groups: object = None,
+        sparse_as_dense: bool = False,
+        process_set: ProcessSet | None = None,
+        *,
+        algorithm: str | None = None,
+        settings: Mapping[str, object] | None = None,
+        check_replicas: bool = True,
+    ) -> None:
+        pairs = list(named_parameters or ())
+        if not all(isinstance(pair, tuple) for pair in pairs) or len(dict(pairs)) < len(pairs):
+            raise ArgumentError("named_parameters must be (name, parameter) pairs with unique names")
+        chosen = {**(settings or {}), **_component("compress", compression), **_component("allreduce", algorithm)}
+        if "betas" in optimizer.defaults:  # as with Lockstep's AdamW
+            chosen.setdefault("compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False))
+        names = {id(parameter): name for name, parameter in pairs}
+        self._reducer = Reducer(optimizer, names, op, chosen, optimizer_group(process_set), sparse_as_dense)
+        self._replicas = Replicas(self._reducer, dict(pairs), check_replicas)
+        self.process_set, self.backward_passes_per_step = process_set or global_process_set, backward_passes_per_step
+
+    def set_backward_passes_per_step(self, passes: int) -> None:
+        self.backward_passes_per_step = passes
+
+    def synchronize(self) -> None:
+        """Collective. Averages the gradients now, for example to clip them. step() does not average them again."""
+        self._reducer.averaged = None
+        self._reducer.synchronize("synchronize()")
+        self._replicas.check()
+
+    @contextlib.contextmanager
+    def skip_synchronize(self) -> Iterator[None]:
+        """In this block, step() uses the gradients as they are and does not communicate."""
+        before, self._skips_synchronize = self._skips_synchronize, True
+        try:
+            yield
+        finally:
+            self._skips_synchronize = before
+
+    def step(self, *arguments: Any, **options: Any) -> Any:
+        """Collective. With a closure, the gradients and the loss are averaged after each evaluation."""
+        return self._run_step(super().step, *arguments, **options)
+
+    vars(step)["hooked"] = True  # otherwise step hooks would run twice after load_state_dict()
+
+    def _run_step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        if not self._skips_synchronize:
+            if arguments and callable(arguments[0]):
+                arguments = (self._distribute(arguments[0]), *arguments[1:])
+            elif options.get("closure") is not None:
+                options["closure"] = self._distribute(options["closure"])
+            else:
+                self._reducer.synchronize("step()")
+            self._replicas.check()
+        self._replicas.record_step(local=self._skips_synchronize and self._reducer.averaged is None)
+        try:
+            return step(*arguments, **options)
+        finally:
+            self._reducer.averaged = None
+
+    def _distribute(self, closure: Callable[[], Any]) -> Callable[[], Any]:
+        # PyTorch's optimizers call the closure first. Others, such as SAM, also use the gradients from before.
+        foreign = not super().step.__module__.startswith("torch.optim.")
+        if foreign and any(self._reducer.group.gather_integers(len(self._reducer.overlap.passes), "step(closure)")):
+            self._reducer.synchronize("step(closure)")
+        return functools.partial(self._run_closure, closure)
+
+    def _run_closure(self, closure: Callable[[], Any]) -> Any:
+        self._reducer.averaged = None
+        loss = closure()
+        self._reducer.synchronize("the closure")
+        if isinstance(loss, (int, float)):
+            return self._reducer.allreduce(torch.tensor(loss, dtype=torch.float64)).item()
+        return self._reducer.allreduce(loss.detach()) if isinstance(loss, torch.Tensor) else loss
+
+    def zero_grad(self, *arguments: Any, **options: Any) -> None:
+        self._reducer.averaged = None
+        super().zero_grad(*arguments, **options)
+
+    @property
+    def _step_supports_amp_scaling(self) -> bool:
+        """GradScaler.step() reads this before it checks for Inf. All ranks must find the same, so average first."""
+        if sys._getframe(1).f_code.co_name == "step" and not self._skips_synchronize:
+            self._reducer.synchronize("GradScaler.step()")
+            # An earlier unscale_() may have checked only this rank's gradients.
+            state = getattr(sys._getframe(1).f_locals.get("self"), "_per_optimizer_states", {}).get(id(self), {})
+            for found in state.get("found_inf_per_device", {}).values():
+                found.copy_(self._reducer.allreduce(found) > 0)
+        name = "_step_supports_amp_scaling"
+        return bool(vars(self).get(name, getattr(super(), name, False)))
+
+    @property
+    def bytes_sent(self) -> int:
+        """The bytes that this rank has sent for gradient buckets."""
+        self._reducer.group.require_active()
+        exchange = self._reducer.exchange
+        return self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
+
+    def compression_state_dict(self) -> dict[str, Any]:
+        """Collective, unlike state_dict(). Returns the bucket order and the error-feedback residuals of all ranks."""
+        return self._reducer.state_dict()
+
+    def load_compression_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Collective. If the number of ranks has changed, every rank gets the mean residual."""
+        self._reducer.load_state_dict(state)
+
+    def __reduce__(self) -> NoReturn:
+        raise LockstepError("a DistributedOptimizer cannot be copied or pickled", "use its state_dict()")
+
+
+def _initialised(*arguments: Any, **options: Any) -> None:
+    """Replaces the __init__() that Python calls after __new__()."""

@@ -1,0 +1,226 @@
+"""All-reduces whatever `.grad` holds for the parameters of one optimizer.
+
+Dense gradients of up to 32 bits use the buckets of an Exchange. Sparse and double-precision ones follow, uncompressed.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import threading
+import weakref
+import zlib
+from array import array
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+
+from .._base.collectives import reduce_sparse, reduce_with_gradient, uncompiled
+from .._base.exchange import Exchange
+from .._base.reduction import Average, ReduceOp, Reduction, Sum
+from .._base.job import Group, setting_list
+from .._base.library import ArgumentError, LockstepError
+from .overlap import Overlap
+
+
+def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
+    reducer, gradient = reference(), parameter.grad
+    if reducer is not None and gradient is not None:
+        with reducer.lock:  # autograd has one thread per device
+            reducer.averaged = None
+            if reducer.overlap.accumulated(name, gradient):
+                reducer.send()
+
+
+def _remove_hooks(hooks: dict[str, Any]) -> None:
+    while hooks:
+        hooks.popitem()[1].remove()
+
+
+class Reducer:
+    def __init__(
+        self,
+        optimizer: torch.optim.Optimizer,
+        names: Mapping[int, str],
+        op: ReduceOp,
+        settings: Mapping[str, object],
+        group: Group,
+        sparse_as_dense: bool,
+    ) -> None:
+        self.group, self.optimizer, self.names = group, weakref.proxy(optimizer), names
+        self.op, self.reduction, self.settings = op, Reduction(op, widens_integers=True), settings
+        if op not in (Average, Sum):
+            raise ArgumentError(f"gradients cannot be reduced with {op.name}", "use lockstep.Average or lockstep.Sum")
+        self.divisor, self.sparse_as_dense = group.place.size if op is Average else 1, sparse_as_dense
+        self.group.call("comm_check", setting_list(settings))
+        self.group.optimizers += 1
+        self.number, self.overlap, self.lock = self.group.optimizers, Overlap(), threading.Lock()
+        self.exchange: Exchange | None = None
+        self.parameters: dict[str, torch.Tensor] = {}
+        self.trainable = array("i")  # a flag for each parameter
+        self.hooks: dict[str, Any] = {}
+        self.sparse: set[str] = set()  # have had a sparse gradient
+        self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
+        self.layout = self.earlier_bytes = self.reductions = 0
+        # Most steps are like the one before. These remember the inputs of work that can then be skipped.
+        self.described: tuple[list[Any], int] = [], 0  # with the result of find_parameters()
+        self.bucketed: set[str] = set()
+        weakref.finalize(self, _remove_hooks, self.hooks)
+        self.find_parameters()
+
+    def find_parameters(self) -> int:
+        """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
+        self.group.require_active()
+        every = [each for group in self.optimizer.param_groups for each in group["params"]]
+        lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]  # has no shape yet
+        description = [
+            issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every
+        ]
+        if description == self.described[0]:
+            return self.described[1]
+        listed = {id(each): each for each in every}
+        named = {self.names.get(key, f"#{index}"): each for index, (key, each) in enumerate(listed.items())}
+        found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
+        if any(found.get(name) is not each for name, each in self.parameters.items()):
+            _remove_hooks(self.hooks)
+        self.parameters, self.trainable = found, array("i", [each.requires_grad for each in found.values()])
+        for name, each in found.items():
+            if each.requires_grad and each.is_leaf and name not in self.hooks:
+                hook = functools.partial(_hook, weakref.ref(self), name)
+                self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
+        layout = zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+        self.described = description, layout
+        return layout
+
+    def rate(self) -> float:
+        if self.exchange is None or not self.exchange.compresses:
+            return 1.0
+        rates = [group.get("lr") for group in self.optimizer.param_groups]
+        return max((abs(float(rate)) for rate in rates if rate is not None), default=1.0)
+
+    def send(self) -> None:
+        if self.exchange is not None and self.exchange.overlap and self.group.active:
+            if not self.overlap.sent:
+                self.overlap.rate = self.rate()
+            self.overlap.send(self.exchange, self.parameters)
+
+    def synchronize(self, caller: str) -> None:
+        """Collective. Sends nothing if no rank has new gradients."""
+        layout, rate = self.find_parameters(), self.rate()
+        tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
+        if self.exchange is not None and self.exchange.compresses:
+            tag += f" at learning rate {rate:.9g}"
+        gradients = {name: gradient for name, each in self.parameters.items() if (gradient := each.grad) is not None}
+        new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
+        if not new:
+            return
+        self.sparse |= sparse
+        if stale:
+            self.cancel()
+        with torch.inference_mode(False), torch.no_grad():
+            self.update_buckets(layout, dense | (trainable - self.sparse))
+            self.reduce_dense(dense, gradients)
+            for name in sorted(sparse - dense):
+                gradients[name] = self.parameters[name].grad = self.sparse_result(self.parameters[name])
+        self.overlap.next_step()
+        self.reductions += 1
+        self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
+
+    @uncompiled
+    def allreduce(self, tensor: torch.Tensor) -> torch.Tensor:
+        return reduce_with_gradient(tensor, self.reduction, self.group)
+
+    def sparse_result(self, parameter: torch.Tensor) -> torch.Tensor:
+        if not self.sparse_as_dense:
+            return reduce_sparse(parameter.grad, self.op, self.group).to(parameter.device)
+        dense = torch.zeros_like(parameter)
+        if parameter.grad is not None:
+            mine = parameter.grad.coalesce()
+            dense[tuple(mine.indices())] = mine.values()  # PyTorch's to_dense() drops a single value with stride 0
+        return self.allreduce(dense).to_sparse(min(dense.ndim, 1))  # by rows, like the gradient of an embedding
+
+    def survey(
+        self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
+    ) -> tuple[bool, bool, set[str], set[str], set[str]]:
+        """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
+        old, names = self.averaged, list(self.parameters)
+        flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
+        if len(gradients) < len(names) or any([each.is_sparse for each in gradients.values()]):
+            for index, name in enumerate(names):
+                flags[index] = name in gradients and not gradients[name].is_sparse
+                flags[len(names) + index] = name in gradients and gradients[name].is_sparse
+        flags.append(old is None or any(name not in old or old[name]() is not each for name, each in gradients.items()))
+        flags.append(self.overlap.is_stale(gradients, rate))  # last, so that a GPU is still busy during the rest
+        self.group.allreduce_counts(flags, tag)
+        dense, sparse, trainable = (set(itertools.compress(names, flags[i * len(names) :])) for i in range(3))
+        return bool(flags[-2]), bool(flags[-1]), dense, sparse, trainable
+
+    def cancel(self) -> None:
+        if self.exchange is not None:
+            self.exchange.call("cancel")
+        self.overlap.forget_sent()
+
+    def bucketable(self, names: list[str]) -> list[str]:
+        doubles = torch.float64, torch.complex128
+        names = [name for name in names if self.parameters[name].dtype not in doubles and self.parameters[name].numel()]
+        return [name for name in names if self.parameters[name].is_cuda] or names
+
+    def update_buckets(self, layout: int, wanted: set[str]) -> None:
+        """Buckets follow the order of rank 0's backward pass, and only change when the parameters do."""
+        if layout == self.layout and wanted <= self.bucketed:
+            return
+        present = self.exchange.views if self.exchange is not None else {}
+        names = self.bucketable([name for name in self.parameters if name in wanted or name in present])
+        if layout == self.layout and set(names) == set(present):
+            self.bucketed = wanted
+            return
+        position = {name: index for index, name in enumerate(self.overlap.versions)}
+        order = self.group.broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
+        resized = any(name in present and present[name].shape != self.parameters[name].shape for name in names)
+        self.rebuild(layout, order, {} if resized else self.state_dict())
+
+    def rebuild(self, layout: int, order: list[str], state: Mapping[str, Any]) -> None:
+        self.cancel()
+        if self.exchange is not None:
+            self.earlier_bytes += self.exchange.bytes_sent()
+            self.exchange.free()
+        self.exchange, self.layout, self.bucketed = None, layout, set()
+        if order:
+            self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings, self.group)
+            if state:
+                self.exchange.load_state_dict(state)
+
+    def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
+        """Adds to `mine` the gradients that only other ranks have."""
+        for name in [name for name in used if name not in mine or mine[name].is_sparse]:
+            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
+        gradients = mine if len(mine) == len(used) else {name: mine[name] for name in used}
+        if self.exchange is not None:
+            rate = self.rate()
+            for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
+                self.exchange.send(index, bucket.pack([gradients.get(name) for name in bucket.names]), rate)
+            self.exchange.finish(gradients, self.divisor, rate)
+        others: dict[object, list[torch.Tensor]] = {}
+        for name in sorted(used.difference(() if self.exchange is None else self.exchange.names)):
+            others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
+        for group in others.values():
+            total = self.allreduce(torch.cat([each.reshape(-1) for each in group]))
+            for gradient, result in zip(group, total.split([each.numel() for each in group])):
+                gradient.copy_(result.view(gradient.shape))
+
+    def state_dict(self) -> dict[str, Any]:
+        self.group.call("barrier", f"compression_state_dict() of optimizer {self.number}".encode())
+        self.cancel()
+        return {} if self.exchange is None else self.exchange.state_dict()
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        self.group.call("barrier", f"load_compression_state_dict() of optimizer {self.number}".encode())
+        if state and "order" not in state:
+            raise LockstepError("this is not the result of compression_state_dict()")
+        layout, order = self.find_parameters(), state.get("order", [])
+        for name in order:
+            if name not in self.parameters:
+                hint = "pass the same named_parameters as in the run that saved it"
+                raise LockstepError(f"the compression state has parameter '{name}', but the optimizer does not", hint)
+        self.rebuild(layout, self.bucketable(order), state)

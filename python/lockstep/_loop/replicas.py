@@ -1,0 +1,218 @@
+"""Keeps the replicas of an own loop equal at the start, and notices when they drift apart.
+
+Ranks compare one hash of their weights and hyperparameters at the first step, and then ever more rarely. Only if it
+differs do they exchange details, to tell rounding errors from a mistake and to find its likely cause.
+"""
+
+from __future__ import annotations
+
+import warnings
+import zlib
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+
+from .._base.collectives import broadcast_from, copy_optimizer_state
+from .._base.job import Group, job
+from .._base.messages import listing
+from .._base.nested import tensors_in
+from .overlap import INTEGERS
+from .reducer import Reducer
+
+LONGEST_INTERVAL = 128  # all-reduces between two checks, each of which reads the weights about once
+CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
+ROUNDING = 1e-5  # relative distance that different processors or thread counts may cause in fp32
+OPT_OUT = "If the replicas differ on purpose, pass check_replicas=False to DistributedOptimizer."
+
+
+def _is_plain(tensor: torch.Tensor) -> bool:
+    if torch.nn.parameter.is_lazy(tensor) or type(tensor.data) is not torch.Tensor:
+        return False
+    return tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized) and tensor.numel() > 0
+
+
+def _checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
+    """Sums of the bits, which are exact on any device. The strided one reveals permutations. Waits for a GPU once."""
+    sums = []
+    for tensor in tensors:
+        real = torch.view_as_real(tensor.data.resolve_conj()) if tensor.is_complex() else tensor.data
+        chunks = real.reshape(-1).view(INTEGERS[real.itemsize]).split(CHUNK)
+        sums.append(torch.stack([part.sum() for each in chunks for part in (each, each[::7])]).view(-1, 2).sum(0))
+    return torch.stack([each.to(sums[0].device) for each in sums]).tolist() if sums else []
+
+
+def _all_equal(group: Group, value: object, tag: str) -> bool:
+    return len(set(group.gather_integers(zlib.crc32(repr(value).encode()), tag))) == 1
+
+
+def _differing(group: Group, mine: Mapping[str, object]) -> dict[str, list[Any]]:
+    """Collective. The values of all ranks for each key in which they differ."""
+    if _all_equal(group, mine, "the comparison of the replicas"):
+        return {}
+    everyone = group.allgather_object(mine)
+    values = {key: [each.get(key) for each in everyone] for key in everyone[0]}
+    return {key: found for key, found in values.items() if len(set(map(repr, found))) > 1}
+
+
+def _differing_weights(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+    """Collective. Leaves out those that do not have the same shape and type on all ranks."""
+    plain = {name: each for name, each in parameters.items() if _is_plain(each)}
+    sums = _checksums(plain.values())
+    found = _differing(
+        group, {name: (each.shape, each.dtype, each.is_cuda, s) for (name, each), s in zip(plain.items(), sums)}
+    )
+    return {name: plain[name] for name, values in found.items() if all(v and v[:3] == values[0][:3] for v in values)}
+
+
+def _distances(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, float]:
+    """Collective. The largest relative distance of a rank from rank 0, for those where rounding cannot explain it."""
+    mine = []
+    for each in parameters.values():
+        first = broadcast_from(each.data, 0, group).to(torch.promote_types(each.dtype, torch.float32))
+        distance = float(((each.data - first).norm() / torch.maximum(first.norm(), each.data.norm())).nan_to_num())
+        rounding = max(ROUNDING, torch.finfo(each.dtype).eps) if each.is_floating_point() else ROUNDING
+        mine.append(distance if distance > rounding else 0)
+    largest = map(max, zip(*group.allgather_object(mine))) if parameters else ()
+    return {name: distance for name, distance in zip(parameters, largest) if distance}
+
+
+def _as_numbers(value: object) -> object:
+    """None for hyperparameters that may differ between equal replicas, such as devices and functions."""
+    if isinstance(value, (tuple, list)):
+        return tuple(map(_as_numbers, value))
+    if isinstance(value, torch.Tensor) and value.numel() == 1:
+        return value.item()
+    return float(value) if isinstance(value, (int, float)) else None
+
+
+@dataclass(eq=False)
+class Overwritten:
+    """A parameter that was replaced by rank 0's. The script may still broadcast it, even from another root."""
+
+    name: str
+    parameter: torch.Tensor
+    own: torch.Tensor | None  # on the host; None on rank 0
+    checksum: list[list[int]]  # of rank 0's value
+
+    def is_stored_in(self, tensor: torch.Tensor) -> bool:
+        return tensor.data_ptr() == self.parameter.data_ptr() and tensor.shape == self.parameter.shape
+
+    def own_value(self, tensor: torch.Tensor) -> torch.Tensor:
+        """What `tensor` would hold if it had not been overwritten."""
+        return self.own if self.own is not None and _checksums([tensor]) == self.checksum else tensor
+
+
+class Replicas:
+    def __init__(self, reducer: Reducer, named: Mapping[str, torch.Tensor], enabled: bool) -> None:
+        """Collective if enabled. Copies rank 0's weights now, because the first gradient must be computed with them."""
+        self.reducer, self.group, self.enabled = reducer, reducer.group, enabled and reducer.group.place.size > 1
+        self.due = self.steps = self.checked_steps = 0
+        self.rates = 0  # a hash of the learning rates since the last check
+        self.local = False  # a step has used gradients that were not averaged
+        self.known: set[str] = set()  # the parameters of earlier checks
+        self.overwritten: list[Overwritten] = []
+        frozen = {name: each for name, each in named.items() if not each.requires_grad}
+        for name, each in (
+            _differing_weights(self.group, {**frozen, **reducer.parameters}).items() if self.enabled else ()
+        ):
+            own = each.data.to("cpu", copy=True) if self.group.place.rank else None
+            each.data.copy_(broadcast_from(each.data, 0, self.group))
+            self.overwritten.append(Overwritten(name, each, own, _checksums([each])))
+        job().overwritten += self.overwritten
+
+    def _warn(self, text: str) -> None:
+        if self.group.place.rank == 0:
+            within = f" (ranks count within the process set {ranks})" if (ranks := self.group.parent_ranks) else ""
+            warnings.warn(f"{text}{within}. {OPT_OUT}", stacklevel=1)
+
+    def record_step(self, local: bool) -> None:
+        """Runs at every step, so it must not wait for a GPU."""
+        if self.enabled:
+            self.steps, self.local = self.steps + 1, self.local or local
+            rates = [group.get("lr") for group in self.reducer.optimizer.param_groups]
+            self.rates = hash((self.rates, *[each for each in rates if isinstance(each, (int, float))]))
+
+    def check(self) -> None:
+        """Collective, before an update."""
+        reductions, parameters = self.reducer.reductions, self.reducer.parameters
+        if not self.enabled or (reductions < self.due and parameters.keys() <= self.known):
+            return
+        first, self.due = self.due == 0, reductions + min(max(reductions, 1), LONGEST_INTERVAL)
+        if first:
+            self._report_overwritten()
+        if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
+            self.enabled = False  # local steps under skip_synchronize() separate the replicas on purpose
+            return
+        with torch.inference_mode(False), torch.no_grad():
+            distances = _distances(self.group, _differing_weights(self.group, parameters))
+            self._adopt_new([name for name in distances if name not in self.known])
+            if first and self._state_differs():
+                self._adopt_state()
+            if cause := self._cause({name: each for name, each in distances.items() if name in self.known}):
+                self.enabled = False
+                self._warn(f"the replicas are drifting apart at step {self.steps + 1}: {cause}")
+        self.known, self.checked_steps, self.rates = set(parameters), self.steps, 0
+
+    def _report_overwritten(self) -> None:
+        pending = job().overwritten
+        if names := [each.name for each in self.overwritten if each in pending]:
+            self._warn(
+                f"the ranks had different initial values of {listing(names)}, so all start from rank 0's; to copy "
+                "the buffers too, call lockstep.broadcast_parameters(model.state_dict())"
+            )
+        pending[:], self.overwritten = [each for each in pending if each not in self.overwritten], []
+
+    def _adopt_new(self, names: list[str]) -> None:
+        """These were loaded, materialised or added after the optimizer had been created."""
+        for name in names:
+            data = self.reducer.parameters[name].data
+            data.copy_(broadcast_from(data, 0, self.group))
+        if names:
+            self._warn(
+                f"the ranks computed their first gradients of {listing(names)} with different weights, and continue "
+                "with rank 0's; call lockstep.broadcast_parameters() after creating or loading weights"
+            )
+
+    def _state_differs(self) -> bool:
+        state = self.reducer.optimizer.state
+        values = [state[each] for each in self.reducer.parameters.values() if each in state]
+        sums = _checksums(filter(_is_plain, tensors_in(values)))
+        return not _all_equal(self.group, sums, "the comparison of optimizer state")
+
+    def _adopt_state(self) -> None:
+        """Typically, only rank 0 has loaded a checkpoint."""
+        if self.group.gather_integers(len(self.reducer.optimizer.state), "the comparison of optimizer state")[0]:
+            copy_optimizer_state(self.reducer.optimizer, 0, self.group)
+            self._warn(
+                "the ranks had different optimizer state, so all start from rank 0's; call "
+                "lockstep.broadcast_optimizer_state() after loading it, and load the LR scheduler on all ranks"
+            )
+
+    def _cause(self, distances: Mapping[str, float]) -> str:
+        """Collective. Empty if the replicas are equal, and will stay so."""
+        optimizer = self.reducer.optimizer
+        settings: dict[str, object] = {
+            f"{'the learning rate' if key == 'lr' else repr(key)} of parameter group {index}": _as_numbers(group[key])
+            for index, group in enumerate(optimizer.param_groups)
+            for key in sorted(optimizer.defaults.keys() & group.keys())
+        }
+        schedule = "give the LR scheduler the same input on all ranks, such as lockstep.allreduce(validation_loss)"
+        for what, values in _differing(self.group, settings).items():
+            other = next(index for index, each in enumerate(values) if repr(each) != repr(values[0]))
+            remedy = schedule if what.startswith("the learning rate") else "use the same value on all ranks"
+            return f"{what} is {values[0]} on rank 0, but {values[other]} on rank {other}; {remedy}"
+        if not distances:
+            return ""
+        effect = f"the weights differ by up to {100 * max(distances.values()):.2g} % in {listing(distances)}"
+        if not _all_equal(self.group, self.rates, "the comparison of learning rates"):
+            return f"{effect}, because the learning rates differed after step {self.checked_steps}; {schedule}"
+        outside = "changed outside the optimizer, such as by load_state_dict() on one rank or by Embedding(max_norm=)"
+        if self._state_differs():
+            return (
+                f"{effect}, and the optimizer state differs too; after loading a checkpoint, call "
+                "broadcast_parameters() and broadcast_optimizer_state(), and modify averaged gradients only in the "
+                "same way on all ranks"
+            )
+        return f"{effect}; probably they were {outside}; call lockstep.broadcast_parameters() after such a change"

@@ -1,0 +1,1 @@
+"""PyTorch models under `lockstep train`, `eval`, `predict` and `export`. Start with frontend.py."""

@@ -1,0 +1,267 @@
+"""Trial passes before training. They find the order of the gradients and what else a forward pass changes.
+
+All ranks run them on the same two microbatches, and so reach the same result. Their effects are undone, except for a
+data-dependent initialisation.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fnmatch
+from collections.abc import Callable
+from typing import Any, cast
+
+import torch
+from torch import nn
+
+from ..._base.library import LockstepError
+from ..._base.messages import listing, note, warn
+from ..._base.nested import on_one_device, same
+from ..objective import Loss
+from ..settings import Settings
+from ..state.buffers import StatePlan, unsupported_by_rule
+from ..state.variables import GLOBAL, Counter, ExtraState, Global, Variable
+from .denominators import denominators
+
+SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
+Snapshot = dict[Variable, torch.Tensor]
+
+
+def snapshot(variables: list[Variable]) -> Snapshot:
+    """Parameters are copied to the host, so that the trial passes need no more GPU memory than training."""
+
+    def copy(value: torch.Tensor) -> torch.Tensor:
+        return value.detach().to("cpu" if isinstance(value, nn.Parameter) else value.device, copy=True)
+
+    return {each: None if (value := each.get()) is None else copy(value) for each in variables}
+
+
+def restore(saved: Snapshot, variables: list[Variable]) -> None:
+    for variable in variables:
+        value, current = saved[variable], variable.get()
+        if value is not None and current is not None and value.shape == current.shape and not same(value, current):
+            variable.set(value)
+
+
+def nearly_same(first: torch.Tensor, second: torch.Tensor) -> bool:
+    first, second = on_one_device(first, second)
+    return bool(torch.equal(first, second) or torch.allclose(first, second, equal_nan=True))
+
+
+def user_name(variable: Variable) -> str:
+    return variable.name.removeprefix(GLOBAL)
+
+
+def is_batch_norm(variable: Variable) -> bool:
+    statistics = ("running_mean", "running_var", "num_batches_tracked")
+    return isinstance(variable.module, nn.modules.batchnorm._BatchNorm) and variable.key in statistics
+
+
+class Probe:
+    """`forward(i)` computes the training loss of example i. `stored` are the parameters that the trainer will own."""
+
+    def __init__(
+        self,
+        model: nn.Module,
+        everything: list[Variable],
+        stored: dict[nn.Parameter, str],
+        forward: Callable[[int], Loss],
+        settings: Settings,
+    ) -> None:
+        self.model, self.stored, self.forward, self.settings = model, stored, forward, settings
+        self.rules = [rule.rpartition("=")[::2] for rule in settings.buffers]
+        self.weights = [each for each in everything if each.in_place and each.get() in stored]
+        self.others = [each for each in everything if not (each.in_place and each.get() in stored)]
+        for pattern, kind in self.rules:
+            if kind not in ("mean", "first") or not fnmatch.filter(map(user_name, self.others), pattern):
+                message = f"model.torch.buffers: '{pattern}={kind}' is malformed or matches no buffer"
+                raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
+        self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
+        self.fired: list[nn.Parameter] = []
+        self.sparse: list[nn.Parameter] = []  # those with a sparse gradient
+        self.plan = StatePlan()
+        self.denominators: set[str] = set()  # those that training can read, which torch.compile may hide
+        self.accumulating: set[Variable] = set()  # a second pass on the same example changes them again
+        self._run()
+        tracked = {*self.plan.averaged, *self.plan.exact}
+        self.constants = [
+            each for each in self.others if each.persistent and each not in tracked and each.get() is not None
+        ]
+        accounted = {*tracked, *self.constants, *self.caches}
+        self.unsaved = [each for each in self.others if each not in accounted and not isinstance(each, Global)]
+
+    def _rule_for(self, variable: Variable) -> str:
+        return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(user_name(variable), pattern)), "")
+
+    def matters(self, variable: Variable) -> bool:
+        """Whether it may affect training, rather than hold a value for the log, and the user has not set its rule."""
+        if variable in self.frozen or isinstance(variable, ExtraState) or self._rule_for(variable):
+            return False
+        if isinstance(variable, Global) and not isinstance(variable.value, int):  # such as a time or a running loss
+            return False
+        return not variable.get().is_complex() and (variable.persistent or variable in self.accumulating)
+
+    def _run(self) -> None:
+        # An EMA teacher is about as large as its student. A frozen base model may be too large to copy.
+        affordable = sum(each.get().numel() for each in self.frozen) <= 2 * sum(each.numel() for each in self.stored)
+        watched = [each for each in self.others if affordable or each not in self.frozen or self._rule_for(each)]
+        watched = [each for each in watched if getattr(each.get(), "layout", torch.strided) == torch.strided]
+        start, flags = snapshot(watched + self.weights), self._flags()
+        self.loss = self._backward()
+        watched = [each for each in watched if not isinstance(each, Counter) or type(each.value) in (int, float)]
+        initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
+        self.initialises = initialises
+        weights = snapshot(self.weights) if initialises else start
+        first = snapshot(watched)
+        if perturb := bool(self.frozen) and affordable:
+            self._trial(1, [], weights, False)  # only an unperturbed pass can show that forward modifies weights
+            restore(first, watched)
+        repeated_loss, repeated = self._trial(0, watched, weights, perturb)
+        restore(first, watched)
+        _, varied = self._trial(1, watched, weights, perturb)
+        undone = []
+        for variable in watched:
+            history = start[variable], first[variable], repeated[variable], varied[variable]
+            if self._classify(variable, *history) and not (initialises and same(history[1], history[2])):
+                undone.append(variable)
+        self.caches = {each for each in watched if not each.persistent and not same(first[each], varied[each])}
+        steady = [each for each in watched if not each.persistent and each not in self.caches]
+        self._track_schedules([each for each in steady if first[each] is not None and same(start[each], first[each])])
+        restore(first, [*self.plan.averaged, *self.plan.exact])
+        again, _ = self._trial(0, [], weights, perturb)
+        self.repeatable = torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True)
+        restore(first, [*self.plan.averaged, *self.plan.exact])
+        restore(start, undone)
+
+    def _track_schedules(self, unchanged: list[Variable]) -> None:
+        """A module with a step counter may change its other numbers and non-persistent buffers only later."""
+        clocked = {each.module for each in self.plan.exact if each not in self.plan.idle and not is_batch_norm(each)}
+        untracked = [each for each in unchanged if each not in self.plan.exact and each not in self.plan.averaged]
+        small = [each for each in untracked if 0 < each.get().numel() <= SMALL]
+        self.plan.exact += [each for each in small if each.module in clocked]
+
+    def _flags(self) -> list[bool]:
+        return [value for each in self.model.modules() for value in vars(each).values() if isinstance(value, bool)]
+
+    def _backward(self) -> Loss:
+        def record(parameter: nn.Parameter) -> None:
+            self.fired.append(parameter)
+            if parameter.grad is not None and parameter.grad.is_sparse:
+                self.sparse.append(parameter)
+            parameter.grad = None
+
+        with contextlib.ExitStack() as hooks:
+            for parameter in self.stored:
+                if parameter.requires_grad:
+                    hooks.enter_context(parameter.register_post_accumulate_grad_hook(record))
+            loss = self.forward(0)
+            if self.fired:
+                raise backward_in_loss()
+            if loss.mean.requires_grad:
+                self._warn_of_outsiders(loss.mean)
+                self.denominators = set(denominators(loss.mean))
+                loss.mean.backward()
+        if not self.fired and loss.labels != 0:
+            hint = "compute it from the model's output, without detach(), item() or no_grad()"
+            raise LockstepError("the loss depends on no trainable parameter", hint)
+        return Loss(loss.mean.detach(), loss.labels)
+
+    def _warn_of_outsiders(self, loss: torch.Tensor) -> None:
+        pending: list[Any] = [loss.grad_fn]
+        seen = {None}
+        while pending:
+            if (node := pending.pop()) not in seen:
+                seen.add(node)
+                pending += [following for following, _ in node.next_functions]
+                leaf = getattr(node, "variable", None)
+                if isinstance(leaf, nn.Parameter) and leaf.numel() and leaf not in self.stored:
+                    note(
+                        "the loss uses parameters that are not registered in the module from model(): they are neither "
+                        "trained nor saved"
+                    )
+
+    def _trial(
+        self, example: int, watched: list[Variable], weights: Snapshot, perturb: bool
+    ) -> tuple[torch.Tensor, Snapshot]:
+        """Perturbing the weights reveals frozen parameters that follow them."""
+        for parameter in self.stored if perturb else ():
+            parameter.data.mul_(0.75).add_(0.01)
+        loss = self.forward(example).mean.detach()
+        if perturb:
+            restore(weights, self.weights)
+        elif modified := [each.name for each in self.weights if not nearly_same(weights[each], each.get())]:
+            message = f"the forward pass modifies {listing(modified)}, so replicas would diverge"
+            raise LockstepError(message, "use torch.nn.utils.parametrize, or make it a buffer")
+        return loss, snapshot(watched)
+
+    def _classify(
+        self, variable: Variable, start: torch.Tensor, first: torch.Tensor, repeated: torch.Tensor, varied: torch.Tensor
+    ) -> bool:
+        """Adds it to the plan, given its values before and after one pass, and after a second one on either example."""
+        if first is None or first.numel() == 0 or first.layout != torch.strided:
+            return False
+        if any(other is None or other.shape != first.shape for other in (repeated, varied)):
+            if variable.persistent:
+                hint = "give it a fixed shape, or register it with persistent=False if it is a cache"
+                raise LockstepError(f"the buffer '{variable.name}' changes its shape in the forward pass", hint)
+            return False
+        rule, follows_data = self._rule_for(variable), not same(repeated, varied)
+        moves = not same(first, repeated) or (follows_data and variable.persistent)
+        if not same(first, repeated):
+            self.accumulating.add(variable)
+        unsupported = self.settings.delayed or (self.settings.local_steps and follows_data)
+        if isinstance(variable, Global) and moves and unsupported:
+            warn(f"'{user_name(variable)}' changes in each pass, and sync.name '{self.settings.rule}' cannot save it")
+            return False
+        if is_batch_norm(variable) and first.is_floating_point() and rule != "first":
+            self.plan.averaged[variable] = cast(float, variable.module.momentum) or 1
+        elif variable.in_place and (
+            rule == "mean" or (moves and not rule and is_statistic(start, first, varied, follows_data))
+        ):
+            if not first.is_floating_point():
+                raise LockstepError(f"'{variable.name}' has type {first.dtype} and cannot be averaged", "use 'first'")
+            self.plan.averaged[variable] = 1
+        elif moves or rule or is_batch_norm(variable):
+            # Only a cumulative average reads the counter of a batch norm.
+            unread = is_batch_norm(variable) and not first.is_floating_point() and variable.module.momentum is not None
+            if not unread and unsupported:
+                raise unsupported_by_rule(variable, self.settings.rule)
+            self.plan.exact.append(variable)
+        elif variable.persistent and (
+            not same(start, first)
+            or isinstance(variable, ExtraState)
+            or (first.numel() <= SMALL and variable not in self.frozen)
+        ):
+            self.plan.exact.append(variable)
+            self.plan.idle.append(variable)
+        else:
+            return False
+        return True
+
+
+def is_statistic(start: torch.Tensor, first: torch.Tensor, second: torch.Tensor, follows_data: bool) -> bool:
+    """False for counters, for queues, which change other elements in each pass, and for what f32 cannot hold."""
+    start = first + 1 if start is None or start.shape != first.shape else start
+    if first.dtype not in (torch.float32, torch.bfloat16, torch.float16) or not (start + second).isfinite().all():
+        return False
+    if not follows_data:
+        return not same(second, second.round())
+    shifts = any(shifted(first, second, axis) for axis in range(first.ndim))
+    return bool(((start != first) & (first != second)).any()) and not shifts
+
+
+def shifted(first: torch.Tensor, second: torch.Tensor, axis: int) -> bool:
+    """Whether a slice from either end has moved elsewhere, as in a queue that is built with cat() or roll()."""
+    before, after = (each.movedim(axis, 0).reshape(each.shape[axis], -1) for each in (first, second))
+    return any(
+        not same(before[end], after[end])
+        and before[end].any()
+        and (before == before[end]).all(1).sum() == 1
+        and (after == before[end]).all(1).any()
+        for end in (0, -1)
+    )
+
+
+def backward_in_loss() -> LockstepError:
+    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/guides/own-loop.md)"
+    return LockstepError("calling backward() inside loss() or the model is not supported", hint)

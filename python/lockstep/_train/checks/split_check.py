@@ -1,0 +1,274 @@
+"""The split check: would the result depend on how a step's batch is divided among ranks and microbatches?
+
+It runs one batch whole and in two unequal parts. The weighted mean of the parts' gradients must equal the gradient of
+the whole, and likewise for the buffers that a pass changes. If it does not, other readings of the loss are tried on the
+same gradients (see Reading in _objective.py). _metrics/evaluation.py does the same for metrics.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import functools
+import math
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import torch
+from torch import nn
+
+from ..data.datasets import collate
+from ..._base.messages import as_error, finding, listing
+from ..._base.nested import map_leaves, same, tensors_in
+from ..objective import Reading, rows_of, scalar
+from ..seeds import seed_host
+from ..state.variables import Variable
+from .denominators import Denominator, denominators
+from .isolation import Isolation
+from .probe import Probe, is_batch_norm, restore, snapshot, user_name
+
+if TYPE_CHECKING:
+    from ..replica import Replica
+
+SKETCH = 2048  # elements of each gradient that are compared
+ROUNDING = 1e-4  # a smaller difference needs no correction
+DEPENDS = "depends on the microbatch size and the number of ranks"
+
+
+class Observation(NamedTuple):
+    """One pass."""
+
+    samples: int
+    rows: int  # of the batch's first tensor
+    value: float
+    returned_count: float | None
+    labels: float | None  # counted on the host
+    denominators: dict[str, Denominator]
+    gradient: torch.Tensor  # of `value`
+    buffers: dict[Variable, torch.Tensor]
+
+    def weighted(self, reading: Reading) -> tuple[float, float]:
+        """The factor that makes a mean of the value, and the weight of that mean."""
+        count = self.returned_count or 0
+        factor = (
+            1 / (count or math.inf) if reading.divisor == "count" else 1 / (self.rows or 1) if reading.divisor else 1
+        )
+        if reading.weight in self.denominators:
+            return factor, self.denominators[reading.weight].value
+        weights = {"samples": self.samples, "count": count, "labels": self.labels or 0}
+        return factor, weights.get(reading.weight, math.nan)
+
+
+def difference(reading: Reading, whole: Observation, parts: list[Observation]) -> float:
+    """Between the gradient of the whole and the one that the trainer would compute from the parts, relative."""
+    if reading.divisor == "count" and not whole.returned_count:
+        return math.inf  # it has a gradient, so it is no sum over no labels
+    terms = [(*each.weighted(reading), each.gradient) for each in parts]
+    total = sum(weight for _, weight, _ in terms)
+    expected = whole.weighted(reading)[0] * whole.gradient
+    if not total > 0 or any(weight < 0 for _, weight, _ in terms):
+        return math.inf
+    combined = sum(factor * weight / total * gradient for factor, weight, gradient in terms if weight)
+    return float(((combined - expected).norm() / expected.norm()).nan_to_num(math.inf, math.inf))
+
+
+def counts_labels(key: str, whole: Observation, part: Observation) -> bool:
+    """Whether a denominator depends on the labels, as class weights and masked labels make it do."""
+    denominator, other = whole.denominators[key], part.denominators.get(key)
+    uneven = other is not None and other.value * whole.samples != denominator.value * part.samples
+    return denominator.by_labels or (uneven and key.startswith("NllLoss"))
+
+
+def percent(fraction: float) -> str:
+    return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
+
+
+class SplitCheck:
+    def __init__(self, replica: Replica, probe: Probe, example: Any) -> None:
+        """`example` is a microbatch of HDF5 data; the samples of dataset() are read from all over the split."""
+        self.replica, self.objective, self.probe, self.example = replica, replica.objective, probe, example
+        self.name = self.objective.name
+        tracked = [*probe.plan.averaged, *probe.plan.exact]
+        self.start = snapshot(tracked)
+        self.compared = [each for each in tracked if probe.matters(each) and not is_batch_norm(each)]
+        halves = replica.precision in ("bf16", "f16") or any(each.dtype.itemsize == 2 for each in probe.stored)
+        self.tolerance = 0.1 if halves else 0.01
+
+    def run(self) -> None:
+        try:
+            batches = self._batches()
+            if not batches:
+                return finding("loss", "skipped", f"{self.name} was not checked: there is no batch to divide")
+            self.isolation = Isolation(self.replica.model, self.replica.device, batches[0][0].stop)
+            whole, *parts = (self._observe(*each) for each in batches)
+        except Exception as error:
+            reason = as_error(error).message.splitlines()[0]
+            return finding("loss", "skipped", f"{self.name} was not checked: on a batch of another size, {reason}")
+        finally:
+            restore(self.start, list(self.start))
+        self._check_loss(whole, parts)
+        if not self.isolation.random:
+            self._check_buffers(whole, parts)
+
+    def _batches(self) -> list[tuple[slice, Any]]:
+        """The whole and its parts."""
+        replica, loader = self.replica, self.replica.loader
+        samples = loader.datasets.spread(True, max(replica.microbatch, 2)) if loader else []
+        count = len(samples) if loader else rows_of(self.example)
+        if count < 2:
+            return []
+        cuts = slice(0, count), slice(0, max(count // 3, 1)), slice(max(count // 3, 1), count)
+
+        def collated(rows: slice, seed: int) -> Any:
+            seed_host(seed)
+            return collate(replica.script, copy.deepcopy(samples[rows]))
+
+        whole = collated(cuts[0], 0) if loader else self.example
+        # A collate() that pads must see the parts. One that draws masks or mixes samples would change them.
+        if loader and all(map(same, tensors_in(whole), tensors_in(collated(cuts[0], 1)))):
+            return [(rows, collated(rows, 0)) for rows in cuts]
+        if any(each.shape[:1] != (count,) for each in tensors_in(whole)):
+            return []
+
+        def part(rows: slice, leaf: Any) -> Any:
+            return leaf[rows].clone() if isinstance(leaf, torch.Tensor) else leaf
+
+        return [(rows, map_leaves(functools.partial(part, rows), whole)) for rows in cuts]
+
+    def _observe(self, rows: slice, data: Any) -> Observation:
+        replica, sketches = self.replica, dict[nn.Parameter, Any]()
+
+        def sketch(parameter: nn.Parameter) -> None:
+            assert parameter.grad is not None
+            gradient, parameter.grad = parameter.grad.to_dense(), None
+            stride = gradient.numel() // SKETCH | 1
+            sample = gradient.reshape(-1)[::stride].clone()
+            sample = torch.view_as_real(sample).flatten() if sample.is_complex() else sample
+            sketches[parameter] = sketches.get(parameter, 0) + sample.float() * math.sqrt(stride)
+
+        restore(self.start, list(self.start))
+        labels, length = self.objective.inspect(data), rows_of(data)
+        data = replica.uploader.upload(data) if replica.uploader else data
+        replica.seed(True, 0)
+        trainable = [each for each in self.probe.stored if each.requires_grad]
+        with contextlib.ExitStack() as stack:
+            for parameter in trainable:
+                stack.enter_context(parameter.register_post_accumulate_grad_hook(sketch))
+            stack.enter_context(self.isolation.of_rows(rows))
+            with replica.computing(True):
+                value, count = self.objective.evaluate_loss(data, True)
+                terms = {key: each._replace(value=float(each.value)) for key, each in denominators(value).items()}
+                scaled = value.float() * (1024 if replica.precision == "f16" else 1)
+            if scaled.requires_grad:
+                scaled.backward()
+        zeros = {each: len(range(0, each.numel(), each.numel() // SKETCH | 1)) for each in trainable}
+        gradient = [
+            sketches[each].cpu() if each in sketches else torch.zeros(size * (1 + each.is_complex()))
+            for each, size in zeros.items()
+        ]
+        buffers = {each: each.get().detach().to("cpu", torch.float64, copy=True) for each in self.compared}
+        count = None if count is None else scalar(count, "the count that loss() returned")
+        samples = rows.stop - rows.start
+        return Observation(samples, length, value.item(), count, labels, terms, torch.cat(gradient).double(), buffers)
+
+    def _readings(self, whole: Observation, parts: list[Observation], varying: list[str]) -> dict[Reading, str]:
+        """The alternatives to the declared reading, the more plausible first, each with its explanation."""
+        readings = {}
+        if whole.returned_count is not None:
+            if whole.returned_count > 1:
+                readings[Reading("count", "samples")] = (
+                    "returns a count that does not grow with the batch: weighting by samples"
+                )
+            readings[Reading("", "count")] = "returns a mean and a count instead of a sum and a count: not dividing it"
+            readings[Reading()] = "returns a mean and a second value that is not its count: ignoring that value"
+        else:
+            readings[Reading()] = "is a mean over samples: weighting the microbatches by samples instead of labels"
+        for key in varying if whole.returned_count is None else ():
+            per_sample = whole.denominators[key].value / whole.samples
+            text = "is a mean over labels or weights whose number varies: weighting the microbatches by that number"
+            readings[Reading("", key, per_sample)] = text
+        assert self.replica.plan
+        if all(each.rows == each.samples for each in (whole, *parts)):
+            text = "is a sum over samples: adding the microbatches of a step instead of averaging them"
+            readings[Reading("rows", "samples", self.replica.plan.global_batch)] = text
+        return readings
+
+    def _check_loss(self, whole: Observation, parts: list[Observation]) -> None:
+        declared = Reading("count", "count") if whole.returned_count is not None else Reading()
+        declared = Reading("", "labels") if whole.labels is not None else declared
+        varying = [
+            key
+            for key, each in whole.denominators.items()
+            if any(key in part.denominators and part.denominators[key].value != each.value for part in parts)
+        ]
+        readings = self._readings(whole, parts, varying)
+        if not 0 <= (whole.returned_count or 0) < math.inf:
+            return  # the first step reports it
+        errors = {each: difference(each, whole, parts) for each in (declared, *readings)}
+        if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
+            errors[declared], readings = min(errors.values()), {}
+        error, usable = errors[declared], bool(whole.gradient.isfinite().all() and whole.gradient.any())
+        usable = usable and not torch.equal(parts[0].gradient, parts[1].gradient)  # as from a penalty alone
+        comparable = usable and not self.isolation.random
+        bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1
+        fitting = [each for each in readings if errors[each] < bound]
+        # Rare classes or masked labels may be absent from this batch, and noise or rounding may hide their effect.
+        single = len({whole.denominators[key].value for key in varying}) == 1 and whole.returned_count is None
+        if not fitting and single and (not comparable or error <= self.tolerance):
+            fitting = [each for each in readings if each.needs_graph and counts_labels(each.weight, whole, parts[0])]
+        if fitting and not self._can_apply(fitting[0], errors[fitting[0]]):
+            problem = f"{self.name} {readings[fitting[0]].partition(':')[0]}, and so {DEPENDS}"
+            remedy = "return a mean, or a sum and a count"
+            finding("loss", "warning", f"{problem}: the gradient is off by {percent(error)}; {remedy}")
+        elif fitting:
+            self.objective.reading = fitting[0]
+            size = f"; the gradient would be off by {percent(error)}" if comparable and error > self.tolerance else ""
+            finding("loss", "corrected", f"{self.name} {readings[fitting[0]]}{size}")
+        elif error <= self.tolerance:
+            finding("loss", "ok", f"{self.name} gives the same gradient for a batch and for its parts")
+        elif not comparable:
+            reason = "it draws random numbers" if usable else "its gradient is constant or not finite"
+            finding("loss", "skipped", f"{self.name} was not checked: {reason}")
+        else:
+            problem = f"{self.name} {DEPENDS}: the gradients of a batch and of its parts differ by {percent(error)}"
+            finding("loss", "warning", f"{problem}; {self._remedy(whole, parts, varying)}")
+
+    def _can_apply(self, reading: Reading, error: float) -> bool:
+        if reading.needs_graph:
+            return reading.weight in self.probe.denominators
+        # Scaling a sum would also scale a penalty that is added to it, however small that is at first.
+        precise = self.replica.device.type == "cpu" and self.tolerance < 0.1
+        return reading.divisor != "rows" or error < (ROUNDING if precise else self.tolerance / 3)
+
+    def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
+        if self.isolation.asked_distributed:
+            return "torch.distributed is not initialised here: use lockstep.allgather(), rank() and size() instead"
+        if difference(Reading("rows"), whole, parts) < difference(Reading(), whole, parts) / 2:
+            return "a part of it is a sum over samples: return a mean"
+        shares = {
+            round(parts[0].weighted(Reading("", key))[1] / (whole.denominators[key].value or 1), 4) for key in varying
+        }
+        if len(shares) > 1:
+            return (
+                "its terms are means over different things: divide them all by one count, and return a sum and a count"
+            )
+        return "mask any padding; if it compares samples, as a contrastive loss does, gather them with lockstep.allgather()"
+
+    def _check_buffers(self, whole: Observation, parts: list[Observation]) -> None:
+        errors = {}
+        for variable in self.compared:
+            start, expected = self.start[variable].to("cpu", torch.float64), whole.buffers[variable]
+            if any(each.buffers[variable].shape != start.shape for each in (whole, *parts)):
+                continue
+            combined = parts[0].buffers[variable]  # the first microbatch of a step sets what cannot be averaged
+            if variable in self.probe.plan.averaged:
+                combined = sum((each.buffers[variable] * each.samples / whole.samples for each in parts), start * 0)
+            change = max(float((each - start).norm()) for each in (expected, combined))
+            error = float((combined - expected).norm())
+            if error > self.tolerance * change + 1e-6 * float(expected.norm()):
+                errors[user_name(variable)] = error / change
+        if errors:
+            problem = f"the state {listing(errors)} {DEPENDS}: its changes in a batch and in its parts differ by"
+            remedy = "update it from lockstep.allreduce() or allgather(), or accept that with model.torch.buffers"
+            finding("buffers", "warning", f"{problem} {percent(max(errors.values()))}; {remedy}")
+        elif self.compared:
+            finding("buffers", "ok", "the state of the model changes alike in a batch and in its parts")

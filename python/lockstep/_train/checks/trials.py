@@ -1,0 +1,52 @@
+"""What the trial passes have found, stored in the run directory so that a restart need not repeat them."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from pathlib import Path
+from typing import Any
+
+from ..recipe.script import Script, replacing
+
+FILE = "trials.json"
+
+
+def key_of(*facts: object) -> str:
+    return hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
+
+
+class Trials:
+    """Each section is valid for the code, the arguments and the further facts that it was stored with."""
+
+    def __init__(self, script: Script) -> None:
+        self.script = script
+        self.sections: dict[str, Any] = {}
+        path = Path(script.run, FILE)
+        if script.record and path.exists():
+            self.sections = json.loads(path.read_text())
+        # A run that was started without the checks continues as it began, and its checkpoints have no globals.
+        self.unchecked: bool = self.sections.setdefault("unchecked", bool(script.record))
+
+    def get(self, section: str, *facts: object) -> Any:
+        stored = self.sections.get(section, {})
+        return stored["value"] if stored.get("key") == self._key(facts) else None
+
+    def put(self, section: str, value: Any, *facts: object) -> None:
+        self.sections[section] = {"key": self._key(facts), "value": value}
+
+    def _key(self, facts: object) -> str:
+        return key_of(self.script.digest, self.script.task.args, facts)
+
+    def restore_progress(self, weights: str) -> None:
+        """Outside training, the task has the length of the run and the step of the checkpoint, if there is one."""
+        task = self.script.task
+        task.steps, task.steps_per_epoch = self.sections.get("length", (0, 0))
+        manifests = Path(weights, "manifest.json"), Path(weights, "checkpoints/latest/manifest.json")
+        manifest = next(filter(Path.is_file, manifests), None)
+        task.step = json.loads(manifest.read_text())["step"] if manifest else task.steps
+
+    def save(self, run: str) -> None:
+        self.sections["length"] = self.script.task.steps, self.script.task.steps_per_epoch
+        with replacing(Path(run, FILE)) as partial:
+            partial.write_text(json.dumps(self.sections) + "\n")

@@ -1,0 +1,146 @@
+"""The job that the user's file sees under the `lockstep` command, whose ranks belong to the trainer.
+
+The library matches every collective with those of the other ranks before it moves data. A rank that has failed gets no
+more callbacks, so it first calls a barrier that matches nothing. That releases the others, and they learn its error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import enum
+import os
+from collections.abc import Callable, Iterator
+from ctypes import byref, c_int, c_void_p
+from typing import Any
+
+from .._base.job import Job, Place, allgather_object, setting_list
+from .._base.library import COMMUNICATION, UNFIT, LockstepError, check, library
+
+COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter", "alltoall")
+
+
+class Mode(enum.Enum):
+    APART = enum.auto()  # ranks run independently, as in dataset(): rank() works, but collectives do not
+    ALONE = enum.auto()  # as rank 0 of 1, because ranks evaluate different numbers of microbatches
+    TOGETHER = enum.auto()  # all ranks run the same code, as in model()
+    TRAINING = enum.auto()  # likewise, in a training pass
+
+
+class PeerError(LockstepError):
+    """The error of another rank."""
+
+
+def read_place() -> Place:
+    values = [c_int(0) for _ in Place._fields]
+    library().lockstep_private_place(*map(byref, values))
+    place = Place(*(each.value for each in values))
+    return place if place.size > 1 else Place()
+
+
+def _on_one_rank(function: str, *arguments: Any) -> None:
+    if function == "allgather":
+        mine, everyone = arguments[0]._obj, ctypes.cast(arguments[1], c_void_p)
+        if mine.data != everyone.value:  # only objects; tensors are gathered in place
+            ctypes.memmove(everyone, mine.data, mine.count)
+
+
+class CommandJob(Job):
+    def __init__(self) -> None:
+        super().__init__(read_place(), os.getpid())
+        self.mode = Mode.APART
+        self.before_collective: Callable[[bytes], None] = lambda tag: None  # in a training pass
+        self.consulted = False  # the user's code has read the place
+        self.in_step = False  # every training callback ends with meet() or report()
+        self.failure: LockstepError | None = None  # once it is set, this rank no longer communicates
+        self.own_error: LockstepError | None = None
+
+    @contextlib.contextmanager
+    def running(self, mode: Mode) -> Iterator[None]:
+        before, self.mode = self.mode, mode
+        try:
+            yield
+        finally:
+            self.mode = before
+
+    def visible_place(self) -> Place:
+        if self.mode is Mode.APART:
+            self.consulted = True
+        return Place() if self.alone else self.place
+
+    @property
+    def alone(self) -> bool:
+        return self.mode is Mode.ALONE or self.place.size == 1
+
+    @property
+    def synchronises_norm(self) -> bool:
+        return self.mode is Mode.TRAINING and self.place.size > 1
+
+    @property
+    def defers(self) -> bool:
+        return False  # a pass must not leave work for a later one, in which the ranks may not run together
+
+    def require_subgroups(self) -> None:
+        hint = "use collectives on all ranks, or keep your own training loop and start it with `lockstep run`"
+        raise LockstepError("process sets are not available under `lockstep train`", hint)
+
+    def call(self, function: str, *arguments: Any) -> None:
+        if function not in (*COLLECTIVES, "comm_stream"):
+            hint = "use the plain optimizer: the command averages the gradients itself"
+            raise LockstepError("DistributedOptimizer is only for your own training loop", hint)
+        if self.mode is Mode.TRAINING and function in COLLECTIVES:
+            self.before_collective(arguments[-1] or b"")
+        if self.alone:
+            _on_one_rank(function, *arguments)
+        elif self.mode is Mode.APART:
+            hint = (
+                "call it in model(), the forward pass or loss(); dataset() needs no barrier, since rank 0 runs it first"
+            )
+            raise LockstepError("a collective was called where the ranks do not run together", hint)
+        else:
+            self._communicate(function, *arguments)
+
+    def _communicate(self, function: str, *arguments: object) -> None:
+        self.require_active()
+        if self.failure:
+            raise self.failure
+        try:
+            if not self.comm:
+                check(library().lockstep_private_connect(setting_list(self.settings), byref(self.comm)))
+            super().call(function, *arguments)
+        except LockstepError as error:
+            if error.status == COMMUNICATION:
+                self.failure = error
+            elif error.message.startswith("mismatched collectives"):
+                self.failure = self._cause_of(error)
+            raise self.failure or error from None
+
+    def _cause_of(self, mismatch: LockstepError) -> LockstepError:
+        """Collective, because all ranks see a mismatch."""
+        with self.running(Mode.TOGETHER):
+            errors = allgather_object(self.own_error)
+        for rank, error in enumerate(errors):
+            if error is not None:
+                status = COMMUNICATION if error.status == UNFIT else error.status  # this rank's node is not at fault
+                return PeerError(f"on rank {rank}: {error.message}", error.hint, status)
+        hint = "every rank must call the same collectives in each pass, whatever its microbatch contains"
+        return LockstepError(mismatch.message, hint)
+
+    def meet(self, where: str) -> None:
+        """Collective. Raises if a rank is in another collective. The trainer itself reports a rank that has failed."""
+        with contextlib.suppress(PeerError):
+            self._communicate("barrier", where.encode())
+
+    def report(self, error: LockstepError) -> None:
+        """Takes the place of this rank's next collective or meet()."""
+        self.own_error = LockstepError(error.message, error.hint, error.status)
+        with contextlib.suppress(LockstepError):
+            self._communicate("barrier", b"an error")
+        self.failure = self.failure or error
+
+    def disconnect(self) -> None:
+        """Does not wait for other ranks. After a communication error the job is aborted, so nothing is freed."""
+        broken = self.failure and self.failure.status == COMMUNICATION and not isinstance(self.failure, PeerError)
+        if self.comm and not broken:
+            library().lockstep_private_disconnect(self.comm)
+        self.comm = c_void_p()

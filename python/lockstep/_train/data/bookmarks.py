@@ -1,0 +1,88 @@
+"""Shortens the replay of a stream that has state_dict() and load_state_dict().
+
+Its reader saves the state in RUN/streams from time to time. These files are a cache, outside the checkpoints. A state
+often omits something, such as a shuffle buffer, so it is used only if it reproduces the samples that followed it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+import time
+from pathlib import Path
+from typing import Any
+
+from ..recipe.script import replacing
+from .cursor import Cursor
+from .samples import content_digest
+
+SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S = 1.0, 60.0  # it doubles after each bookmark
+KEPT = 16  # files per stream
+
+
+class Bookmarks:
+    def __init__(self, cursor: Cursor, name: str) -> None:
+        self.cursor, self.name = cursor, name
+        self.interval_s, self.saved_at = SHORTEST_INTERVAL_S, time.monotonic()
+
+    def block(self, number: int, size: int, wraps: bool, wanted: range, run: str) -> list[Any]:
+        """As Cursor.block(). The state lacks the samples with which `wraps` would complete an epoch."""
+        cursor, directory = self.cursor, Path(run, "streams", f"{self.name}-{size}")
+        if not run or wraps:
+            return cursor.block(number, size, wraps, wanted)
+        if number != cursor.blocks:
+            self._jump(directory, number, size)
+        due = time.monotonic() > self.saved_at + self.interval_s and number == cursor.blocks > 0 and not cursor.ahead
+        state = self._state() if due else None
+        items = cursor.block(number, size, wraps, wanted)
+        if state and (digest := content_digest(items)):
+            with contextlib.suppress(OSError):
+                save(directory, number, pickle.dumps((state, wanted, digest)))
+        return items
+
+    def _state(self) -> bytes | None:
+        cursor = self.cursor
+        self.interval_s, self.saved_at = min(2 * self.interval_s, LONGEST_INTERVAL_S), time.monotonic()
+        if not hasattr(cursor.iterable, "load_state_dict"):
+            return None
+        try:
+            random = cursor.random.states, cursor.random.entropy.drawn
+            return pickle.dumps((cursor.iterable.state_dict(), cursor.epoch, cursor.offset, random))
+        except Exception:  # replay needs no state
+            return None
+
+    def _jump(self, directory: Path, number: int, size: int) -> None:
+        """Moves the cursor past the latest bookmark before the block `number`, if that is a shortcut."""
+        cursor = self.cursor
+        start = cursor.blocks if cursor.blocks < number else 0
+        if not (useful := [each for each in numbers_in(directory) if start < each < number]):
+            return
+        with contextlib.suppress(Exception):
+            state, wanted, digest = pickle.loads((directory / str(useful[-1])).read_bytes())
+            own, epoch, offset, (states, drawn) = pickle.loads(state)
+            cursor.rewind()
+            with cursor.reading():
+                cursor.begin(epoch)
+                cursor.iterable.load_state_dict(own)
+                cursor.iterator = iter(cursor.iterable)
+            cursor.blocks, cursor.offset = useful[-1], offset
+            cursor.random.states, cursor.random.entropy.drawn = states, drawn
+            if content_digest(cursor.block(useful[-1], size, False, wanted)) == digest:
+                return
+        cursor.rewind()
+
+
+def numbers_in(directory: Path) -> list[int]:
+    return sorted(int(each.name) for each in directory.glob("*") if each.name.isdigit())
+
+
+def save(directory: Path, number: int, content: bytes) -> None:
+    """The last checkpoint may be of any age, so the files are thinned out, the older ones most."""
+    directory.mkdir(parents=True, exist_ok=True)
+    with replacing(directory / str(number)) as partial:
+        partial.write_bytes(content)
+    earlier = [0, *(each for each in numbers_in(directory) if each <= number)]
+    if len(earlier) > KEPT + 1:
+        inner = range(1, len(earlier) - 1)
+        closest = min(inner, key=lambda i: (earlier[i + 1] - earlier[i - 1]) / (number - earlier[i]))
+        (directory / str(earlier[closest])).unlink()

@@ -1,0 +1,169 @@
+"""Reads a sampler or a stream as a plain loop does: epoch after epoch, from the beginning.
+
+A *block* is the items that one step takes from it. Each block is a function of the seed and its number, so any process
+can reach it by replaying the earlier ones, and checkpoints hold no state of the reader.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import itertools
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import as_error
+from ..seeds import derive
+from .generators import RandomStates, find_generators, preserving, set_state, state_of
+
+
+def set_epoch(iterable: Any, epoch: int) -> None:
+    """BatchSampler and ChainDataset do not pass it on."""
+    if callable(method := getattr(iterable, "set_epoch", None)):
+        method(epoch)
+    attributes = getattr(iterable, "__dict__", {})
+    members = attributes.get("datasets")
+    for inner in [attributes.get("sampler"), *(members if isinstance(members, (list, tuple)) else ())]:
+        if inner is not None:
+            set_epoch(inner, epoch)
+
+
+def length_of(iterable: Any) -> int | None:
+    try:
+        return len(iterable)
+    except (TypeError, ValueError, NotImplementedError, OverflowError):
+        return None
+
+
+class Origin:
+    """Creates an iterable, the same each time. `function` is the user's, which may use generators in globals."""
+
+    def __init__(self, create: Callable[[], Any], function: Any) -> None:
+        self.create, self.function = create, function
+        self.shared = find_generators(function)
+        self.initial = list(map(state_of, self.shared))
+
+    def again(self, seed: int) -> tuple[Any, RandomStates]:
+        with preserving(self.shared):
+            for generator, state in zip(self.shared, self.initial):
+                set_state(generator, state)
+            iterable = self.create()
+            return iterable, self.states_for(iterable, seed)
+
+    def states_for(self, iterable: Any, seed: int) -> RandomStates:
+        return RandomStates(find_generators(iterable, self.function), seed)
+
+
+class Cursor:
+    """`iterable` is an unused result of `origin`, or None to create one when it is needed."""
+
+    def __init__(self, name: str, origin: Origin, seed: int, iterable: Any = None) -> None:
+        self.name, self.origin, self.seed = name, origin, seed
+        self.iterable, self.hint_if_empty = iterable, "check its path"
+        if iterable is not None:
+            self.random = origin.states_for(iterable, seed)
+        self._reset()
+
+    def _reset(self) -> None:
+        self.iterator: Iterator[Any] | None = None
+        self.ahead: collections.deque[Any] = collections.deque()  # read by peek(), and not yet taken
+        self.epoch = self.offset = 0  # of the next item
+        self.blocks = 0  # how many have been read
+        self.first_block: list[Any] = []  # of this epoch, if it may have to fill the last one
+        self.failure: LockstepError | None = None
+
+    def rewind(self) -> None:
+        """Iterating may have changed the iterable in any way, so it is replaced."""
+        self.iterable = None
+        self._reset()
+
+    @contextlib.contextmanager
+    def reading(self) -> Iterator[None]:
+        """An error recurs, because a generator that has raised one would seem to have reached its end."""
+        if self.failure:
+            raise self.failure
+        try:
+            if self.iterable is None:
+                self.iterable, self.random = self.origin.again(self.seed)
+            with self.random.active():
+                if self.iterator is None:
+                    self.begin(0)
+                yield
+        except Exception as error:
+            self.failure = as_error(error, DATA, f"reading {self.name} raised ")
+            raise self.failure from None
+
+    def begin(self, epoch: int) -> None:
+        """Call it, like items(), inside reading()."""
+        self.random.seed_globals(derive(self.seed, epoch))
+        set_epoch(self.iterable, epoch)
+        self.epoch, self.offset, self.first_block = epoch, 0, []
+        self.ahead.clear()
+        self.iterator = iter(self.iterable)
+
+    def _pull(self, count: int) -> Iterator[Any]:
+        """Never calls an iterator again that has ended, because some would start over."""
+        assert self.iterator is not None
+        for item in itertools.islice(self.iterator, count):
+            count -= 1
+            yield list(item) if type(item) is list else item  # a batch sampler may reuse its list
+        if count:
+            self.iterator = iter(())
+
+    def items(self, count: int) -> Iterator[Any]:
+        """Fewer at the end of the epoch."""
+        buffered = min(count, len(self.ahead))
+        for item in itertools.chain((self.ahead.popleft() for _ in range(buffered)), self._pull(count - buffered)):
+            self.offset += 1
+            yield item
+
+    def skip(self, count: int) -> None:
+        collections.deque(self.items(count), maxlen=0)
+
+    def peek(self, count: int) -> list[Any]:
+        """The first items of the first epoch, which the caller must not modify."""
+        if self.epoch or self.offset:
+            self.rewind()
+        if count > len(self.ahead):
+            with self.reading():
+                self.ahead += self._pull(count - len(self.ahead))
+        if not self.ahead:
+            raise LockstepError(f"{self.name} has no samples", self.hint_if_empty, DATA)
+        return list(itertools.islice(self.ahead, count))
+
+    def block(self, number: int, size: int, wraps: bool, wanted: range) -> list[Any]:
+        """Its items at the offsets `wanted`. The others are discarded at once, because they may fill much memory."""
+        if number < self.blocks - bool(self.failure):
+            self.rewind()
+        with self.reading():
+            while self.blocks < number:
+                self._next_block(size, wraps, range(0))
+            return self._next_block(size, wraps, wanted)
+
+    def _next_block(self, size: int, wraps: bool, wanted: range) -> list[Any]:
+        """The last items of an epoch are dropped or, with `wraps`, completed with its first ones."""
+        self.blocks += 1
+        for renewed in False, False, True:
+            start, kept = self.offset, []
+            for offset, item in enumerate(self.items(size)):
+                if wraps and start == 0:
+                    self.first_block.append(copy.deepcopy(item))
+                if offset in wanted:
+                    kept.append(item)
+            count = self.offset - start
+            if count == size:
+                return kept
+            if count and wraps:
+                missing = zip(range(count, size), itertools.cycle(self.first_block))
+                return kept + [copy.deepcopy(item) for offset, item in missing if offset in wanted]
+            if renewed or (count and start == 0):
+                break
+            if self.offset == 0:  # it wraps an iterator that the previous epoch has used up
+                self.iterable = self.origin.create()
+            self.begin(self.epoch + (self.offset > 0))
+        hint = "lower the batch size, or set data.tail to wrap" if count else self.hint_if_empty
+        raise LockstepError(
+            f"{self.name} has {count} samples in epoch {self.epoch}, but a step takes {size}", hint, DATA
+        )

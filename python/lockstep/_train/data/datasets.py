@@ -1,0 +1,312 @@
+"""Opens the training and the evaluation split, and reads microbatches of them.
+
+Rank 0 examines the data and makes all choices. It passes them as *facts* to the other ranks and the workers, and through
+the run directory to later commands.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import weakref
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from torch.utils.data import default_collate
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import as_error, listing, note, warn
+from ..._base.nested import same
+from ..recipe.script import Script
+from ..seeds import derive
+from .cursor import Cursor, Origin
+from .evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
+from .samplers import Order, defines_sampler, file_sampler
+from .samples import arrays_in, class_names, content_digest, count_classes, digest
+from .split import Split, evenly
+from .split import whole as whole
+from .streams import Lanes, StreamRequest, defines_stream, stream_grid
+
+LONGEST_STREAM = 100_000  # samples. An evaluation stream without a length that has more counts as endless.
+ENDLESS_SAMPLES = 1024  # how many of such a stream are evaluated by default
+
+loader_collate: weakref.WeakKeyDictionary[Script, Any] = weakref.WeakKeyDictionary()  # a DataLoader's collate_fn
+
+
+class Request(NamedTuple):
+    """Determines a microbatch completely."""
+
+    training: bool
+    position: int
+    epoch: int
+    indices: tuple[int, ...]
+
+
+@dataclass(frozen=True)
+class DataSettings:
+    """As trainer/external/torch_data.cpp sends them."""
+
+    workers: int
+    ranks: int  # according to the launcher, which may know only a lower bound
+    train_split: str
+    eval_split: str  # empty: not set
+    eval_samples: int  # that eval.microbatches allows; 0: all
+    batch: int  # batch.global or batch.per_rank
+    balanced: bool
+    wraps: bool  # data.tail
+    steps: int  # train.steps
+
+
+class Datasets:
+    """The training split at key True, and the evaluation split at key False. Streams look like map-style datasets."""
+
+    def __init__(self, script: Script, settings: DataSettings, needs_training: bool, recorded: dict[str, Any]) -> None:
+        """Opens nothing. `recorded` are the facts of the run that is resumed or evaluated."""
+        self.script, self.settings, self.needs_training, self.recorded = script, settings, needs_training, recorded
+        self.code, self.sharded = script.digest, defines_stream(script)
+        self.grid: tuple[int, ...] = tuple(recorded.get("grid") or (1, 1))
+        self.opened: dict[str, Split | LockstepError | None] = {}
+        self.used: dict[bool, Split] = {}
+        self.order: Order | None = None  # only in the rank, not in its workers
+        self.lanes: Lanes | None = None
+        self.repeatable = True  # whether a sample is the same each time that it is read at one position
+
+    @property
+    def splits(self) -> dict[bool, Any]:
+        return {training: split.dataset for training, split in self.used.items()}
+
+    @property
+    def names(self) -> dict[bool, str]:
+        return {training: split.name for training, split in self.used.items()}
+
+    def _create(self, name: str, training: bool) -> Split | None:
+        calls: list[tuple[Any, ...]] = [("dataset", name)] if self.script.defines("dataset") else []
+        if self.sharded and training:
+            calls = [("stream", name, 0, self.grid[0] * self.grid[1])]
+        elif self.sharded:
+            calls.append(("stream", name, 0, 1))
+        for call in calls:
+            try:
+                if (split := Split(self.script, call, training)).dataset is not None:
+                    return split
+            except Exception as error:
+                failure = as_error(error, DATA, f"{call[0]}('{name}') raised ")
+                if isinstance(error, (FileNotFoundError, KeyError, ValueError, AssertionError)):
+                    raise NoSuchSplit(failure.message, failure.hint, DATA) from None
+                raise failure from None
+        return None
+
+    def open(self, name: str) -> Any:
+        """A new instance of any split, or None."""
+        split = self._create(name, False)
+        return None if split is None else split.dataset
+
+    def _candidate(self, name: str) -> Split | None:
+        if name not in self.opened:
+            try:
+                self.opened[name] = self._create(name, False)
+            except LockstepError as error:
+                self.opened[name] = error
+        if isinstance(result := self.opened[name], LockstepError):
+            raise result
+        return result
+
+    def _open_training(self) -> None:
+        """A trained model does not need it, but opening it may set globals such as a vocabulary."""
+        if "" in self.opened:
+            return
+        self.opened[""] = None
+        with contextlib.nullcontext() if self.needs_training else contextlib.suppress(LockstepError):
+            if (split := self._create(name := self.settings.train_split, True)) is None:
+                message = f"{'stream' if self.sharded else 'dataset'}('{name}') returned None"
+                raise LockstepError(message, "return a dataset, or set data.split", DATA)
+            self.used[True] = split
+            if split.streamed:
+                split.dataset.size = split.dataset.length or ENDLESS_SAMPLES
+
+    def _known_choice(self) -> Choice | None:
+        if name := self.settings.eval_split:
+            return Choice("" if name == "none" else name)
+        if not self.recorded.get("guessed"):
+            return None
+        choice = Choice(*self.recorded["choice"])
+        if (choice.flaw or not choice.name) and self.recorded["code"] != self.code:
+            return None  # the new code may have a better split
+        self._open_passed_over(choice)
+        with contextlib.suppress(NoSuchSplit):
+            if not choice.name or self._candidate(choice.name):
+                return choice
+        warn(f"the run was evaluated on the split '{choice.name}', which no longer exists")
+        return None
+
+    def _open_passed_over(self, choice: Choice) -> None:
+        for name in choice.passed_over:
+            with contextlib.suppress(LockstepError):
+                self._candidate(name)
+
+    def open_likely(self, ranks: int) -> None:
+        """Opens the splits that will probably be used, without reading a sample."""
+        if self.sharded and not self.recorded.get("grid"):
+            self.grid = stream_grid(self.script, ranks, self.settings.workers)
+        self._open_training()
+        if (choice := self._known_choice()) is None:
+            first_that_opens(self._candidate)
+        elif choice.name:
+            self._candidate(choice.name)
+
+    def examine(self) -> dict[str, Any]:
+        """Returns the facts, and follows them. Call it after open_likely()."""
+        old_run = bool(self.script.record and not self.recorded)
+        choice = self._known_choice() or choose(self._candidate, self.used.get(True), old_run)
+        facts: dict[str, Any] = {"choice": choice, "guessed": not self.settings.eval_split, "code": self.code}
+        facts |= {"grid": self.grid if self.sharded else None, "own_seeds": [], "stream": None}
+        self.follow(facts)
+        if self.used[False].streamed:
+            facts["stream"] = self._measure_stream(choice)
+        for split in self.used.values():
+            with contextlib.suppress(LockstepError):
+                if split.generators and split.derives_seeds(split.spread(4)):
+                    facts["own_seeds"].append(split.name)
+        self.follow(facts)
+        return facts
+
+    def _measure_stream(self, choice: Choice) -> dict[str, Any]:
+        """How many samples of an evaluation stream are used. Counting reads them, so a restart reuses the result."""
+        split, wanted = self.used[False], self.settings.eval_samples
+        if self.settings.eval_split == "none":
+            return {"samples": len(split.spread(self.settings.batch)), "cut": False}
+        if split.dataset.length:
+            return {"samples": split.dataset.length, "cut": False}
+        held_out = choice.name and choice.flaw != TRAINING_DATA
+        limit = max(wanted, LONGEST_STREAM if held_out and not wanted else ENDLESS_SAMPLES)
+        key = [split.name, limit, wanted, self.code]
+        if self.needs_training and (earlier := self.recorded.get("stream")) and earlier.get("key") == key:
+            return dict(earlier)
+        with self.script.setting_up():
+            counted = split.dataset.count(limit + 1)
+        return {
+            "samples": counted if counted <= limit else wanted or ENDLESS_SAMPLES,
+            "cut": counted > limit,
+            "key": key,
+        }
+
+    def follow(self, facts: dict[str, Any]) -> None:
+        """Opens the splits that the facts name, unless they are open. Reads no sample."""
+        self.grid, choice = tuple(facts["grid"] or (1, 1)), Choice(*facts["choice"])
+        self._open_training()
+        self._open_passed_over(choice)
+        if False not in self.used:
+            if choice.name or True not in self.used:
+                split = self._candidate(choice.name or self.settings.train_split)
+            else:
+                split = self.used[True].twin(own_reader=self.settings.eval_split != "none")
+            if split is None:
+                raise LockstepError(f"dataset('{choice.name or 'test'}') returned None", "check eval.split", DATA)
+            self.used[False] = split
+        if facts["stream"]:
+            self.used[False].dataset.size = facts["stream"]["samples"]
+        for split in self.used.values():
+            split.generators = [] if split.name in facts["own_seeds"] else split.generators
+        loader_collate[self.script] = self.used[self.needs_training].collate
+        if self.needs_training and self.used[True].streamed:
+            key = digest([self.code, self.script.task.seed, repr(self.script.task.args), self.names[True], self.grid])
+            self.lanes = Lanes(self.grid[0], self.grid[1], self._cursor_for, self.settings.wraps, key)
+
+    def _cursor_for(self, index: int) -> Cursor:
+        first = self.used[True]
+        try:
+            split = Split(self.script, (*first.call[:2], index, *first.call[3:]), True) if index else first
+        except Exception as error:
+            raise as_error(error, DATA, f"{first.title} raised for index {index} ") from None
+        if not split.streamed:
+            raise LockstepError(f"{first.title} returned None for index {index}", "lower `streams`", DATA)
+        cursor: Cursor = split.dataset.cursor
+        if self.sharded:
+            cursor.name = f"stream {index} of {first.call[3]}"
+            cursor.hint_if_empty = "set `streams` in the file to at most the number of shards"
+        return cursor
+
+    def fill_task(self) -> str:
+        """Reads samples. Returns a digest of the start of a sampler or stream, which must be equal on all ranks."""
+        task, split = self.script.task, self.used[True]
+        if self.script.record.get("classes") != 0:  # model() of a run that began without them must not change
+            task.class_names, task.classes = class_names(whole(split.dataset)), count_classes(whole(split.dataset))
+        self.order = self._open_order(split)
+        indices = self.order.first_indices()[:4] if self.order else range(min(4, len(split.dataset)))
+        samples = split.inspect(indices)
+        self.repeatable = all(map(same, arrays_in(samples), arrays_in(split.inspect(indices))))
+        if not self.repeatable:
+            note(
+                "resume will not be exact, and ranks and workers may draw the same numbers: the dataset has state that "
+                "Lockstep cannot reset; use the generators of torch, NumPy or random, and create them in __init__"
+            )
+        self.script.bare_samples = hasattr(samples[0], "shape")
+        parts = samples[0] if isinstance(samples[0], (tuple, list)) else samples[:1]
+        task.input, task.target, *_ = [tuple(getattr(part, "shape", ())) for part in (*parts, None, None)]
+        if self.order:
+            return content_digest(self.order.first_indices())
+        return content_digest(samples) if split.streamed else ""
+
+    def _open_order(self, split: Split) -> Order | None:
+        script, own = self.script, defines_sampler(self.script)
+        if split.streamed:
+            if own:
+                raise LockstepError(f"sampler() cannot order {split.title}, which is iterable", "remove sampler()")
+            return None
+        if own:
+            origin = Origin(lambda: file_sampler(script, split.dataset), script.module.sampler)
+            sampler = origin.create()
+        elif split.loader is not None:
+            origin = Origin(lambda: Split(script, split.call, True).loader.batch_sampler, script.module.dataset)
+            sampler = split.loader.batch_sampler
+        if not (own or split.loader is not None) or sampler is None:
+            return None
+        with script.setting_up():
+            return Order(origin, sampler, len(split.dataset), script.task.seed, self.settings.wraps)
+
+    def check_classes(self) -> None:
+        """ImageFolder numbers the directories that it finds, so a missing one shifts all later labels."""
+        expected = self.script.record.get("class_names") or self.script.task.class_names
+        for split in self.used.values():
+            names = class_names(whole(split.dataset))
+            if expected and names != expected[: len(names)]:
+                message = f"{split.title} numbers its classes differently from the model's training data"
+                differing = sorted(set(names) ^ set(expected)) or names
+                raise LockstepError(f"{message}: {listing(differing)}", "give all splits the same classes", DATA)
+
+    def spread(self, training: bool, count: int) -> list[Any]:
+        """Samples from all over the split for a trial pass, the same on all ranks. There may be fewer than `count`.
+
+        A sampler restricts them to those that it draws first. A stream gives its first samples.
+        """
+        split = self.used[training]
+        if training and self.order:
+            drawn = self.order.first_indices()
+            return split.inspect([drawn[i] for i in evenly(len(drawn), count)])
+        return split.inspect(split.spread(count if training else min(count, len(split.dataset))), training)
+
+    def samples(self, request: Request) -> list[Any]:
+        return list(self.used[request.training].fetch(request.indices, *request[:3]))
+
+    def read(self, request: Request | StreamRequest) -> Any:
+        if isinstance(request, StreamRequest):
+            assert self.lanes
+            split, samples = self.used[True], self.lanes.samples(request)
+            split.seed(derive(self.script.task.seed, "sample", True, request.position))
+        else:
+            split = self.used[request.training]
+            samples = split.fetch(request.indices, *request[:3], collated=split.collate is not None)
+        return collate_with(split.collate, samples)
+
+
+def collate(script: Script, samples: list[Any]) -> Any:
+    return collate_with(
+        loader_collate.get(script) or (script.module.collate if script.defines("collate") else None), samples
+    )
+
+
+def collate_with(function: Any, samples: list[Any]) -> Any:
+    try:
+        return (function or default_collate)(samples)
+    except Exception as error:
+        hint = "" if function else "return tensors of one shape from the dataset, or define collate(samples)"
+        raise LockstepError(as_error(error, DATA, "collating samples raised ").message, hint, DATA) from None

@@ -1,0 +1,119 @@
+"""Guesses the evaluation split if eval.split does not name it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ..._base.library import DATA, LockstepError
+from .samples import arrays_in, digest, is_placeholder, label_of, read_same_files, uniform_value
+from .split import Split
+
+NAMES = ("test", "validation", "val", "valid")
+COMPARED = 32  # samples. Real labels are all equal with a probability of at most 2^-32 if no class has a majority.
+TRAINING_DATA, HIDDEN, SUSPECT = "is the training data", "has hidden labels", "seems to have no labels"
+
+
+class Choice(NamedTuple):
+    name: str  # empty: the training split stands in
+    flaw: str = ""
+    remark: str = ""  # for the log
+    passed_over: tuple[str, ...] = ()  # are opened by every process all the same, because that may extend a vocabulary
+
+
+def is_training_data(split: Split, training: Split) -> bool:
+    if split.streamed != training.streamed:
+        return False
+    if split.streamed:
+        if split.dataset.length != training.dataset.length or split.spread(COMPARED) != training.spread(COMPARED):
+            return False
+    elif len(split.dataset) != len(training.dataset):
+        return False
+    elif read_same_files(split.dataset, training.dataset):
+        return True
+    indices, inputs = split.spread(COMPARED // 2), set()
+    for index in indices:  # each with the same seed, so that augmentation does not hide it
+        ours, theirs = (each.inspect([index]) for each in (split, training))
+        if not digest(ours) or digest(ours) != digest(theirs):
+            return False
+        inputs.add(digest(arrays_in(ours)[:1] or ours))
+    # Inputs that depend on the seed rather than on the index are drawn anew for each split.
+    if split.streamed or len(inputs) == len(indices):
+        return True
+    return digest(split.inspect([indices[-1]], training=False)) == digest(ours)
+
+
+def label_flaw(split: Split, training: Split) -> str:
+    """Benchmarks hide their test labels behind one value, such as -1, or omit them."""
+    indices = split.spread(COMPARED)
+    values = (uniform_value(label_of(split.inspect([index])[0])) for index in indices)
+    if (value := next(values)) is None or any(other != value for other in values):
+        return ""
+    placeholder, trained = is_placeholder(value), []
+    for index in training.spread(COMPARED):
+        trained.append(uniform_value(label_of(training.inspect([index])[0])))
+        if placeholder and trained[-1] == value:
+            return ""
+    if placeholder:
+        return SUSPECT if value == "missing" else HIDDEN  # the file's loss() may need no labels
+    # A stream may be sorted by class.
+    return (
+        SUSPECT if len(indices) == COMPARED and not split.streamed and 2 * trained.count(value) <= len(trained) else ""
+    )
+
+
+def flaw_of(split: Split, training: Split | None) -> str:
+    try:
+        if training is None:
+            return ""
+        return TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
+    except LockstepError:  # it recurs when the sample is needed
+        return ""
+
+
+def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split | None, str]:
+    """Also returns why that is not the split 'test'."""
+    failures: list[LockstepError] = []
+    for name in NAMES:
+        try:
+            if split := open_split(name):
+                return split, failures[0].message.splitlines()[0] if failures else "there is no split 'test'"
+        except NoSuchSplit as error:
+            failures.append(error)
+    if failures:
+        hint = "set eval.split to the evaluation split, or return None if there is none"
+        raise LockstepError(failures[0].message, hint, DATA)
+    return None, ""
+
+
+class NoSuchSplit(LockstepError):
+    """An exception with which dataset() typically answers an unknown name."""
+
+
+def choose(open_split: Callable[[str], Split | None], training: Split | None, keep_first: bool) -> Choice:
+    """With `keep_first`, flaws are only reported: older runs were evaluated on the first split that opens."""
+    first, reason = first_that_opens(open_split)
+    if first is None:
+        return Choice("", remark="dataset() has no evaluation split: evaluating on the training data")
+    flaws = {first.name: flaw_of(first, training)}
+    if not flaws[first.name]:
+        return Choice(
+            first.name, "", "" if first.name == NAMES[0] else f"evaluating on the split '{first.name}': {reason}"
+        )
+    for name in () if keep_first else NAMES[NAMES.index(first.name) + 1 :]:
+        try:
+            if split := open_split(name):
+                flaws[name] = flaw_of(split, training)
+        except LockstepError:
+            continue
+        if split and not flaws[name]:
+            remark = f"evaluating on the split '{name}': '{first.name}' {flaws[first.name]}"
+            return Choice(name, "", remark, tuple(each for each, flaw in flaws.items() if flaw in (HIDDEN, SUSPECT)))
+    remedy = "set eval.split to a held-out split, or to none"
+    usable = [name for flaw in (SUSPECT, TRAINING_DATA) for name in flaws if keep_first or flaws[name] == flaw]
+    if not usable:
+        remark = f"the split '{first.name}' {HIDDEN}, so the training data is evaluated: {remedy}"
+        return Choice("", HIDDEN, remark, tuple(flaws))
+    name = usable[0]
+    passed_over = tuple(each for each, flaw in flaws.items() if flaw != TRAINING_DATA)
+    return Choice(name, flaws[name], f"the evaluation split '{name}' {flaws[name]}: {remedy}", passed_over)

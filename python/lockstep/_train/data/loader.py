@@ -1,0 +1,125 @@
+"""Provides the microbatches that the trainer asks for, from workers or from this process."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from concurrent.futures import Future
+from typing import Any
+
+from ..._base import abi
+from ..staging import HostBuffers
+from .datasets import Datasets, Request
+from .samplers import share
+from .streams import StreamRequest
+from .workers import Worker
+
+BATCH_STRIDE = 2**32  # between the positions, and so the seeds, of a batch sampler's consecutive batches
+
+
+def request_of(batch: abi.Batch) -> Request:
+    return Request(bool(batch.training), batch.position, batch.epoch, tuple(batch.indices[: batch.size]))
+
+
+class Loader:
+    """With a sampler or a stream, only the position and the size of a training request count."""
+
+    def __init__(self, datasets: Datasets, workers: list[Worker]) -> None:
+        self.datasets, self.workers = datasets, workers
+        self.turns = itertools.cycle(self.workers)
+        self.buffers = HostBuffers()  # replaced by pinned ones when the device is known
+        self.results: dict[Request, Future[Any]] = {}
+        self.microbatches = 1  # per step, over all ranks
+        self.own_microbatches = 1  # the most that this rank runs in a step
+        self.run = ""  # its directory
+        self.started = False  # earlier training requests are for trial passes
+
+    def start(self) -> None:
+        """Ends the trial passes."""
+        if not self.started and (self.datasets.order or self.datasets.lanes):
+            for key in list(self.results):
+                self.results.pop(key).cancel()
+            if self.workers and self.datasets.lanes:
+                self.datasets.splits[True].cursor.rewind()  # frees its shuffle buffer
+        self.started = True
+
+    def _resolve(self, request: Request) -> tuple[Request | StreamRequest, int | None]:
+        """What to read for it, and the result of size()."""
+        order, size = self.datasets.order, len(request.indices)
+        if not request.training or not (order or self.datasets.lanes):
+            return request, None
+        global_batch = size * self.microbatches
+        if order is None and self.started:
+            return StreamRequest(request.position, size, global_batch, size * self.own_microbatches, self.run), None
+        if order is None or not (self.started or order.batched):
+            first = order.first_indices() if order else range(request.position + size)
+            indices = (first[each % len(first)] for each in range(request.position, request.position + size))
+            return Request(True, request.position, 0, tuple(indices)), None
+        if self.started:
+            step, microbatch = divmod(request.position // size, self.microbatches)
+            epoch, batch = order.batch(step, global_batch)
+        else:
+            step, microbatch = request.position // size, 0
+            epoch, batch = 0, order.first_batch(step)
+        offsets = share(len(batch), microbatch, self.microbatches)
+        # An empty microbatch gets filler samples, two of them because batch norm rejects a single one.
+        own = batch[offsets.start : offsets.stop] or batch[:2]
+        if order.batched:
+            return Request(True, step * BATCH_STRIDE + offsets.start, epoch, tuple(own)), len(offsets)
+        return Request(True, request.position, epoch, tuple(own)), None
+
+    def _worker_for(self, request: Request | StreamRequest) -> Worker | None:
+        """A stream stays with one worker, which would otherwise have to read the samples of the others too."""
+        if not self.workers:
+            return None
+        if isinstance(request, StreamRequest):
+            return self.workers[request.position // request.global_batch % self.datasets.grid[1] % len(self.workers)]
+        if self.datasets.used[request.training].streamed:
+            return None if request.training else self.workers[-1]  # this process has the first training samples
+        return next(self.turns)
+
+    def prefetch(self, request: Request) -> None:
+        if self.workers and request not in self.results:
+            resolved, _ = self._resolve(request)
+            if worker := self._worker_for(resolved):
+                self.results[request] = worker.submit(resolved, self.buffers)
+
+    def wait(self, request: Request) -> None:
+        """Reads the microbatch for the next take(), and forgets earlier ones of its split."""
+        for key in list(self.results):
+            if key.training == request.training and key.position < request.position:
+                self.results.pop(key).cancel()
+        if request.training and self.datasets.order:
+            self.datasets.order.forget_before(request.position // (len(request.indices) * self.microbatches))
+        self._result(request).exception()
+
+    def peek(self, request: Request) -> Any:
+        """The object that take() will return. The caller must not modify it."""
+        return self._result(request).result()
+
+    def take(self, request: Request) -> Any:
+        """Never returns the same object twice, because loss() may modify it."""
+        result = self._result(request)
+        del self.results[request]
+        return result.result()
+
+    def size(self, request: Request) -> int | None:
+        """The number of samples in a microbatch that has been read, if that is not always what the trainer asks for.
+
+        0 means that it holds only filler samples, which must not count.
+        """
+        order = self.datasets.order
+        return self._resolve(request)[1] if order and order.batched else None
+
+    def _result(self, request: Request) -> Future[Any]:
+        self.prefetch(request)
+        if request not in self.results:
+            # Not on another thread: the dataset and the model share the global random number generators.
+            result = self.results[request] = Future()
+            script = self.datasets.script
+            try:
+                with script.setting_up() if script.moved else contextlib.nullcontext():
+                    result.set_result(self.datasets.read(self._resolve(request)[0]))
+            except BaseException as error:
+                result.set_exception(error)
+        return self.results[request]

@@ -1,0 +1,164 @@
+"""The order of the training split that sampler(dataset) or a DataLoader defines.
+
+A step takes the next global batch of indices, or the next batch of a batch sampler. Every rank runs the sampler.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import operator
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+import torch
+from torch.utils import data
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import as_error, note, warn
+from ..recipe.script import Script
+from ..seeds import derive
+from .cursor import Cursor, Origin, length_of, set_epoch
+from .generators import Entropy
+
+TRIAL_ITEMS = 1024  # of the first epoch: trial passes take their samples from them, and ranks compare them
+STATELESS = (data.SequentialSampler, data.RandomSampler, data.SubsetRandomSampler, data.WeightedRandomSampler)
+
+
+@contextlib.contextmanager
+def one_replica() -> Iterator[None]:
+    """Makes DistributedSampler yield the indices of all ranks. A global batch then has the same samples as in DDP."""
+    original = data.DistributedSampler.__init__
+
+    def initialise(
+        self: Any, dataset: Any, num_replicas: Any = None, rank: Any = None, *more: Any, **named: Any
+    ) -> None:
+        note("DistributedSampler is used with one replica, because Lockstep divides each batch among the ranks")
+        original(self, dataset, 1, 0, *more, **named)
+
+    setattr(data.DistributedSampler, "__init__", initialise)  # noqa: B010
+    try:
+        yield
+    finally:
+        setattr(data.DistributedSampler, "__init__", original)  # noqa: B010
+
+
+def call_hook(script: Script, name: str, *arguments: Any) -> Any:
+    """Calls a function of the file that creates data, so that the result is the same in every process."""
+    keys = (each for each in arguments if isinstance(each, (str, int)))
+    with one_replica(), Entropy(derive(script.task.seed, name, *keys)):
+        return script.call_with_task(name, *arguments)
+
+
+def defines_sampler(script: Script) -> bool:
+    """The name is also common for a function that draws from a generative model."""
+    if not script.defines("sampler") or isinstance(script.module.sampler, torch.nn.Module):
+        return False
+    parameters = list(inspect.signature(script.module.sampler).parameters.values())
+    required = [each.name for each in parameters[1:] if each.default is each.empty and each.kind < each.VAR_POSITIONAL]
+    takes_data = parameters and re.search(r"data|set|split|source|train|^(_|d|ds|items|samples)$", parameters[0].name)
+    if takes_data and required in ([], ["task"], ["epoch"]):
+        return True
+    warn("sampler() is not used: to order the training split, define it as sampler(dataset) or sampler(dataset, task)")
+    return False
+
+
+class Renewed:
+    """Calls `create(epoch)` for each epoch."""
+
+    def __init__(self, create: Callable[[int], Iterable[Any]]) -> None:
+        self.create, self.epoch = create, 0
+
+    def set_epoch(self, epoch: int) -> None:
+        self.epoch = epoch
+
+    def __iter__(self) -> Iterator[Any]:
+        with one_replica():
+            sampler = self.create(self.epoch)
+        set_epoch(sampler, self.epoch)
+        return iter(sampler)
+
+
+def file_sampler(script: Script, dataset: Any) -> Any:
+    function = script.module.sampler
+    second = [*inspect.signature(function).parameters.values()][1:2]
+    if second and second[0].name == "epoch":
+        return Renewed(lambda epoch: function(dataset, epoch))
+    try:
+        sampler = call_hook(script, "sampler", dataset)
+    except Exception as error:
+        raise as_error(error, DATA, "sampler() raised ") from None
+    if isinstance(sampler, Iterator):
+        return Renewed(lambda _: script.task.given_to(function, 1)(dataset))
+    if sampler is not None and not isinstance(sampler, Iterable):
+        hint = "return a torch.utils.data.Sampler, or any iterable of indices or of lists of indices"
+        raise LockstepError(f"sampler() returned {type(sampler).__name__}, which is not iterable", hint)
+    return sampler
+
+
+def as_index(item: Any) -> Any:
+    """A dataset may have other keys than integers."""
+    try:
+        return operator.index(item)
+    except TypeError:
+        return item
+
+
+def is_stateless(sampler: Any) -> bool:
+    """Whether all epochs are known to have the same length, and to be independent of earlier ones."""
+    if type(sampler) is data.BatchSampler:
+        return is_stateless(sampler.sampler)
+    known = type(sampler) in (*STATELESS, data.DistributedSampler, list, tuple, range, torch.Tensor)
+    return known and getattr(sampler, "generator", None) is None
+
+
+class Order:
+    def __init__(self, origin: Origin, sampler: Any, samples: int, seed: int, wraps: bool) -> None:
+        """`samples` is the length of the dataset."""
+        self.cursor, self.wraps = Cursor("the sampler", origin, derive(seed, "sampler"), sampler), wraps
+        self.stateless = is_stateless(sampler)
+        self.length = length_of(sampler)  # of the first epoch, in items; None: endless
+        self.first = self.cursor.peek(TRIAL_ITEMS)
+        self.batched = isinstance(self.first[0], (list, tuple, range)) or getattr(self.first[0], "ndim", 0) == 1
+        if self.length is None or self.length >= 2**53:
+            limit = 4 * samples // (max(len(self.first[0]), 1) if self.batched else 1) + 10 * TRIAL_ITEMS
+            counted = len(self.cursor.peek(limit))
+            self.length = counted if counted < limit else None
+        self.recent: dict[int, tuple[int, list[Any]]] = {}  # by step, because prefetching runs ahead
+
+    def first_indices(self) -> list[Any]:
+        return [as_index(index) for item in self.first for index in (item if self.batched else [item])]
+
+    def first_batch(self, step: int) -> list[Any]:
+        """For a trial pass with a batch sampler."""
+        return list(map(as_index, self.first[step % len(self.first)]))
+
+    def batch(self, step: int, global_batch: int) -> tuple[int, list[Any]]:
+        """Returns the step's epoch and indices."""
+        if step not in self.recent:
+            size = 1 if self.batched else global_batch
+            self._skip_epochs(step, size)
+            items = self.cursor.block(step, size, self.wraps, range(size))
+            indices = list(map(as_index, items[0] if self.batched else items))
+            if not indices:
+                raise LockstepError(f"the sampler's batch for step {step} is empty", "leave it out", DATA)
+            self.recent[step] = self.cursor.epoch, indices
+        return self.recent[step]
+
+    def forget_before(self, step: int) -> None:
+        self.recent = {each: batch for each, batch in self.recent.items() if each >= step}
+
+    def _skip_epochs(self, step: int, size: int) -> None:
+        if not (self.stateless and self.length):
+            return
+        steps = max(-(-self.length // size) if self.wraps else self.length // size, 1)
+        if step // steps > self.cursor.epoch or step < self.cursor.blocks:
+            with self.cursor.reading():
+                self.cursor.begin(step // steps)
+            self.cursor.blocks = step - step % steps
+
+
+def share(samples: int, microbatch: int, microbatches: int) -> range:
+    """The offsets of a microbatch in a batch of any size. The first one is never empty."""
+    return range(*(-(-each * samples // microbatches) for each in (microbatch, microbatch + 1)))

@@ -1,0 +1,139 @@
+"""What can be learned from samples and from the attributes of a dataset: identity, labels and classes."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import hashlib
+import io
+import numbers
+import operator
+import os
+import pickle
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+from torch.utils.data import ConcatDataset, Subset, TensorDataset
+
+from ..._base.nested import map_leaves, tensors_in
+
+LABEL_KEYS = ("label", "labels", "target", "targets", "y", "cls")
+
+
+def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
+    """Tensors and numeric NumPy arrays."""
+
+    def convert(leaf: Any) -> Any:
+        numeric = type(leaf).__module__ == "numpy" and getattr(getattr(leaf, "dtype", None), "kind", "O") in "fiu"
+        return torch.as_tensor(leaf.astype("float32", order="C")) if numeric else leaf
+
+    return tensors_in(map_leaves(convert, samples))
+
+
+def digest(value: Any) -> str:
+    """Equal for equal contents, in any process. Empty if the value cannot be pickled."""
+
+    class Pickler(pickle.Pickler):
+        def persistent_id(self, item: Any) -> Any:
+            if not isinstance(item, torch.Tensor):
+                return None
+            dense = item.detach().to_dense().cpu().clone(memory_format=torch.contiguous_format)
+            content = ctypes.string_at(dense.data_ptr(), dense.nbytes) if dense.numel() else b""
+            return f"{item.dtype} {list(item.shape)} {hashlib.sha256(content).hexdigest()}"
+
+    pickler = Pickler(file := io.BytesIO(), 4)
+    pickler.fast = True  # or the result would depend on which objects are identical
+    try:
+        pickler.dump(value)
+    except Exception:
+        return ""
+    return hashlib.sha256(file.getbuffer()).hexdigest()[:16]
+
+
+def content_digest(samples: list[Any]) -> str:
+    """If there are arrays, it ignores the rest, such as the path of a local copy."""
+    return digest(arrays_in(samples) or samples)
+
+
+def label_of(sample: Any) -> Any:
+    """None if it has none."""
+    if isinstance(sample, Mapping):
+        return next((sample[key] for key in LABEL_KEYS if key in sample), None)
+    return sample[1] if isinstance(sample, (tuple, list)) and len(sample) > 1 else getattr(sample, "y", None)
+
+
+def uniform_value(label: Any) -> str | None:
+    """The value that all its elements have, as text in which NaN equals NaN. None if they differ."""
+    if label is None or isinstance(label, str):
+        return f"'{label}'" if label else "missing"
+    with contextlib.suppress(Exception):
+        values = torch.as_tensor(label.copy() if type(label).__module__ == "numpy" else label).flatten()
+        if values.numel() == 0:
+            return "missing"
+        if bool(values.isnan().all() or (values == values[0]).all()):
+            return f"{float(values[0]):g}"
+    return None
+
+
+def is_placeholder(value: str) -> bool:
+    return value in ("missing", "nan") or value.startswith("-")
+
+
+def read_same_files(first: Any, second: Any) -> bool:
+    """Recognises the same data under other transforms."""
+    if isinstance(first, Subset) and isinstance(second, Subset):
+        return digest(first.indices) == digest(second.indices) and read_same_files(first.dataset, second.dataset)
+    if type(first) is not type(second):
+        return False
+    ours, theirs = (getattr(each, "__dict__", {}) for each in (first, second))
+    if any(kind.__module__.startswith("torchvision.") for kind in type(first).__mro__) and "data" in ours:
+        return hasattr(ours["data"], "shape") and digest(ours["data"][:64]) == digest(theirs["data"][:64])
+    for name, entries in ours.items():
+        if isinstance(entries, list) and len(entries) == len(first) > 1:
+            paths = [each[0] if isinstance(each, tuple) and each else each for each in (entries[0], entries[-1])]
+            if all(isinstance(each, (str, os.PathLike)) and os.path.isfile(each) for each in paths):
+                return paths[0] != paths[1] and digest(entries) == digest(theirs.get(name)) != ""
+    return False
+
+
+def class_names(dataset: Any) -> list[str]:
+    """From `classes`, or from the only ClassLabel of a Hugging Face dataset."""
+    names = getattr(dataset, "classes", None)
+    if names is None and isinstance(features := getattr(dataset, "features", None), Mapping):
+        for columns in features.values(), [getattr(each, "feature", None) for each in features.values()]:
+            if labels := [each for each in columns if type(each).__name__ == "ClassLabel"]:
+                names = getattr(labels[0], "names", None) if len(labels) == 1 else None
+                break
+    return [str(name) for name in names] if isinstance(names, (list, tuple)) else []
+
+
+def count_classes(dataset: Any) -> int:
+    """From the names of the classes, or from labels that cost nothing to read."""
+    while isinstance(dataset, Subset):
+        dataset = dataset.dataset
+    if names := class_names(dataset):
+        return len(names)
+    if getattr(getattr(dataset, "classes", None), "ndim", 0) == 1:
+        return len(set(dataset.classes.tolist()))
+    if isinstance(dataset, ConcatDataset):
+        counts = [count_classes(each) for each in dataset.datasets]
+        return max(counts) if all(counts) else 0
+    if isinstance(dataset, TensorDataset) and len(dataset.tensors) == 2:
+        labels = dataset.tensors[1]
+        return int(labels.max()) + 1 if labels.dtype in (torch.int64, torch.int32, torch.uint8) else 0
+    if isinstance(dataset, list):
+        with contextlib.suppress(TypeError, ValueError):
+            return max(operator.index(label) for _, label in dataset) + 1 if isinstance(dataset[0], tuple) else 0
+    return next(filter(None, (count_stored_labels(dataset, name) for name in ("targets", "labels"))), 0)
+
+
+def count_stored_labels(dataset: Any, name: str) -> int:
+    """They count only if they include 0, because otherwise __getitem__ probably renumbers them."""
+    labels = getattr(dataset, "__dict__", {}).get(name)
+    values = labels.tolist() if getattr(labels, "ndim", 0) == 1 and labels is not None else labels
+    if not isinstance(values, (list, tuple)) or not all(
+        issubclass(each, numbers.Integral) for each in set(map(type, values))
+    ):
+        return 0
+    return int(max(values)) + 1 if 0 in values else 0

@@ -1,0 +1,228 @@
+"""The requests of trainer/external/torch_data.cpp: opens the file's data, and describes its splits."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import chosen, finding, note, recipe, warn
+from ..recipe.script import Script, replacing
+from ..task import Plan
+from .datasets import Datasets, DataSettings
+from .evaluation_split import Choice
+from .loader import Loader
+from .samplers import defines_sampler
+from .streams import defines_stream
+from .workers import Supervisor
+
+RECORD = "data.json"  # in the run directory: the facts of Datasets
+
+
+class Data:
+    def __init__(self, script: Script, purpose: str, **settings: Any) -> None:
+        """Runs before MPI starts. Several ranks open the data later, in turns."""
+        self.script, self.purpose, self.settings = script, purpose, DataSettings(**settings)
+        self.defined = script.defines("dataset") or defines_stream(script)
+        self.failure = LockstepError("the file defines no dataset()")
+        self.facts: dict[str, Any] = {}
+        self._loader: Loader | None = None
+        self._supervisor: Supervisor | None = None
+        self._pending = self.defined and purpose != "check"  # not opened yet
+        if not self.defined:
+            self._check_hooks_without_dataset()
+        if not self._pending:
+            return
+        record = Path(script.run, RECORD)
+        self.recorded: dict[str, Any] = json.loads(record.read_text()) if script.record and record.exists() else {}
+        self.datasets = Datasets(script, self.settings, purpose == "train" or not script.record, self.recorded)
+        try:
+            if self.settings.ranks == 1 or purpose == "infer":
+                self.datasets.open_likely(1)
+                self._fork()
+                self.open(None, 1, workers=True)
+            else:
+                self._fork()
+        except BaseException as error:
+            self.close()
+            if not (isinstance(error, LockstepError) and purpose == "infer" and script.record):
+                raise
+            self.failure, self._pending = error, False
+
+    def _check_hooks_without_dataset(self) -> None:
+        if self.script.defines("collate"):
+            raise LockstepError("the file defines collate() but no dataset()", "transform HDF5 batches in loss()")
+        if defines_sampler(self.script):
+            warn("sampler() has no effect without dataset(): the HDF5 loader visits each sample once per epoch")
+        if self.settings.workers:
+            note("model.torch.workers has no effect without dataset(): data.threads applies to the HDF5 loader")
+
+    def _fork(self) -> None:
+        # Only a worker can stay in the run's working directory.
+        if self.purpose != "infer" and (count := max(self.settings.workers, self.script.moved)):
+            self._supervisor, self._waiting = Supervisor(self.datasets, count), True
+
+    def open(self, facts: dict[str, Any] | None, ranks: int, workers: bool) -> dict[str, Any]:
+        """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0 has no `facts`."""
+        supervisor = self._supervisor if workers and self._supervisor and self._waiting else None
+        if self._pending and facts is None:
+            self.datasets.open_likely(ranks)
+        self.facts = self.facts or facts or self.datasets.examine()
+        if supervisor:
+            self._waiting = False
+            supervisor.start(self.facts)
+        if self._pending:
+            self._pending = False
+            self.datasets.follow(self.facts)
+            if self.datasets.needs_training:
+                self._compare_start(self.datasets.fill_task())
+            self.datasets.check_classes()
+            self._loader = Loader(self.datasets, self._supervisor.workers if self._supervisor else [])
+            self._report()
+        if supervisor:
+            supervisor.wait()
+        return self.facts
+
+    def _compare_start(self, digest: str) -> None:
+        """Compares how the sampler or stream begins with rank 0, and with the start of the run."""
+        what = "the sampler" if self.datasets.order else self.datasets.used[True].title
+        cause = "make it independent of the rank, the process ID and the time, and seed generators in globals"
+        if self.facts.setdefault("start", digest) != digest:
+            if not self.datasets.sharded:
+                hint = f"{cause}: Lockstep shards it" + ("; or define stream()" if self.datasets.lanes else "")
+                raise LockstepError(f"{what} yields other samples on this rank than on rank 0", hint, DATA)
+            self.datasets.repeatable = False
+        if digest and self.recorded.get("start", digest) != digest:
+            self.datasets.repeatable = False
+            warn(
+                f"resume is not exact: {what} begins differently than it did before; unless you have changed it, {cause}"
+            )
+
+    def _report(self) -> None:
+        datasets, choice, stream = self.datasets, Choice(*self.facts["choice"]), self.facts["stream"]
+        title = datasets.used[False].title
+        recipe["split"] = (
+            "none" if self.settings.eval_split == "none" else chosen(title) if self.facts["guessed"] else title
+        )
+        if choice.flaw:
+            finding("evaluation split", "warning", choice.remark)
+        elif choice.remark:
+            note(choice.remark)
+        if stream and stream["cut"] and not self.settings.eval_samples:
+            remedy = "give it a __len__, or set eval.microbatches"
+            note(f"{title} seems endless, so its first {stream['samples']} samples are evaluated: {remedy}")
+        if self.purpose != "train":
+            return
+        if datasets.order and datasets.order.batched:
+            note(
+                "each batch of the sampler is the global batch of one step; the batch settings only give the number of "
+                "microbatches, and the logged sample counts are nominal"
+            )
+        if datasets.sharded:
+            lanes, turns = datasets.grid
+            note(
+                f"training reads {lanes * turns} streams; `streams = {lanes}, {turns}` repeats this order in a new run"
+            )
+        elif datasets.lanes and max(self.settings.ranks, self.settings.workers) > 1:
+            note("one process of each rank reads the whole stream; to shard it, define stream(split, index, count)")
+
+    @property
+    def loader(self) -> Loader | None:
+        """None if the file has no data, or if a trained model predicts without it."""
+        if self._pending:  # a command in which one rank inspects the data needs no workers
+            self.close()
+            self.open(None, self.settings.ranks, workers=False)
+        return self._loader
+
+    def split(self, training: bool) -> dict[str, Any]:
+        loader, datasets = self.loader, self.datasets
+        assert loader
+        split, order = datasets.used[training], datasets.order if training else None
+        streamed = training and split.streamed
+        readers = (
+            min(len(loader.workers), datasets.grid[1] if training else 1) if split.streamed else len(loader.workers)
+        )
+        return {
+            "name": split.title,
+            "samples": (order and order.length) or len(split.dataset),
+            "prefetch": 2 * readers,
+            "prefetches_steps": streamed,
+            "own_order": streamed or bool(order),
+            "own_epochs": training and (self._epoch_length() is None or bool(order and order.batched)),
+            "whole_batches_of": 0 if training else self._whole_batches_of(),
+        }
+
+    def _epoch_length(self) -> int | None:
+        """In samples, or in batches of a batch sampler. None: unknown."""
+        datasets = self.datasets
+        if datasets.order:
+            return datasets.order.length
+        if datasets.lanes:
+            return None if datasets.sharded else datasets.splits[True].length
+        return len(datasets.splits[True])
+
+    def _whole_batches_of(self) -> int:
+        """If the training split stands in, its partial batch is left out as in training: loss() may not accept it."""
+        order = self.datasets.order
+        if Choice(*self.facts["choice"]).name or self.settings.wraps:
+            return 0
+        if order and order.batched and not getattr(order.cursor.iterable, "drop_last", False):
+            return 0
+        return (
+            int(self.recorded.get("whole_batches_of", self.settings.batch))
+            if self.purpose != "train"
+            else self.settings.batch
+        )
+
+    def steps_per_epoch(self, microbatch: int, microbatches: int) -> int:
+        """A run whose epochs have no known length counts as one epoch."""
+        assert self._loader
+        datasets, length, batch = self.datasets, self._epoch_length(), microbatch * microbatches
+        self._loader.microbatches = microbatches
+        self.facts["whole_batches_of"] = batch if self._whole_batches_of() else 0
+        if datasets.grid[0] > batch:
+            message = f"each step reads from {datasets.grid[0]} streams, but the global batch has only {batch} samples"
+            raise LockstepError(message, "raise the batch size, or lower `streams` in a new run")
+        if datasets.lanes and (own := datasets.used[True].loader) is not None and own.batch_size != batch:
+            warn(f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch is {batch} samples")
+        if length is None and not self.settings.steps:
+            what = "the sampler" if datasets.order else datasets.used[True].title
+            hint = "set train.steps, and train.epochs to 0" + ("" if datasets.sharded else "; or give it a __len__")
+            raise LockstepError(f"{what} has no length, so train.epochs cannot be counted", hint)
+        if length is None or (datasets.order and datasets.order.batched):
+            return length or self.settings.steps
+        return -(-length // batch) if self.settings.wraps else length // batch
+
+    def set_plan(self, plan: Plan) -> None:
+        """Called in training, after split() and before the first microbatch is read."""
+        if self._loader:
+            self._loader.microbatches = plan.microbatches
+            self._loader.own_microbatches = plan.microbatches if self.settings.balanced else plan.count
+
+    def seek(self, step: int) -> None:
+        """Training continues at this step."""
+        assert self._loader
+        datasets, first = self.datasets, not self._loader.started
+        self._loader.start()
+        if first and step and datasets.lanes:
+            saves = hasattr(datasets.splits[True].dataset, "load_state_dict") and not self.settings.wraps
+            start = "its last state_dict() that reproduces its samples, or else " if saves else ""
+            note(f"resuming the data at step {step} by replaying each stream from {start}its beginning")
+        elif first and step and datasets.order and not datasets.order.stateless:
+            note(f"resuming the sampler at step {step} by replaying it from its beginning")
+
+    def start(self, run: str, rank: int) -> None:
+        """Called on all ranks once the run directory exists."""
+        if self._loader:
+            self._loader.run = str(Path(run).absolute())
+            if rank == 0:
+                with replacing(Path(run, RECORD)) as partial:
+                    partial.write_text(json.dumps(self.facts, indent=2) + "\n")
+
+    def close(self) -> None:
+        if self._loader:
+            self._loader.results.clear()
+        if supervisor := self._supervisor:
+            self._supervisor = None
+            supervisor.close()

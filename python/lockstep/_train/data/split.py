@@ -1,0 +1,168 @@
+"""One split of the file's data, whatever dataset() or stream() returns, and how its samples are read reproducibly."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from typing import Any
+
+from torch.utils import data
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import as_error
+from ..recipe.script import Script
+from ..seeds import derive, seed_host
+from .cursor import Cursor, Origin
+from .generators import LONG, Entropy, find_generators, preserving, reseed, state_of
+from .samplers import as_index, call_hook
+from .samples import content_digest, digest
+from .streams import Stream, is_stream, seed_web_dataset
+
+
+def whole(dataset: Any) -> Any:
+    return whole(dataset.dataset) if isinstance(dataset, (data.Subset, Stream)) else dataset
+
+
+def reads_batches(dataset: Any) -> bool:
+    """Whether it has __getitems__, and that does not bypass the __getitem__ of a subclass."""
+    for kind in type(dataset).__mro__:
+        if "__getitems__" in vars(kind):
+            # That of Subset only loops over the samples unless its dataset has one too.
+            return reads_batches(dataset.dataset) if kind is data.Subset else callable(dataset.__getitems__)
+        if "__getitem__" in vars(kind):
+            break
+    return False
+
+
+def evenly(size: int, count: int) -> list[int]:
+    """Up to `count` indices from the first to the last."""
+    count = min(count, size)
+    return [i * (size - 1) // max(count - 1, 1) for i in range(count)]
+
+
+class Split:
+    """`call` is the name of a function of the file, and its arguments. `dataset` is None if that returns None."""
+
+    def __init__(self, script: Script, call: tuple[Any, ...], training: bool) -> None:
+        self.script, self.call, self.name = script, call, call[1]
+        self.title = f"{call[0]}('{self.name}')"
+        self.loader: Any = None  # the DataLoader that the function has returned
+        self.generators: list[Any] = []  # are reseeded for each sample
+        origin = Origin(self._create, getattr(script.module, call[0]))
+        self.dataset = self._create()
+        if self.dataset is None:
+            return
+        if is_stream(self.dataset):
+            seed = derive(script.task.seed, "stream", *call[1:3])
+            self.dataset = Stream(Cursor(self.title, origin, seed, self.dataset))
+        elif call[0] == "stream" or not (hasattr(self.dataset, "__len__") and hasattr(self.dataset, "__getitem__")):
+            kinds = "an iterable of samples" if call[0] == "stream" else "a Dataset, an IterableDataset or a DataLoader"
+            raise LockstepError(
+                f"{self.title} returned an unsupported {type(self.dataset).__name__}", "return " + kinds
+            )
+        elif len(self.dataset) == 0:
+            raise LockstepError(f"{self.title} has no samples", "check its path", DATA)
+        elif self.loader is not None and not training:
+            self._select_as_loader()
+        # A stream's generators continue from sample to sample instead; see Cursor.
+        roots = None if self.streamed else self.dataset, self.collate, getattr(script.module, "collate", None)
+        found = find_generators(*roots)
+        self.generators = found if len(found) <= LONG else []
+
+    def _create(self) -> Any:
+        dataset = call_hook(self.script, *self.call)
+        if isinstance(dataset, data.DataLoader):
+            if dataset.batch_sampler is None:
+                message = f"{self.title} returned a DataLoader with batch_size=None, whose batches cannot be divided"
+                raise LockstepError(message, "return a dataset of single samples, and define collate(samples)")
+            self.loader, dataset = dataset, dataset.dataset
+        if self.call[0] == "stream" and isinstance(dataset, (list, tuple)):
+            dataset = iter(dataset)
+        seed_web_dataset(dataset, derive(self.script.task.seed, "stages", *self.call[1:3]))
+        return dataset
+
+    def _select_as_loader(self) -> None:
+        """A SubsetRandomSampler often holds out the evaluation samples."""
+        batches = self.loader.batch_sampler
+        everything = data.SequentialSampler, data.RandomSampler, data.DistributedSampler
+        if type(batches) is not data.BatchSampler or type(batches.sampler) not in everything:
+            with self.script.setting_up():
+                indices = sorted(as_index(index) for batch in batches for index in batch)
+            self.dataset = data.Subset(self.dataset, indices)
+
+    @property
+    def streamed(self) -> bool:
+        return isinstance(self.dataset, Stream)
+
+    @property
+    def collate(self) -> Any:
+        """The function of the DataLoader, or else of the file. None: default_collate."""
+        if self.loader is not None and self.loader.collate_fn is not data.default_collate:
+            return self.loader.collate_fn
+        return self.script.module.collate if self.script.defines("collate") else None
+
+    def twin(self, own_reader: bool) -> Split:
+        """The same samples as an evaluation split. Trial passes alone need no reader of their own."""
+        other = copy.copy(self)
+        if self.streamed:
+            cursor = self.dataset.cursor
+            other.dataset = copy.copy(self.dataset)
+            other.dataset.cursor = Cursor(cursor.name, cursor.origin, cursor.seed) if own_reader else cursor
+        return other
+
+    def seed(self, seed: int) -> None:
+        seed_host(seed)
+        for number, generator in enumerate(self.generators):
+            reseed(generator, derive(seed, number))
+
+    def fetch(self, indices: Sequence[Any], training: bool, position: int, epoch: int, collated: bool = False) -> Any:
+        """A list of samples. As with DataLoader, __getitems__ may return anything if that will be `collated`."""
+        dataset, run_seed = self.dataset, self.script.task.seed
+        if self.streamed:
+            samples = dataset.samples(indices, peek=training or list(indices) == list(range(len(indices))))
+            self.seed(derive(run_seed, "sample", training, position))
+            return samples
+        if hasattr(owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"):
+            owner.set_epoch(epoch)
+        seeds = [derive(run_seed, "sample", training, position + i) for i in range(len(indices))]
+        with Entropy(0) as entropy:
+            if reads_batches(dataset):
+                fetched = self._get(dataset.__getitems__, list(indices), seeds[0], entropy)
+                if collated or isinstance(fetched, list):
+                    return fetched
+            return [self._get(dataset.__getitem__, index, seed, entropy) for index, seed in zip(indices, seeds)]
+
+    def _get(self, getter: Any, key: Any, seed: int, entropy: Entropy) -> Any:
+        self.seed(seed)
+        entropy.seed, entropy.drawn = seed, 0
+        try:
+            return getter(key)
+        except Exception as error:
+            what = f"the microbatch that starts with sample {key[0]}" if isinstance(key, list) else f"sample {key}"
+            raise as_error(error, DATA, f"{what} of '{self.name}' raised ") from None
+
+    def inspect(self, indices: Sequence[Any], training: bool = True) -> list[Any]:
+        """Reads samples during setup. Leaves the generators as they were, because model() may use one too."""
+        with self.script.setting_up(), preserving(self.generators):
+            return list(self.fetch(indices, training, 0, 0))
+
+    def spread(self, count: int) -> list[int]:
+        """Indices from all over the split, or the first ones of a stream."""
+        if not self.streamed:
+            return evenly(len(self.dataset), count)
+        with self.script.setting_up():
+            return list(range(len(self.dataset.cursor.peek(count))))
+
+    def derives_seeds(self, indices: Sequence[Any]) -> bool:
+        """Whether samples depend on a generator without advancing it, as with `initial_seed() + index`."""
+        generators = self.generators
+        if self.streamed or not generators:
+            return False
+        reseeded, before = content_digest(self.inspect(indices)), digest(list(map(state_of, generators)))
+        with preserving(generators):
+            self.generators = []
+            try:
+                untouched = content_digest(self.inspect(indices))
+            finally:
+                self.generators = generators
+            return untouched != reseeded and digest(list(map(state_of, generators))) == before

@@ -1,0 +1,228 @@
+"""The processes that read microbatches, and the threads of the rank that fetch those from them.
+
+Some fabrics forbid fork() once MPI has started. So the rank forks a supervisor before that, which opens the splits if it
+has not inherited them, forks the workers, and reports how each one ends. All of them ignore the stop signals, which
+batch systems send to every process of a job, and the kernel kills them when their parent ends.
+
+A worker writes each result to one anonymous memory file, which leaves nothing in /dev/shm. Its thread copies the result
+to a reused buffer, and then asks for the next one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import functools
+import io
+import os
+import pickle
+import signal
+import socket
+import sys
+import warnings
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, BinaryIO
+
+import torch
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import as_error
+from ..staging import HostBuffers, is_plain
+from .datasets import Datasets, Request
+from .streams import StreamRequest
+
+PR_SET_PDEATHSIG = 1
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+END = signal.SIGVTALRM  # asks the supervisor to end. No launcher sends it, and by default it ends a process.
+WORKER_HINT = "if it ran out of memory, lower model.torch.workers; set that to 0 to debug the dataset"
+ALIGNMENT = 64  # that of PyTorch's allocator: kernels round differently on other addresses
+WORD = 8  # bytes that hold a size or an offset
+
+
+def is_packed(item: Any) -> bool:
+    """Whether it is a tensor whose elements fill a range of memory, in any order of axes, such as channels_last."""
+    if not is_plain(item) or item.numel() == 0 or item.requires_grad or item.is_quantized or item.is_conj():
+        return False
+    return bool(item.permute(sorted(range(item.ndim), key=item.stride, reverse=True)).is_contiguous())
+
+
+def write_result(value: Any, file: BinaryIO) -> int:
+    """Writes the elements of packed tensors, a pickle that refers to them, and its offset. Returns the size."""
+
+    class Pickler(pickle.Pickler):
+        def persistent_id(self, item: Any) -> Any:
+            if not is_packed(item):
+                return None
+            offset = file.seek(-file.tell() % ALIGNMENT, os.SEEK_CUR)
+            file.write((ctypes.c_char * item.nbytes).from_address(item.data_ptr()))
+            return offset, item.dtype, item.shape, item.stride()
+
+    file.seek(0)
+    structure = io.BytesIO()
+    Pickler(structure).dump(value)
+    file.write(structure.getvalue() + file.tell().to_bytes(WORD, "little"))
+    file.flush()
+    return file.tell()
+
+
+class Unpickler(pickle.Unpickler):
+    def __init__(self, memory: ctypes.Array[ctypes.c_char], structure: memoryview) -> None:
+        super().__init__(io.BytesIO(structure))
+        self.memory = memory
+
+    def persistent_load(self, reference: Any) -> torch.Tensor:
+        offset, dtype, shape, strides = reference
+        return torch.frombuffer(self.memory, dtype=dtype, count=shape.numel(), offset=offset).as_strided(shape, strides)
+
+
+def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
+    """The tensors of the result are views of one buffer."""
+    memory = buffers.lease(size)
+    data, done = memoryview(memory)[:size], 0
+    while done < size:  # one call reads at most 2 GiB
+        done += os.preadv(descriptor, [data[done:]], done)
+    return Unpickler(memory, data[int.from_bytes(data[-WORD:], "little") :]).load()
+
+
+class Worker:
+    """A reply is the size of the result, or else -1 minus the wait status of the process."""
+
+    def __init__(self) -> None:
+        self.channel, self.theirs = socket.socketpair()
+        self.file = ctypes.CDLL(None).memfd_create(b"microbatch", 0)  # conda's Python lacks os.memfd_create
+        self.ending = ""
+        self.thread = ThreadPoolExecutor(1, "microbatches")  # starts with the first request, after the fork
+
+    def submit(self, request: Request | StreamRequest, buffers: HostBuffers) -> Future[Any]:
+        return self.thread.submit(self._fetch, request, buffers)
+
+    def _fetch(self, request: Request | StreamRequest, buffers: HostBuffers) -> Any:
+        reply = b""
+        if not self.ending:
+            with contextlib.suppress(ConnectionError):
+                self.channel.sendall(pickle.dumps(request))
+            with contextlib.suppress(ConnectionError):
+                reply = self.channel.recv(WORD, socket.MSG_WAITALL)
+        size = int.from_bytes(reply, "little", signed=True)
+        if size <= 0:
+            self.ending = self.ending or (ending_of(-1 - size) if size else "has ended")
+            raise LockstepError(f"a data worker {self.ending}", WORKER_HINT, DATA)
+        value = read_result(self.file, size, buffers)
+        if isinstance(value, LockstepError):
+            raise value
+        return value
+
+    def reply(self, number: int) -> None:
+        self.theirs.sendall(number.to_bytes(WORD, "little", signed=True))
+
+    def serve(self, datasets: Datasets) -> None:
+        requests, file = self.theirs.makefile("rb"), open(self.file, "wb")
+        while True:
+            request = pickle.load(requests)
+            try:
+                size = write_result(datasets.read(request), file)
+            except BaseException as error:
+                size = write_result(as_error(error, DATA), file)
+            self.reply(size)
+
+
+class Supervisor:
+    def __init__(self, datasets: Datasets, count: int) -> None:
+        """Fork it before reading a sample, or the workers would share the handles that a dataset opens lazily."""
+        self.workers = [Worker() for _ in range(count)]
+        self.channel, theirs = socket.socketpair()
+        self.process = fork(lambda: self._supervise(datasets, theirs))
+        for end in theirs, *(each.theirs for each in self.workers):
+            end.close()
+
+    def start(self, facts: dict[str, Any]) -> None:
+        with contextlib.suppress(ConnectionError):
+            self.channel.sendall(pickle.dumps(facts))
+
+    def wait(self) -> None:
+        """Blocks until the splits are open, and raises the error if that failed."""
+        try:
+            with self.channel.makefile("rb") as replies:
+                failure = pickle.load(replies)
+        except (EOFError, ConnectionError):
+            process, self.process = self.process, 0
+            message = f"a data worker {ending_of(os.waitpid(process, 0)[1])} while it opened the dataset"
+            failure = LockstepError(message, WORKER_HINT, DATA)
+        if failure:
+            raise failure
+
+    def _supervise(self, datasets: Datasets, channel: socket.socket) -> None:
+        os.chdir(datasets.script.directory)
+        try:
+            datasets.follow(pickle.load(channel.makefile("rb")))
+        except BaseException as error:
+            channel.sendall(pickle.dumps(as_error(error, DATA)))
+            return
+        running = {fork(functools.partial(each.serve, datasets)): each for each in self.workers}
+
+        def end_workers(*_: object) -> None:
+            for process in running:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(process, signal.SIGKILL)
+
+        signal.signal(END, end_workers)
+        channel.sendall(pickle.dumps(None))
+        while running:
+            process, status = os.wait()
+            if worker := running.pop(process, None):
+                with contextlib.suppress(ConnectionError):
+                    worker.reply(-1 - status)
+
+    def close(self) -> None:
+        for worker in self.workers:
+            worker.channel.shutdown(socket.SHUT_RDWR)  # children of the worker may still hold the other end
+            worker.thread.shutdown(cancel_futures=True)
+        if process := self.process:
+            self.process = 0
+            with contextlib.suppress(ProcessLookupError, ChildProcessError):
+                os.kill(process, END)
+                os.waitpid(process, 0)
+
+
+def ending_of(status: int) -> str:
+    code = os.waitstatus_to_exitcode(status)
+    return f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
+
+
+def file_offsets() -> dict[int, int]:
+    """Of the regular files that are open for reading, by descriptor."""
+    return {
+        descriptor: os.lseek(descriptor, 0, os.SEEK_CUR)
+        for descriptor in map(int, os.listdir("/proc/self/fd"))
+        if os.path.isfile(f"/proc/self/fd/{descriptor}")
+        and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+    }
+
+
+def reopen_files(offsets: dict[int, int]) -> None:
+    """Forked processes share file offsets, so a dataset that seeks in an open file would read wrong samples."""
+    for descriptor, offset in offsets.items():
+        with contextlib.suppress(OSError), open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
+            file.seek(offset)
+            os.dup2(file.fileno(), descriptor)
+
+
+def fork(work: Callable[[], None]) -> int:
+    parent, offsets = os.getpid(), file_offsets()
+    sys.stdout.flush()
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
+        if process := os.fork():
+            return process
+    try:
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
+        torch.set_num_threads(1)
+        reopen_files(offsets)
+        if os.getppid() == parent:
+            work()
+    finally:
+        os._exit(1)

@@ -1,0 +1,51 @@
+"""PyTorch's global flags for TF32 and cuDNN. They stay as the user's file sets them, unless the config differs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+from .._base.nested import tensors_in
+
+MOST_SHAPES = 8  # cuDNN times its algorithms again for each input shape, which takes seconds
+
+_user_set_benchmark = False
+
+
+def watch_benchmark() -> None:
+    """Call it before the user's code runs: cudnn.benchmark is False by default too, so its value shows no choice."""
+    flag = vars(type(torch.backends.cudnn))["benchmark"]
+
+    def setter(value: bool) -> None:
+        global _user_set_benchmark
+        _user_set_benchmark = True
+        torch._C._set_cudnn_benchmark(value)
+
+    flag.setter = setter
+
+
+def apply_precision(precision: str) -> None:
+    """For a precision that the config names. The others use autocast, which is independent of these flags."""
+    if precision in ("f32", "tf32"):
+        torch.set_float32_matmul_precision("high" if precision == "tf32" else "highest")
+        torch.backends.cudnn.allow_tf32 = precision == "tf32"
+
+
+class Tuning:
+    """Implements device.cuda.tune with cudnn.benchmark, as long as that pays."""
+
+    def __init__(self, tune: bool) -> None:
+        self.active, self.shapes = tune and not _user_set_benchmark, set[Any]()
+        self.notes: list[str] = []  # for the log
+        if self.active or not tune:
+            torch._C._set_cudnn_benchmark(tune)
+
+    def observe(self, batch: Any) -> None:
+        if not self.active or _user_set_benchmark:
+            return
+        self.shapes.add(tuple(each.shape for each in tensors_in(batch) if not each.is_nested and each.ndim > 1))
+        if len(self.shapes) > MOST_SHAPES:
+            self.active = False
+            torch._C._set_cudnn_benchmark(False)
+            self.notes.append("the shapes of the batches vary: turning off cudnn.benchmark")

@@ -1,0 +1,190 @@
+"""Runs the `lockstep` command in this process, and serves its requests (trainer/external/python.h)."""
+
+from __future__ import annotations
+
+import ctypes
+import io
+import json
+import operator
+import os
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from .._base import abi
+from . import export as _export, flags as _flags, own_optimizer as _own_optimizer, pass_collectives as _pass_collectives
+from .checks.trials import Trials
+from .data.loader import Loader, request_of
+from .data.source import Data
+from .._base.library import CONFIG, LockstepError, library
+from .._base.messages import as_error, findings, note, notes, recipe, with_status
+from .predict import Predictor
+from .replica import Replica
+from .runner import Runner
+from .schedule import as_numbers
+from .recipe.script import Script, pack_code, replacing
+from .settings import Settings
+from .task import Arguments, Plan, Task
+
+
+class Frontend:
+    """Its public methods are the requests, and so are those of its attributes, such as "data.split"."""
+
+    script: Script
+    runner: Runner
+
+    def __init__(self) -> None:
+        self.data: Data | None = None
+        self.plan: Plan | None = None
+        self.optimizer: _own_optimizer.OwnOptimizer | None = None
+        self.failure: LockstepError | None = None
+        self.opened = ""
+        self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
+
+    @property
+    def loader(self) -> Loader | None:
+        return self.data.loader if self.data else None
+
+    def open(
+        self, file: str, args: dict[str, Any], seed: int, purpose: str, run: str, run_copy: bool, data: dict[str, Any]
+    ) -> None:
+        """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on them."""
+        if purpose == "check" and file == self.opened:
+            return
+        self.opened, self.failure = file, None
+        torch.set_num_threads(1)  # as in the workers
+        _flags.watch_benchmark()
+        _pass_collectives.take_over()
+        try:
+            self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
+            if purpose != "train" and self.script.record:
+                self.script.restore_task()
+            self.data = Data(self.script, purpose, **data)
+        except BaseException as error:
+            self.failure = as_error(error, CONFIG, f"importing '{file}' raised ")
+
+    def has_dataset(self) -> bool:
+        return bool(self.data and self.data.defined)
+
+    def set_plan(self, **plan: Any) -> None:
+        assert self.data
+        self.plan = Plan(**plan)
+        self.script.task.steps, self.script.task.steps_per_epoch = self.plan.steps, self.plan.steps_per_epoch
+        self.data.set_plan(self.plan)
+
+    def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
+        assert self.plan and isinstance(self.runner, Replica)
+        if _own_optimizer.is_selected(self.script, named, self.plan.saved_optimizer):
+            self.optimizer = _own_optimizer.OwnOptimizer(self.runner, **settings)
+            return {"second_moment": any("betas" in each for each in self.optimizer.schedule.groups)}
+        return None
+
+    def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
+        if self.optimizer:
+            self.optimizer.evaluation = step, as_numbers(values)
+
+    def recipe(self) -> dict[str, str]:
+        return recipe
+
+    def configure(self, args: dict[str, Any], **settings: Any) -> None:
+        self.settings, task = Settings(**settings), self.script.task
+        task.args = Arguments.from_paths(args)
+        if self.settings.weights:
+            Trials(self.script).restore_progress(self.settings.weights)
+        if hdf5 := self.settings.hdf5:
+            task.input, task.target, task.classes = tuple(hdf5["input"]), tuple(hdf5["target"]), hdf5["classes"]
+
+    def keep_copy(self, run: str) -> None:
+        assert isinstance(self.runner, Replica)
+        self.script.keep_copy(run)
+        self.runner.preparation.trials.save(run)
+        with replacing(Path(run, "checks.json")) as partial:
+            partial.write_text(json.dumps({"findings": findings}, indent=2) + "\n")
+        note(f"PyTorch {torch.__version__} in {sys.executable}")
+
+    def pack_code(self) -> dict[str, Any]:
+        return pack_code()
+
+    def take_notes(self) -> list[str]:
+        taken, notes[:] = list(notes), []
+        return taken
+
+    def profile(self) -> dict[str, Any]:
+        assert isinstance(self.runner, Replica)
+        return self.runner.profile
+
+    def predict(self, inputs: list[str], output: str) -> dict[str, Any]:
+        assert self.data
+        self.predictor = Predictor(self.runner, self.loader.datasets if self.loader else self.data.failure, inputs)
+        return self.predictor.begin(output)
+
+    def next_prediction(self) -> dict[str, Any]:
+        return self.predictor.next_row()
+
+    def export(self, path: str, kind: str, facts: dict[str, str]) -> int | list[dict[str, Any]]:
+        if kind != "hdf5":
+            return _export.write(self.script, self.runner.model, Path(path), kind, facts)
+        self.exported = _export.as_floats(self.runner.model)
+        return [
+            {"name": name, "shape": list(each.shape), "address": each.data_ptr()}
+            for name, each in self.exported.items()
+        ]
+
+    def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
+        if self.failure and method not in (b"open", b"pack_code"):
+            raise self.failure
+        result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
+        reply[0] = self.replies[threading.get_ident()] = json.dumps(result).encode()
+
+    def _describe(self, _: int, task: Any, spec: Any) -> None:
+        kind = Replica if self.settings.training else Runner
+        with _pass_collectives.describing(self.settings, self.plan):
+            self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
+            spec[0] = self.spec = self.runner.describe(task.contents)
+
+    def _on_pass(self, method: str) -> Any:
+        def callback(_: int, call: Any) -> None:
+            if self.plan:
+                self.script.task.step = call.contents.step
+            with _pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
+                getattr(self.runner, method)(call.contents)
+
+        return abi.OnPass(with_status(callback))
+
+    def _on_batch(self, method: Callable[..., None]) -> Any:
+        """Errors are ignored here: they recur when the model takes the batch."""
+        return abi.OnBatch(with_status(lambda _, batch: method(self.loader, request_of(batch.contents))))
+
+    def _callbacks(self, program: bytes) -> abi.Frontend:
+        model = abi.Model(
+            struct_size=ctypes.sizeof(abi.Model),
+            describe=abi.Describe(with_status(self._describe)),
+            initialise=self._on_pass("initialise"),
+            forward=self._on_pass("forward"),
+            backward=self._on_pass("backward"),
+            read=abi.Read(with_status(lambda _, output, losses: self.runner.read(output, losses))),
+            release=abi.Release(lambda _: self.runner.release()),
+        )
+        data = abi.Data(
+            ctypes.sizeof(abi.Data), prefetch=self._on_batch(Loader.prefetch), wait=self._on_batch(Loader.wait)
+        )
+        return abi.Frontend(program, abi.Call(with_status(self._call)), ctypes.pointer(model), ctypes.pointer(data))
+
+
+def run_command(arguments: list[str]) -> int:
+    """`arguments` start with the path of the executable."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # an aborted job does not flush Python's buffers
+    words = [os.fsencode(each) for each in arguments]
+    frontend = Frontend()
+    callbacks = frontend._callbacks(words[0])
+    argv = (ctypes.c_char_p * (len(words) + 1))(*words)
+    try:
+        return int(library().lockstep_private_main(len(words), argv, ctypes.byref(callbacks)))
+    finally:
+        if frontend.data:
+            frontend.data.close()

@@ -1,0 +1,134 @@
+"""Runs backward, and moves the gradients into the trainer's flat array as autograd delivers them.
+
+Gradients are never views of that array, because zero_grad() or create_graph would silently detach them. Instead a hook
+copies them, frees them, and reports the completed prefix so that its all-reduce can start. A hook and a kernel per
+parameter would slow down a step that is bound by kernel launches. So the first pass records the order of the
+gradients, and from then on only the last one of each bucket has a hook, which moves the whole bucket.
+"""
+
+from __future__ import annotations
+
+import bisect
+import collections
+import functools
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+import torch
+from torch import nn
+
+from .checks.probe import backward_in_loss
+from .._base.library import LockstepError
+from .state.buffers import for_all
+
+
+@dataclass
+class Backward:
+    """One backward pass: where its gradients go, and how far it has come."""
+
+    targets: list[torch.Tensor]
+    accumulate: bool
+    ready: Callable[[int], None] | None = None  # receives the number of leading gradients that are final
+    used: list[bool] = field(init=False)
+    reported: int = 0
+
+    def __post_init__(self) -> None:
+        self.used = [False] * len(self.targets)
+
+    def clear_unused(self) -> None:
+        if not self.accumulate and not all(self.used):
+            torch._foreach_zero_([target for target, used in zip(self.targets, self.used) if not used])
+
+
+class Gradients:
+    def __init__(self, parameters: list[nn.Parameter], names: list[str], early: int) -> None:
+        """The first `early` parameters are expected to receive exactly one gradient per pass."""
+        self.parameters, self.names, self.early = parameters, names, early
+        self.device = parameters[0].device
+        self.current: Backward | None = None
+        self.stream: torch.cuda.Stream | None = None
+        self.hooks = {
+            i: each.register_post_accumulate_grad_hook(functools.partial(self._hook, i))
+            for i, each in enumerate(parameters)
+        }
+        self.groups = {i: [i] for i in self.hooks}  # what each hook moves
+        self.order: list[int] | None = []  # of the last pass; None once the hooks are merged
+        self.on_side_streams: set[int] = set()
+
+    def run(self, loss: torch.Tensor | None, scale: torch.Tensor, backward: Backward) -> None:
+        """Differentiates `scale` times `loss`."""
+        if any([each.grad is not None for each in self.parameters]):
+            raise backward_in_loss()
+        self.stream = torch.cuda.current_stream(self.device) if self.device.type == "cuda" else None
+        self.current, self.order = backward, None if self.order is None else []
+        try:
+            if loss is not None and loss.requires_grad:
+                with torch.enable_grad():
+                    scaled = loss * scale  # backward(scale) would import SymPy
+                scaled.backward()
+                self._move(range(len(self.parameters)), backward)
+        except BaseException:
+            for parameter in self.parameters:
+                parameter.grad = None
+            raise
+        finally:
+            self.current = None
+        backward.clear_unused()
+
+    def merge_hooks(self, bucket_ends: Sequence[int]) -> None:
+        """Call it after a pass. A gradient that came twice, never or on another stream keeps its own hook."""
+        if not self.order or not bucket_ends:
+            return
+        times, buckets = collections.Counter(self.order), collections.defaultdict(list)
+        for i in self.order:
+            if i < self.early and times[i] == 1 and i not in self.on_side_streams:
+                buckets[bisect.bisect_right(bucket_ends, i)].append(i)
+        for members in buckets.values():
+            self.groups[members[-1]] = members
+            for i in members[:-1]:
+                self.hooks.pop(i).remove()
+        self.order = None
+
+    def _hook(self, i: int, _: nn.Parameter) -> None:
+        if (backward := self.current) is None:
+            raise backward_in_loss()
+        if self.order is not None:
+            self.order.append(i)
+        # A graph that the model keeps alive, or a side stream, makes autograd run the hook on another stream.
+        if self.stream is not None and (current := torch.cuda.current_stream(self.device)) != self.stream:
+            self.on_side_streams.add(i)
+            current.wait_stream(self.stream)
+            self._move(self.groups[i], backward)
+            self.stream.wait_stream(current)
+        else:
+            self._move(self.groups[i], backward)
+        if backward.ready is not None:
+            before = backward.reported
+            while backward.reported < self.early and backward.used[backward.reported]:
+                backward.reported += 1
+            if backward.reported > before:
+                backward.ready(backward.reported)
+
+    def _move(self, indices: Iterable[int], backward: Backward) -> None:
+        copies: tuple[list[torch.Tensor], list[torch.Tensor]] = [], []
+        sums: tuple[list[torch.Tensor], list[torch.Tensor]] = [], []
+        for i in indices:
+            if (gradient := self.parameters[i].grad) is None:
+                continue
+            if i < backward.reported:
+                message = f"'{self.names[i]}' received a second gradient after its all-reduce had started"
+                raise LockstepError(message, "checkpoint with use_reentrant=False, or set exchange.overlap=false")
+            target, adds = backward.targets[i], backward.accumulate or backward.used[i]
+            if gradient.is_sparse or gradient.is_complex():  # not for the fused kernels
+                (target if adds else target.zero_()).add_(gradient)
+            else:
+                targets, sources = sums if adds else copies
+                targets.append(target)
+                sources.append(gradient)
+            self.parameters[i].grad, backward.used[i] = None, True
+        for_all(torch._foreach_copy_, *copies)
+        for_all(torch._foreach_add_, *sums)
+
+    def release(self) -> None:
+        for hook in self.hooks.values():
+            hook.remove()

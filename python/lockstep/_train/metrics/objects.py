@@ -1,0 +1,274 @@
+"""Accumulates torchmetrics objects over the evaluation split, and merges them across ranks.
+
+The file's objects start empty for each microbatch, so whatever metrics() reads from them describes that microbatch.
+Each update also goes into a *total*, which the file cannot reset. A *leaf* is an object with state of its own, unlike a
+collection or a wrapper. A *reading* is what the file got from a leaf's compute() or forward().
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import operator
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+from torch import nn
+
+from ..._base.library import LockstepError
+from ..._base.nested import map_leaves, moved, same
+from ..recipe.script import Script
+from .reachable import reachable
+
+State = dict[str, Any]
+FOLDS: dict[str, Callable[[Any, Any, Any], Any]] = {
+    "dim_zero_sum": lambda first, second, default: first + (second - default),
+    "dim_zero_max": lambda first, second, _: torch.maximum(first, second),
+    "dim_zero_min": lambda first, second, _: torch.minimum(first, second),
+}
+IN_LOSS = "loss:"  # starts the key of a total that loss() has updated
+
+
+def is_metric_object(value: Any) -> bool:
+    library = sys.modules.get("torchmetrics")
+    return library is not None and issubclass(type(value), (library.Metric, library.MetricCollection))
+
+
+def leaves_of(metric: nn.Module) -> dict[str, Any]:
+    return {path: each for path, each in metric.named_modules() if is_metric_object(each) and has_state(each)}
+
+
+def has_state(metric: Any) -> bool:
+    return bool(vars(metric).get("_defaults"))
+
+
+def state_of(leaf: Any) -> State:
+    return {name: getattr(leaf, name) for name in leaf._defaults}
+
+
+def set_state(leaf: Any, state: State) -> None:
+    """Copies it, because update() works in place."""
+    for name, value in state.items():
+        setattr(leaf, name, list(value) if isinstance(value, list) else value.clone())
+    leaf._computed = None
+
+
+def fold_for(leaf: Any, name: str) -> Callable[[Any, Any, Any], Any] | None:
+    if isinstance(leaf._defaults[name], list):
+        return lambda first, second, _: operator.iadd(first, second)
+    return FOLDS.get(getattr(leaf._reductions[name], "__name__", ""))
+
+
+def can_fold(leaf: Any, state: State) -> bool:
+    """Running means and states without a reduction cannot be combined exactly. Constants need not be."""
+    return all(
+        isinstance(value, list) == isinstance(leaf._defaults[name], list)
+        and (fold_for(leaf, name) or same(value, leaf._defaults[name]))
+        for name, value in state.items()
+    )
+
+
+def folded(leaf: Any, first: State, second: State) -> State:
+    """Extends the lists of `first` in place."""
+    folds = {name: fold for name in first if (fold := fold_for(leaf, name))}
+    return {**first, **{name: fold(first[name], second[name], leaf._defaults[name]) for name, fold in folds.items()}}
+
+
+@dataclass
+class Total:
+    state: State | None = None
+    updates: list[Any] = field(default_factory=list)  # the arguments of those whose state cannot be folded
+
+    def add(self, leaf: Any, state: State) -> None:
+        self.state = state if self.state is None else folded(leaf, self.state, state)
+
+
+@dataclass
+class Usage:
+    """What one evaluation of a microbatch did with the leaves, by their keys."""
+
+    readings: dict[str, Any] = field(default_factory=dict)
+    reused: set[str] = field(default_factory=set)  # updated after a reading, so it serves for several values
+    returned: set[str] = field(default_factory=set)
+    placeholders: dict[str, Any] | None = None  # earlier readings, whose form is used if compute() fails
+
+
+def undefined(leaf: Any) -> Any:
+    return leaf * torch.nan if isinstance(leaf, torch.Tensor) else leaf
+
+
+@contextlib.contextmanager
+def replaced(leaf: Any, **methods: Callable[..., Any]) -> Iterator[None]:
+    attributes = vars(leaf)
+    before = {name: attributes[name] for name in methods if name in attributes}
+    attributes.update(methods)
+    try:
+        yield
+    finally:
+        for name in methods:
+            del attributes[name]
+        attributes.update(before)
+
+
+class Tap:
+    """Stands in for the methods of one leaf while the file uses it."""
+
+    def __init__(self, leaf: Any, key: str, total: Callable[[], Total], usage: Usage) -> None:
+        self.leaf, self.key, self.total, self.usage = leaf, key, total, usage
+        self.own_update, self.own_forward, self.own_compute = leaf.update, leaf.forward, leaf.compute
+        self.in_forward = self.counted = False
+
+    def update(self, *args: Any, **kwargs: Any) -> None:
+        if self.in_forward and self.counted:  # forward() may update twice
+            self.own_update(*args, **kwargs)
+            return
+        self.counted = True
+        if self.key in self.usage.readings:
+            self.usage.reused.add(self.key)
+        before = state_of(self.leaf)
+        set_state(self.leaf, self.leaf._defaults)
+        self.own_update(*args, **kwargs)
+        if can_fold(self.leaf, added := state_of(self.leaf)):
+            self.total().add(self.leaf, moved(added, self.leaf.device))
+            set_state(self.leaf, folded(self.leaf, before, added))
+        else:
+            self.total().updates.append(moved((args, kwargs), "cpu"))
+            set_state(self.leaf, before)
+            self.own_update(*args, **kwargs)
+
+    def forward(self, *args: Any, **kwargs: Any) -> Any:
+        self.in_forward, self.counted = True, False
+        self.usage.readings[self.key] = result = self.own_forward(*args, **kwargs)
+        self.in_forward = False
+        return result
+
+    def compute(self) -> Any:
+        try:
+            result = self.own_compute()
+        except Exception:
+            if self.usage.placeholders is None:
+                raise
+            # One microbatch may be too small, as for an R2 score. A real error recurs for the whole split.
+            result = map_leaves(undefined, self.usage.placeholders.get(self.key, torch.zeros(())))
+        if not self.in_forward:
+            self.usage.readings[self.key] = result
+        return result
+
+
+class MetricObjects:
+    def __init__(self, script: Script, model: nn.Module, device: torch.device) -> None:
+        self.script, self.model, self.device = script, model, device
+        self.leaves: dict[str, Any] = {}  # those that the file can reach
+        self.totals: dict[str, Total] = {}
+        self.received: list[dict[str, Total]] = []  # the totals of the other ranks
+
+    def discover(self) -> bool:
+        """Returns whether there are new leaves."""
+        if "torchmetrics" not in sys.modules:
+            return False
+        known, count = set(map(id, self.leaves.values())), len(self.leaves)
+        for path, value in reachable(self.script, self.model):
+            if id(value) not in known and is_metric_object(value):
+                self._prepare(value)
+                if has_state(value):
+                    self.leaves[path] = value
+        return len(self.leaves) > count
+
+    def _prepare(self, metric: Any) -> None:
+        if vars(metric).get("_enable_compute_groups"):
+            # A collection shares the state of members that agree after its first update, which differs between ranks.
+            metric._enable_compute_groups, metric._groups_checked, metric._groups = False, False, {}
+            for leaf in leaves_of(metric).values():
+                set_state(leaf, state_of(leaf))
+        if has_state(metric) and metric.device.type != self.device.type:
+            metric.to(self.device)
+            update = metric.update  # the file may pass it CPU tensors
+
+            @functools.wraps(update)
+            def update_on_device(*args: Any, **kwargs: Any) -> None:
+                update(*moved(args, metric.device, copy=False), **moved(kwargs, metric.device, copy=False))
+
+            metric.update = update_on_device
+
+    def reset(self) -> None:
+        for leaf in self.leaves.values():
+            leaf.reset()
+
+    def clear(self) -> None:
+        self.totals, self.received = {}, []
+        self.reset()
+
+    @contextlib.contextmanager
+    def tapped(self, usage: Usage, prefix: str = "", leaves: dict[str, Any] | None = None) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            for key, leaf in (self.leaves if leaves is None else leaves).items():
+                tap = Tap(leaf, key, functools.partial(self.totals.setdefault, prefix + key, Total()), usage)
+                stack.enter_context(replaced(leaf, update=tap.update, forward=tap.forward, compute=tap.compute))
+            yield
+
+    @contextlib.contextmanager
+    def frozen(self, usage: Usage) -> Iterator[None]:
+        """Leaves give the readings of `usage`, whatever their input. Reused ones work as usual."""
+        self.reset()
+        with contextlib.ExitStack() as stack:
+            for key in (usage.readings.keys() | usage.returned) - usage.reused:
+                constant = functools.partial(lambda value, /, *_, **__: value, usage.readings.get(key))
+                stack.enter_context(replaced(self.leaves[key], update=constant, forward=constant, compute=constant))
+            yield
+
+    def keys_of(self, name: str, metric: nn.Module, own_totals: bool) -> dict[str, Any]:
+        """The leaves of a returned object by the keys of their totals."""
+        known = {} if own_totals else {id(leaf): key for key, leaf in self.leaves.items()}
+        return {known.get(id(leaf), f"{name}:{path}"): leaf for path, leaf in leaves_of(metric).items()}
+
+    def add(self, name: str, metric: Any, arguments: tuple[Any, ...], usage: Usage) -> None:
+        """For an object that metrics() has returned, alone or with the arguments of an update."""
+        leaves = self.keys_of(name, metric, bool(arguments))
+        if arguments:
+            for each in filter(is_metric_object, metric.modules()):
+                self._prepare(each)
+            metric.reset()
+            with self.tapped(Usage(), leaves=leaves):
+                metric.update(*arguments)
+            return
+        usage.returned.update(leaves.keys() & self.leaves.keys())
+        for key, leaf in leaves.items():
+            if key not in self.leaves:  # created by this call of metrics()
+                if not can_fold(leaf, state := state_of(leaf)):
+                    message = f"the metric '{name}' is a new {type(leaf).__name__} for each microbatch"
+                    raise LockstepError(message, "create it once, or return (metric, preds, target)")
+                self.totals.setdefault(key, Total()).add(leaf, moved(state, leaf.device))
+                leaf.reset()
+
+    def load_totals(self, leaves: dict[str, Any]) -> None:
+        """Gives the leaves the state of the whole split. Updates by loss() count if metrics() has made none."""
+        ranks = [self.totals, *self.received]
+        for key, leaf in leaves.items():
+            totals = [each[key] for each in ranks if key in each]
+            totals = totals or [each[IN_LOSS + key] for each in ranks if IN_LOSS + key in each]
+            leaf.reset()  # may keep a part of the state, such as the real features of an FID
+            for total in totals:
+                if total.state is not None:
+                    set_state(leaf, folded(leaf, state_of(leaf), moved(total.state, leaf.device, copy=False)))
+            for total in totals:
+                for args, kwargs in total.updates:
+                    leaf.update(*moved(args, leaf.device), **moved(kwargs, leaf.device))
+            leaf._update_count = len(totals)
+
+    def compute(self, name: str, metric: Any, own_totals: bool) -> Any:
+        self.load_totals(self.keys_of(name, metric, own_totals))
+        for each in filter(is_metric_object, metric.modules()):
+            each._computed = None
+        return metric.compute()
+
+    def final(self, usage: Usage) -> Usage:
+        """With the readings of the whole split."""
+        leaves = {key: self.leaves[key] for key in usage.readings.keys() - usage.reused}
+        self.load_totals(leaves)
+        return Usage({key: leaf.compute() for key, leaf in leaves.items()}, usage.reused, usage.returned)
+
+    def on_host(self) -> dict[str, Total]:
+        return {key: Total(moved(total.state, "cpu"), total.updates) for key, total in self.totals.items()}

@@ -1,0 +1,207 @@
+"""Records what metrics() gets from the model, so that it can run again on other rows without the model.
+
+A recording is a tree that holds the batch, and the inputs and outputs of the outermost calls of the model or its
+submodules. A *column* is a tensor or a list in that tree with one row per sample, and is identified by its path.
+Rows can be selected, and the columns of microbatches concatenated. In a replay, all other values are made unusable, so
+that a metric which depends on them fails instead of being wrong.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import dataclasses
+import math
+from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping
+from typing import Any
+
+import torch
+from torch import nn
+
+from ..._base.nested import map_leaves, moved, tensors_in
+from .objects import is_metric_object, replaced
+
+Columns = dict[str, Any]
+MOST_CALLS = 64  # more are the steps of a decoder, which depend on each other
+MOST_BYTES = 1 << 29  # of the outputs of one microbatch, and of the columns of a split
+INPUTS = "/inputs/"
+
+
+class CannotReplay(Exception):
+    pass
+
+
+def bytes_in(value: Any) -> int:
+    return sum(each.numel() * each.element_size() for each in tensors_in(value))
+
+
+def has_rows(value: Any, rows: int) -> bool:
+    if isinstance(value, torch.Tensor) and (value.is_nested or value.layout != torch.strided):
+        return False
+    if isinstance(value, torch.Tensor) or type(value).__module__ == "numpy":
+        return bool(getattr(value, "shape", ())[:1] == (rows,))
+    return type(value) in (list, tuple) and len(value) == rows
+
+
+def is_column(value: Any, rows: int) -> bool:
+    """A batch of two samples may also be a list of two columns."""
+
+    def holds_columns(item: Any) -> bool:
+        return all(map(holds_columns, item.values())) if isinstance(item, Mapping) else has_rows(item, rows)
+
+    return has_rows(value, rows) and (hasattr(value, "shape") or not all(map(holds_columns, value)))
+
+
+def map_paths(function: Callable[[str, Any], Any], value: Any, stop: Callable[[str, Any], bool], path: str = "") -> Any:
+    """Like map_leaves(), but passes the path, and takes each container for a leaf at which `stop` holds."""
+    if stop(path, value) or isinstance(value, torch.Tensor):
+        return function(path, value)
+    if isinstance(value, MutableMapping):
+        mapping = copy.copy(value)
+        for key, item in value.items():
+            mapping[key] = map_paths(function, item, stop, f"{path}/{key}")
+        return mapping
+    if isinstance(value, (list, tuple)) and not hasattr(value, "to"):
+        items = [map_paths(function, item, stop, f"{path}/{i}") for i, item in enumerate(value)]
+        return type(value)(*items) if hasattr(value, "_fields") else type(value)(items)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        record = copy.copy(value)
+        for name in (field.name for field in dataclasses.fields(value)):
+            object.__setattr__(record, name, map_paths(function, getattr(value, name), stop, f"{path}/{name}"))
+        return record
+    return function(path, value)
+
+
+def without_data(value: Any) -> Any:
+    return map_leaves(lambda leaf: leaf.detach().to("meta") if isinstance(leaf, torch.Tensor) else leaf, value)
+
+
+def unusable(leaf: Any) -> Any:
+    """A scalar, such as the loss of a transformers model, becomes NaN, which spares the metrics that do not use it."""
+    if isinstance(leaf, torch.Tensor):
+        return torch.tensor(math.nan) if leaf.ndim == 0 and leaf.is_floating_point() else without_data(leaf)
+    return leaf if isinstance(leaf, (str, bool)) else None
+
+
+def selected(columns: Columns, rows: list[int]) -> Columns:
+    return {
+        path: column[rows] if hasattr(column, "shape") else type(column)(moved(column[row]) for row in rows)
+        for path, column in columns.items()
+    }
+
+
+@contextlib.contextmanager
+def intercepted(model: nn.Module, answer: Callable[[str, Any, Callable[[], Any]], Any]) -> Iterator[None]:
+    """Outermost calls go to answer(name, inputs, run). Layers without parameters, such as losses, just run."""
+    names = {id(module): name for name, module in model.named_modules()}
+    own_call, inside = nn.Module.__call__, False
+
+    def ask(name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        nonlocal inside
+        if inside:
+            return function(*args, **kwargs)
+        inside, nn.Module.__call__ = True, own_call  # type: ignore[method-assign]
+        try:
+            return answer(name, {**dict(enumerate(args)), **kwargs}, lambda: function(*args, **kwargs))
+        finally:
+            inside, nn.Module.__call__ = False, call  # type: ignore[method-assign]
+
+    def call(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
+        if id(module) not in names or is_metric_object(module) or next(module.parameters(), None) is None:
+            return own_call(module, *args, **kwargs)
+        return ask(names[id(module)], own_call.__get__(module), *args, **kwargs)
+
+    with contextlib.ExitStack() as stack:
+        for module in model.modules():
+            if callable(getattr(type(module), "generate", None)):
+                name, method = names[id(module)] + ".generate", module.generate
+                stack.enter_context(replaced(module, generate=lambda *a, _=(name, method), **k: ask(*_, *a, **k)))
+        nn.Module.__call__ = call  # type: ignore[method-assign]
+        try:
+            yield
+        finally:
+            nn.Module.__call__ = own_call  # type: ignore[method-assign]
+
+
+class Recording:
+    def __init__(self, model: nn.Module, batch: Any, rows: int, with_inputs: bool) -> None:
+        self.model, self.rows, self.with_inputs = model, rows, with_inputs
+        self.tree: dict[str, Any] = {"batch": moved(batch), "inputs": {}, "outputs": {}}
+        self.calls: list[str] = []
+        self.complete = True
+
+    def recording(self) -> contextlib.AbstractContextManager[None]:
+        def answer(name: str, inputs: Any, run: Callable[[], Any]) -> Any:
+            number = len(self.calls)
+            self.complete &= number < MOST_CALLS
+            if self.complete and self.with_inputs:
+                self.tree["inputs"][number] = moved(inputs)
+            output = run()
+            self.complete = self.complete and bytes_in([self.tree["outputs"], output]) <= MOST_BYTES
+            if self.complete:
+                self.calls.append(name)
+                self.tree["outputs"][number] = moved(output)
+            return output
+
+        return intercepted(self.model, answer)
+
+    def columns(self, paths: Collection[str] | None = None) -> Columns:
+        """Those of `paths` that are columns here too. By default, everything that looks like one."""
+        found = {}
+
+        def stop(path: str, value: Any) -> bool:
+            return is_column(value, self.rows) if paths is None else path in paths and has_rows(value, self.rows)
+
+        def collect(path: str, value: Any) -> Any:
+            if stop(path, value):
+                found[path] = value
+            return value
+
+        map_paths(collect, self.tree, stop)
+        return found
+
+    def drop_data(self, paths: Collection[str]) -> None:
+        self.tree = self.rebuilt(paths, {}, self.rows)
+
+    def rebuilt(self, paths: Collection[str], columns: Columns, rows: int) -> Any:
+        """The tree with other columns. Those of `paths` that are not given keep only their shape."""
+
+        def replace(path: str, value: Any) -> Any:
+            if path in columns:
+                return columns[path]
+            if path not in paths:
+                return unusable(value)
+            if isinstance(value, torch.Tensor):
+                return torch.empty((rows, *value.shape[1:]), dtype=value.dtype, device="meta")
+            return [without_data(value[0])] * rows
+
+        return map_paths(replace, self.tree, lambda path, _: path in paths)
+
+    @contextlib.contextmanager
+    def replaying(self, paths: Collection[str], columns: Columns, rows: int) -> Iterator[Any]:
+        """Yields the batch. If `columns` has inputs, the model must get these again, or its outputs would not apply."""
+        tree, number = self.rebuilt(paths, columns, rows), 0
+
+        def check(path: str, value: Any) -> Any:
+            if isinstance(expected := columns.get(path), torch.Tensor) and not is_close(value, expected):
+                raise CannotReplay
+            return value
+
+        def answer(name: str, inputs: Any, _: Callable[[], Any]) -> Any:
+            nonlocal number
+            if self.calls[number : number + 1] != [name]:
+                raise CannotReplay
+            map_paths(check, inputs, lambda path, _: path in paths, f"{INPUTS}{number}")
+            number += 1
+            return tree["outputs"][number - 1]
+
+        with intercepted(self.model, answer):
+            yield tree["batch"]
+
+
+def is_close(value: Any, expected: torch.Tensor) -> bool:
+    if not isinstance(value, torch.Tensor) or (value.shape, value.dtype) != (expected.shape, expected.dtype):
+        return False
+    tolerance = 1e-4 if value.element_size() > 2 else 2**-6
+    exact = not (value.is_floating_point() or value.is_complex())
+    return torch.equal(value, expected) if exact else torch.allclose(value, expected, tolerance, tolerance, True)

@@ -1,0 +1,147 @@
+"""The forms of value that metrics() may return, and how they become named numbers."""
+
+from __future__ import annotations
+
+import math
+import numbers
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+
+from ..._base.library import LockstepError
+from ..._base.nested import map_leaves, moved, tensors_in
+from ..objective import scalar
+from .objects import Usage, is_metric_object
+
+Sums = dict[str, tuple[float, float]]  # a sum and a count per metric
+MOST_NUMBERS = 1000  # of one array; a larger one is a curve or a matrix, which does not belong in a log
+FORMS = "return {name: mean}, {name: (sum, count)}, {name: (function, tensor, ...)} or torchmetrics objects"
+
+
+def mean_of(pair: tuple[float, float]) -> float:
+    return pair[0] / pair[1] if pair[1] else math.nan
+
+
+def add_sums(total: Sums, sums: Sums) -> None:
+    for name, (value, count) in sums.items():
+        before = total.get(name, (0, 0))
+        total[name] = before[0] + value, before[1] + count
+
+
+def joined(name: str, key: Any) -> str:
+    """{"map": {"map": 1, "map_50": 2}} gives "map" and "map/map_50"."""
+    return f"{name}/{key}" if name and key != name else str(key)
+
+
+@dataclass
+class Returned:
+    """The result of one call of metrics()."""
+
+    sums: Sums = field(default_factory=dict)
+    functions: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # each followed by its arguments
+    objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # likewise
+    readings: dict[str, Any] = field(default_factory=dict)  # arrays that a torchmetrics object has computed
+
+    @classmethod
+    def parse(cls, result: Any, samples: int, usage: Usage) -> Returned:
+        if is_metric_object(result):
+            result = {"" if isinstance(result, torch.nn.ModuleDict) else type(result).__name__: result}
+        if not isinstance(result, Mapping) or "loss" in result or "samples" in result:
+            raise LockstepError("metrics() must return a dict, without the keys 'loss' and 'samples'", FORMS)
+        returned = cls()
+        readings = [value for key, value in usage.readings.items() if key not in usage.reused]
+        returned._add("", result, samples, set(map(id, tensors_in(readings))))
+        return returned
+
+    def _add(self, name: str, value: Any, samples: int, readings: set[int]) -> None:
+        what, is_sequence = f"the metric '{name}'", isinstance(value, (tuple, list)) and len(value) > 0
+        if is_metric_object(value):
+            self.objects[name] = (value,)
+        elif isinstance(value, Mapping):
+            for key, item in value.items():
+                self._add(joined(name, key), item, samples, readings)
+        elif is_sequence and callable(value[0]):
+            (self.objects if is_metric_object(value[0]) else self.functions)[name] = tuple(value)
+        elif id(value) in readings or (is_sequence and all(id(each) in readings for each in value)):
+            self.readings[name] = value
+        elif is_sequence and len(value) == 2:
+            self.sums[name] = scalar(value[0], what), scalar(value[1], what)
+        else:
+            self.sums[name] = scalar(value, what) * samples, samples
+
+
+def numbers_in(name: str, value: Any) -> Iterator[tuple[str, float]]:
+    """Entries of dicts and arrays get their key or index after a slash. Text and long arrays are left out."""
+    if isinstance(value, numbers.Real) or math.prod(getattr(value, "shape", (0,))) == 1:
+        yield name, scalar(value, f"the metric '{name}'")
+    elif isinstance(value, Mapping) or hasattr(value, "_asdict"):
+        for key, item in (value if isinstance(value, Mapping) else value._asdict()).items():
+            yield from numbers_in(joined(name, key), item)
+    elif isinstance(value, (tuple, list)) or hasattr(value, "shape"):
+        if math.prod(getattr(value, "shape", (len(value),))) <= MOST_NUMBERS:
+            for index, item in enumerate(value.tolist() if hasattr(value, "tolist") else value):
+                yield from numbers_in(joined(name, index), item)
+
+
+def named_numbers(name: str, value: Any) -> dict[str, float]:
+    if found := dict(numbers_in(name, value)):
+        return found
+    message = f"the metric '{name}' gave a {type(value).__name__} instead of a number"
+    raise LockstepError(message, f"compute a number, a dict of numbers, or an array of at most {MOST_NUMBERS}")
+
+
+def kept(arguments: tuple[Any, ...]) -> list[Any]:
+    """A copy on the host. 16-bit tensors become float32, since NumPy has no bfloat16 and their sums are inexact."""
+
+    def convert(leaf: Any) -> Any:
+        if type(leaf).__module__ == "numpy":
+            return leaf.copy()
+        return leaf.float() if getattr(leaf, "dtype", None) in (torch.bfloat16, torch.float16) else leaf
+
+    return [map_leaves(convert, moved(each, "cpu")) for each in arguments]
+
+
+def concatenated(parts: list[Any]) -> Any:
+    """Joins one value of several microbatches. Raises ValueError with the reason if that is impossible."""
+    first = parts[0]
+    if isinstance(first, Mapping):
+        if any(each.keys() != first.keys() for each in parts):
+            raise ValueError("a dict has other keys in other microbatches")
+        return {key: concatenated([each[key] for each in parts]) for key in first}
+    if isinstance(first, (list, tuple)):
+        items = [item for each in parts for item in each]
+        return tuple(items) if isinstance(first, tuple) else items
+    if hasattr(first, "shape"):
+        # squeeze() leaves a last microbatch of one sample without its first axis.
+        axes = max(1, *(each.ndim for each in parts))
+        parts = [each[None] if each.ndim < axes else each for each in parts]
+        if other := next((each.shape for each in parts if each.shape[1:] != parts[0].shape[1:]), None):
+            raise ValueError(f"microbatches have the shapes {list(parts[0].shape)} and {list(other)}")
+        if isinstance(first, torch.Tensor):
+            return torch.cat(parts)
+        import numpy
+
+        return numpy.concatenate(parts)
+    if any(each != first for each in parts):
+        raise ValueError(f"a value of type {type(first).__name__} differs between microbatches")
+    return first
+
+
+def joined_arguments(name: str, microbatches: list[list[Any]]) -> list[Any]:
+    try:
+        return [concatenated(list(parts)) for parts in zip(*microbatches)]
+    except ValueError as error:
+        hint = "pass tensors that differ only in their first axis, or lists with an entry per sample: list(tensor)"
+        raise LockstepError(f"cannot concatenate the arguments of the metric '{name}': {error}", hint) from None
+
+
+def call_function(function: Any, arguments: list[Any], device: torch.device) -> Any:
+    """The tensors are on the CPU, unless the function combines them with tensors on the GPU."""
+    try:
+        return function(*arguments)
+    except RuntimeError as error:
+        if device.type == "cpu" or "device" not in str(error):
+            raise
+    return function(*moved(arguments, device))

@@ -1,0 +1,141 @@
+"""Connects a module's parameters to the trainer's flat arrays.
+
+A contiguous f32 or complex parameter becomes a view of its master value. Any other is copied from it before each
+step.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import math
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+from .._base import abi
+from .._base.messages import listing, note
+from .model import hidden_matrices
+from .state.buffers import copy_all
+
+HEADROOM = 1 << 30  # bytes for the trainer's other arrays and the padding between parameters
+
+
+def real_shape(parameter: torch.Tensor) -> tuple[int, ...]:
+    return (*parameter.shape, 2) if parameter.is_complex() else tuple(parameter.shape)
+
+
+class Parameters:
+    def __init__(self, model: nn.Module, stored: dict[nn.Parameter, str], fired: list[nn.Parameter]) -> None:
+        """`fired` lists the gradients of a trial pass in their order, with repetitions."""
+        times, last = collections.Counter(fired), {parameter: i for i, parameter in enumerate(fired)}
+        # A gradient that arrived twice or never is known to be complete only when backward ends.
+        self.all = sorted(stored, key=lambda each: (not each.requires_grad, times[each] != 1, last.get(each, math.inf)))
+        self.early = sum(count == 1 for count in times.values())
+        self.names, self.device = [stored[each] for each in self.all], self.all[0].device
+        self.trainable = [each for each in self.all if each.requires_grad]
+        self.matrices = hidden_matrices(model, [each for each in self.all if times[each]])
+        if unused := [stored[each] for each in self.trainable if not times[each]]:
+            note(f"unused parameters in the first microbatch: {listing(unused)}; steps that do not use them skip them")
+        packed = {each for rnn in model.modules() if isinstance(rnn, nn.RNNBase) for each in rnn.parameters()}
+        self.copied = {
+            i
+            for i, each in enumerate(self.all)
+            if each.dtype not in (torch.float32, torch.complex64)
+            or not each.is_contiguous()
+            or (each.is_cuda and each in packed)  # cuDNN needs its own layout
+        }
+        self.arrays: dict[int, list[torch.Tensor]] = {}
+        self.values: list[torch.Tensor] = []
+        self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
+
+    def declarations(self) -> list[abi.Parameter]:
+        return [
+            abi.parameter(
+                name, real_shape(each), abi.NO_DECAY * (each.ndim < 2) | abi.MATRIX * (each in self.matrices)
+            )
+            for name, each in zip(self.names, self.all)
+        ]
+
+    def make_room(self) -> None:
+        """Moves the weights to the host if the GPU cannot hold them and the trainer's values and gradients."""
+        needed = 8 * sum(math.prod(real_shape(each)) for each in self.all)
+        if torch.cuda.mem_get_info(self.device)[0] < needed + HEADROOM:
+            for i, parameter in enumerate(self.all):
+                if i not in self.copied:
+                    parameter.data = parameter.data.cpu()
+            torch.cuda.empty_cache()
+
+    def _view(self, address: int, like: nn.Parameter) -> torch.Tensor:
+        return abi.tensor_at(address, like.shape, self.device, torch.complex64 if like.is_complex() else torch.float32)
+
+    def _views(self, addresses: Any, parameters: list[nn.Parameter]) -> list[torch.Tensor]:
+        """The trainer alternates between a few arrays."""
+        if len(self.arrays.get(addresses[0], ())) != len(parameters):
+            self.arrays[addresses[0]] = [self._view(addresses[i], each) for i, each in enumerate(parameters)]
+        return self.arrays[addresses[0]]
+
+    def initialise(self, call: abi.Pass) -> None:
+        for view, parameter in zip(self._views(call.parameters, self.all), self.all):
+            view.copy_(parameter)
+        self.load(call)
+        self.offsets = [call.parameters[i] - call.parameters[0] for i in range(len(self.trainable))]  # in bytes
+
+    def load(self, call: abi.Pass) -> None:
+        values = self._views(call.parameters, self.all)
+        if values is not self.values:
+            self.values = values
+            for i, parameter in enumerate(self.all):
+                if i not in self.copied:
+                    parameter.data = values[i]
+            self.addresses = [each.data_ptr() for each in self.all]
+        if not call.accumulate:
+            copy_all([self.all[i] for i in self.copied], [values[i] for i in self.copied])
+
+    def check_bound(self) -> None:
+        """Forward may give a parameter new memory, as `.to(memory_format=...)` or `p.data = p.data.clamp(...)` do."""
+        addresses = [each.data_ptr() for each in self.all]
+        if addresses == self.addresses:
+            return
+        for i, parameter in enumerate(self.all):
+            if addresses[i] != self.addresses[i]:
+                self.copied.add(i)
+                if parameter.dtype == self.values[i].dtype:
+                    self.values[i].data.copy_(parameter)
+        self.addresses = addresses
+
+    def gradient_views(self, call: abi.Pass) -> list[torch.Tensor]:
+        return self._views(call.gradients, self.trainable)
+
+    def trainable_array(self, address: int) -> tuple[torch.Tensor, list[torch.Tensor]]:
+        """An array that is laid out like the trainable parameters, whole and per parameter."""
+        if address not in self.flat_arrays:
+            views = [self._view(address + offset, each) for offset, each in zip(self.offsets, self.trainable)]
+            length = (self.offsets[-1] + views[-1].nbytes) // torch.float32.itemsize
+            self.flat_arrays[address] = abi.tensor_at(address, [length], self.device), views
+        return self.flat_arrays[address]
+
+    @contextlib.contextmanager
+    def masters(self, address: int | None = None) -> Iterator[None]:
+        """In this block the trainable parameters are the master values, by default those of the last pass."""
+        loaded = self.values[0].data_ptr()
+        values = self.trainable_array(address or loaded)[1]
+        swapped = (
+            [i for i in range(len(values)) if i in self.copied] if address in (None, loaded) else range(len(values))
+        )
+        own = {i: self.all[i].data for i in swapped}
+        for i in swapped:
+            self.all[i].data = values[i]
+        yield
+        for parameter, value in zip(self.trainable, values):
+            if parameter.data_ptr() != value.data_ptr():  # some optimizers assign to .data
+                parameter.data = value.copy_(parameter.data)
+        for i, data in own.items():
+            self.all[i].data = data
+
+    def release(self) -> None:
+        """The trainer has freed its arrays, so nothing may point into them."""
+        for parameter in self.all if self.values else ():
+            parameter.data = parameter.new_empty(0)

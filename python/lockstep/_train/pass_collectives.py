@@ -1,0 +1,177 @@
+"""lockstep.allgather() and the other collectives inside the passes of `lockstep train`.
+
+All ranks meet once, at the end of describe(). From the first collective in a training pass on, they also meet at the
+end of each training callback, so that a rank that fails or skips a collective cannot leave the others waiting.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+from .._base import abi, job as _job
+from .._base.batch_norm import TAG
+from .command_job import CommandJob, Mode, read_place
+from .._base.library import UNFIT, LockstepError
+from .._base.messages import as_error, note, warn
+from .settings import Settings
+from .task import Plan
+
+
+def take_over() -> None:
+    """Called before the user's file is imported and before MPI starts: the command owns the job."""
+    _job.begin(CommandJob())
+
+
+def _command() -> CommandJob:
+    job = _job.job()
+    assert isinstance(job, CommandJob)
+    return job
+
+
+def _trains(settings: Settings, plan: Plan | None) -> bool:
+    return plan is not None and settings.training and not settings.plan_only
+
+
+@contextlib.contextmanager
+def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
+    """Around the describe() callback, which builds the model and runs the trial passes. Collective in training."""
+    job = _command()
+    if not _trains(settings, plan):
+        job.mode = Mode.ALONE  # also afterwards, for predictions
+        yield
+        return
+    guessed, job.place = job.place, read_place()
+    job.settings = {"run.deadline_s": settings.deadline_s, "transport.name": settings.transport}
+    job.mode, several = Mode.APART, job.place.size > 1
+    try:
+        if job.consulted and guessed[:2] != job.place[:2]:
+            message = f"before MPI started, this rank was reported as {guessed.rank} of {guessed.size}, which is wrong"
+            raise LockstepError(message, "with this launcher, call rank() and size() only in model() or later")
+        with job.running(Mode.TOGETHER):
+            yield
+        if several:
+            job.meet("the end of the trial passes")
+    except BaseException as error:
+        job.in_step = False
+        if several:
+            job.report(as_error(error))
+        raise
+    finally:
+        if not job.in_step:
+            job.disconnect()
+
+
+@contextlib.contextmanager
+def callback(call: abi.Pass) -> Iterator[None]:
+    """Around every later callback. Only code within PassCollectives.active() sees the other ranks."""
+    job, training = _command(), call.mode != abi.EVALUATE
+    try:
+        with job.running(Mode.ALONE):
+            yield
+        if training and job.in_step:
+            if not 0 <= call.count[0] < math.inf:  # the trainer would notice this too late for the other ranks
+                hint = "return the number of labels, which is 0 or more"
+                raise LockstepError(f"the loss has the count {call.count[0]}", hint)
+            job.meet("the end of the forward or backward pass")
+    except BaseException as raised:
+        # After a hardware fault the trainer does not finish the step, and notifies the other ranks itself.
+        if training and job.in_step and (error := as_error(raised)).status != UNFIT:
+            job.report(error)
+        raise
+
+
+def _obstacle(settings: Settings, plan: Plan) -> tuple[str, str] | None:
+    """Why the ranks do not run their passes together, and the remedy."""
+    if settings.local_steps or settings.delayed:
+        return f"sync.name is '{settings.rule}'", "set sync.name to bulk"
+    if settings.balanced:
+        return "batch.balance moves microbatches between ranks", "set batch.balance to false"
+    if plan.microbatches % plan.ranks:
+        hint = f"make batch.global a multiple of {plan.ranks} x batch.microbatch, or set batch.per_rank instead"
+        return f"{plan.ranks} ranks cannot share {plan.microbatches} microbatches per step equally", hint
+    return None
+
+
+def _without_nan(gradients: tuple[torch.Tensor | None, ...]) -> tuple[torch.Tensor | None, ...]:
+    return tuple(None if each is None else each.nan_to_num(0, math.inf, -math.inf) for each in gradients)
+
+
+class PassCollectives:
+    def __init__(self, model: nn.Module, settings: Settings, plan: Plan | None) -> None:
+        """Call it within describing(), once the model is built."""
+        self.used = False  # whether a training pass has called a collective, other than for SyncBatchNorm
+        self.job, self.settings = _command(), settings
+        self.plan = plan if _trains(settings, plan) else None
+        self.job.mode, self.job.before_collective = Mode.ALONE, self._before_collective
+        if self.plan and any(isinstance(each, nn.SyncBatchNorm) for each in model.modules()):
+            if not _obstacle(settings, self.plan):  # otherwise the layers may still be in evaluation mode
+                self._keep_in_step()
+
+    def expect_use(self) -> None:
+        """Declares that training passes call collectives. A restart that skips the trial passes must call it."""
+        self._before_collective(b"")
+
+    def _before_collective(self, tag: bytes) -> None:
+        for_norm, plan = tag == TAG.encode(), self.plan
+        if plan is None or self.used:
+            self.used = self.used or not for_norm
+            return
+        what = TAG if for_norm else "a collective in the training pass"
+        if plan.ranks > 1 and (obstacle := _obstacle(self.settings, plan)):
+            raise LockstepError(f"{what} needs all ranks to run each pass together, but {obstacle[0]}", obstacle[1])
+        self.used = not for_norm
+        self._keep_in_step()
+        if self.used and self.settings.evaluates:
+            note(
+                "in evaluation, collectives cover only one microbatch, so the evaluation loss may depend on its size: "
+                "choose the best checkpoint by a metric of the whole split (eval.best)"
+            )
+        if plan.microbatches > plan.ranks:
+            (note if for_norm else warn)(
+                f"with gradient accumulation, {what} covers only the {plan.ranks * plan.microbatch} samples of the "
+                f"concurrent microbatches, not the global batch of {plan.global_batch}; raise batch.microbatch to "
+                "cover more"
+            )
+
+    def _keep_in_step(self) -> None:
+        if self.job.place.size > 1 and not self.job.in_step:
+            self.job.in_step = True
+            # NCCL allows this communicator to run during the all-reduce of the gradients only with this variable.
+            os.environ.setdefault("NCCL_LAUNCH_ORDER_IMPLICIT", "1")
+
+    def active(self) -> contextlib.AbstractContextManager[None]:
+        """Around the forward or the backward half of a training pass, which all ranks run together."""
+        return self.job.running(Mode.TRAINING if self.plan else Mode.ALONE)
+
+    def between_passes(self) -> contextlib.AbstractContextManager[None]:
+        """Around collectives that every rank calls once, however many microbatches it has."""
+        return self.job.running(Mode.TOGETHER)
+
+    def without_labels(self, loss: torch.Tensor) -> torch.Tensor:
+        """What to differentiate for a microbatch whose loss does not count, and may be NaN.
+
+        The losses of other ranks may depend on this rank's activations, so it has to take part in the backward pass.
+        """
+        if not self.job.in_step:
+            return torch.zeros_like(loss)
+        pending: list[Any] = [loss.grad_fn]
+        seen = {None}
+        while pending:
+            if (node := pending.pop()) not in seen:
+                seen.add(node)
+                node.register_prehook(_without_nan)
+                pending += [following for following, _ in node.next_functions]
+        with torch.enable_grad():
+            return loss * 0
+
+    def release(self) -> None:
+        """Called once, after the last pass or after an error."""
+        self.job.in_step = False
+        self.job.disconnect()

@@ -1,0 +1,181 @@
+"""`lockstep predict` for a model with its own dataset."""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import functools
+import itertools
+import json
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+
+from .activation import activation_for
+from .data.datasets import Datasets, collate, whole
+from .._base.library import DATA, LockstepError
+from .._base.messages import as_error
+from .metrics.builtin import inputs_of
+from .._base.nested import cloned
+from .objective import apply, is_detector
+from .runner import Runner
+from .recipe.script import replacing
+from .seeds import derive, seed_host
+
+
+class Input(NamedTuple):
+    name: str
+    samples: Any  # None: the file is one image, which is read when needed
+
+
+class Predictor:
+    def __init__(self, runner: Runner, datasets: Datasets | LockstepError, names: list[str]) -> None:
+        """`datasets` is an error if they could not be opened, which matters only for some inputs."""
+        self.runner, self.script, self._datasets = runner, runner.script, datasets
+        self.inputs = [each for name in names for each in self._open(name)]
+        self.samples = sum(1 if each.samples is None else len(each.samples) for each in self.inputs)
+        if self.samples == 0:
+            raise LockstepError("the inputs contain no samples", "check the paths", DATA)
+        self.numbered = self.samples != len(self.inputs)
+        rows = self._predict()
+        self.first = next(rows)
+        self.rows = itertools.chain([self.first], rows)
+
+    def datasets(self) -> Datasets:
+        if isinstance(self._datasets, LockstepError):
+            raise LockstepError(self._datasets.message, "to predict without the dataset, define inputs(path)", DATA)
+        return self._datasets
+
+    def _open(self, name: str) -> Iterator[Input]:
+        if os.path.isdir(name):
+            for path in sorted(Path(name).rglob("*")):
+                hidden = any(part.startswith(".") for part in path.relative_to(name).parts)
+                if (
+                    path.is_file()
+                    and not hidden
+                    and (self.script.defines("inputs") or path.suffix == ".npy" or self._is_image(str(path)))
+                ):
+                    yield from self._open(str(path))
+        elif not os.path.exists(name):
+            dataset = self.datasets().open(name) if name.isidentifier() else None
+            if dataset is None:
+                raise LockstepError(f"there is no file or split '{name}'", "check the path", DATA)
+            yield Input(name, dataset)
+        elif self.script.defines("inputs"):
+            samples = self.script.call_with_task("inputs", os.path.abspath(name))
+            yield Input(name, samples if hasattr(samples, "__getitem__") else list(samples))
+        elif not os.path.isfile(name):
+            raise LockstepError(f"cannot read '{name}': it is a pipe or a device", "pass a regular file", DATA)
+        elif name.endswith(".npy"):
+            import numpy
+
+            array = torch.from_numpy(numpy.load(name))
+            array = array.float() if array.is_floating_point() else array
+            yield Input(name, array[None] if array.shape == self.script.task.input else array)
+        elif self._is_image(name):
+            yield Input(name, None)
+        else:
+            hint = (
+                "define inputs(path), which returns the samples of a file; or pass a .npy file or the name of a split"
+            )
+            raise LockstepError(f"cannot turn '{name}' into samples for this model", hint, DATA)
+
+    def _is_image(self, name: str) -> bool:
+        """Whether the evaluation split, a torchvision ImageFolder or the like, can read the file."""
+        dataset = whole(self.datasets().splits[False])
+        return hasattr(dataset, "loader") and name.lower().endswith(tuple(getattr(dataset, "extensions", None) or [""]))
+
+    def _read(self, source: Input, number: int) -> Any:
+        path = os.path.abspath(source.name)
+        try:
+            with self.script.setting_up():
+                seed_host(derive(self.script.task.seed, "sample", False, number))
+                if source.samples is not None:
+                    return source.samples[number]
+                dataset = whole(self.datasets().splits[False])
+                image = dataset.loader(path)
+                return dataset.transform(image) if dataset.transform else image, 0
+        except Exception as error:
+            raise as_error(error, DATA, f"reading '{source.name}' raised ") from None
+
+    def _predict(self) -> Iterator[tuple[str, int, Any]]:
+        runner, position = self.runner, 0
+        pending = ((each, i) for each in self.inputs for i in range(1 if each.samples is None else len(each.samples)))
+        while origins := list(itertools.islice(pending, runner.microbatch)):
+            samples = [self._read(*origin) for origin in origins]
+            raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines("inputs")
+            wrapped = raw and not self.script.bare_samples
+            batch = runner.upload((torch.stack(samples),) if wrapped else collate(self.script, samples))
+            has_fields = isinstance(samples[0], (tuple, list)) or wrapped
+            if position == 0:
+                self.first_output = functools.partial(self._output, has_fields, cloned(batch))
+            results = runner.infer(functools.partial(self._output, has_fields), batch, position)
+            if isinstance(results, (Mapping, str)) or not hasattr(results, "__len__") or len(results) != len(samples):
+                hint = "define predict(model, batch), which returns a tensor or a list with one entry per sample"
+                raise LockstepError(f"the predictions do not have {len(samples)} rows, as the batch does", hint)
+            for (source, number), result in zip(origins, results):
+                yield source.name, number if self.numbered else -1, result
+            position += len(samples)
+
+    def _output(self, has_fields: bool, batch: Any) -> Any:
+        if self.script.defines("predict"):
+            return self.runner.own_prediction(batch)
+        if is_detector(self.runner.model):
+            return self.runner.model(batch[0] if has_fields else batch)
+        return apply(self.runner.model, inputs_of(batch))
+
+    def begin(self, output: str) -> dict[str, Any]:
+        """Describes floating-point predictions for the library's writers, and writes all others itself."""
+        first, task = self.first[2], self.script.task
+        if not (isinstance(first, torch.Tensor) and first.is_floating_point()):
+            self._write_values(output)
+            return {"samples": self.samples}
+        self.activation = activation_for(self.runner, first, self.first_output)
+        multi_label = self.activation.kind == "sigmoid"
+        # With independent labels, a number or a plane is one label.
+        class_axis = first.ndim not in (0, 2) if multi_label else bool(self.activation.kind)
+        classes = len(first) if class_axis else 1
+        names = task.class_names if classes == task.classes else None
+        return {
+            "samples": self.samples,
+            "classes": (names or [str(i) for i in range(classes)]) if self.activation.kind else [],
+            "shape": list(first.shape[class_axis:]),
+            "numbered_by": "sample" if self.numbered else "",
+            "multi_label": multi_label,
+        }
+
+    def next_row(self) -> dict[str, Any]:
+        name, number, result = next(self.rows)
+        if result.shape != self.first[2].shape:
+            hint = "define predict(model, batch) and return a list of lists or strings"
+            raise LockstepError(
+                f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}", hint
+            )
+        self.row = self.activation(result.float()).cpu().contiguous()
+        return {"file": name, "number": number, "address": self.row.data_ptr(), "count": self.row.numel()}
+
+    def _write_values(self, output: str) -> None:
+        if output.lower().endswith((".h5", ".hdf5")):
+            raise LockstepError("HDF5 output needs floating-point tensors from predict()", "write .jsonl or .csv")
+        with contextlib.ExitStack() as stack:
+            file = sys.stdout
+            if output:
+                file = stack.enter_context(
+                    open(stack.enter_context(replacing(Path(output))), "w", encoding="utf-8", newline="")
+                )
+            table = csv.writer(file, lineterminator="\n") if output.lower().endswith(".csv") else None
+            if table:
+                table.writerow(["file", "sample", "prediction"])
+            for name, number, result in self.rows:
+                if table:
+                    table.writerow([name, max(number, 0), result if isinstance(result, str) else as_json(result)])
+                else:
+                    print(as_json({"file": name, "sample": max(number, 0), "prediction": result}), file=file)
+
+
+def as_json(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=lambda array: array.tolist())

@@ -1,0 +1,240 @@
+"""Records the local modules of the model's file, and makes Python import given versions of them.
+
+A module is local if it is not installed, and local code imports it or it is found where local modules are. Every
+version is imported under its original path, so `__file__` and `__path__` still lead to the user's data. Each file is
+read once: an edit during the run affects neither later imports nor tracebacks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import linecache
+import os
+import sys
+import sysconfig
+import time
+import types
+from collections.abc import Callable, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import decode_source, spec_from_file_location
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from ..._base.messages import OWN_FILES
+from .code import LIMIT_BYTES, Snapshot, Source, is_below
+from .imports import imported_names, modules_below, named_paths
+
+LIBRARIES = [sysconfig.get_path("stdlib"), os.path.dirname(torch.__file__), OWN_FILES[:-1]]
+SITE_DIRECTORIES = ("site-packages", "dist-packages")
+SCAN_LIMIT_BYTES = 4 * LIMIT_BYTES  # the rest of a larger tree is recorded when it is imported
+
+# Chooses the version of a file, given its path and its current content, if any. None: the current one.
+Choice = Callable[[str, "Source | None"], "Source | None"]
+
+
+@functools.cache
+def is_installed(directory: str, home: str) -> bool:
+    """Whether it belongs to Python, to an environment or to `pip install --target`. `home` may be in any of them."""
+    if directory in LIBRARIES:
+        return True
+    if is_below(os.path.join(home, ""), directory):
+        return directory != home and not set(SITE_DIRECTORIES).isdisjoint(directory.split("/"))
+    with contextlib.suppress(OSError):
+        if any(name.endswith(".dist-info") for name in os.listdir(directory)):
+            return True
+    parent, name = os.path.split(directory)
+    return name in SITE_DIRECTORIES or is_installed(parent, home)
+
+
+def show_in_tracebacks(file: str, content: bytes) -> None:
+    """Without a modification time, linecache never replaces an entry."""
+    with contextlib.suppress(SyntaxError, UnicodeError):  # compile() reports these
+        lines = [line + "\n" for line in decode_source(content).removesuffix("\n").split("\n")]
+        linecache.cache[file] = (len(content), None, lines, file)
+
+
+def read_source(name: str, path: str) -> Source | None:
+    try:
+        return Source.of(name, Path(path).read_bytes())
+    except OSError:
+        return None
+
+
+class LocalModules:
+    """A finder for sys.meta_path. It also intercepts SourceFileLoader, through which files are imported by path."""
+
+    def __init__(self, file: str, directory: str, kept: Snapshot, choose: Choice, prefers_kept: bool) -> None:
+        """`kept` supplies missing files. With `prefers_kept`, it does so even if another module has their name."""
+        self.file, self.home, self.directory = file, os.path.dirname(file), directory
+        self.kept, self.choose, self.prefers_kept = kept.modules, choose, prefers_kept
+        self.kept_paths = {source.name: path for path, source in kept.modules.items() if source.content is not None}
+        self.used: dict[str, Source] = {}  # by absolute path, without the model's file
+        self.imported: list[str] = []  # the names of those that this process has imported
+        self.roots = [self.home]  # entries of sys.path with local modules
+        self.on_import: Callable[[str, bool], None] = lambda path, is_new: None
+        self.search_path, self.get_code = list(sys.path), SourceFileLoader.get_code
+
+    def install(self) -> None:
+        setattr(SourceFileLoader, "get_code", lambda loader, name: self._code_of(loader, name))  # noqa: B010
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
+        sys.path.insert(0, self.home)
+
+    def uninstall(self) -> None:
+        """Lets another model file have other modules of the same names."""
+        setattr(SourceFileLoader, "get_code", self.get_code)  # noqa: B010
+        sys.meta_path.remove(self)
+        sys.path[:] = self.search_path
+        for name in self.imported:
+            sys.modules.pop(name, None)
+
+    def loaded(self) -> list[types.ModuleType]:
+        return [sys.modules[name] for name in dict.fromkeys(self.imported) if name in sys.modules]
+
+    def _absolute(self, path: str) -> str:
+        path = os.path.join(self.directory, path)
+        resolves = "/../" in path and os.path.realpath(path) != os.path.realpath(os.path.normpath(path))
+        return os.path.realpath(path) if resolves else os.path.normpath(path)
+
+    def _use(self, name: str, path: str) -> Source | None:
+        if path not in self.used and path != self.file:
+            current = read_source(name, path)
+            if not (source := self.choose(path, current) or current):
+                return None
+            self.used[path] = source
+            if (root := root_of(name, path)) and root not in self.roots:
+                self.roots.append(root)
+        return self.used.get(path)
+
+    def _is_local(self, name: str, path: str) -> bool:
+        """For a file that is being imported. Libraries import generated code from caches and temporary directories."""
+        if path in self.used or path in self.kept:
+            return True
+        if is_installed(os.path.dirname(path), self.home):
+            return False
+        frame: types.FrameType | None = sys._getframe(3)
+        while frame and str(frame.f_globals.get("__name__")).startswith(("importlib", "_frozen_importlib")):
+            frame = frame.f_back
+        importer = self._absolute(str(frame.f_globals.get("__file__"))) if frame else ""
+        return importer == self.file or importer in self.used or root_of(name, path) in self.roots
+
+    def _code_of(self, loader: SourceFileLoader, name: str) -> types.CodeType | None:
+        file = os.fspath(loader.path)
+        path = self._absolute(file)
+        is_new = path not in self.used
+        source = self._use(name, path) if self._is_local(name, path) else None
+        if source is None or source.content is None:
+            return self.get_code(loader, name)
+        self.imported.append(name)
+        self.on_import(path, is_new)
+        current = read_source(name, file)
+        unchanged = current is not None and current.sha256 == source.sha256
+        origin = file if unchanged else source.copy or file
+        for each in origin, file:  # inspect.getsource() of a class starts from __file__
+            show_in_tracebacks(each, source.content)
+        # __pycache__ cannot distinguish two versions of one size that were written in the same second.
+        if unchanged and time.time() - os.path.getmtime(file) > 2:
+            return self.get_code(loader, name)
+        return compile(source.content, origin, "exec", dont_inherit=True)
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: Any = None) -> ModuleSpec | None:
+        """Only kept modules, and the namespace packages above them, need another finder than Python's."""
+        if name in self.kept_paths or self._member_of(name):
+            return self._or_kept(name, self._find_elsewhere(name, path))
+        return None
+
+    def _member_of(self, package: str) -> str:
+        return next((name for name in self.kept_paths if name.startswith(package + ".")), "")
+
+    def _or_kept(self, name: str, found: ModuleSpec | None) -> ModuleSpec | None:
+        """A module in another entry of sys.path wins as long as the kept one exists: the search order has chosen it."""
+        if file := self.kept_paths.get(name):
+            if found and found.origin:
+                elsewhere = root_of(name, self._absolute(found.origin)) != root_of(name, file)
+                if not self.prefers_kept or (elsewhere and os.path.exists(file)):
+                    return found
+            return spec_from_file_location(name, file)
+        if found is None and (member := self._member_of(name)):
+            found = ModuleSpec(name, None, is_package=True)
+            root = root_of(member, self.kept_paths[member])
+            found.submodule_search_locations = [os.path.join(root, *name.split("."))]
+        return found
+
+    def _find_elsewhere(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+        finders = (each for each in sys.meta_path if each is not self and hasattr(each, "find_spec"))
+        return next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
+
+    def scan(self, source: bytes) -> None:
+        """Records what the model's file, which has this `source`, and the local modules may import later."""
+        scanned: set[str] = set()
+        packages: dict[str, list[str]] = {}
+        pending, budget_bytes = [self.file], SCAN_LIMIT_BYTES
+        while pending and budget_bytes > 0:
+            for path in pending:
+                module = self.used.get(path) or Source("", "", source)
+                scanned.add(path)
+                if (budget_bytes := budget_bytes - len(module.content or "")) > 0 or path == self.file:
+                    self._scan_file(path, module, packages)
+            pending = [path for path in self.used if path not in scanned]
+
+    def _scan_file(self, path: str, module: Source, packages: dict[str, list[str]]) -> None:
+        text, directory = (module.content or b"").decode(errors="replace"), os.path.dirname(path)
+        bases = [directory, self.directory, os.path.dirname(directory), os.path.dirname(os.path.dirname(directory))]
+        for root in named_paths(text, "sys.path", bases):
+            if root not in self.roots and not is_installed(root, self.home):
+                self.roots.append(root)
+        for file in named_paths(text, "spec_from_file_location", bases):
+            if file.endswith(".py") and not is_installed(os.path.dirname(file), self.home):
+                self._use("", file)
+        package = module.name if path.endswith("/__init__.py") else module.name.rpartition(".")[0]
+        for pattern in imported_names(text, package):
+            for name in self._matching(pattern, package, directory, packages):
+                self._resolve(name, packages)
+
+    def _matching(self, pattern: str, package: str, directory: str, packages: dict[str, list[str]]) -> Iterator[str]:
+        """A name that is computed entirely is taken to be that of a module next to the importing one, or below it."""
+        if not pattern.endswith("*"):
+            yield pattern
+        elif pattern == "*":
+            yield from modules_below([directory], package)
+        else:
+            parent = pattern.rpartition(".")[0]
+            names = modules_below(self._resolve(parent, packages) if parent else self.roots, parent)
+            yield from (name for name in names if name.startswith(pattern[:-1]))
+
+    def _resolve(self, name: str, packages: dict[str, list[str]]) -> list[str]:
+        """Records a local module and its parents without importing them. Returns its __path__, if it is local."""
+        if name in packages:
+            return packages[name]
+        parent, _, child = name.rpartition(".")
+        search = self._resolve(parent, packages) if parent else None
+        packages[name] = []
+        if not child or search == []:
+            return []
+        spec = self._find_unimported(name, search)
+        if spec is None:
+            return []
+        if spec.has_location and spec.origin:
+            path = self._absolute(spec.origin)
+            if not path.endswith(".py") or is_installed(os.path.dirname(path), self.home):
+                return []
+            self._use(name, path)
+        directories = map(self._absolute, spec.submodule_search_locations or [])
+        packages[name] = [each for each in directories if not is_installed(each, self.home)]
+        return packages[name]
+
+    def _find_unimported(self, name: str, search: list[str] | None) -> ModuleSpec | None:
+        # Under its own name, a nested namespace package would need its parent to be imported.
+        spec = PathFinder.find_spec(name.rpartition(".")[2], search) if search else None
+        if search is None:
+            with contextlib.suppress(Exception):  # the import itself will report it
+                spec = self._find_elsewhere(name, None) or PathFinder.find_spec(name, self.roots)
+        return self._or_kept(name, spec)
+
+
+def root_of(name: str, path: str) -> str:
+    """The directory in which the module's top-level package is stored; empty if its name does not match its path."""
+    stem, relative = path.removesuffix(".py").removesuffix("/__init__"), "/" + name.replace(".", "/")
+    return (stem.removesuffix(relative) or "/") if name and stem.endswith(relative) else ""

@@ -1,0 +1,241 @@
+"""The user's Python file with its local modules, and which version of them a command uses.
+
+A job uses the submitted files, `eval`, `predict` and `export` the run's copies, and `train` the current files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import inspect
+import json
+import os
+import sys
+import types
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from torch import nn
+
+from . import code as _code
+from .code import Snapshot, Source, Submission, keep_version
+from .code import replacing as replacing
+from ..._base.library import LockstepError
+from .local_modules import LocalModules, read_source, show_in_tracebacks
+from ..._base.messages import note
+from ..seeds import seed_host
+from ..task import Task
+
+RECORD = "torch.json"
+
+_opened: list[Script] = []  # a sweep may have several files; only the last one can import modules
+
+
+class Script:
+    local: LocalModules
+
+    def __init__(self, file: str, task: Task, run: str, run_copy: bool) -> None:
+        self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
+        self.run = run  # the directory of the run that is resumed or evaluated; otherwise empty
+        self.setting, self.run_copy = file, run_copy
+        self.submission = None if run_copy else _code.submitted(file)
+        if os.environ.get(_code.SUBMITTED) and not (self.submission or run_copy):
+            note(f"'{file}' was not submitted with this job: using the current files")
+        self.keeper: tuple[int, str] | None = None  # the process that writes to the run directory, and its path
+        self.record: dict[str, Any] = {}
+        if run and Path(run, RECORD).exists():
+            self._read_record()
+        self.bare_samples: bool = self.record.get("bare_samples", False)  # arrays that are not in a tuple
+        self.module = self._execute()
+        for name, parameters in ("model", "task"), ("loss", "model, batch"), ("metrics", "model, batch"):
+            if isinstance(getattr(self.module, name, None), nn.Module):
+                hint = f"rename the variable, and use it in `def {name}({parameters}):`"
+                raise LockstepError(f"'{name}' must be a function, but in '{file}' it is a module", hint)
+        if not self.defines("model"):
+            hint = "add `def model(task):`, which returns a torch.nn.Module (docs/guides/pytorch.md)"
+            raise LockstepError(f"'{file}' defines no function model(task)", hint)
+
+    def _read_record(self) -> None:
+        self.record = json.loads(Path(self.run, RECORD).read_text())
+        trained, missing = Path(self.record["file"]), not self.path.exists()
+        if missing and self.path.name != trained.name:
+            if self.submission:
+                return
+            raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
+        versions = trained.resolve(), Path(self.run, trained.name).resolve()
+        if (missing or self.path.resolve() in versions) and os.path.isdir(self.record["directory"]):
+            # The stored config also leads to the copy when the original is missing; that is no request for copies.
+            self.run_copy = self.run_copy or (self.path.resolve() == versions[1] and trained.exists())
+            self.path, self.directory = trained, self.record["directory"]
+
+    def _find_versions(self) -> str:
+        """Sets the trained and the submitted files, the model's among them. Returns the __file__ of the latter."""
+        file, trained = str(self.path), None
+        if self.record:
+            copy = os.path.abspath(Path(self.run, Path(self.record["file"]).name))
+            if trained := read_source("", copy):
+                trained.copy = copy
+                file = file if self.path.parent.is_dir() or self.record.get("modules") or self.submission else copy
+        home = os.path.dirname(file)
+        self.trained = Snapshot(home)
+        if "modules" in self.record:
+            self.trained = Snapshot.restore(self.record, self.run).moved_to(home)
+        if trained:
+            self.trained.modules[str(self.path)] = trained
+        self.submitted = Snapshot(home)
+        if self.submission:
+            self.submitted = self.submission.snapshot.moved_to(home)
+            self.submitted.modules[str(self.path)] = Source.of("", self.submission.source)
+            # What could not be found before the job ran stays as its first start has found it.
+            self.run_copy = self.record.get("submitted") == os.environ[_code.SUBMITTED]
+        return file
+
+    def _choose(self, path: str, current: Source | None) -> Source | None:
+        """The version of a file to use, or None for the current one. Reports every difference."""
+        trained, submitted = self.trained.modules.get(path), self.submitted.modules.get(path)
+        if submitted and submitted.content is not None:
+            if not current or current.sha256 != submitted.sha256:
+                state = "has changed" if current else "was removed"
+                note(f"'{path}' {state} since the job was submitted: using the submitted version")
+            if trained and trained.sha256 != submitted.sha256:
+                note(f"'{path}' has changed since the run was trained: using the submitted version")
+            return submitted
+        changed = f"'{path}' has changed and differs from the file that the run was trained with: using the"
+        if trained and trained.content is not None:
+            if not current:
+                note(f"'{path}' is missing: using the run's copy, '{trained.copy}'")
+                return trained
+            if self.run_copy and current.sha256 != trained.sha256:
+                other = "" if self.submission else f"; --set model.torch.file={self.path} selects the new one"
+                note(f"{changed} run's copy{other}")
+                return trained
+        if current and trained and current.sha256 != trained.sha256:
+            note(f"{changed} new version")
+        elif current and submitted and current.sha256 != submitted.sha256:
+            note(f"'{path}' has changed since the job was submitted, and was too large to keep: using the new version")
+        return None
+
+    def _imported(self, path: str, is_new: bool) -> None:
+        expected = self.submission or (self.run_copy and "modules" in self.record)
+        if expected and path not in self.local.kept:
+            note(f"the {'job' if self.submission else 'run'} has no copy of '{path}': using the current file")
+        if is_new and self.keeper and self.keeper[0] == os.getpid():
+            try:
+                self._store(self.keeper[1], Snapshot(self.local.home, dict(self.local.used)))
+            except OSError as error:
+                note(f"cannot keep a copy of '{path}': {error}")
+
+    def _execute(self) -> types.ModuleType:
+        """Imports it as Python would a script: its directory is searched first."""
+        file = self._find_versions()
+        current = read_source("", str(self.path))
+        source = self._choose(str(self.path), current) or current
+        if source is None or source.content is None:
+            raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
+        self.source = source.content
+        if _opened:
+            _opened[-1].local.uninstall()
+        kept = Snapshot(self.trained.home, {**self.trained.modules, **self.submitted.modules})
+        self.local = LocalModules(file, self.directory, kept, self._choose, self.run_copy or bool(self.submission))
+        self.local.on_import = self._imported
+        self.local.install()
+        _opened.append(self)
+        stem, origin = self.path.stem, source.copy or file
+        module = types.ModuleType(stem if stem.isidentifier() and stem not in sys.modules else "lockstep_model_file")
+        module.__file__ = file
+        sys.modules[module.__name__] = module
+        sys.argv = [file]
+        for name in file, origin:
+            show_in_tracebacks(name, self.source)
+        with self.setting_up():
+            try:
+                exec(compile(self.source, origin, "exec", dont_inherit=True), module.__dict__)
+            finally:  # a login node may fail to import what a compute node can
+                self.local.scan(self.source)
+        return module
+
+    def _snapshot(self) -> Snapshot:
+        """Scans again, because the file's functions may have imported more or extended sys.path."""
+        before = os.getcwd()
+        os.chdir(self.directory)  # for relative entries of sys.path
+        try:
+            self.local.scan(self.source)
+        finally:
+            os.chdir(before)
+        return Snapshot(self.local.home, dict(self.local.used))
+
+    def local_modules(self) -> list[types.ModuleType]:
+        """The model's file, then those of its local modules that this process has imported."""
+        return [self.module, *self.local.loaded()]
+
+    @property
+    def digest(self) -> str:
+        """Changes with the user's code, including the local modules, but not with its location."""
+        hashes = sorted(source.name + source.sha256 for source in self._snapshot().modules.values())
+        return hashlib.sha256(self.source + "".join(hashes).encode()).hexdigest()
+
+    @property
+    def moved(self) -> bool:
+        """Whether the run was started in another working directory, to which the file's paths are relative."""
+        return self.directory != os.getcwd()
+
+    @contextlib.contextmanager
+    def setting_up(self) -> Iterator[None]:
+        """Seeds the generators alike on all ranks, and enters the run's working directory."""
+        seed_host(self.task.seed)
+        before = os.getcwd()
+        os.chdir(self.directory)
+        try:
+            yield
+        finally:
+            os.chdir(before)
+
+    def defines(self, name: str) -> bool:
+        """Imported modules and variables, such as `from sklearn import metrics`, do not count."""
+        return callable(getattr(self.module, name, None))
+
+    def call_with_task(self, name: str, *arguments: Any) -> Any:
+        """Appends the task if the function has one more parameter, which is required or called `task`."""
+        function = getattr(self.module, name)
+        rest = list(inspect.signature(function).parameters.values())[len(arguments) :]
+        if (
+            rest
+            and rest[0].kind != rest[0].VAR_KEYWORD
+            and (rest[0].name == "task" or rest[0].default is rest[0].empty)
+        ):
+            arguments += (self.task,)
+        with self.setting_up():
+            return function(*arguments)
+
+    def restore_task(self) -> None:
+        task, saved = self.task, self.record
+        task.input, task.target = tuple(saved["input"]), tuple(saved["target"])
+        task.classes, task.class_names = saved["classes"], saved["class_names"]
+
+    def keep_copy(self, run: str) -> None:
+        """Also keeps the modules that this process imports from now on."""
+        self._store(run, self._snapshot())
+        self.keeper = os.getpid(), os.path.abspath(run)
+
+    def _store(self, run: str, snapshot: Snapshot) -> None:
+        snapshot = snapshot.limited(_code.LIMIT_BYTES)
+        if left_out := snapshot.left_out("the run", _code.LIMIT_BYTES):
+            note(left_out)
+        keep_version(Path(run, self.path.name), self.source)
+        record: dict[str, Any] = {
+            "file": str(self.path),
+            "directory": self.directory,
+            "bare_samples": self.bare_samples,
+        }
+        record.update({name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")})
+        record.update(snapshot.store(run), submitted=os.environ[_code.SUBMITTED] if self.submission else "")
+        with replacing(Path(run, RECORD)) as partial:
+            partial.write_text(json.dumps(record, indent=2) + "\n")
+
+
+def pack_code() -> dict[str, Any]:
+    """The files that this process has opened, for a batch script."""
+    return _code.pack(
+        Submission(each.setting, each.source, Snapshot(each.local.home, each.local.used)) for each in _opened
+    )

@@ -1,0 +1,248 @@
+"""A module whose weights the trainer owns: the callbacks of lockstep_model for training."""
+
+from __future__ import annotations
+
+import copy
+import ctypes
+import functools
+import itertools
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+from .._base import abi
+from .state import constants as _constants
+from . import model as _model, profile as _profile
+from .checks.preparation import Preparation
+from .checks.probe import restore, snapshot
+from .compile import compile_model
+from .data.loader import request_of
+from .gradients import Backward, Gradients
+from .._base.library import LockstepError
+from .._base.messages import listing, note
+from .objective import Loss
+from .parameters import Parameters
+from .pass_collectives import PassCollectives
+from .runner import Batch, Runner
+from .seeds import derive, seed_host
+from .state.buffers import State
+from .state.unsaved import Unsaved
+from .state.weights import other_constants
+
+
+def trim_heap() -> None:
+    """Returns freed memory to the system, because the trainer's large arrays cannot reuse it."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
+
+
+class Replica(Runner):
+    compute_loss: Callable[[Any], Loss]
+    mean: torch.Tensor | None = None  # the loss of the pass in progress
+    used_all = False  # whether the last backward pass reached every trainable parameter
+    kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
+    kept_step = 0
+
+    def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
+        model, settings = self.model, self.settings
+        _model.reject_unsupported(model)
+        self.collectives = PassCollectives(model, settings, self.plan)
+        self.compute_loss = functools.partial(self.objective.loss, training=True)
+        self.keeps_gpu_seed = False
+        if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
+            with self.collectives.active():
+                self.eager_loss(self.example(task, 0), 0)
+        stored = self._select_parameters(task)
+        if settings.recompute:
+            _model.recompute_blocks(model)
+        self.set_training(True)
+        prepared = self.preparation = Preparation(self, task, stored)
+        relaxed = settings.local_steps or settings.delayed
+        self.state = State(prepared.plan, self.device, settings.rule if relaxed else "")
+        self.constants, self.passes = prepared.constants, 0
+        initial = snapshot(self.state.variables)
+        if settings.plan_only:
+            self.profile = _profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
+        self.set_training(False)
+        spec = super().describe(task, prepared.result.get("evaluation"))
+        restore(initial, self.state.variables)
+        prepared.finish()
+        self.unsaved = Unsaved(prepared.unsaved)
+        spec.counts_labels = self.counts = self.counts or prepared.counts
+        self.parameters = Parameters(model, stored, prepared.fired)
+        self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
+        self._declare(spec)
+        if settings.compile and not settings.plan_only:
+            # Reproducible mode needs the same kernels on any number of ranks.
+            separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
+            compiled = compile_model(model, self.compute_loss, separate)
+            if not self.objective.needs_graph:  # a compiled loss does not show its denominators
+                self.compute_loss = compiled
+        del initial
+        self.empty_cache()  # the trainer allocates its arrays next
+        if self.device.type == "cuda" and not settings.plan_only:
+            self.parameters.make_room()
+        trim_heap()
+        return spec
+
+    def _select_parameters(self, task: abi.Task) -> dict[nn.Parameter, str]:
+        """What optimizer.rates freezes stays in checkpoints, so that a resumed run can unfreeze it."""
+        named = self.model.named_parameters()
+        stored = {each: _model.stored_name(name) for name, each in named if each.requires_grad and each.numel()}
+        for parameter, name in stored.items():
+            parameter.grad = None
+            parameter.requires_grad_(not task.is_frozen(ctypes.addressof(task), name.encode()))
+        if not any(each.requires_grad for each in stored):
+            raise LockstepError("the model has no trainable parameters", "check requires_grad and optimizer.rates")
+        return stored
+
+    def _declare(self, spec: abi.Spec) -> None:
+        parameters, buffers = self.parameters.declarations(), self.state.declarations()
+        if self.constants:
+            parameters.append(abi.parameter(_constants.FINGERPRINTS, [len(self.constants), 3], abi.FROZEN))
+        spec.parameters, spec.parameter_count = (abi.Parameter * len(parameters))(*parameters), len(parameters)
+        spec.buffers, spec.buffer_count = (abi.Parameter * len(buffers))(*buffers), len(buffers)
+        spec.reports_usage = True
+        total = sum(each.numel() for each in self.model.parameters())
+        stored = sum(each.numel() for each in self.parameters.all)
+        spec.other_parameters = total - stored - 3 * len(self.constants)
+        if stored < total:
+            note(f"{stored:,} of {total:,} parameters require gradients; constant ones are neither sent nor saved")
+
+    def initialise(self, call: abi.Pass) -> None:
+        self.parameters.initialise(call)
+        self.state.initialise(call.buffers)
+        if self.constants:
+            address = call.parameters[len(self.parameters.all)]
+            self.fingerprints = abi.tensor_at(address, [len(self.constants), 3], self.device)
+            self.fingerprints.copy_(_constants.fingerprints(self.constants))
+        super().initialise(call)
+        trim_heap()
+
+    def set_training(self, training: bool) -> None:
+        self.training = training
+        _model.set_mode(self.model, training)
+
+    def seed(self, training: bool, position: int) -> None:
+        if training and self.keeps_gpu_seed:
+            seed_host(derive(self.script.task.seed, "model", training, position))
+        else:
+            self.keeps_gpu_seed = False  # or training would repeat its random numbers after each evaluation
+            super().seed(training, position)
+
+    def _loss(self, data: Any) -> Loss:
+        with self.computing(True):
+            loss = self.compute_loss(data)
+            return Loss(loss.mean.float(), loss.labels)
+
+    def eager_loss(self, batch: Batch, position: int) -> Loss:
+        self.seed(True, position)
+        return batch.counted(self._loss(batch.data))
+
+    def _check_constants(self) -> None:
+        self.unsaved.check_all()
+        trained = set(self.parameters.trainable)
+        if added := [
+            name
+            for name, each in self.model.named_parameters()
+            if each.requires_grad and each.numel() and each not in trained
+        ]:
+            message = f"{listing(added)} became trainable after model() returned, which is not supported"
+            raise LockstepError(message, "create all parameters in model(); freeze some with optimizer.rates")
+        if not self.constants or not (names := _constants.changed(self.constants, self.fingerprints)):
+            return
+        if self.passes == 0:
+            raise other_constants(names, "the checkpoint" if self.script.record else "rank 0")
+        hint = f'start a new run with model.torch.buffers: ["{names[0]}=first"], so that it is synchronised and saved'
+        raise LockstepError(f"{listing(names)} seemed constant, but changed during training", hint)
+
+    def forward(self, call: abi.Pass) -> None:
+        training = call.mode != abi.EVALUATE
+        # The check reads the whole frozen model, so it runs ever more rarely, and before each evaluation.
+        if self.passes in (0, 8, 128, 2048, 32768) or (self.training and not training):
+            self._check_constants()
+        self.passes += 1
+        if training != self.training:
+            self.set_training(training)
+        self.mean = None
+        if call.mode == abi.COUNT and not self.counts_in_pass:
+            self._count(call)
+            return
+        self.parameters.load(call)
+        self.state.load(call.buffers)
+        if call.mode == abi.TRAIN:
+            with self.collectives.active():
+                self._train(call)
+            return
+        if training:
+            with self.collectives.active():
+                self._count(call)
+        else:
+            super().forward(call)
+        self.parameters.check_bound()
+
+    @property
+    def counts_in_pass(self) -> bool:
+        return self.objective.own or self.objective.needs_graph
+
+    def _count(self, call: abi.Pass) -> None:
+        """Leaves the batch in the loader for the pass that follows."""
+        request = call.batch.contents
+        data = None if self.loader is None else self.loader.peek(request_of(request))
+        size = None if self.loader is None else self.loader.size(request_of(request))
+        if self.counts_in_pass:
+            batch = self.batch(request) if data is None else self._prepare(copy.deepcopy(data), size)
+            self.report_loss(self.eager_loss(batch, request.position), call)
+        elif (count := self.objective.inspect(data, size)) is not None:
+            call.count[0] = count
+
+    def _train(self, call: abi.Pass) -> None:
+        batch, position = self.batch(call.batch.contents), call.batch.contents.position
+        if self.uploader is not None and self.tuning.notes:
+            call.note(self.tuning.notes.pop())
+        if self.kept is not None:
+            # Reproducible mode starts new gradients for each microbatch, so `accumulate` does not mark a new step.
+            earlier = self.kept if self.kept and self.kept_step == call.step else []
+            self.kept, self.kept_step = [*earlier, (copy.deepcopy(batch), position)], call.step
+        loss = self.eager_loss(batch, position)
+        self.mean = self.report_loss(loss, call)
+        if loss.labels == 0:
+            self.mean = self.collectives.without_labels(loss.mean)
+        self.parameters.check_bound()
+        self.unsaved.check_written()
+        self.state.report(call)
+        self.keeps_gpu_seed = self.has_rnn_dropout
+
+    def repeat_step(self) -> Iterator[Loss]:
+        """The losses of the microbatches in `kept`, with the same random numbers."""
+        for batch, position in self.kept or ():
+            yield self.eager_loss(copy.deepcopy(batch), position)
+
+    @functools.cached_property
+    def has_rnn_dropout(self) -> bool:
+        """cuDNN would initialise its dropout state again after each reseeding, and wait for the GPU to do so."""
+        dropout = any(isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules())
+        return dropout and self.device.type == "cuda" and not self.settings.reproducible
+
+    def backward(self, call: abi.Pass) -> None:
+        mean, self.mean = self.mean, None
+        reports = self.settings.overlap and self.settings.ranks > 1
+        ready = functools.partial(call.ready, ctypes.addressof(call)) if reports else None
+        backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate), ready)
+        with self.collectives.active():
+            self.gradients.run(mean, self.scalar_at(call.scale), backward)
+        if self.gradients.order:
+            self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
+        self.used_all = all(backward.used)
+        if not self.used_all:
+            for i, used in enumerate(backward.used):
+                call.used[i] = used
+
+    def release(self) -> None:
+        self.mean = None
+        self.collectives.release()
+        self.gradients.release()
+        self.parameters.release()
+        super().release()

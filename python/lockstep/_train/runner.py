@@ -1,0 +1,322 @@
+"""Runs a module with fixed weights: the callbacks of lockstep_model for evaluation and prediction."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import ctypes
+import functools
+import os
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+import torch
+
+from .._base import abi
+from . import flags as _flags, model as _model
+from .state import weights as _weights
+from .data.datasets import Request, collate
+from .data.loader import Loader, request_of
+from .._base.library import LockstepError
+from .metrics.evaluation import Metrics
+from .metrics.mean_check import Example
+from .._base.nested import cloned, moved
+from .objective import Loss, Objective, apply, is_detector, scalar
+from .recipe.script import Script
+from .seeds import derive, seed_all
+from .settings import Settings
+from .staging import Uploader
+from .task import Plan
+
+AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
+
+
+def input_dtype(tensor: torch.Tensor) -> torch.dtype:
+    return tensor.dtype if tensor.is_floating_point() else torch.int64
+
+
+def needs_autograd(error: Exception) -> bool:
+    return "does not require grad" in str(error)
+
+
+class Batch(NamedTuple):
+    data: Any  # on the device
+    labels: float | None  # of a default loss, counted on the host
+
+    def counted(self, loss: Loss) -> Loss:
+        """With the number of labels on the host. Waits for the device if loss() has computed it there."""
+        known = loss.labels is None or self.labels == 0  # filler samples do not count
+        labels = self.labels if known else scalar(loss.labels, "the count that loss() returned")
+        return Loss(loss.mean, labels)
+
+
+class Runner:
+    def __init__(
+        self, script: Script, loader: Loader | None, settings: Settings, task: abi.Task, plan: Plan | None
+    ) -> None:
+        self.script, self.loader, self.settings, self.plan = script, loader, settings, plan
+        self.microbatch, self.precision = task.microbatch, task.precision.decode()
+        self.device = _model.select_device(task.gpu, task.threads, settings.reproducible)
+        seed_all(task.seed, self.device)
+        self.model = _model.build(script)
+        self.uploader: Uploader | None = None
+        self.streams: dict[int, torch.cuda.Stream] = {}
+        if self.device.type == "cuda":
+            self.uploader, self.tuning = Uploader(self.device), _flags.Tuning(settings.tune)
+            if settings.names_precision:
+                _flags.apply_precision(self.precision)
+            if loader:
+                loader.buffers = self.uploader.buffers
+        # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.
+        trained = settings.weights or script.record
+        if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
+            _weights.load(self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
+        if settings.weights:
+            _weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
+        self.model.to(self.device).eval()
+        self.objective = Objective(script, self.model, settings)
+        self.predicts = task.example_count == 0 and not settings.training
+        self.evaluates = not self.predicts and (settings.evaluates or not settings.training)
+        self.evaluation = Metrics(self)
+        self.stream: int | None = None  # of the last evaluation pass
+        self.evaluates_gradients = False
+        self.metrics: list[str] = []  # the sums that the trainer adds up
+        self.class_axis, self.counts = 1, False
+        self.scalars: dict[int, torch.Tensor] = {}
+
+    def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
+        """Runs no pass if it is given an earlier evaluation_plan() of the same file, data and settings."""
+        if known is not None:
+            self.metrics, self.counts, self.evaluates_gradients = known["metrics"], known["counts"], known["gradients"]
+            self.output_shape, self.class_axis = known["output_shape"], known["class_axis"]
+            self.objective.detectors = list(filter(is_detector, self.model.modules())) if known["detectors"] else []
+            self.evaluation.follow(known["evaluation"])
+        else:
+            if self.evaluates:
+                self._trial_evaluation(task)
+            self.output_shape = self._output_shape()
+        self.objective.output = self.objective.rows = None
+        self._evaluation_plan = {
+            "metrics": self.metrics,
+            "counts": self.counts,
+            "gradients": self.evaluates_gradients,
+            "detectors": bool(self.objective.detectors),
+            "output_shape": self.output_shape,
+            "class_axis": self.class_axis,
+            "evaluation": self.evaluation.plan(),
+        }
+        spec = abi.Spec(type(getattr(self.model, "_orig_mod", self.model)).__name__.encode())
+        spec.counts_labels, names, shape = self.counts, [name.encode() for name in self.metrics], self.output_shape
+        spec.metrics, spec.metric_count = (ctypes.c_char_p * len(names))(*names), len(names)
+        spec.output_shape, spec.output_ndim = (ctypes.c_int64 * len(shape))(*shape), len(shape)
+        return spec
+
+    def evaluation_plan(self) -> dict[str, Any]:
+        """What describe() has learned from its passes, as JSON."""
+        return copy.deepcopy(self._evaluation_plan)
+
+    def _output_shape(self) -> list[int]:
+        """Only if the trainer reads the output, or counts the labels of HDF5 data."""
+        hdf5 = self.settings.hdf5
+        if not hdf5 or not (self.predicts or self.objective.builtin_metrics):
+            return []
+        shape = [self.microbatch, *hdf5["target"]]
+        if hdf5["classes"]:
+            self.class_axis = len(shape) if hdf5["tokens"] else 1
+            classes = self.objective.output.shape[self.class_axis] if self.evaluates else hdf5["classes"]
+            shape.insert(self.class_axis, classes)
+        return shape
+
+    def _trial_evaluation(self, task: abi.Task) -> None:
+        """Even here, the loss of a physics-informed network needs autograd, and that of a detector training mode."""
+
+        def attempt() -> Example:
+            self.evaluation.begin()
+            if example := self.spread_example:
+                batch = self._prepare(copy.deepcopy(example.batch))
+            else:
+                batch, rows = self._first_example(task)
+                example = Example(None, rows, None, 0)
+            with self.evaluating(0):
+                loss, sums = self.evaluation.evaluate(batch, example.rows, trial=True)
+            self.counts = loss.labels is not None
+            self.metrics = list(self.evaluation.share.sums or sums)
+            return example
+
+        try:
+            example = attempt()
+        except Exception as error:
+            self.evaluates_gradients = needs_autograd(error)
+            if not self.evaluates_gradients:
+                self.objective.detectors = list(filter(is_detector, self.model.modules()))
+                if not self.objective.detectors:
+                    raise
+            example = attempt()
+        self.evaluation.finish_trial(example)
+
+    @functools.cached_property
+    def spread_example(self) -> Example | None:
+        """The evaluation split may be sorted by class, and have other fields or labels than the training split."""
+        if self.loader is None:
+            return None
+        datasets = self.loader.datasets
+        try:
+            samples = datasets.spread(False, self.microbatch)
+
+            def collated(rows: Iterable[int]) -> Any:
+                with self.script.setting_up():
+                    return collate(self.script, [copy.deepcopy(samples[row]) for row in rows])
+
+            batch, size = copy.deepcopy(collated(range(len(samples)))), len(datasets.splits[False])
+        except Exception:  # only neighbours may have one shape. Real errors recur when the trainer reads the samples.
+            return None
+        return Example(batch, len(samples), lambda rows: self.upload(collated(rows)), size)
+
+    def _first_example(self, task: abi.Task) -> tuple[Batch, int]:
+        if self.loader is None:
+            return self.example(task, 0), task.examples[0].contents.size if task.example_count else self.microbatch
+        samples = min(self.microbatch, len(self.loader.datasets.splits[False]))
+        return self._prepare(self.loader.take(Request(False, 0, 0, tuple(range(samples))))), samples
+
+    def example(self, task: abi.Task, i: int) -> Batch:
+        if task.example_count > 0:
+            return self.batch(task.examples[i].contents)
+        hdf5 = self.settings.hdf5 or {}  # a forecast without data
+        dtype = torch.int64 if hdf5["classes"] else torch.float32
+        inputs = torch.zeros(self.microbatch, *hdf5["input"])
+        return self._prepare((inputs, torch.zeros(self.microbatch, *hdf5["target"], dtype=dtype)))
+
+    def batch(self, batch: abi.Batch) -> Batch:
+        if self.loader is not None:
+            request = request_of(batch)
+            return self._prepare(self.loader.take(request), self.loader.size(request))
+        # The HDF5 loader reuses its memory. A GPU copies straight from it; see release_batch().
+        views = (batch.tensors[i].view() for i in range(batch.tensor_count))
+        data, labels = self._prepare(tuple(views))
+        copies = self.uploader is None
+        return Batch(tuple(each.to(input_dtype(each), copy=copies) for each in data), labels)
+
+    def _prepare(self, data: Any, size: int | None = None) -> Batch:
+        labels = None if self.predicts else self.objective.inspect(data, size)
+        return Batch(self.upload(data), labels)
+
+    def upload(self, data: Any) -> Any:
+        if self.uploader is None:
+            return data
+        self.tuning.observe(data)
+        return self.uploader.upload(data)
+
+    def release_batch(self) -> None:
+        """Call it before a callback returns. This waits only for the copy, which began before the pass."""
+        if self.uploader is not None and self.loader is None:
+            self.uploader.finish()
+
+    def seed(self, training: bool, position: int) -> None:
+        seed_all(derive(self.script.task.seed, "model", training, position), self.device)
+
+    @contextlib.contextmanager
+    def computing(self, gradients: bool) -> Iterator[None]:
+        """Autocast is entered anew for each pass, because it caches the weights."""
+        dtype = AUTOCAST.get(self.precision)
+        with (
+            torch.set_grad_enabled(gradients),
+            torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext(),
+        ):
+            yield
+
+    @contextlib.contextmanager
+    def on_stream(self, stream: int | None) -> Iterator[None]:
+        """Enqueues PyTorch's kernels on the trainer's compute stream."""
+        if stream and stream not in self.streams:
+            self.streams[stream] = torch.cuda.ExternalStream(stream, self.device)
+        with torch.cuda.stream(self.streams[stream]) if stream else contextlib.nullcontext(), torch.no_grad():
+            try:
+                yield
+            finally:
+                self.release_batch()
+
+    def scalar_at(self, address: int) -> torch.Tensor:
+        if address not in self.scalars:
+            self.scalars[address] = abi.tensor_at(address, (), self.device)
+        return self.scalars[address]
+
+    def initialise(self, call: abi.Pass) -> None:
+        self.empty_cache()
+
+    def empty_cache(self) -> None:
+        """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the default stream."""
+        if self.uploader is not None:
+            torch.cuda.synchronize()
+            if clear := getattr(torch._C, "_cuda_clearCublasWorkspaces", None):
+                clear()
+            torch.cuda.empty_cache()
+
+    @contextlib.contextmanager
+    def evaluating(self, position: int) -> Iterator[None]:
+        self.seed(False, position)
+        with self.computing(self.evaluates_gradients or self.objective.needs_graph):
+            yield
+
+    def infer(self, function: Callable[[Any], Any], batch: Any, position: int) -> Any:
+        """Uses autograd once the model has asked for it, as a potential does that returns forces."""
+        if not self.evaluates_gradients:
+            try:
+                self.seed(False, position)
+                with self.computing(False):
+                    return function(cloned(batch))
+            except RuntimeError as error:
+                if not needs_autograd(error):
+                    raise
+                self.evaluates_gradients = True
+        self.seed(False, position)
+        with self.computing(True):
+            return moved(function(batch), copy=False)
+
+    def own_prediction(self, batch: Any) -> Any:
+        return self.script.task.given_to(self.script.module.predict, 2)(self.model, batch)
+
+    def forward(self, call: abi.Pass) -> None:
+        request = call.batch.contents
+        batch = self.batch(request)
+        if self.predicts:
+            own = self.script.defines("predict")
+            function = self.own_prediction if own else lambda data: apply(self.model, data[0])
+            self.objective.output = self.infer(function, batch.data, request.position)
+            return
+        self.stream = call.stream
+        with self.evaluating(request.position):
+            loss, sums = self.evaluation.evaluate(batch, request.size)
+        self.report_loss(loss, call)
+        for i, name in enumerate(self.metrics):
+            call.metrics[2 * i], call.metrics[2 * i + 1] = sums.get(name, (0, 0))
+
+    def report_loss(self, loss: Loss, call: abi.Pass) -> torch.Tensor:
+        """Returns the tensor to differentiate. The mean over no labels may be NaN, and is replaced."""
+        if loss.labels is not None:
+            if not self.counts:
+                raise LockstepError("loss() returned a count, but not for the first microbatch", "always return one")
+            call.count[0] = loss.labels
+        mean = torch.zeros_like(loss.mean) if loss.labels == 0 else loss.mean
+        self.scalar_at(call.loss).copy_(mean)
+        return mean
+
+    def backward(self, call: abi.Pass) -> None:
+        raise LockstepError("this model was loaded for inference")
+
+    def read(self, output_address: int | None, losses_address: int | None) -> None:
+        if losses_address:
+            abi.tensor_at(losses_address, self.objective.rows.shape).copy_(self.objective.rows)
+        if output_address:
+            output = self.objective.output.detach()
+            target = abi.tensor_at(output_address, self.output_shape)[: len(output)]
+            if self.script.task.classes and output.ndim == target.ndim:  # a padded vocabulary has more logits
+                output = output.split(target.shape[self.class_axis], self.class_axis)[0]
+            if output.squeeze().shape != target.squeeze().shape:
+                message = (
+                    f"the model's output has shape {list(output.shape)}, but the dataset needs {list(target.shape)}"
+                )
+                raise LockstepError(message, "define predict(model, batch) to convert it")
+            target.copy_(output.reshape(target.shape))
+
+    def release(self) -> None:
+        self.scalars.clear()

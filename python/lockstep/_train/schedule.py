@@ -1,0 +1,181 @@
+"""The learning-rate schedulers of the user's file, advanced to the step that the trainer asks for."""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from torch.optim.lr_scheduler import LambdaLR, ReduceLROnPlateau
+
+from .._base.library import LockstepError
+from .._base.messages import listing
+from .task import Task
+
+FORMS = "return an optimizer, or an optimizer and a scheduler"
+COUNTS = ("samples", "tokens", "elements")
+# How a step is computed depends on the device, so a resumed run takes these from the file.
+IMPLEMENTATION = ("fused", "foreach", "capturable")
+
+
+def direction_of(criterion: str) -> str:
+    """Of a value of eval.best, or the name of a metric."""
+    name, _, direction = criterion.partition("=")
+    return direction or ("min" if any(each in name for each in ("loss", "rmse", "mae", "perplexity")) else "max")
+
+
+def is_scheduler(value: Any) -> bool:
+    return hasattr(value, "optimizer") and hasattr(value, "state_dict")
+
+
+def state_of(scheduler: Any) -> dict[str, Any]:
+    """Without bound methods and wrapped schedulers, through which a copy would include the model."""
+    state = scheduler.state_dict().items()
+    return {key: state_of(value) if is_scheduler(value) else value for key, value in state if not callable(value)}
+
+
+def load_state(scheduler: Any, state: dict[str, Any]) -> None:
+    wrapped = {key: value for key, value in vars(scheduler).items() if is_scheduler(value) and key in state}
+    for key, each in wrapped.items():
+        load_state(each, state[key])
+    scheduler.load_state_dict({**state, **wrapped})
+
+
+@dataclass
+class Scheduler:
+    """The fields are those of Lightning's lr_scheduler_config."""
+
+    scheduler: Any
+    interval: str
+    frequency: int = 1
+    monitor: str = ""
+
+    @property
+    def follows_evaluations(self) -> bool:
+        return isinstance(self.scheduler, ReduceLROnPlateau)
+
+    def advance(self, step: int, steps_per_epoch: int) -> None:
+        """Call it once before each step but the first."""
+        if hasattr(self.scheduler, "step_update"):  # timm's schedulers ignore the unit that they do not use
+            if step % steps_per_epoch == 0:
+                self.scheduler.step(step // steps_per_epoch)
+            self.scheduler.step_update(step)
+        elif step % (self.frequency * (steps_per_epoch if self.interval == "epoch" else 1)) == 0:
+            self.scheduler.step()
+
+    def observe(self, values: dict[str, float]) -> None:
+        rising = (name for name in values if direction_of(name) == "max" and name not in COUNTS)
+        name = self.monitor or ("loss" if self.scheduler.mode == "min" else next(rising, ""))
+        if name not in values:
+            message = f"ReduceLROnPlateau has no metric to follow among {listing(values)}"
+            raise LockstepError(message, "set eval.best, or the scheduler's `monitor`, to one of them")
+        self.scheduler.step(values[name])
+
+    def __str__(self) -> str:
+        unit = "evaluation" if self.follows_evaluations else self.interval
+        unit = "epoch" if getattr(self.scheduler, "t_in_epochs", False) else unit  # timm
+        return f"{type(self.scheduler).__name__} per {unit}"
+
+
+def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
+    """Sorts what optimizer() has returned, in any of the forms of Lightning's configure_optimizers()."""
+    optimizers: list[Any] = []
+    schedulers: list[Scheduler] = []
+
+    def visit(item: Any, options: Mapping[str, Any]) -> None:
+        if isinstance(item, Mapping):
+            for key in "optimizer", "lr_scheduler", "scheduler":
+                visit(item.get(key), {**options, **item})
+        elif isinstance(item, (tuple, list)):
+            for each in item:
+                visit(each, options)
+        elif hasattr(item, "param_groups") and hasattr(item, "step"):
+            optimizers.append(item)
+        elif hasattr(item, "step") and hasattr(item, "state_dict"):
+            fields = {key: options[key] for key in ("interval", "frequency", "monitor") if options.get(key)}
+            schedulers.append(Scheduler(item, **{"interval": interval, **fields}))
+        elif callable(item) and optimizers:  # a factor as a function of the step
+            for each in optimizers:
+                visit(LambdaLR(each, item), options)
+        elif item is not None:
+            raise LockstepError(f"optimizer() returned a {type(item).__name__}", FORMS)
+
+    visit(made, {})
+    if not optimizers:
+        raise LockstepError("optimizer() returned no optimizer", FORMS)
+    return optimizers, schedulers
+
+
+class Schedule:
+    """Its state includes the hyperparameters of the parameter groups, which schedulers change."""
+
+    def __init__(self, optimizers: list[Any], schedulers: list[Scheduler], task: Task, runs_ahead: bool) -> None:
+        """`runs_ahead`: a step may be prepared before the previous one is known to have succeeded, as on a GPU."""
+        self.optimizers, self.schedulers, self.task, self.runs_ahead = optimizers, schedulers, task, runs_ahead
+        self.step = 0  # the groups have the hyperparameters of this step
+        self.observed = -1  # the step of the last evaluation that the schedulers have seen
+        self.initial = self.state()
+        self.previous: dict[str, Any] | None = None
+
+    @property
+    def groups(self) -> list[dict[str, Any]]:
+        return [group for each in self.optimizers for group in each.param_groups]
+
+    def state(self) -> dict[str, Any]:
+        groups = [{key: value for key, value in each.items() if key != "params"} for each in self.groups]
+        schedulers = [state_of(each.scheduler) for each in self.schedulers]
+        return copy.deepcopy({"step": self.step, "observed": self.observed, "groups": groups, "schedulers": schedulers})
+
+    def restore(self, state: dict[str, Any]) -> None:
+        state = copy.deepcopy(state)
+        self.step, self.observed = state["step"], state["observed"]
+        for each, saved in zip(self.schedulers, state["schedulers"]):
+            load_state(each.scheduler, saved)
+        for group, saved in zip(self.groups, state["groups"]):
+            group.update(saved)
+        self.keep_implementation(self.groups)
+
+    def keep_implementation(self, groups: list[dict[str, Any]]) -> None:
+        for group, initial in zip(groups, self.initial["groups"]):
+            group.update({key: initial[key] for key in IMPLEMENTATION if key in initial})
+
+    def advance(self, step: int, evaluation: tuple[int, dict[str, float]] | None) -> None:
+        if step < self.step and self.previous:
+            self.restore(self.previous)
+        if self.runs_ahead and self.schedulers and step > self.step:
+            self.previous = self.state()
+        while self.step < step:
+            self.step += 1
+            for each in self.schedulers:
+                if not each.follows_evaluations:
+                    each.advance(self.step, self.task.steps_per_epoch)
+        if evaluation and evaluation[0] > self.observed:
+            self.observed = evaluation[0]
+            for each in self.schedulers:
+                if each.follows_evaluations:
+                    each.observe(evaluation[1])
+
+    def redefine(self, saved: dict[str, Any], saved_initial: dict[str, Any]) -> None:
+        """Resumes with a file, arguments or a length that have changed: what they now specify takes effect.
+
+        Other entries of the groups keep their saved values, because some optimizers store their state there.
+        """
+        adaptive = any(each.follows_evaluations for each in self.schedulers)
+        replays = not adaptive or len(saved["schedulers"]) != len(self.schedulers)
+        self.restore(self.initial if replays else saved)
+        for group, now, then, last in zip(
+            self.groups, self.initial["groups"], saved_initial["groups"], saved["groups"]
+        ):
+            group.update(last)
+            group.update({key: value for key, value in now.items() if repr(value) != repr(then.get(key))})
+            if replays and (self.schedulers or saved["schedulers"]):
+                group["lr"] = copy.deepcopy(now["lr"])
+        self.keep_implementation(self.groups)
+        self.observed, self.previous = saved["observed"], None
+
+
+def as_numbers(values: list[tuple[str, float | None]]) -> dict[str, float]:
+    """JSON has null in place of NaN."""
+    return {name: math.nan if value is None else value for name, value in values}

@@ -1,0 +1,1 @@
+"""The state of a module other than its trainable parameters, and the loading of weights."""

@@ -1,0 +1,129 @@
+"""Keeps a module's changing variables in the trainer's buffers, so that they are synchronised and checkpointed.
+
+Every microbatch starts from the state of the step's beginning, and reports the state after its forward pass. The
+trainer averages the reports. Running statistics are reported as they are. Variables that must keep their exact value,
+such as integers, are reported as 16-bit words, which f32 holds exactly, and only by the replica's leading microbatch;
+the share of reporting microbatches is a buffer too, and dividing by it recovers the words. Under rules with local
+steps each replica has its own words, and takes rank 0's when replicas are averaged (trainer/sync/replica_mean.cpp).
+"""
+
+from __future__ import annotations
+
+import ctypes
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+
+from ..._base import abi
+from ..._base.library import LockstepError
+from ..._base.nested import same
+from .variables import BITS, Variable, typed_view
+
+SHARE = ":share" + BITS
+
+
+@dataclass
+class StatePlan:
+    averaged: dict[Variable, float] = field(default_factory=dict)  # with the momentum of their updates
+    exact: list[Variable] = field(default_factory=list)
+    idle: list[Variable] = field(default_factory=list)  # those of `exact` that the trial passes did not change
+
+
+def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
+    message = f"sync.name '{rule}' does not support '{variable.name}', which changes in training and cannot be averaged"
+    return LockstepError(message, "set sync.name to bulk")
+
+
+def copy_all(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    for_all(torch._foreach_copy_, targets, sources)
+
+
+def for_all(operation: Callable[..., object], targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts are uniform."""
+    groups: dict[tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]] = {}
+    for target, source in zip(targets, sources):
+        groups.setdefault((target.dtype, source.dtype, target.stride() == source.stride()), []).append((target, source))
+    for pairs in groups.values():
+        operation(*zip(*pairs))
+
+
+class State:
+    def __init__(self, plan: StatePlan, device: torch.device, relaxed_rule: str) -> None:
+        self.plan, self.device, self.relaxed_rule = plan, device, relaxed_rule
+        self.variables = [*plan.averaged, *plan.exact]
+        self.arrays: dict[int, torch.Tensor] = {}
+
+    def declarations(self) -> list[abi.Parameter]:
+        averaged = [abi.parameter(each.name, each.get().shape, 0, m) for each, m in self.plan.averaged.items()]
+        exact = [abi.parameter(each.name + BITS, [(each.get().nbytes + 1) // 2], 0, 1) for each in self.plan.exact]
+        return [*averaged, *exact, abi.parameter(SHARE, [1], 0, 1)] if self.variables else []
+
+    def initialise(self, buffers: Any) -> None:
+        """Lays out two scratch arrays like the trainer's: `floats` for the averaged part, `words` for the rest."""
+        if not self.variables:
+            return
+        offsets = [(buffers[i] - buffers[0]) // ctypes.sizeof(ctypes.c_float) for i in range(len(self.variables) + 1)]
+        self.split, self.length = offsets[len(self.plan.averaged)], offsets[-1] + 1
+        self.floats = torch.zeros(self.split, dtype=torch.float32, device=self.device)
+        self.gains = torch.ones_like(self.floats)
+        self.words = torch.zeros(self.length - self.split, dtype=torch.int16, device=self.device)
+        self.words[-1] = 1
+        self.views = {}
+        for variable, offset in zip(self.variables, offsets):
+            like = variable.get()
+            if variable in self.plan.averaged:
+                self.views[variable] = self.floats[offset : offset + like.numel()].view(like.shape)
+                self.gains[offset : offset + like.numel()] = 1 / self.plan.averaged[variable]
+            else:
+                self.views[variable] = typed_view(self.words[offset - self.split :], like)
+        self._gather()
+        self.own = self._array(buffers[0])
+        self.own.copy_(torch.cat([self.floats, self.words]))
+
+    def _array(self, address: int) -> torch.Tensor:
+        if address not in self.arrays:
+            self.arrays[address] = abi.tensor_at(address, [self.length], self.device)
+        return self.arrays[address]
+
+    def _gather(self) -> None:
+        for group in self.plan.averaged, self.plan.exact:
+            values = [variable.get() for variable in group]
+            for variable, value in zip(group, values):
+                if value is None or value.shape != self.views[variable].shape:
+                    raise LockstepError(
+                        f"'{variable.name}' changed its shape", "register a cache with persistent=False"
+                    )
+            copy_all([self.views[variable] for variable in group], values)
+
+    def load(self, buffers: Any) -> None:
+        """`buffers` may be an exponential moving average, which is meaningless for the exact variables."""
+        if not self.variables:
+            return
+        self.floats.copy_(self._array(buffers[0])[: self.split])
+        self.words.copy_((self.own[self.split :] / self.own[-1]).round_())
+        for group in self.plan.averaged, self.plan.exact:
+            targets, sources = [], []
+            for variable in group:
+                if variable.in_place and (tensor := variable.get()).grad_fn is None:
+                    targets.append(tensor)
+                    sources.append(self.views[variable])
+                else:
+                    variable.set(self.views[variable])
+            copy_all(targets, sources)
+
+    def report(self, call: abi.Pass) -> None:
+        if not self.variables:
+            return
+        for variable in self.plan.idle if self.relaxed_rule else ():
+            if not same(variable.get(), self.views[variable]):
+                raise unsupported_by_rule(variable, self.relaxed_rule)
+        self._gather()
+        statistics = self._array(call.statistics[0])
+        if not call.accumulate:
+            statistics.zero_()
+        # Undoing the momentum gives the microbatch's own statistics, which EMA and delayed rules need.
+        statistics[: self.split] += torch.lerp(self._array(call.buffers[0])[: self.split], self.floats, self.gains)
+        if call.leading:
+            statistics[self.split :] += self.words

@@ -1,0 +1,73 @@
+"""Warns if a variable that checkpoints leave out changes, although it seemed constant in the trial passes."""
+
+from __future__ import annotations
+
+import operator
+import sys
+import zlib
+
+import torch
+
+from .constants import CHUNK
+from ..._base.messages import listing
+from .variables import Counter, Variable
+
+
+def checksum(tensor: torch.Tensor | None) -> object:
+    """Unlike a copy it needs no memory, and unlike a fingerprint it tolerates no rounding."""
+    if tensor is None or tensor.numel() == 0:
+        return None
+    if tensor.layout != torch.strided:
+        sparse = tensor.detach().to_sparse_coo().coalesce()
+        return checksum(sparse.indices()), checksum(sparse.values())
+    crc = 0
+    for chunk in tensor.detach().reshape(-1).split(CHUNK):
+        values = chunk.dequantize() if chunk.is_quantized else chunk
+        data = bytearray(values.nbytes)
+        torch.frombuffer(data, dtype=values.dtype).copy_(values)
+        crc = zlib.crc32(data, crc)
+    return tensor.shape, crc
+
+
+def stamp(variable: Variable) -> object:
+    """Changes with assignments and in-place operations, other than through .data. Does not read device memory."""
+    value = getattr(variable.module, variable.key)
+    if isinstance(value, (int, float)):
+        return value
+    return id(value), isinstance(value, torch.Tensor) and not value.is_inference() and value._version
+
+
+class Unsaved:
+    def __init__(self, variables: list[Variable]) -> None:
+        self.checksums = {each: checksum(each.get()) for each in variables}
+        self.stamps = {each: stamp(each) for each in variables if not isinstance(each, Counter)}
+        self._watch_numbers([each for each in variables if isinstance(each, Counter)])
+
+    def _watch_numbers(self, numbers: list[Variable]) -> None:
+        """A large model has thousands, such as in_features. These lists are compared without a loop in Python."""
+        self.numbers = numbers
+        self.owners, self.keys = [vars(each.module) for each in numbers], [each.key for each in numbers]
+        self.values = list(map(dict.get, self.owners, self.keys))
+
+    def check_written(self) -> None:
+        """Cheap enough for every pass: a variable that is rewritten with the same value is left to check_all()."""
+        written = [each for each, before in self.stamps.items() if stamp(each) != before]
+        for variable in written:
+            del self.stamps[variable]
+        if not all(map(operator.is_, map(dict.get, self.owners, self.keys), self.values)):
+            for variable, before in zip(self.numbers, self.values):
+                if not isinstance(now := stamp(variable), (int, float)) or now != before:
+                    written.append(variable)
+            self._watch_numbers([each for each in self.numbers if each not in written])
+        self._check([each for each in written if each in self.checksums])
+
+    def check_all(self) -> None:
+        self._check(list(self.checksums))
+
+    def _check(self, variables: list[Variable]) -> None:
+        if changed := [each for each in variables if checksum(each.get()) != self.checksums[each]]:
+            for variable in changed:
+                del self.checksums[variable]
+            problem = f"{listing(each.name for each in changed)} changed in training, but checkpoints leave it out"
+            hint = f'give it a fixed shape and train with model.torch.buffers: ["{changed[0].name}=first"]'
+            print(f"warning: {problem}; unless it is a cache, {hint}", file=sys.stderr)

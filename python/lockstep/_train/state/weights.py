@@ -1,0 +1,168 @@
+"""Loads a checkpoint or a state dict into a module."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Any
+
+import torch
+from torch import nn
+
+from ..._base import abi
+from . import constants as _constants
+from ..._base.library import CHECKPOINT, LockstepError, check, library
+from ..._base.messages import listing, note, with_status
+from ..model import plain_name
+from .buffers import SHARE
+from .variables import BITS, variables_of
+
+GLOBAL = ":global:"
+PYTORCH_FORMATS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt")
+SAME_MODEL = "use the file, model.torch.args, run.seed and init.weights that the weights were trained with"
+
+
+def is_description(name: str, value: Any) -> bool:
+    """Whether an entry of a state dict is neither a tensor nor extra state, like the arguments of a constructor."""
+    return not isinstance(value, torch.Tensor) and not name.endswith("_extra_state")
+
+
+def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
+    """The entries of nested dicts, with their keys joined by dots. The dicts themselves are entries too."""
+    entries = {}
+    for key, value in saved.items():
+        name = f"{path}{key}"
+        entries[name] = value
+        if isinstance(value, dict) and is_description(name, value):
+            entries.update(flattened(value, name + "."))
+    return entries
+
+
+def read(path: str, prefix: str) -> dict[str, Any]:
+    """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all other formats."""
+    if os.path.isfile(path) and path.endswith(".safetensors"):
+        with contextlib.suppress(Exception):  # the library explains what is wrong with the file
+            from safetensors.torch import load_file
+
+            return dict(load_file(path))
+    elif os.path.isfile(path) and path.endswith(PYTORCH_FORMATS):
+        with contextlib.suppress(Exception):
+            saved = torch.load(path, map_location="cpu", weights_only=True)
+            everything = flattened(saved)
+            scopes = [key for key in ("state_dict", "model_state_dict", "model") if isinstance(saved.get(key), dict)]
+            selected = prefix and any(name.startswith(prefix) for name in everything)
+            return everything if selected or not scopes else flattened(saved[scopes[0]])
+    tensors = {}
+
+    def visit(_: int, tensor: Any) -> None:
+        tensors[tensor.contents.name.decode()] = tensor.contents.view().clone()
+
+    check(library().lockstep_read_weights(os.fsencode(path), abi.OnTensor(with_status(visit)), None))
+    return tensors
+
+
+def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = "") -> None:
+    """`mismatch` and `prefix` are the settings init.mismatch and init.prefix."""
+    prefix = prefix and prefix.removesuffix(".") + "."
+    saved = {plain_name(name).replace("%2F", "/"): value for name, value in read(path, prefix).items()}
+    # The globals of the file that a checkpoint holds are not restored here.
+    saved = {name: value for name, value in saved.items() if not name.startswith(GLOBAL)}
+    supplied = load_checkpoint_extras(model, saved, path, strict=mismatch == "refuse")
+    state = model.state_dict(keep_vars=True)
+    described = tuple(plain_name(name) + "." for name, value in state.items() if is_description(name, value))
+    saved = without_prefix(saved, {plain_name(name) for name in state}, plain_name(prefix))
+    fitting, unfit = {}, []
+    for name, target in state.items():
+        if (value := saved.pop(plain_name(name), None)) is None:
+            continue
+        if isinstance(target, torch.Tensor) and is_description(name, value):
+            continue
+        if isinstance(target, torch.Tensor) and not nn.parameter.is_lazy(target):
+            if target.is_complex() and not value.is_complex() and value.shape[-1:] == (2,):
+                value = torch.view_as_complex(value.float())
+            if value.shape != target.shape:
+                unfit.append(f"{name} {list(value.shape)}")
+                continue
+        fitting[name] = value
+    loaded = {id(value) for name, value in state.items() if name in fitting or plain_name(name) in supplied}
+    if not path.endswith(PYTORCH_FORMATS):
+        loaded |= computed_entries(model, state)
+    missing = [name for name, value in state.items() if id(value) not in loaded and not is_optional(name, value)]
+    extra = [name for name, value in saved.items() if not (is_description(name, value) or name.startswith(described))]
+    parts = ("missing or mismatched", missing), ("other shapes in the file", unfit), ("unexpected", extra)
+    if problems := "; ".join(f"{kind}: {listing(names)}" for kind, names in parts if names):
+        if not tolerated(mismatch, missing, model, len(state)) or not any(map(torch.is_tensor, fitting.values())):
+            hint = (
+                SAME_MODEL
+                if mismatch == "refuse"
+                else "check the model and init.prefix, or set init.mismatch=new_slots"
+            )
+            raise LockstepError(f"'{path}' does not match the model: {problems}", hint, CHECKPOINT)
+        note(f"weights of '{path}': parameters without a match keep their initial values; {problems}")
+    model.load_state_dict({**state, **fitting}, strict=False)
+
+
+def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
+    """The ids of tensors that state_dict() adds itself, such as persistent metric states. Checkpoints lack them."""
+    own = {id(each) for each in (*model.parameters(), *model.buffers())}
+    if not {id(each) for each in model.parameters()} <= set(map(id, state.values())):
+        return set()  # the others may stand for parameters
+    return {id(value) for name, value in state.items() if id(value) not in own and not name.endswith("_extra_state")}
+
+
+def is_optional(name: str, value: Any) -> bool:
+    if not isinstance(value, torch.Tensor) or nn.parameter.is_lazy(value):
+        return is_description(name, value)
+    return name.endswith("num_batches_tracked") or bool(value.numel() == 0)
+
+
+def tolerated(mismatch: str, missing: list[str], model: nn.Module, tensors: int) -> bool:
+    if mismatch == "new_head":
+        layers = [name.rpartition(".")[0] for name, _ in model.named_parameters()]
+        return all(name.rpartition(".")[0] in (layers[0], layers[-1]) for name in missing)
+    return mismatch == "new_slots" and 2 * len(missing) <= tensors
+
+
+def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict[str, Any]:
+    if not prefix:
+        candidates = {""} | {
+            name[: i + 1] for name in saved for i in range(len(name)) if name[i] == "." and name[i + 1 :] in wanted
+        }
+        matches = {each: sum(each + name in saved for name in wanted) for each in sorted(candidates)}
+        prefix, *equals = [each for each in matches if matches[each] == max(matches.values())]
+        if rivals := [each for each in equals if not each.startswith(prefix)]:
+            message = f"the weights contain the model more than once, under the prefixes {listing([prefix, *rivals])}"
+            raise LockstepError(message, f"select one, for example with --set init.prefix={prefix}", CHECKPOINT)
+    return {name[len(prefix) :]: value for name, value in saved.items() if name.startswith(prefix)}
+
+
+def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, strict: bool) -> set[str]:
+    """Takes from `saved` what only a checkpoint has. Returns the names of the variables that need nothing more."""
+    share, fingerprints = saved.pop(SHARE, None), saved.pop(_constants.FINGERPRINTS, None)
+    keys = set() if fingerprints is None else set(fingerprints[:, 0].tolist())
+    supplied, constants = set(), []
+    for variable in list(variables_of(model)):
+        name, current = variable.name.replace("%2F", "/"), variable.get()
+        if name + BITS in saved and current is not None:
+            if variable.in_place and saved[name + BITS].numel() != (current.nbytes + 1) // 2:
+                continue
+            variable.set_words(saved.pop(name + BITS) / share)
+        elif name in saved and variable.in_place and (current is None or not variable.persistent):
+            variable.set(saved.pop(name))
+        elif (
+            name not in saved and current is not None and variable.persistent and _constants.name_key(variable) in keys
+        ):
+            constants.append(variable)
+        else:
+            continue
+        supplied.add(name)
+    if constants and (names := _constants.changed(constants, fingerprints)):
+        raise other_constants(names, f"'{path}'")
+    if strict and len(constants) < len(keys):
+        raise LockstepError(f"'{path}' was trained with frozen tensors that the model lacks", SAME_MODEL, CHECKPOINT)
+    return supplied
+
+
+def other_constants(names: list[str], origin: str) -> LockstepError:
+    message = f"the frozen tensors {listing(names)} differ from those of {origin}; checkpoints do not store them"
+    return LockstepError(message, SAME_MODEL, CHECKPOINT)
