@@ -11,6 +11,8 @@ ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ.get("LOCKSTEP_PROGRAM", ROOT / "build/release/lockstep")).absolute()
 DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
 
+os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
+
 pytest.register_assert_rewrite("harness")
 
 

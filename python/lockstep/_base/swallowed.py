@@ -1,0 +1,38 @@
+"""Ignores the exceptions of optional work, such as a check, without hiding Lockstep's own bugs from the tests.
+
+The tests set LOCKSTEP_TEST_STRICT. An ignored exception then fails the run if its innermost frame is in this package.
+Exceptions from the user's code or from a library, LockstepError and the `expected` types are always ignored.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import traceback
+from collections.abc import Iterator
+
+from .library import LockstepError
+from .messages import OWN_FILES
+
+STRICT = "LOCKSTEP_TEST_STRICT"
+
+
+class SwallowedBug(BaseException):
+    """Not an Exception, so that no enclosing handler ignores it again."""
+
+
+def raise_if_own_bug(error: Exception, *expected: type[Exception]) -> None:
+    """For an `except Exception` block that continues. Functions written in C have no frame, so list their errors."""
+    if os.environ.get(STRICT) and not isinstance(error, (LockstepError, *expected)):
+        frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
+        if frame.f_code.co_filename.startswith(OWN_FILES):
+            raise SwallowedBug(f"{error!r} at {frame.f_code.co_filename}:{line} would have been ignored") from error
+
+
+@contextlib.contextmanager
+def swallowed(*expected: type[Exception]) -> Iterator[None]:
+    """Use it in place of contextlib.suppress(Exception)."""
+    try:
+        yield
+    except Exception as error:
+        raise_if_own_bug(error, *expected)

@@ -1,0 +1,236 @@
+"""Every private name of PyTorch that Lockstep uses. tests/torch/test_torch_private.py has a test for each.
+
+Names that only one feature needs are looked up when it runs, so that a new PyTorch cannot break the other features.
+"""
+
+from __future__ import annotations
+
+import operator
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from typing import Any, TypeVar
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.utils._python_dispatch import TorchDispatchMode as TorchDispatchMode
+
+F = TypeVar("F", bound=Callable[..., Any])
+Tensors = list[torch.Tensor]
+Scope = Callable[[], AbstractContextManager[Any]]
+
+# Tensors and kernels
+
+foreach_copy_: Callable[[Tensors, Tensors], object] = torch._foreach_copy_
+foreach_add_: Callable[[Tensors, Tensors], object] = torch._foreach_add_
+foreach_zero_: Callable[[Tensors], object] = torch._foreach_zero_
+flatten_dense_tensors: Callable[[Tensors], torch.Tensor] = torch._C._nn.flatten_dense_tensors
+version_of: Callable[[torch.Tensor], int] = operator.attrgetter("_version")  # counts in-place operations
+# Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening small tensors.
+without_autograd: Scope = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
+without_autocast: Scope = torch._C._DisableAutocast
+VF: Any = torch._VF  # the kernels that torch.nn.functional calls, such as dropout
+set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark  # bypasses watch_cudnn_benchmark()
+
+
+def watch_cudnn_benchmark(setter: Callable[[bool], None]) -> None:
+    """Assignments to torch.backends.cudnn.benchmark call `setter` instead."""
+    vars(type(torch.backends.cudnn))["benchmark"].setter = setter
+
+
+def clear_cublas_workspaces() -> None:
+    if clear := getattr(torch._C, "_cuda_clearCublasWorkspaces", None):
+        clear()
+
+
+def overload_packet(overload: object) -> object:
+    """For example aten.mm for aten.mm.default. None for other callables."""
+    return getattr(overload, "_overloadpacket", None)
+
+
+def node_name(node: object) -> str:
+    """The operation of an autograd node, such as "Mean" for MeanBackward0."""
+    return type(node).__name__.partition("Backward")[0]
+
+
+def saved_field(node: object, name: str) -> Any:
+    """What an autograd node has saved for backward, such as "reduction". None if it has no such field."""
+    return getattr(node, "_saved_" + name, None)
+
+
+# Modules and optimizers
+
+BatchNorm = nn.modules.batchnorm._BatchNorm  # the base class of all batch norm layers
+EXTRA_STATE = "_extra_state"  # the key of get_extra_state() in a state_dict()
+# A module's own entries, including those that are None or tied.
+own_parameters: Callable[[nn.Module], Mapping[str, nn.Parameter | None]] = operator.attrgetter("_parameters")
+own_buffers: Callable[[nn.Module], Mapping[str, torch.Tensor | None]] = operator.attrgetter("_buffers")
+own_modules: Callable[[nn.Module], Mapping[str, nn.Module | None]] = operator.attrgetter("_modules")
+
+
+def is_persistent(module: nn.Module, buffer: str) -> bool:
+    return buffer not in module._non_persistent_buffers_set
+
+
+def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
+    layer._check_input_dim(x)
+
+
+def has_step_pre_hooks(optimizer: torch.optim.Optimizer) -> bool:
+    return bool(optimizer._optimizer_step_pre_hooks)
+
+
+def without_step_hooks(step: F) -> F:
+    """Marks a step() method, so that load_state_dict() does not wrap it in the step hooks again."""
+    vars(step)["hooked"] = True
+    return step
+
+
+def watch_grad_scaler(optimizer_class: type, before_check: Callable[[Any, Tensors], None]) -> None:
+    """GradScaler.step() calls before_check(optimizer, flags) before it looks for Inf in the gradients.
+
+    The flags are the results of an earlier unscale_(). This relies on an attribute that step() reads at that point.
+    """
+    name = "_step_supports_amp_scaling"
+
+    def read(optimizer: Any) -> bool:
+        caller = sys._getframe(1)
+        if caller.f_code.co_name == "step":
+            state = getattr(caller.f_locals.get("self"), "_per_optimizer_states", {}).get(id(optimizer), {})
+            before_check(optimizer, list(state.get("found_inf_per_device", {}).values()))
+        return bool(vars(optimizer).get(name, getattr(super(optimizer_class, optimizer), name, False)))
+
+    setattr(optimizer_class, name, property(read))
+
+
+# torch.compile
+
+COMPILED_PREFIX = "_orig_mod."  # what the wrapper adds to the names of parameters
+
+
+def original_module(module: nn.Module) -> nn.Module:
+    """Without the wrapper of torch.compile."""
+    return getattr(module, "_orig_mod", module)
+
+
+def uncompiled(function: F) -> F:
+    """Like torch.compiler.disable(), but it imports Dynamo only at the first call."""
+    disable: Callable[[F], F] = vars(torch)["_disable_dynamo"]
+    return disable(function)
+
+
+def is_dynamo_imported() -> bool:
+    return "torch._dynamo" in sys.modules
+
+
+def compiled_wrapper_class() -> Any:
+    """The class of torch.compile(module). None until a graph has been compiled."""
+    dynamo = sys.modules.get("torch._dynamo")
+    return dynamo.OptimizedModule if dynamo and dynamo.utils.counters["stats"]["unique_graphs"] else None
+
+
+def allow_recompiles(more: int) -> None:
+    """Raises Dynamo's limits for the compilations of one code object."""
+    from torch._dynamo import config
+
+    for prefix in "", "accumulated_":
+        for name in prefix + "recompile_limit", prefix + "cache_size_limit":
+            if hasattr(config, name):
+                setattr(config, name, getattr(config, name) + more)
+                break
+
+
+# torch.distributed
+
+STORE_FACTORY = "_create_c10d_store"  # of the module torch.distributed.rendezvous
+
+
+def _c10d(name: str) -> Any:
+    return getattr(getattr(torch._C, "_distributed_c10d", None), name, None)
+
+
+def group_backend(group: Any, device: torch.device) -> Any:
+    return group._get_backend(device)
+
+
+def group_device_types(group: Any) -> list[str]:
+    return [each.type for each in group._device_types]
+
+
+def group_names() -> dict[Any, str]:
+    """All process groups of this rank, with names that are equal on all members."""
+    return dict(dist.distributed_c10d._world.pg_names)
+
+
+def collective_count(group: Any) -> int:
+    """Raises RuntimeError if the group's backend does not count."""
+    return int(group._get_sequence_number_for_group())
+
+
+def nccl_trace() -> bytes | None:
+    """The contents of NCCL's flight recorder, if there is one."""
+    dump = _c10d("_dump_nccl_trace")
+    return dump() if dump and torch.cuda.is_initialized() else None
+
+
+class Backend(_c10d("Backend") or object):  # type: ignore[misc]
+    """The base class of a backend in Python. Subclasses increment `collectives`, which collective_count() returns."""
+
+    collectives = 0
+
+    def _get_sequence_number_for_group(self) -> int:
+        return self.collectives
+
+    def _set_sequence_number_for_group(self) -> None:
+        pass
+
+
+def gloo_creator() -> Callable[[Any, Any], Any] | None:
+    """The function that creates a Gloo backend. None if this PyTorch does not accept a Backend in its place."""
+    registry: Any = dist.Backend
+    if not hasattr(registry, "_ensure_backend_registered") or not hasattr(Backend, "all_gather_single_coalesced"):
+        return None
+    try:
+        Backend(0, 1)
+    except TypeError:
+        return None
+    registry._ensure_backend_registered("gloo")
+    return registry._plugins["GLOO"].creator_fn  # type: ignore[no-any-return]
+
+
+def ddp_comm_hooks(model: nn.Module) -> list[Any]:
+    """The list from which DistributedDataParallel registers its communication hooks again in a copy."""
+    return getattr(model, "_comm_hooks", [])
+
+
+def uses_python_reducer(model: nn.Module) -> bool:
+    return getattr(model, "_use_python_reducer", False)
+
+
+# FSDP2
+
+
+def is_fsdp_layer(module: nn.Module) -> bool:
+    return hasattr(module, "_get_fsdp_state")
+
+
+def fsdp_parameter_groups(layer: Any) -> list[tuple[Any, list[Any]]]:
+    """Pairs of the process group of the replicas, or None, and FSDP's records of the parameters."""
+    groups = layer._get_fsdp_state()._fsdp_param_groups
+    return [(getattr(each.mesh_info, "replicate_process_group", None), each.fsdp_params) for each in groups]
+
+
+fsdp_parameter: Callable[[Any], Any] = operator.attrgetter("sharded_param")  # the current DTensor of such a record
+
+
+def after_fsdp_backward(layer: Any, callback: Callable[[], None]) -> None:
+    """Runs `callback` once FSDP has waited for its streams, if this layer is the one that ends the backward pass."""
+    state = layer._get_fsdp_state()
+    complete_gradients = state._root_post_backward_final_callback
+
+    def complete_and_call() -> None:
+        complete_gradients()
+        callback()
+
+    state._root_post_backward_final_callback = complete_and_call
