@@ -8,8 +8,8 @@ from typing import Literal, NamedTuple
 
 import torch
 
-from .data.datasets import Datasets, collate
 from .._base.messages import note
+from .data.datasets import Datasets, collate
 from .metrics.builtin import ends_with_sigmoid, target_of
 from .runner import Runner
 

@@ -13,7 +13,8 @@ from torch import nn
 from .._base.library import CHECKPOINT, LockstepError
 from .._base.messages import listing, note
 from .model import plain_name
-from .recipe.script import Script, replacing
+from .recipe.code import replacing
+from .recipe.script import Script
 from .state.weights import is_description
 
 

@@ -16,17 +16,18 @@ from typing import Any
 import torch
 
 from .._base import abi
-from . import export as _export, flags as _flags, own_optimizer as _own_optimizer, pass_collectives as _pass_collectives
-from .checks.trials import Trials
-from .data.loader import Loader, request_of
-from .data.source import Data
 from .._base.library import CONFIG, LockstepError, library
 from .._base.messages import as_error, findings, note, notes, recipe, with_status
+from . import export, flags, own_optimizer, pass_collectives
+from .data.loader import Loader, request_of
+from .data.source import Data
 from .predict import Predictor
+from .recipe.code import replacing
+from .recipe.script import Script, pack_code
+from .recipe.trials import Trials
 from .replica import Replica
 from .runner import Runner
 from .schedule import as_numbers
-from .recipe.script import Script, pack_code, replacing
 from .settings import Settings
 from .task import Arguments, Plan, Task
 
@@ -40,7 +41,7 @@ class Frontend:
     def __init__(self) -> None:
         self.data: Data | None = None
         self.plan: Plan | None = None
-        self.optimizer: _own_optimizer.OwnOptimizer | None = None
+        self.optimizer: own_optimizer.OwnOptimizer | None = None
         self.failure: LockstepError | None = None
         self.opened = ""
         self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
@@ -57,8 +58,8 @@ class Frontend:
             return
         self.opened, self.failure = file, None
         torch.set_num_threads(1)  # as in the workers
-        _flags.watch_benchmark()
-        _pass_collectives.take_over()
+        flags.watch_benchmark()
+        pass_collectives.take_over()
         try:
             self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
             if purpose != "train" and self.script.record:
@@ -78,8 +79,8 @@ class Frontend:
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
         assert self.plan and isinstance(self.runner, Replica)
-        if _own_optimizer.is_selected(self.script, named, self.plan.saved_optimizer):
-            self.optimizer = _own_optimizer.OwnOptimizer(self.runner, **settings)
+        if own_optimizer.is_selected(self.script, named, self.plan.saved_optimizer):
+            self.optimizer = own_optimizer.OwnOptimizer(self.runner, **settings)
             return {"second_moment": any("betas" in each for each in self.optimizer.schedule.groups)}
         return None
 
@@ -127,8 +128,8 @@ class Frontend:
 
     def export(self, path: str, kind: str, facts: dict[str, str]) -> int | list[dict[str, Any]]:
         if kind != "hdf5":
-            return _export.write(self.script, self.runner.model, Path(path), kind, facts)
-        self.exported = _export.as_floats(self.runner.model)
+            return export.write(self.script, self.runner.model, Path(path), kind, facts)
+        self.exported = export.as_floats(self.runner.model)
         return [
             {"name": name, "shape": list(each.shape), "address": each.data_ptr()}
             for name, each in self.exported.items()
@@ -142,7 +143,7 @@ class Frontend:
 
     def _describe(self, _: int, task: Any, spec: Any) -> None:
         kind = Replica if self.settings.training else Runner
-        with _pass_collectives.describing(self.settings, self.plan):
+        with pass_collectives.describing(self.settings, self.plan):
             self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
             spec[0] = self.spec = self.runner.describe(task.contents)
 
@@ -150,7 +151,7 @@ class Frontend:
         def callback(_: int, call: Any) -> None:
             if self.plan:
                 self.script.task.step = call.contents.step
-            with _pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
+            with pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
                 getattr(self.runner, method)(call.contents)
 
         return abi.OnPass(with_status(callback))

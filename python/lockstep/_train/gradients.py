@@ -17,9 +17,13 @@ from dataclasses import dataclass, field
 import torch
 from torch import nn
 
-from .checks.probe import backward_in_loss
 from .._base.library import LockstepError
 from .state.buffers import for_all
+
+
+def backward_in_loss() -> LockstepError:
+    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/guides/own-loop.md)"
+    return LockstepError("calling backward() inside loss() or the model is not supported", hint)
 
 
 @dataclass

@@ -13,9 +13,9 @@ import torch
 from torch import nn
 from torch.utils.checkpoint import checkpoint
 
-from .recipe import lightning as _lightning
 from .._base.library import DEVICE, LockstepError
 from .._base.messages import listing, note
+from .recipe import lightning
 from .recipe.script import Script
 
 TRAINABLE_DTYPES = (torch.float32, torch.bfloat16, torch.float16, torch.complex64)
@@ -56,7 +56,7 @@ def build(script: Script) -> nn.Module:
     if not isinstance(model, nn.Module):
         hint = "return one module, which may be an nn.ModuleDict; optimizer(model, task) returns the optimizer"
         raise LockstepError(f"model() returned {type(model).__name__} instead of a torch.nn.Module", hint)
-    _lightning.adopt(script, model)
+    lightning.adopt(script, model)
     if frozen := dict(frozen_in_evaluation(model)) if model.training else {}:
         _kept_in_evaluation.update(frozen.values())
         note(f"keeping {listing(frozen)} in evaluation mode: model() returned it frozen and in that mode")

@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 import torch
 import torch.nn.functional as F
 
-from .checks.denominators import denominators
-from .checks.trials import Trials
 from .._base.library import DATA, LockstepError
 from .._base.messages import chosen, note
 from .._base.nested import tensors_in
+from .denominators import denominators
 from .recipe.script import Script
+from .recipe.trials import Trials
 from .settings import Settings
 
 OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a count"

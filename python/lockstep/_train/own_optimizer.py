@@ -16,12 +16,12 @@ from typing import Any
 import torch
 from torch import nn
 
-from .._base import abi, collectives as _collectives
+from .._base import abi, collectives
 from .._base.library import CHECKPOINT, LockstepError
 from .._base.messages import listing, note, recipe, warn
+from .recipe.script import Script
 from .replica import Replica
 from .schedule import Schedule, direction_of, unpack
-from .recipe.script import Script
 from .seeds import derive, seed_all, seed_host
 
 SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
@@ -225,7 +225,7 @@ class OwnOptimizer:
         if replica.settings.ranks > 1:
             with replica.collectives.between_passes():
                 for each in flat, totals:
-                    _collectives.allreduce_(each, op=_collectives.Sum)
+                    collectives.allreduce_(each, op=collectives.Sum)
         flat.div_(totals[1].clamp_(min=1e-30))
         if replica.settings.clip_norm:
             flat.mul_((replica.settings.clip_norm / (flat.norm() + 1e-6)).clamp(max=1))

@@ -53,9 +53,7 @@ class Parameters:
 
     def declarations(self) -> list[abi.Parameter]:
         return [
-            abi.parameter(
-                name, real_shape(each), abi.NO_DECAY * (each.ndim < 2) | abi.MATRIX * (each in self.matrices)
-            )
+            abi.parameter(name, real_shape(each), abi.NO_DECAY * (each.ndim < 2) | abi.MATRIX * (each in self.matrices))
             for name, each in zip(self.names, self.all)
         ]
 

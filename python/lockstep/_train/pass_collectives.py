@@ -15,22 +15,24 @@ from typing import Any
 import torch
 from torch import nn
 
-from .._base import abi, job as _job
+from .._base import abi
 from .._base.batch_norm import TAG
-from .command_job import CommandJob, Mode, read_place
+from .._base.job import begin
+from .._base.job import job as current_job
 from .._base.library import UNFIT, LockstepError
 from .._base.messages import as_error, note, warn
+from .command_job import CommandJob, Mode, read_place
 from .settings import Settings
 from .task import Plan
 
 
 def take_over() -> None:
     """Called before the user's file is imported and before MPI starts: the command owns the job."""
-    _job.begin(CommandJob())
+    begin(CommandJob())
 
 
 def _command() -> CommandJob:
-    job = _job.job()
+    job = current_job()
     assert isinstance(job, CommandJob)
     return job
 

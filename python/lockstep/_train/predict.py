@@ -15,15 +15,15 @@ from typing import Any, NamedTuple
 
 import torch
 
-from .activation import activation_for
-from .data.datasets import Datasets, collate, whole
 from .._base.library import DATA, LockstepError
 from .._base.messages import as_error
-from .metrics.builtin import inputs_of
 from .._base.nested import cloned
+from .activation import activation_for
+from .data.datasets import Datasets, collate, whole
+from .metrics.builtin import inputs_of
 from .objective import apply, is_detector
+from .recipe.code import replacing
 from .runner import Runner
-from .recipe.script import replacing
 from .seeds import derive, seed_host
 
 

@@ -13,20 +13,21 @@ import torch
 from torch import nn
 
 from .._base import abi
-from .state import constants as _constants
-from . import model as _model, profile as _profile
+from .._base.library import LockstepError
+from .._base.messages import listing, note
+from . import profile
 from .checks.preparation import Preparation
 from .checks.probe import restore, snapshot
 from .compile import compile_model
 from .data.loader import request_of
 from .gradients import Backward, Gradients
-from .._base.library import LockstepError
-from .._base.messages import listing, note
+from .model import recompute_blocks, reject_unsupported, set_mode, stored_name
 from .objective import Loss
 from .parameters import Parameters
 from .pass_collectives import PassCollectives
 from .runner import Batch, Runner
 from .seeds import derive, seed_host
+from .state import constants
 from .state.buffers import State
 from .state.unsaved import Unsaved
 from .state.weights import other_constants
@@ -47,7 +48,7 @@ class Replica(Runner):
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
         model, settings = self.model, self.settings
-        _model.reject_unsupported(model)
+        reject_unsupported(model)
         self.collectives = PassCollectives(model, settings, self.plan)
         self.compute_loss = functools.partial(self.objective.loss, training=True)
         self.keeps_gpu_seed = False
@@ -56,15 +57,15 @@ class Replica(Runner):
                 self.eager_loss(self.example(task, 0), 0)
         stored = self._select_parameters(task)
         if settings.recompute:
-            _model.recompute_blocks(model)
+            recompute_blocks(model)
         self.set_training(True)
-        prepared = self.preparation = Preparation(self, task, stored)
+        prepared = self.preparation = Preparation(self, task, stored, self.collectives, self.eager_loss)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(prepared.plan, self.device, settings.rule if relaxed else "")
         self.constants, self.passes = prepared.constants, 0
         initial = snapshot(self.state.variables)
         if settings.plan_only:
-            self.profile = _profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
+            self.profile = profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
         self.set_training(False)
         spec = super().describe(task, prepared.result.get("evaluation"))
         restore(initial, self.state.variables)
@@ -90,7 +91,7 @@ class Replica(Runner):
     def _select_parameters(self, task: abi.Task) -> dict[nn.Parameter, str]:
         """What optimizer.rates freezes stays in checkpoints, so that a resumed run can unfreeze it."""
         named = self.model.named_parameters()
-        stored = {each: _model.stored_name(name) for name, each in named if each.requires_grad and each.numel()}
+        stored = {each: stored_name(name) for name, each in named if each.requires_grad and each.numel()}
         for parameter, name in stored.items():
             parameter.grad = None
             parameter.requires_grad_(not task.is_frozen(ctypes.addressof(task), name.encode()))
@@ -101,7 +102,7 @@ class Replica(Runner):
     def _declare(self, spec: abi.Spec) -> None:
         parameters, buffers = self.parameters.declarations(), self.state.declarations()
         if self.constants:
-            parameters.append(abi.parameter(_constants.FINGERPRINTS, [len(self.constants), 3], abi.FROZEN))
+            parameters.append(abi.parameter(constants.FINGERPRINTS, [len(self.constants), 3], abi.FROZEN))
         spec.parameters, spec.parameter_count = (abi.Parameter * len(parameters))(*parameters), len(parameters)
         spec.buffers, spec.buffer_count = (abi.Parameter * len(buffers))(*buffers), len(buffers)
         spec.reports_usage = True
@@ -117,13 +118,13 @@ class Replica(Runner):
         if self.constants:
             address = call.parameters[len(self.parameters.all)]
             self.fingerprints = abi.tensor_at(address, [len(self.constants), 3], self.device)
-            self.fingerprints.copy_(_constants.fingerprints(self.constants))
+            self.fingerprints.copy_(constants.fingerprints(self.constants))
         super().initialise(call)
         trim_heap()
 
     def set_training(self, training: bool) -> None:
         self.training = training
-        _model.set_mode(self.model, training)
+        set_mode(self.model, training)
 
     def seed(self, training: bool, position: int) -> None:
         if training and self.keeps_gpu_seed:
@@ -151,7 +152,7 @@ class Replica(Runner):
         ]:
             message = f"{listing(added)} became trainable after model() returned, which is not supported"
             raise LockstepError(message, "create all parameters in model(); freeze some with optimizer.rates")
-        if not self.constants or not (names := _constants.changed(self.constants, self.fingerprints)):
+        if not self.constants or not (names := constants.changed(self.constants, self.fingerprints)):
             return
         if self.passes == 0:
             raise other_constants(names, "the checkpoint" if self.script.record else "rank 0")

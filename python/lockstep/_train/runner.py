@@ -13,19 +13,20 @@ from typing import Any, NamedTuple
 import torch
 
 from .._base import abi
-from . import flags as _flags, model as _model
-from .state import weights as _weights
+from .._base.library import LockstepError
+from .._base.nested import cloned, moved
+from . import flags
 from .data.datasets import Request, collate
 from .data.loader import Loader, request_of
-from .._base.library import LockstepError
 from .metrics.evaluation import Metrics
 from .metrics.mean_check import Example
-from .._base.nested import cloned, moved
+from .model import build, select_device
 from .objective import Loss, Objective, apply, is_detector, scalar
 from .recipe.script import Script
 from .seeds import derive, seed_all
 from .settings import Settings
 from .staging import Uploader
+from .state import weights
 from .task import Plan
 
 AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
@@ -56,23 +57,23 @@ class Runner:
     ) -> None:
         self.script, self.loader, self.settings, self.plan = script, loader, settings, plan
         self.microbatch, self.precision = task.microbatch, task.precision.decode()
-        self.device = _model.select_device(task.gpu, task.threads, settings.reproducible)
+        self.device = select_device(task.gpu, task.threads, settings.reproducible)
         seed_all(task.seed, self.device)
-        self.model = _model.build(script)
+        self.model = build(script)
         self.uploader: Uploader | None = None
         self.streams: dict[int, torch.cuda.Stream] = {}
         if self.device.type == "cuda":
-            self.uploader, self.tuning = Uploader(self.device), _flags.Tuning(settings.tune)
+            self.uploader, self.tuning = Uploader(self.device), flags.Tuning(settings.tune)
             if settings.names_precision:
-                _flags.apply_precision(self.precision)
+                flags.apply_precision(self.precision)
             if loader:
                 loader.buffers = self.uploader.buffers
         # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.
         trained = settings.weights or script.record
         if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
-            _weights.load(self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
+            weights.load(self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
         if settings.weights:
-            _weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
+            weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
         self.model.to(self.device).eval()
         self.objective = Objective(script, self.model, settings)
         self.predicts = task.example_count == 0 and not settings.training

@@ -1,1 +1,1 @@
-"""What is found out before step 1: the trial passes, the split check and unused hooks."""
+"""The trial passes and the split check, which run before step 1. Start with preparation.py."""

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch import nn
 
 from ..._base import abi
-from ..data.datasets import collate
 from ..._base.messages import finding, findings, note, notes, recipe
+from ..data.datasets import collate
 from ..objective import Loss, is_pair
+from ..pass_collectives import PassCollectives
+from ..recipe.trials import Trials
+from ..recipe.unused_hooks import warn_of_unused_hooks
+from ..runner import Batch, Runner
 from ..state.buffers import StatePlan
 from ..state.unsaved import stamp
 from ..state.variables import Global, Variable, globals_of, variables_of
 from .probe import Probe, user_name
 from .split_check import SplitCheck
-from .trials import Trials
-from .unused_hooks import warn_of_unused_hooks
-
-if TYPE_CHECKING:
-    from ..replica import Replica
 
 TARGET_SAMPLES = 256  # from which the default loss of real-valued targets is chosen
 
@@ -32,25 +32,34 @@ def is_metric_counter(variable: Variable) -> bool:
 
 
 class Preparation:
-    def __init__(self, replica: Replica, task: abi.Task, stored: dict[nn.Parameter, str]) -> None:
-        self.replica, self.task, self.stored = replica, task, stored
-        script, settings = replica.script, replica.settings
+    def __init__(
+        self,
+        runner: Runner,
+        task: abi.Task,
+        stored: dict[nn.Parameter, str],
+        collectives: PassCollectives,
+        training_loss: Callable[[Batch, int], Loss],
+    ) -> None:
+        self.collectives = collectives
+        self.training_loss = training_loss
+        self.runner, self.task, self.stored = runner, task, stored
+        script, settings = runner.script, runner.settings
         self.trials = Trials(script)
         warn_of_unused_hooks(script)
-        self.variables = [each for each in variables_of(replica.model) if not is_metric_counter(each)]
+        self.variables = [each for each in variables_of(runner.model) if not is_metric_counter(each)]
         self.stamps = {each: stamp(each) for each in self.variables if each.in_place}
         self.shapes = {each: getattr(each.get(), "shape", None) for each in self.stamps}
         if not self.trials.unchecked:
-            self.variables += globals_of(script.local_modules(), replica.model)
+            self.variables += globals_of(script.local_modules(), runner.model)
         trainable = [name for each, name in stored.items() if each.requires_grad]
         self.facts = (
-            (torch.__version__, replica.device.type, replica.precision, trainable, settings.loss, settings.recompute),
+            (torch.__version__, runner.device.type, runner.precision, trainable, settings.loss, settings.recompute),
             (settings.buffers, settings.local_steps, settings.delayed, settings.metric, settings.evaluates),
-            settings.hdf5 and (settings.hdf5, replica.microbatch),  # the output has the shape of a microbatch
+            settings.hdf5 and (settings.hdf5, runner.microbatch),  # the output has the shape of a microbatch
         )
         self.choices = self.trials.get("loss", settings.loss)
         if self.choices:
-            replica.objective.restore(self.choices)
+            runner.objective.restore(self.choices)
         self.result: Any = self.trials.get("passes", self.facts) if self.choices else None
         self.reused = self.result is not None
         self.first_note, self.first_finding = len(notes), len(findings)
@@ -60,11 +69,11 @@ class Preparation:
             for text in self.result["notes"]:
                 note(text)
             if self.result["communicates"]:
-                replica.collectives.expect_use()
+                self.collectives.expect_use()
         else:
             self.result = self._run_passes()
         self._resolve(self.result)
-        recipe["loss"] = replica.objective.summary()
+        recipe["loss"] = runner.objective.summary()
 
     def _resolve(self, result: dict[str, Any]) -> None:
         variables = {each.name: each for each in self.variables}
@@ -74,7 +83,7 @@ class Preparation:
         )
         self.plan = StatePlan({variables[name]: momentum for name, momentum in result["averaged"]}, exact, idle)
         self.fired = [parameters[name] for name in result["fired"]]
-        tables = [each for each in self.replica.model.modules() if isinstance(each, (nn.Embedding, nn.EmbeddingBag))]
+        tables = [each for each in self.runner.model.modules() if isinstance(each, (nn.Embedding, nn.EmbeddingBag))]
         unused = {each.weight for each in tables if each.sparse}.difference(self.fired)
         self.sparse = {*(parameters[name] for name in result["sparse"]), *unused}
         self.counts: bool = result["counts"]
@@ -86,32 +95,32 @@ class Preparation:
     def _trial(self, i: int) -> Loss:
         counters = [each for each in self.variables if isinstance(each, Global)]
         before = [each.value for each in counters]
-        batch = self.replica.example(self.task, i)
+        batch = self.runner.example(self.task, i)
         for each, value in zip(counters, before):
             if each.value != value:  # it belongs to the dataset, which reads ahead of the steps
                 each.container = {}
-        return self.replica.eager_loss(batch, i * self.replica.microbatch)
+        return self.training_loss(batch, i * self.runner.microbatch)
 
     def _run_passes(self) -> dict[str, Any]:
-        replica, objective = self.replica, self.replica.objective
+        runner, objective = self.runner, self.runner.objective
         checks = not (self.choices or self.trials.unchecked)
         if checks:
             self._choose_default_loss()
-        with replica.collectives.active():
-            probe = Probe(replica.model, self.variables, self.stored, self._trial, replica.settings)
-        if not probe.repeatable and (replica.loader is None or replica.loader.datasets.repeatable):
+        with self.collectives.active():
+            probe = Probe(runner.model, self.variables, self.stored, self._trial, runner.settings)
+        if not probe.repeatable and (runner.loader is None or runner.loader.datasets.repeatable):
             note(
                 "resume will not be exact: the loss depends on state outside the module's parameters and "
                 "buffers, or on a random generator of its own"
             )
-        if checks and replica.plan and replica.settings.check:
-            if replica.collectives.used or not probe.repeatable:
-                reason = "communicates with other ranks" if replica.collectives.used else "is not repeatable"
+        if checks and runner.plan and runner.settings.check:
+            if self.collectives.used or not probe.repeatable:
+                reason = "communicates with other ranks" if self.collectives.used else "is not repeatable"
                 finding("loss", "skipped", f"{objective.name} was not checked: it {reason}")
             else:
-                SplitCheck(replica, probe, None if replica.loader else replica.example(self.task, 0).data).run()
+                SplitCheck(runner, probe, None if runner.loader else runner.example(self.task, 0).data).run()
         if not any(each["topic"] == "loss" and each["level"] != "skipped" for each in findings):
-            objective.warn_of_padding(replica.example(self.task, 0).data, probe.loss)
+            objective.warn_of_padding(runner.example(self.task, 0).data, probe.loss)
         self.initialises = probe.initialises
         counts = probe.loss.labels is not None
         lists = {"exact": probe.plan.exact, "idle": probe.plan.idle, "constants": probe.constants}
@@ -121,32 +130,32 @@ class Preparation:
             "fired": [self.stored[each] for each in probe.fired],
             "sparse": [self.stored[each] for each in probe.sparse],
             "counts": counts or objective.needs_graph,
-            "communicates": replica.collectives.used,
+            "communicates": self.collectives.used,
         }
 
     def _choose_default_loss(self) -> None:
         """One microbatch may not show whether the targets are class probabilities, independent labels or values."""
-        replica, options = self.replica, self.replica.objective.options
-        if replica.loader is None or replica.objective.own or options["named"] or options["class_weights"]:
+        runner, options = self.runner, self.runner.objective.options
+        if runner.loader is None or runner.objective.own or options["named"] or options["class_weights"]:
             return
-        example = replica.example(self.task, 0).data
+        example = runner.example(self.task, 0).data
         if is_pair(example) and example[1].is_floating_point() and example[1].ndim == 2:
             if example[1].shape[1] > 1 and 0 <= example[1].min() and example[1].max() <= 1:
-                samples = replica.loader.datasets.spread(True, TARGET_SAMPLES)
-                size = replica.microbatch
-                batches = (collate(replica.script, samples[i : i + size]) for i in range(0, len(samples), size))
+                samples = runner.loader.datasets.spread(True, TARGET_SAMPLES)
+                size = runner.microbatch
+                batches = (collate(runner.script, samples[i : i + size]) for i in range(0, len(samples), size))
                 targets = [example[1].cpu(), *(each[1] for each in batches)]
                 if len({each.shape[1:] for each in targets}) == 1:
-                    replica.objective.choose_default(torch.cat(targets))
+                    runner.objective.choose_default(torch.cat(targets))
 
     def finish(self) -> None:
         """Call it after the last trial pass. Passes that have built something must be repeated at each start."""
         if self.reused:
             return
         found = [each for each in findings[self.first_finding :] if each["topic"] != "globals"]
-        self.trials.put("loss", {**self.replica.objective.choices(), "findings": found}, self.replica.settings.loss)
+        self.trials.put("loss", {**self.runner.objective.choices(), "findings": found}, self.runner.settings.loss)
         reshaped = any(getattr(each.get(), "shape", None) != shape for each, shape in self.shapes.items())
         rewritten = any(each in self.stamps and stamp(each) != self.stamps[each] for each in self.unsaved)
-        result = {**self.result, "notes": notes[self.first_note :], "evaluation": self.replica.evaluation_plan()}
+        result = {**self.result, "notes": notes[self.first_note :], "evaluation": self.runner.evaluation_plan()}
         reusable = not (self.initialises or reshaped or rewritten)
         self.trials.put("passes", result if reusable else None, self.facts)

@@ -17,11 +17,12 @@ from torch import nn
 from ..._base.library import LockstepError
 from ..._base.messages import listing, note, warn
 from ..._base.nested import on_one_device, same
+from ..denominators import denominators
+from ..gradients import backward_in_loss
 from ..objective import Loss
 from ..settings import Settings
 from ..state.buffers import StatePlan, unsupported_by_rule
 from ..state.variables import GLOBAL, Counter, ExtraState, Global, Variable
-from .denominators import denominators
 
 SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
 Snapshot = dict[Variable, torch.Tensor]
@@ -260,8 +261,3 @@ def shifted(first: torch.Tensor, second: torch.Tensor, axis: int) -> bool:
         and (after == before[end]).all(1).any()
         for end in (0, -1)
     )
-
-
-def backward_in_loss() -> LockstepError:
-    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/guides/own-loop.md)"
-    return LockstepError("calling backward() inside loss() or the model is not supported", hint)

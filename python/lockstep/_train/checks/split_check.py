@@ -2,7 +2,7 @@
 
 It runs one batch whole and in two unequal parts. The weighted mean of the parts' gradients must equal the gradient of
 the whole, and likewise for the buffers that a pass changes. If it does not, other readings of the loss are tried on the
-same gradients (see Reading in _objective.py). _metrics/evaluation.py does the same for metrics.
+same gradients (see Reading in objective.py). metrics/evaluation.py does the same for metrics.
 """
 
 from __future__ import annotations
@@ -11,23 +11,21 @@ import contextlib
 import copy
 import functools
 import math
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 from torch import nn
 
-from ..data.datasets import collate
 from ..._base.messages import as_error, finding, listing
 from ..._base.nested import map_leaves, same, tensors_in
+from ..data.datasets import collate
+from ..denominators import Denominator, denominators
 from ..objective import Reading, rows_of, scalar
+from ..runner import Runner
 from ..seeds import seed_host
 from ..state.variables import Variable
-from .denominators import Denominator, denominators
 from .isolation import Isolation
 from .probe import Probe, is_batch_norm, restore, snapshot, user_name
-
-if TYPE_CHECKING:
-    from ..replica import Replica
 
 SKETCH = 2048  # elements of each gradient that are compared
 ROUNDING = 1e-4  # a smaller difference needs no correction
@@ -83,14 +81,14 @@ def percent(fraction: float) -> str:
 
 
 class SplitCheck:
-    def __init__(self, replica: Replica, probe: Probe, example: Any) -> None:
+    def __init__(self, runner: Runner, probe: Probe, example: Any) -> None:
         """`example` is a microbatch of HDF5 data; the samples of dataset() are read from all over the split."""
-        self.replica, self.objective, self.probe, self.example = replica, replica.objective, probe, example
+        self.runner, self.objective, self.probe, self.example = runner, runner.objective, probe, example
         self.name = self.objective.name
         tracked = [*probe.plan.averaged, *probe.plan.exact]
         self.start = snapshot(tracked)
         self.compared = [each for each in tracked if probe.matters(each) and not is_batch_norm(each)]
-        halves = replica.precision in ("bf16", "f16") or any(each.dtype.itemsize == 2 for each in probe.stored)
+        halves = runner.precision in ("bf16", "f16") or any(each.dtype.itemsize == 2 for each in probe.stored)
         self.tolerance = 0.1 if halves else 0.01
 
     def run(self) -> None:
@@ -98,7 +96,7 @@ class SplitCheck:
             batches = self._batches()
             if not batches:
                 return finding("loss", "skipped", f"{self.name} was not checked: there is no batch to divide")
-            self.isolation = Isolation(self.replica.model, self.replica.device, batches[0][0].stop)
+            self.isolation = Isolation(self.runner.model, self.runner.device, batches[0][0].stop)
             whole, *parts = (self._observe(*each) for each in batches)
         except Exception as error:
             reason = as_error(error).message.splitlines()[0]
@@ -111,8 +109,8 @@ class SplitCheck:
 
     def _batches(self) -> list[tuple[slice, Any]]:
         """The whole and its parts."""
-        replica, loader = self.replica, self.replica.loader
-        samples = loader.datasets.spread(True, max(replica.microbatch, 2)) if loader else []
+        runner, loader = self.runner, self.runner.loader
+        samples = loader.datasets.spread(True, max(runner.microbatch, 2)) if loader else []
         count = len(samples) if loader else rows_of(self.example)
         if count < 2:
             return []
@@ -120,7 +118,7 @@ class SplitCheck:
 
         def collated(rows: slice, seed: int) -> Any:
             seed_host(seed)
-            return collate(replica.script, copy.deepcopy(samples[rows]))
+            return collate(runner.script, copy.deepcopy(samples[rows]))
 
         whole = collated(cuts[0], 0) if loader else self.example
         # A collate() that pads must see the parts. One that draws masks or mixes samples would change them.
@@ -135,7 +133,7 @@ class SplitCheck:
         return [(rows, map_leaves(functools.partial(part, rows), whole)) for rows in cuts]
 
     def _observe(self, rows: slice, data: Any) -> Observation:
-        replica, sketches = self.replica, dict[nn.Parameter, Any]()
+        runner, sketches = self.runner, dict[nn.Parameter, Any]()
 
         def sketch(parameter: nn.Parameter) -> None:
             assert parameter.grad is not None
@@ -147,17 +145,17 @@ class SplitCheck:
 
         restore(self.start, list(self.start))
         labels, length = self.objective.inspect(data), rows_of(data)
-        data = replica.uploader.upload(data) if replica.uploader else data
-        replica.seed(True, 0)
+        data = runner.uploader.upload(data) if runner.uploader else data
+        runner.seed(True, 0)
         trainable = [each for each in self.probe.stored if each.requires_grad]
         with contextlib.ExitStack() as stack:
             for parameter in trainable:
                 stack.enter_context(parameter.register_post_accumulate_grad_hook(sketch))
             stack.enter_context(self.isolation.of_rows(rows))
-            with replica.computing(True):
+            with runner.computing(True):
                 value, count = self.objective.evaluate_loss(data, True)
                 terms = {key: each._replace(value=float(each.value)) for key, each in denominators(value).items()}
-                scaled = value.float() * (1024 if replica.precision == "f16" else 1)
+                scaled = value.float() * (1024 if runner.precision == "f16" else 1)
             if scaled.requires_grad:
                 scaled.backward()
         zeros = {each: len(range(0, each.numel(), each.numel() // SKETCH | 1)) for each in trainable}
@@ -186,10 +184,10 @@ class SplitCheck:
             per_sample = whole.denominators[key].value / whole.samples
             text = "is a mean over labels or weights whose number varies: weighting the microbatches by that number"
             readings[Reading("", key, per_sample)] = text
-        assert self.replica.plan
+        assert self.runner.plan
         if all(each.rows == each.samples for each in (whole, *parts)):
             text = "is a sum over samples: adding the microbatches of a step instead of averaging them"
-            readings[Reading("rows", "samples", self.replica.plan.global_batch)] = text
+            readings[Reading("rows", "samples", self.runner.plan.global_batch)] = text
         return readings
 
     def _check_loss(self, whole: Observation, parts: list[Observation]) -> None:
@@ -236,7 +234,7 @@ class SplitCheck:
         if reading.needs_graph:
             return reading.weight in self.probe.denominators
         # Scaling a sum would also scale a penalty that is added to it, however small that is at first.
-        precise = self.replica.device.type == "cpu" and self.tolerance < 0.1
+        precise = self.runner.device.type == "cpu" and self.tolerance < 0.1
         return reading.divisor != "rows" or error < (ROUNDING if precise else self.tolerance / 3)
 
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:

@@ -16,11 +16,11 @@ from torch import nn
 
 import lockstep
 
-from ..checks.unused_hooks import names_used_in
 from ..._base.library import LockstepError
 from ..._base.messages import finding, listing
-from .script import Script
 from ..task import Task
+from .script import Script
+from .unused_hooks import names_used_in
 
 SET_UP = {"setup": ("fit",), "configure_model": ()}
 VALIDATION = ("on_validation_epoch_start", "validation_step", "on_validation_epoch_end")
@@ -139,7 +139,7 @@ class Adapter:
             return torch.as_tensor(losses[0])
 
     def validate(self, batch: Any) -> dict[str, Any]:
-        """Treats the batch as a whole validation epoch. _metrics/evaluation.py finds out which values are means."""
+        """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which values are means."""
         self.logged = {}
         for name in VALIDATION:
             if name == "validation_step":

@@ -18,14 +18,14 @@ from typing import Any
 
 from torch import nn
 
-from . import code as _code
-from .code import Snapshot, Source, Submission, keep_version
-from .code import replacing as replacing
 from ..._base.library import LockstepError
-from .local_modules import LocalModules, read_source, show_in_tracebacks
 from ..._base.messages import note
 from ..seeds import seed_host
 from ..task import Task
+from . import code
+from .code import Snapshot, Source, Submission, keep_version
+from .code import replacing as replacing
+from .local_modules import LocalModules, read_source, show_in_tracebacks
 
 RECORD = "torch.json"
 
@@ -39,8 +39,8 @@ class Script:
         self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
         self.run = run  # the directory of the run that is resumed or evaluated; otherwise empty
         self.setting, self.run_copy = file, run_copy
-        self.submission = None if run_copy else _code.submitted(file)
-        if os.environ.get(_code.SUBMITTED) and not (self.submission or run_copy):
+        self.submission = None if run_copy else code.submitted(file)
+        if os.environ.get(code.SUBMITTED) and not (self.submission or run_copy):
             note(f"'{file}' was not submitted with this job: using the current files")
         self.keeper: tuple[int, str] | None = None  # the process that writes to the run directory, and its path
         self.record: dict[str, Any] = {}
@@ -88,7 +88,7 @@ class Script:
             self.submitted = self.submission.snapshot.moved_to(home)
             self.submitted.modules[str(self.path)] = Source.of("", self.submission.source)
             # What could not be found before the job ran stays as its first start has found it.
-            self.run_copy = self.record.get("submitted") == os.environ[_code.SUBMITTED]
+            self.run_copy = self.record.get("submitted") == os.environ[code.SUBMITTED]
         return file
 
     def _choose(self, path: str, current: Source | None) -> Source | None:
@@ -219,8 +219,8 @@ class Script:
         self.keeper = os.getpid(), os.path.abspath(run)
 
     def _store(self, run: str, snapshot: Snapshot) -> None:
-        snapshot = snapshot.limited(_code.LIMIT_BYTES)
-        if left_out := snapshot.left_out("the run", _code.LIMIT_BYTES):
+        snapshot = snapshot.limited(code.LIMIT_BYTES)
+        if left_out := snapshot.left_out("the run", code.LIMIT_BYTES):
             note(left_out)
         keep_version(Path(run, self.path.name), self.source)
         record: dict[str, Any] = {
@@ -229,13 +229,13 @@ class Script:
             "bare_samples": self.bare_samples,
         }
         record.update({name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")})
-        record.update(snapshot.store(run), submitted=os.environ[_code.SUBMITTED] if self.submission else "")
+        record.update(snapshot.store(run), submitted=os.environ[code.SUBMITTED] if self.submission else "")
         with replacing(Path(run, RECORD)) as partial:
             partial.write_text(json.dumps(record, indent=2) + "\n")
 
 
 def pack_code() -> dict[str, Any]:
     """The files that this process has opened, for a batch script."""
-    return _code.pack(
+    return code.pack(
         Submission(each.setting, each.source, Snapshot(each.local.home, each.local.used)) for each in _opened
     )

@@ -8,8 +8,8 @@ import zlib
 
 import torch
 
-from .constants import CHUNK
 from ..._base.messages import listing
+from .constants import CHUNK
 from .variables import Counter, Variable
 
 

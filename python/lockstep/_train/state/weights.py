@@ -10,11 +10,11 @@ import torch
 from torch import nn
 
 from ..._base import abi
-from . import constants as _constants
 from ..._base.library import CHECKPOINT, LockstepError, check, library
 from ..._base.messages import listing, note, with_status
 from ..model import plain_name
 from .buffers import SHARE
+from .constants import FINGERPRINTS, changed, name_key
 from .variables import BITS, variables_of
 
 GLOBAL = ":global:"
@@ -138,7 +138,7 @@ def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict
 
 def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, strict: bool) -> set[str]:
     """Takes from `saved` what only a checkpoint has. Returns the names of the variables that need nothing more."""
-    share, fingerprints = saved.pop(SHARE, None), saved.pop(_constants.FINGERPRINTS, None)
+    share, fingerprints = saved.pop(SHARE, None), saved.pop(FINGERPRINTS, None)
     keys = set() if fingerprints is None else set(fingerprints[:, 0].tolist())
     supplied, constants = set(), []
     for variable in list(variables_of(model)):
@@ -149,14 +149,12 @@ def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, s
             variable.set_words(saved.pop(name + BITS) / share)
         elif name in saved and variable.in_place and (current is None or not variable.persistent):
             variable.set(saved.pop(name))
-        elif (
-            name not in saved and current is not None and variable.persistent and _constants.name_key(variable) in keys
-        ):
+        elif name not in saved and current is not None and variable.persistent and name_key(variable) in keys:
             constants.append(variable)
         else:
             continue
         supplied.add(name)
-    if constants and (names := _constants.changed(constants, fingerprints)):
+    if constants and (names := changed(constants, fingerprints)):
         raise other_constants(names, f"'{path}'")
     if strict and len(constants) < len(keys):
         raise LockstepError(f"'{path}' was trained with frozen tensors that the model lacks", SAME_MODEL, CHECKPOINT)

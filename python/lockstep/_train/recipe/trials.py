@@ -7,7 +7,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ..recipe.script import Script, replacing
+from .code import replacing
+from .script import Script
 
 FILE = "trials.json"
 

@@ -7,7 +7,7 @@ import difflib
 import re
 
 from ..._base.messages import finding
-from ..recipe.script import Script
+from .script import Script
 
 HOOKS = {
     "dataset": "dataset(split)",
