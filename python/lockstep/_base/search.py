@@ -1,0 +1,240 @@
+"""Finds values of given types among the objects that some roots refer to, without running any code of the user.
+
+The search is breadth-first and follows attributes, slots, classes, containers, closures and the globals that functions
+name. Its order and its paths are the same in every process. Seeds derive from the order and checkpoints store the
+paths, so both must stay as they are: a new kind of reference has to be followed *late*, after all others, as the
+entries of long containers are.
+"""
+
+from __future__ import annotations
+
+import argparse
+import collections
+import contextlib
+import functools
+import itertools
+import sys
+import sysconfig
+import types
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+import torch
+from torch import nn
+
+from .user_code import is_users_code
+
+MOST_OBJECTS = 100_000  # bounds the time of a search
+LONG = 256  # entries; a longer container usually holds samples
+MOST_LATE_ENTRIES = 20_000  # of all long containers together
+MOST_NESTED_NUMBERS = 4096  # more are data rather than counters
+LEAVES = (str, bytes, int, float, type(None), torch.Tensor)
+CONTAINERS = (dict, list, tuple, collections.deque)
+NAMESPACES = (types.SimpleNamespace, argparse.Namespace)
+ENVIRONMENT = tuple(sysconfig.get_path(name) + "/" for name in ("stdlib", "purelib", "platlib"))
+
+Reference = tuple[str, Any, Any, Any]  # the first four fields of Find
+
+
+class Find(NamedTuple):
+    """A value, and the place in which the search has found it."""
+
+    name: str
+    value: Any
+    holder: Any  # the dict, list, class or object that stores it; None if it cannot be replaced
+    key: Any  # in the holder: a key, an index, an attribute of a class, or the descriptor of a slot
+    parent: Find | None
+    late: bool
+
+    def route(self) -> list[Find]:
+        """From the root to this find."""
+        route = [self]
+        while parent := route[-1].parent:
+            route.append(parent)
+        return route[::-1]
+
+    @property
+    def path(self) -> str:
+        """Such as "dataset.transforms.0.rng"."""
+        return ".".join(each.name for each in self.route() if each.name or each.parent)
+
+    def get(self) -> Any:
+        """What is in its place now, or None. Adds no entry to a defaultdict."""
+        with contextlib.suppress(LookupError, AttributeError, ValueError):
+            if _is_slot(self.key):
+                return self.key.__get__(self.holder)
+            if isinstance(self.holder, type):
+                return vars(self.holder)[self.key]
+            return dict.get(self.holder, self.key) if isinstance(self.holder, dict) else self.holder[self.key]
+        return None
+
+    def set(self, value: Any) -> None:
+        if _is_slot(self.key):
+            self.key.__set__(self.holder, value)
+        elif isinstance(self.holder, type):
+            setattr(self.holder, self.key, value)
+        else:
+            self.holder[self.key] = value
+
+
+def _is_slot(value: Any) -> bool:
+    return type(value) in (types.MemberDescriptorType, types.GetSetDescriptorType)
+
+
+def _container_type(value: Any) -> Any:
+    return next((each for each in CONTAINERS if issubclass(type(value), each)), None)
+
+
+def _entries(container: Any) -> Iterator[Reference]:
+    base = _container_type(container)
+    pairs = dict.items(container) if base is dict else enumerate(base.__iter__(container))
+    for position, (key, value) in enumerate(pairs):
+        # The text of another key may contain an address.
+        name = f"{key}" if issubclass(type(key), (str, int)) else f"#{position}"
+        yield name, value, None if base is tuple else container, key
+
+
+def _holds_samples(container: Any) -> bool:
+    """Whether its first entry is plain data, such as (path, label)."""
+    first = next(_entries(container))[1]
+    fields = [each[1] for each in itertools.islice(_entries(first), LONG)] if _container_type(first) else [first]
+    return bool(fields) and all(issubclass(type(each), LEAVES) or type(each).__module__ == "numpy" for each in fields)
+
+
+def _attributes(value: Any) -> Iterator[Reference]:
+    with contextlib.suppress(AttributeError):
+        attributes = object.__getattribute__(value, "__dict__")
+        yield from ((f"{name}", each, attributes, name) for name, each in attributes.items() if name != "__builtins__")
+    for kind in type(value).__mro__:
+        if "__slots__" in vars(kind):
+            for name, slot in vars(kind).items():
+                if type(slot) is types.MemberDescriptorType:
+                    with contextlib.suppress(AttributeError):  # not assigned yet
+                        yield name, slot.__get__(value), value, slot
+
+
+def _fixed(value: Any, *names: str) -> list[Reference]:
+    return [(name, getattr(value, name, None), None, None) for name in names]
+
+
+def _names_in(code: types.CodeType) -> list[str]:
+    nested = [each for each in code.co_consts if isinstance(each, types.CodeType)]
+    return [*code.co_names, *itertools.chain.from_iterable(map(_names_in, nested))]
+
+
+class Search:
+    """Searches the objects of the user's classes and modules, and any containers and submodules.
+
+    With `libraries`, it searches objects of all classes, but of a module only what a function names.
+    """
+
+    def __init__(self, home: str, *, libraries: bool = False) -> None:
+        """`home` is the directory of the user's script."""
+        self.home = home
+        self.libraries = libraries
+
+    def find(self, kinds: tuple[type, ...], roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> Iterator[Find]:
+        """Yields each object of these types once, but a number once per place. Paths start with the keys of `roots`."""
+        seen = {id(each): each for each in skip}
+        pending: collections.deque[Find] = collections.deque()
+        postponed: collections.deque[Find] = collections.deque()
+        late_entries = 0
+
+        def visit(references: Iterable[Reference], parent: Find | None, late: bool) -> Iterator[Find]:
+            for reference in list(references):
+                value = reference[1]
+                if not issubclass(type(value), LEAVES):
+                    if id(value) in seen:
+                        continue
+                    seen[id(value)] = value
+                    pending.append(Find(*reference, parent, late))
+                if issubclass(type(value), kinds):
+                    yield Find(*reference, parent, late)
+
+        yield from visit(((name, root, None, None) for name, root in roots.items()), None, late=False)
+        while (pending or postponed) and len(seen) < MOST_OBJECTS:
+            if pending:
+                find = pending.popleft()
+                base = _container_type(find.value)
+                size = base.__len__(find.value) if base else 0
+                is_late = size > LONG or (size > 0 and base is collections.deque)
+                if is_late:
+                    postponed.append(find)
+                if self.libraries and issubclass(type(find.value), kinds):
+                    continue
+                yield from visit(self._references(find.value, with_entries=size > 0 and not is_late), find, find.late)
+            else:
+                find = postponed.popleft()
+                size = _container_type(find.value).__len__(find.value)
+                if late_entries + size <= MOST_LATE_ENTRIES and not _holds_samples(find.value):
+                    late_entries += size
+                    yield from visit(_entries(find.value), find, late=True)
+
+    def numbers(self, roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> list[Find]:
+        """The ints and floats that can be replaced, with distinct paths, grouped by the member of a root above them."""
+        by_path: dict[str, Find] = {}
+        places = set()
+        nested = 0
+        for find in self.find((int, float), roots, skip):
+            nested += len(find.route()) > 3
+            if find.late or nested > MOST_NESTED_NUMBERS:
+                break
+            place = id(find.holder), find.key
+            if type(find.value) in (int, float) and find.holder is not None and place not in places:
+                places.add(place)
+                by_path.setdefault(find.path, find)
+        members = [(root, each[0]) for root, value in roots.items() for each in self._references(value, False)]
+        order: dict[tuple[str, ...], int] = {member: position for position, member in enumerate(members)}
+        return sorted(by_path.values(), key=lambda find: order.get(tuple(each.name for each in find.route()[:2]), -1))
+
+    def _is_users(self, module: Any) -> bool:
+        """`module` is a module or its name."""
+        module = sys.modules.get(module) if type(module) is str else module
+        return is_users_code(getattr(module, "__dict__", {}).get("__file__") or "", self.home)
+
+    def _references(self, value: Any, with_entries: bool) -> Iterator[Reference]:
+        kind = type(value)
+        if issubclass(kind, types.ModuleType):
+            if not self.libraries and self._is_users(value):
+                yield from _attributes(value)
+        elif kind is types.FunctionType:
+            if self.libraries or self._is_users(value.__module__):
+                yield from self._used_by(value)
+        elif kind in (types.MethodType, types.BuiltinMethodType):
+            yield from _fixed(value, "__self__", "__func__")
+        elif kind in (staticmethod, classmethod, property):
+            yield from _fixed(value, "fget" if kind is property else "__func__")
+        elif issubclass(kind, type):
+            if self.libraries or self._is_users(value.__module__):
+                yield from ((base.__name__, base, None, None) for base in value.__bases__)
+                yield from ((name, each, value, name) for name, each in vars(value).items() if name != "__init__")
+        else:
+            yield "__class__", kind, None, None
+            if issubclass(kind, functools.partial):
+                yield from _fixed(value, "func", "args", "keywords")
+            elif with_entries:
+                yield from _entries(value)
+            if self.libraries or issubclass(kind, NAMESPACES) or self._is_users(kind.__module__):
+                yield from _attributes(value)
+            elif issubclass(kind, nn.Module):
+                yield from ((name, child, None, None) for name, child in nn.Module.named_children(value))
+
+    def _used_by(self, function: types.FunctionType) -> Iterator[Reference]:
+        code = function.__code__
+        for name, cell in zip(code.co_freevars, function.__closure__ or ()):
+            with contextlib.suppress(ValueError):  # not assigned yet
+                yield name, cell.cell_contents, cell, vars(types.CellType)["cell_contents"]
+        yield from ((f"default{i}", each, None, None) for i, each in enumerate(function.__defaults__ or ()))
+        if not self.libraries:
+            yield from _attributes(function)
+        # The globals of Python's own environment lead to too many objects.
+        in_environment = code.co_filename.startswith(ENVIRONMENT) or "site-packages" in code.co_filename
+        if not ((self.libraries and not in_environment) or is_users_code(code.co_filename, self.home)):
+            return
+        names = _names_in(code)
+        for name in names:
+            value = function.__globals__.get(name)
+            if self.libraries and issubclass(type(value), types.ModuleType):
+                yield from ((f"{name}.{each}", vars(value).get(each), vars(value), each) for each in names)
+            else:
+                yield name, value, function.__globals__, name

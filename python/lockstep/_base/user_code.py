@@ -1,0 +1,41 @@
+"""Distinguishes the user's code from Python, installed libraries and Lockstep.
+
+`home` is the directory of the user's script. It counts as the user's wherever it is, even inside an environment.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import sysconfig
+
+import torch
+
+LIBRARIES = (sysconfig.get_path("stdlib"), os.path.dirname(torch.__file__), os.path.dirname(os.path.dirname(__file__)))
+SITE_DIRECTORIES = ("site-packages", "dist-packages")
+
+
+def is_below(path: str, directory: str) -> bool:
+    return path.startswith(os.path.join(directory, ""))
+
+
+@functools.cache
+def is_installed(directory: str, home: str) -> bool:
+    """Whether it belongs to Python, to an environment or to `pip install --target`. Both paths are absolute."""
+    if directory in LIBRARIES:
+        return True
+    if is_below(os.path.join(home, ""), directory):
+        return directory != home and not set(SITE_DIRECTORIES).isdisjoint(directory.split("/"))
+    with contextlib.suppress(OSError):
+        if any(name.endswith(".dist-info") for name in os.listdir(directory)):
+            return True
+    parent, name = os.path.split(directory)
+    return name in SITE_DIRECTORIES or (parent != directory and is_installed(parent, home))
+
+
+def is_users_code(file: str, home: str) -> bool:
+    """Code without a file, such as "<frozen os>", is not the user's."""
+    if not file or file.startswith("<"):
+        return False
+    return not is_installed(os.path.dirname(os.path.abspath(file)), os.path.abspath(home))
