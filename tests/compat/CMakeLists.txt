@@ -21,10 +21,13 @@ foreach(program compat_collectives compat_fit_line)
 endforeach()
 
 # The python3 on PATH when the tests run, which may be another environment than when CMake ran.
-foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Programs PyTorch_run PyTorch_own_loop Controls)
+foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Release_92be6e0c Programs Controls
+              PyTorch_run PyTorch_own_loop PyTorch_recipe PyTorch_script)
   string(TOLOWER compat.${suite} test)
   add_test(NAME ${test} COMMAND env python3 ${CMAKE_CURRENT_SOURCE_DIR}/check.py ${suite} --program $<TARGET_FILE:lockstep>
                                 --build ${CMAKE_CURRENT_BINARY_DIR} --mpiexec ${MPIEXEC_EXECUTABLE} --build-type $<CONFIG>)
   lockstep_mpi_properties(${test} 1)
+  if(suite MATCHES "^PyTorch")
+    set_tests_properties(${test} PROPERTIES LABELS torch SKIP_RETURN_CODE 77)
+  endif()
 endforeach()
-set_tests_properties(compat.pytorch_run compat.pytorch_own_loop PROPERTIES LABELS torch SKIP_RETURN_CODE 77)

@@ -88,10 +88,13 @@ class Release(unittest.TestCase):
         settings = [f"--set={setting}" for setting in ("train.steps=12", *self.settings)]
         command = ["train", f"{run}/config.yaml", "--run-dir", run, "--resume", *settings]
         self.lockstep(*command, ranks=self.summary(run)["ranks"])
-        # A run that started again from step 0 could reach the same result.
+        self.assert_resumed(run)
+        return self.summary(run)
+
+    def assert_resumed(self, run: str) -> None:
+        """A run that started again from step 0 could reach the same result."""
         launch = json.loads((self.work / run / "launches.jsonl").read_text().splitlines()[-1])
         self.assertEqual((launch["first_step"], launch["last_step"]), (6, 12))
-        return self.summary(run)
 
     def check_run(self, run: str) -> None:
         parameter_hash, train_loss, eval_loss = self.expected(run)
@@ -153,6 +156,10 @@ class Release_c98c6eed(Release_36d80bb):
     commit, vector_set = "c98c6eed", "AVX2"
 
 
+class Release_92be6e0c(Release_c98c6eed):
+    commit = "92be6e0c"
+
+
 class Programs(Release):
     directory = "programs"
 
@@ -197,6 +204,33 @@ class PyTorch_own_loop(PyTorch):
         package = str(Path(arguments.program).parent / "share/lockstep/python")
         output = self.execute(self.python, HERE / "own_loop.py", ranks=2, PYTHONPATH=package)
         self.assertEqual(output.count("passed"), 2)
+
+
+class PyTorch_recipe(PyTorch):
+    commit = "92be6e0c"
+
+    def test_own_optimizer_sampler_and_metric_resume_on_fewer_ranks_from_the_kept_code(self) -> None:
+        settings = [f"--set={setting}" for setting in ("train.steps=12", *self.settings)]
+        self.lockstep("train", "--resume", "--run-dir", "runs/recipe", *settings)
+        self.assert_resumed("runs/recipe")
+        loss, errors = self.expected("recipe")
+        self.assert_close(self.summary("runs/recipe")["eval"]["loss"], loss)
+        self.assertEqual(self.summary("runs/recipe")["eval"]["errors"], float(errors))
+
+
+class PyTorch_script(PyTorch):
+    commit = "92be6e0c"
+
+    def test_script_continues_in_its_run_directory(self) -> None:
+        self.lockstep("report", "runs/script", "--output", "script.html")
+        self.assertIn("<svg", (self.work / "script.html").read_text())
+        metrics = self.work / "runs/script/metrics.jsonl"
+        stored = metrics.read_text()
+        options = ["--python", self.python, "--run-dir", "runs/script"]
+        output = self.lockstep("run", *options, str(HERE / "script.py"), "12", ranks=2)
+        self.assert_close(re.findall(r"^loss (.*)", output, re.MULTILINE)[0], *self.expected("script"))
+        self.assertEqual(self.summary("runs/script")["steps"], 6)
+        self.assertTrue(metrics.read_text().startswith(stored))
 
 
 class Controls(Release):
