@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
-MAX_PAGES = 25
-MAX_BYTES = 320_000
+MAX_PROSE_BYTES = 270_000
+GENERATED_PAGE = "docs/reference/settings.md"
 SOURCE_GUIDES = ("docs/architecture.md", "CONTRIBUTING.md")
 OUTPUT_DIRECTORIES = ("build", "runs")
 # These tests name pages that exist only in their temporary trees.
@@ -132,12 +132,9 @@ def check_source_paths(tree: Tree) -> Iterator[str]:
 
 
 def check_pages(tree: Tree) -> Iterator[str]:
-    if len(tree.pages) > MAX_PAGES:
-        yield f"docs/ has {len(tree.pages)} pages, more than {MAX_PAGES}"
-    files = [tree.root / name for name in tree.paths if name.startswith("docs/")]
-    size = sum(path.stat().st_size for path in files if path.is_file())
-    if size > MAX_BYTES:
-        yield f"docs/ has {size} bytes, more than {MAX_BYTES}"
+    size = sum((tree.root / name).stat().st_size for name in tree.pages if name != GENERATED_PAGE)
+    if size > MAX_PROSE_BYTES:
+        yield f"docs/ has {size} bytes of prose, more than {MAX_PROSE_BYTES}: drop a topic that nobody looks up"
     linked = {path for _, path, _ in tree.links("README.md")}
     for name in tree.pages:
         if name not in linked:
@@ -179,14 +176,13 @@ MISTAKES = [
     ("examples/README.md", "[`a`](gone.py)", "examples/gone.py does not exist"),
     ("core/a.cpp", 'hint("see docs/use.md.");', "a.cpp:2: docs/use.md does not exist"),
     ("configs/a.yaml", "# docs/architecture.md#gone", "has no heading #gone"),
-    (".ci/stages", "'^docs/use\\.md$'", "docs/use.md does not exist"),
+    (".ci/run", "'^docs/use\\.md$'", "docs/use.md does not exist"),
     ("docs/architecture.md", "`core/b.cpp`", "core/b.cpp does not exist"),
     ("docs/architecture.md", "`gone/x.cpp`", "gone/ does not exist"),
     ("CONTRIBUTING.md", "`./gone.sh --all`", "gone.sh does not exist"),
     ("docs/new.md", "# New", "README.md does not link to docs/new.md"),
     ("docs/architecture.md", "# Second", "has 2 H1 headings"),
-    ("docs/architecture.md", " " * MAX_BYTES, "bytes, more than"),
-    ("docs/plot.png", " " * MAX_BYTES, "bytes, more than"),
+    ("docs/architecture.md", " " * MAX_PROSE_BYTES, "bytes of prose, more than"),
 ]
 
 
@@ -205,18 +201,13 @@ def expect(additions: dict[str, str], problem: str | None, git: bool = False) ->
         sys.exit(f"after changing {list(additions)}: expected {problem or 'no problem'}, found {found}")
 
 
-def with_pages(count: int) -> dict[str, str]:
-    names = [f"docs/{index}.md" for index in range(count - 2)]
-    return {"README.md": "".join(f"[a]({name})" for name in names), **dict.fromkeys(names, "# Title")}
-
-
 def run_controls() -> None:
     expect({}, None)
     for name, text, problem in MISTAKES:
         expect({name: text}, problem)
     expect({"README.md": "[a](docs/new.md)", "docs/new.md": "## New"}, "has 0 H1 headings")
-    expect(with_pages(MAX_PAGES), None)
-    expect(with_pages(MAX_PAGES + 1), "pages, more than")
+    long = "\n" * MAX_PROSE_BYTES
+    expect({"README.md": f"[a]({GENERATED_PAGE})", GENERATED_PAGE: "# Settings" + long, "docs/plot.png": long}, None)
     expect({".git": "gitdir: gone", "a.md": "[a](gone.md)"}, "gone.md does not exist")
     if shutil.which("git"):
         expect({"a.md": "[a](gone.md)"}, "gone.md does not exist", git=True)
