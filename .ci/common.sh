@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Sourced by the scripts in .ci/stage. It is an input of every stage.
-# .ci/run calls a script three times, as `SCRIPT PHASE [PART]`:
-#   prepare   installs the tools, and fails if the stage cannot run here
-#   build     incremental work that may also run ahead of time, at low priority
-#   check     runs the tests
+# Sourced by the scripts in .ci, which run in the top directory of the checkout.
 set -euo pipefail
 source cmake/mpi_environment.sh
-stage=${0##*/}${2:+:$2}
+stage=${0##*/}
 logs=$PWD/build/ci/$stage
 mkdir -p "$logs"
+
+# Without cached bytecode, every test process would compile PyTorch's modules again.
+unset PYTHONDONTWRITEBYTECODE
+export PYTHONPYCACHEPREFIX=${PYTHONPYCACHEPREFIX:-$PWD/build/pycache}
 
 # locked NAME COMMAND...: waits for other runs that use NAME. Daemons such as ccache's must not inherit the lock.
 locked() { { flock 9 && "${@:2}" 9>&-; } 9>"build/ci/$1.lock"; }
@@ -16,8 +16,10 @@ locked() { { flock 9 && "${@:2}" 9>&-; } 9>"build/ci/$1.lock"; }
 require() { command -v "$1" >/dev/null || { echo "$1 is not installed" >&2 && return 1; }; }
 
 apt_install() {
-  local install=(locked apt apt-get install -y -qq --no-install-recommends "$@")
-  dpkg -s "$@" &>/dev/null || "${install[@]}" &>/dev/null || { locked apt apt-get update -qq && "${install[@]}"; } >/dev/null
+  local apt=(locked apt apt-get -qq)
+  local install=(install -y --no-install-recommends "$@")
+  [ "$(id -u)" -eq 0 ] || apt=(locked apt sudo -n apt-get -qq)
+  dpkg -s "$@" &>/dev/null || "${apt[@]}" "${install[@]}" &>/dev/null || { "${apt[@]}" update && "${apt[@]}" "${install[@]}"; } >/dev/null
 }
 
 # use_tool NAME==VERSION: installs it with pip, and puts it on PATH. Other versions would report other findings.
@@ -27,8 +29,12 @@ use_tool() {
   export PATH=$directory/bin:$PATH PYTHONPATH=$directory
 }
 
-install_torch() { locked torch .ci/install-torch current; }
-use_torch() { export PATH=$PWD/build/torch/bin:$PATH; }
+# Installs PyTorch if necessary, and puts its Python on PATH.
+use_torch() {
+  python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
+  locked torch .ci/install-torch current
+  export PATH=$PWD/build/torch/bin:$PATH
+}
 
 # build PRESET [TARGET...] and configure PRESET [OPTION...]
 build() { locked "$1" cmake/build.sh "$@"; }
@@ -52,4 +58,13 @@ first_release() {
 }
 require_history() {
   [ "$(git rev-parse --is-shallow-repository)" = false ] || { echo "a shallow clone cannot show what is new" >&2 && return 1; }
+}
+
+# Installs clang-tidy and what the CPU build needs with every option, and configures that build in build/tidy/release.
+prepare_tidy() {
+  require_history
+  use_tool clang-tidy==23.1.7
+  clang-tidy --version >/dev/null
+  apt_install libbenchmark-dev
+  cmake -B build/tidy/release --preset release -DLOCKSTEP_BENCH=ON >/dev/null
 }

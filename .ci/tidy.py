@@ -3,14 +3,13 @@
 
 Each line is checked in the first build that compiles it, through as few translation units as possible. The builds need
 only be configured. clang-tidy reads .cu and .cuh files as the emulated build translates them into C++. Lines that no
-build compiles are printed as skips, for .ci/skips.py. A file that has passed is checked again only after it changes.
+build compiles are printed as skips, for .ci/skips.py.
 """
 
 from __future__ import annotations
 
 import argparse
 import difflib
-import hashlib
 import json
 import os
 import re
@@ -19,15 +18,11 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-import graph
-
 Lines = dict[str, set[int]]  # line numbers by file
-PASSED = Path("build/tidy/passed")
-# A change to one of these can produce findings in any file.
-SETTINGS = [".clang-tidy", ".ci/tidy.py", ".ci/stage/lint"]
 
 
 class Unit(NamedTuple):
@@ -43,6 +38,29 @@ def output_of(*command: str, cwd: str = ".") -> str:
     return subprocess.check_output(command, text=True, errors="replace", cwd=cwd)
 
 
+@cache
+def text_of(path: str) -> str:
+    return Path(path).read_text(encoding="utf-8", errors="replace")
+
+
+@cache
+def includes(path: str) -> list[str]:
+    """The files of the source tree that a file includes directly. Unity sources use absolute paths."""
+    names = re.findall(r'# *include ["<](.+?)[">]', text_of(path))
+    bases = os.path.dirname(path), ".", "include"
+    candidates = {os.path.relpath(os.path.join(base, name)) for name in names for base in bases}
+    return [name for name in candidates if not name.startswith("..") and os.path.isfile(name)]
+
+
+def with_includes(source: str) -> set[str]:
+    found, pending = set(), [source]
+    while pending:
+        if (path := pending.pop()) not in found:
+            found.add(path)
+            pending += includes(path)
+    return found
+
+
 def added_lines(commit: str) -> Lines:
     """Added lines that contain code. A moved file keeps its old lines."""
     added: Lines = {}
@@ -50,8 +68,8 @@ def added_lines(commit: str) -> Lines:
     paths = "*.cpp", "*.h", "*.hpp", "*.cu", "*.cuh", ":!include/*.h"  # those are C, which needs typedef and (void)
     options = "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix"
     diff = output_of("git", "diff", *options, commit, "--", *paths)
-    for untracked in sorted(graph.git_files("--others", "--", *paths)):
-        diff += f"\n+++ {untracked}\n@@ -0 +1\n+" + graph.text_of(untracked).replace("\n", "\n+")
+    for untracked in output_of("git", "ls-files", "--others", "--exclude-standard", "--", *paths).splitlines():
+        diff += f"\n+++ {untracked}\n@@ -0 +1\n+" + text_of(untracked).replace("\n", "\n+")
     for line in diff.split("\n"):
         if line.startswith("+++ "):
             name = line[4:]
@@ -62,35 +80,6 @@ def added_lines(commit: str) -> Lines:
                 added.setdefault(name, set()).add(number)
             number += 1
     return added
-
-
-def entry(name: str, uncompiled: int = 0) -> str:
-    """The line in PASSED for a file that has passed, except for a number of lines that no build compiles."""
-    content = "\0".join(map(graph.text_of, [*SETTINGS, name]))
-    return f"{hashlib.sha256(content.encode()).hexdigest()} {name} {uncompiled}"
-
-
-def remember(line: str) -> None:
-    with PASSED.open("a") as file:
-        print(line, file=file)
-
-
-def has_passed(name: str, uncompiled: int = 0) -> bool:
-    return entry(name, uncompiled) + "\n" in PASSED.read_text()
-
-
-def unchecked_lines(base: str, since: str) -> Lines:
-    added = added_lines(base)
-    PASSED.parent.mkdir(parents=True, exist_ok=True)
-    PASSED.touch()
-    diff = subprocess.run(["git", "diff", "--name-only", since, "--"], capture_output=True, text=True)
-    changed = set(diff.stdout.splitlines())
-    if diff.returncode == 0 and changed.isdisjoint(SETTINGS):
-        # A failure revokes the record of that commit, but these files have still passed.
-        for name in added.keys() - changed - graph.git_files("--others"):
-            if not has_passed(name):
-                remember(entry(name))
-    return {name: lines for name, lines in added.items() if not has_passed(name)}
 
 
 def units_of(build: str) -> Iterator[Unit]:
@@ -112,7 +101,7 @@ def fewest_units(build: str, wanted: set[str]) -> Iterator[tuple[Unit, set[str]]
     reads = {}
     for unit in units_of(build):
         source = re.sub(r".*/translated/(.*)\.cpp", r"\1", os.path.relpath(unit.source))
-        reads[unit.source] = unit, graph.reachable([source], graph.includes) & wanted
+        reads[unit.source] = unit, with_includes(source) & wanted
     while reads := {source: (unit, names & wanted) for source, (unit, names) in reads.items() if names & wanted}:
         unit, names = max(reads.values(), key=lambda pair: len(pair[1]))
         wanted = wanted - names
@@ -121,7 +110,7 @@ def fewest_units(build: str, wanted: set[str]) -> Iterator[tuple[Unit, set[str]]
 
 def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
     """Those that the preprocessor keeps. A translation has other line numbers, so it counts as a whole."""
-    if not any(re.search(r"^\s*#\s*if", graph.text_of(name), re.MULTILINE) for name in wanted):
+    if not any(re.search(r"^\s*#\s*if", text_of(name), re.MULTILINE) for name in wanted):
         return wanted
     options = "-E", "-fdirectives-only", "-dI", "-fno-openmp"  # OpenMP's pragmas would shift the line numbers
     text = output_of(*unit.command, *options, unit.source, cwd=unit.directory)
@@ -132,7 +121,7 @@ def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
             kept[name] |= {number for number, line in enumerate(code.split("\n"), int(first)) if line.strip()}
     # A continued #define is printed on one line.
     for name in wanted:
-        for number, line in enumerate(graph.text_of(name).split("\n"), 1):
+        for number, line in enumerate(text_of(name).split("\n"), 1):
             if number in kept[name] and line.endswith("\\"):
                 kept[name].add(number + 1)
     return {name: wanted[name] & kept[name] for name in wanted}
@@ -141,22 +130,21 @@ def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
 def line_filter(unit: Unit, name: str, lines: set[int]) -> dict[str, object]:
     path = file_read(unit, name)
     if path != os.path.abspath(name):
-        matcher = difflib.SequenceMatcher(None, graph.text_of(name).split("\n"), graph.text_of(path).split("\n"), False)
+        matcher = difflib.SequenceMatcher(None, text_of(name).split("\n"), text_of(path).split("\n"), False)
         # Findings in the code that the translation generates are not the author's.
         lines = {b + i for a, b, size in matcher.get_matching_blocks() for i in range(1, size + 1) if a + i in lines}
     return {"name": path, "lines": [[number, number] for number in sorted(lines)] or [[1, 1]]}
 
 
-def check(unit: Unit, lines: Lines) -> set[str]:
-    """Prints the findings, and returns the files that have not passed."""
+def check(unit: Unit, lines: Lines) -> bool:
+    """Prints the findings, and returns whether there were none."""
     ranges = [line_filter(unit, name, numbers) for name, numbers in lines.items()]
     gcc_headers = output_of(unit.command[0], "-print-file-name=include").strip()  # OpenMP's is part of each compiler
     options = ["--quiet", "--config-file=.clang-tidy", "--header-filter=.*", f"--line-filter={compact(ranges)}"]
     command = ["clang-tidy", *options, unit.source, "--", *unit.command[1:], f"-idirafter{gcc_headers}"]
     result = subprocess.run(command, capture_output=True, text=True)
     print(result.stdout + (result.stderr if result.returncode else ""), end="", flush=True)
-    blamed = {name for name in lines if f"{file_read(unit, name)}:" in result.stdout}
-    return set(lines) if result.returncode or (result.stdout.strip() and not blamed) else blamed
+    return result.returncode == 0 and not result.stdout.strip()
 
 
 def compact(ranges: object) -> str:
@@ -174,33 +162,29 @@ def plan(builds: list[str], left: Lines) -> list[tuple[Unit, Lines]]:
         for unit, names in fewest_units(build, wanted):
             compiled = compiled_lines(unit, {name: left[name] for name in names})
             left.update({name: left[name] - compiled[name] for name in names})
-            jobs.append((unit, compiled))
-    todo = {name for name in left if not has_passed(name, len(left[name]))}
-    jobs = [(unit, {name: lines[name] for name in todo & lines.keys() if lines[name]}) for unit, lines in jobs]
-    return [(unit, lines) for unit, lines in jobs if lines]
+            if any(compiled.values()):
+                jobs.append((unit, {name: lines for name, lines in compiled.items() if lines}))
+    return jobs
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--base", required=True, help="lines that this commit has are not new")
-    parser.add_argument("--since", default="", help="a commit at which all files passed")
+    parser.add_argument("--since", help="check only the files that have gained code since this commit")
     parser.add_argument("builds", nargs="+", help="directories with a compile_commands.json")
     arguments = parser.parse_args()
-    left = unchecked_lines(arguments.base, arguments.since)
+    left = added_lines(arguments.base)
+    if arguments.since:
+        left = {name: left[name] for name in left.keys() & added_lines(arguments.since)}
     jobs = plan(arguments.builds, left)
-    last_job = {name: index for index, (_, lines) in enumerate(jobs) for name in lines}
-    print(f"clang-tidy: {len(last_job)} changed files in {len(jobs)} translation units", flush=True)
+    files = {name for _, lines in jobs for name in lines}
+    print(f"clang-tidy: {len(files)} files in {len(jobs)} translation units", flush=True)
     for name in sorted(name for name in left if left[name]):
         print(f"skipped: no linted build compiles {name}:{min(left[name])} (new lines: {len(left[name])})")
 
-    failed: set[str] = set()
     with ThreadPoolExecutor(os.cpu_count()) as pool:
-        for index, blamed in enumerate(pool.map(lambda job: check(*job), jobs)):
-            failed |= blamed
-            for name in jobs[index][1].keys() - failed:  # now, so that an interrupted run keeps its progress
-                if last_job[name] == index:
-                    remember(entry(name, len(left[name])))
-    return 1 if failed else 0
+        passed = list(pool.map(lambda job: check(*job), jobs))
+    return 0 if all(passed) else 1
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The lint stage passes only if clang-tidy has seen every new line, also of GPU code. mypy does not run without PyTorch.
+# The lint stage passes only if clang-tidy has seen every new line, also of GPU code. Every run checks the files of recent commits.
+# mypy does not run without PyTorch.
 # shellcheck source=tests/project/ci_tree.sh disable=SC2016 # the mocks expand their own arguments
 source "$(dirname "$0")/ci_tree.sh"
 cp "$source/.ci/stage/lint" .ci/stage
@@ -18,11 +19,10 @@ git mv old.cpp cpu.cpp
 echo 'int a;' | tee -a cpu.cpp gpu.cpp >kernel.cu
 commit
 
-expect 1 'lint cannot run here' .ci/run lint # pip fails
-tidy=build/tools/$(grep -o 'clang-tidy==[0-9.]*' .ci/stage/lint)/bin/clang-tidy
+expect 1 'FAILED +lint' .ci/run lint # pip fails
+tidy=build/tools/$(grep -o 'clang-tidy==[0-9.]*' .ci/common.sh)/bin/clang-tidy
 script "$tidy" 'exit 1'
-expect 1 'lint cannot run here' .ci/run lint
-due lint
+expect 1 'FAILED +lint' .ci/run lint
 
 script "$tidy" 'echo "$4" >>build/checked' '[ "$1" = --version ] || ! grep -H mistake "$5"'
 # checked PATTERN...: the line filters that clang-tidy has received since the last call.
@@ -33,24 +33,30 @@ checked() {
 }
 expect 0 '' .ci/run lint
 checked '/cpu.cpp","lines":[[10,10]]' '/gpu.cpp","lines":[[1,1]]' '/kernel.cu.cpp","lines":[[2,2]]'
-due
 
-.ci/stages record
-rm build/tidy/passed # as in a fresh clone
+expect 0 '' .ci/tidy-recent
+checked '/cpu.cpp","lines":[[10,10]]'
+echo '// a comment' >>cpu.cpp
+LOCKSTEP_CI_BASE=HEAD expect 0 '0 files' .ci/tidy-recent
+echo 'int mistake;' >>cpu.cpp
+LOCKSTEP_CI_BASE=HEAD expect 1 'cpu.cpp:int mistake' .ci/tidy-recent
+checked '/cpu.cpp","lines":[[10,10],[12,12]]'
+git checkout -q cpu.cpp
+
 echo 'int mistake;' >>kernel.cu
 expect 1 'kernel.cu.cpp:int mistake' .ci/run lint
-checked '/kernel.cu.cpp","lines":[[2,3]]'
+checked /cpu.cpp /gpu.cpp '/kernel.cu.cpp","lines":[[2,3]]'
 git checkout -q kernel.cu
 
 printf '%s\n' '#ifdef OTHER' 'int b;' '#endif' 'int c;' >>gpu.cpp
 expect 1 'unexpected skip .*no linted build compiles gpu.cpp:3 ' .ci/run lint
-checked '/gpu.cpp","lines":[[1,1],[5,5]]' '/kernel.cu.cpp"'
+checked /cpu.cpp '/gpu.cpp","lines":[[1,1],[5,5]]' '/kernel.cu.cpp"'
 git checkout -q gpu.cpp
 echo 'int d;' >forgotten.cu
 expect 1 'unexpected skip .*no linted build compiles forgotten.cu:1 ' .ci/run lint
 
-cp "$source/.ci/stage/mypy" .ci/stage
-mkdir -p "build/tools/$(grep -o 'mypy==[0-9.]*' .ci/stage/mypy)/bin"
+script .ci/install-torch
+mkdir -p "build/tools/$(grep -o 'mypy==[0-9.]*' .ci/mypy)/bin"
 script build/torch/bin/python3 'echo "$*"' '[ "$*" != "${FAILS:-}" ]'
-expect 0 '^-m mypy --config-file' .ci/stage/mypy build
-FAILS='-c import torch' expect 1 'import torch' .ci/stage/mypy build
+expect 0 '^-m mypy --config-file' .ci/mypy
+FAILS='-c import torch' expect 1 'import torch' .ci/mypy

@@ -1,32 +1,24 @@
 #!/usr/bin/env bash
-# .ci/run records only the stages that passed, revokes those that failed, and fails if a due stage cannot run.
+# .ci/run fails if any of its checks or stages fails, and runs the stages only on request.
 # shellcheck source=tests/project/ci_tree.sh disable=SC2016 # the mocks expand their own arguments
 source "$(dirname "$0")/ci_tree.sh"
-for mock in quickstart.sh cmake/build.sh .ci/{style,install-torch}; do script "$mock"; done
+checks=(quickstart.sh cmake/build.sh .ci/{style,install-torch,mypy,tidy-recent})
+for mock in "${checks[@]}" .ci/stage/{one,two}; do script "$mock" 'echo "ran ${0##*/} ($*)"' '[ "${0##*/}" != "${FAILS:-}" ]'; done
 script test.sh 'mkdir -p build/release/Testing/Temporary && cd build/release && touch CMakeCache.txt' \
-  'printf " %s.a Passed \n" torch peers compat >tests.log && echo "${OUTPUT:-}" >Testing/Temporary/LastTest.log' 'exit "${CODE:-0}"'
-for stage in one two; do script .ci/stage/$stage 'echo "$1 of ${0##*/}"' '[ "$1 ${0##*/}" != "${FAILS:-}" ]'; done
-commit
+  'printf " %s.a Passed \n" ${RAN:-torch.loop torch.train torch.run peers compat} >tests.log' \
+  'echo "${OUTPUT:-}" >Testing/Temporary/LastTest.log' 'exit "${CODE:-0}"'
 
-expect 2 "unknown stage 'three'" .ci/run three
-FAILS='prepare two' expect 1 'ERROR: two cannot run here' .ci/run one two
-due two
-FAILS='prepare two' expect 1 'two cannot run here' .ci/run
-FAILS='prepare two' expect 0 'NOT RUN, because it is absent: ../shared/compat/programs.sh' .ci/run --without two
-due two
+FAILS=one expect 0 'ok +\./test\.sh' .ci/run
+for check in "${checks[@]}"; do FAILS=${check##*/} expect 1 FAILED .ci/run; done
+CODE=8 expect 1 'FAILED +\./test\.sh' .ci/run
 OUTPUT='skipped: no compiler' expect 1 'unexpected skip .*no compiler' .ci/run
-CODE=8 expect 8 '' .ci/run
-expect 0 'check of two' .ci/run
-due
+RAN='torch.loop torch.train peers compat' expect 1 'no torch.run test has run' .ci/run
 
-.ci/stages record
-commit
-FAILS='check one' expect 1 'ERROR: one failed' .ci/run one
-git checkout -q .ci/passed
-due one
-FAILS='build two' expect 1 'ERROR: two failed' .ci/run two
-rm -r build
-due two
+expect 2 "unknown stage 'three'" .ci/run one three
+CODE=8 expect 0 'ran one \(comm\)' .ci/run one:comm
+FAILS=one expect 1 'ok +two' .ci/run one two
+FAILS=two expect 1 'FAILED +two' .ci/run --all
+CODE=8 expect 1 'ok +two' .ci/run --all
 
-script ../shared/compat/programs.sh 'echo broken; exit 1'
-expect 1 broken .ci/run
+stages=$(cd "$source/.ci/stage" && LC_ALL=C && echo *)
+grep -qF "stage: [${stages// /, }]" "$source/.github/workflows/nightly.yml" || fail "nightly.yml must list these stages: $stages"

@@ -7,7 +7,7 @@ source=$(realpath "$(dirname "$0")/../..") work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{bin,tree/.ci/stage,tree/cmake}
 cd "$work/tree"
-cp "$source"/.ci/{run,stages,common.sh,expected-skips,*.py} .ci
+cp "$source"/.ci/{run,test,mypy,tidy-recent,common.sh,expected-skips,*.py} .ci
 cp "$source"/cmake/{mpi_environment,run_tests,toolchain}.sh cmake
 
 # script PATH LINE...
@@ -22,22 +22,14 @@ expect() {
     cat "$work/output" && fail "expected status $1 and '$2', got status $status"
   fi
 }
-# due STAGE...
-due() {
-  local found
-  found=$(.ci/stages due | xargs)
-  [ "$found" = "$*" ] || fail "expected '$*' to be due, got '$found'"
-}
 
 # shellcheck disable=SC2016 # the mocks expand them
 script ../bin/python3 'case $* in "-m pip"*) exit 1 ;; "-c import"*) exit 0 ;; esac' \
   "exec '$(python3 -c 'import sys; print(sys.executable)')' -S \"\$@\""
 script ../bin/apt-get 'exit 1'
-script ../bin/dpkg-query "cat '$work/version'"
 for mock in ../bin/{dpkg,ccache} install-dependencies.sh; do script "$mock"; done
-echo 1.0 >../version
 export PATH=$work/bin:$PATH PYTHONPYCACHEPREFIX=$work/pycache
-unset PYTHONDONTWRITEBYTECODE LOCKSTEP_REFERENCE_DATA
+unset PYTHONDONTWRITEBYTECODE LOCKSTEP_REFERENCE_DATA LOCKSTEP_CI_BASE
 git init -q
 echo /build >.gitignore
 touch CMakeLists.txt

@@ -1,0 +1,20 @@
+# One job for each script in .ci/stage.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [asan, chaos, conda, cuda, lint, packages, slurm, tests, torch-old, tsan]
+    uses: ./.github/workflows/run.yml
+    with:
+      stage: ${{ matrix.stage }}

@@ -1,0 +1,46 @@
+# Runs .ci/run on Debian 12, whose compiler and libraries produced the hashes in tests/compat.
+name: Run
+
+on:
+  workflow_call:
+    inputs:
+      stage:
+        description: A script in .ci/stage. The default is the checks for every change.
+        type: string
+        default: ""
+
+jobs:
+  run:
+    name: ${{ inputs.stage || 'every change' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.stage == '' && 60 || 300 }}
+    container:
+      image: debian:12
+      # The emulated hosts and Slurm nodes need namespaces. --init reaps the ranks that tests kill.
+      options: --init --shm-size=2g ${{ contains(fromJSON('["chaos", "conda", "slurm"]'), inputs.stage) && '--privileged' || '' }}
+    env:
+      STAGE: ${{ inputs.stage }}
+      LOCKSTEP_CI_BASE: ${{ github.event.pull_request.base.sha }}
+    steps:
+      - name: Install git and Python
+        run: |
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends bzip2 ca-certificates curl git python3-dev python3-pip python3-venv xz-utils
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the linters compare with the first release
+          persist-credentials: false
+      - if: contains(fromJSON('["conda", "cuda", "lint", "torch-old"]'), inputs.stage)
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: .ci/run ${STAGE:+"$STAGE"}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-${{ inputs.stage || 'change' }}
+          path: |
+            build/ci
+            build/*/tests.log
