@@ -1,4 +1,4 @@
-// All thresholds of `lockstep doctor`. They are also listed in docs/guides/clusters.md.
+// All thresholds of `lockstep doctor`. They are also listed in docs/reference/slurm.md.
 #pragma once
 
 #include <cstdint>
