@@ -1,23 +1,54 @@
-# One test per pytest file. They use the python3 on PATH at test time, and are skipped if it lacks PyTorch.
+# The tests use the python3 on PATH at test time, and are skipped if it lacks PyTorch.
 if(NOT TARGET lockstep OR LOCKSTEP_SANITIZE OR LOCKSTEP_EMULATED_GPU)
   return() # Python cannot load a sanitized library, and PyTorch cannot use the emulated GPU
 endif()
 
-function(lockstep_torch_test test file device label)
-  add_test(NAME ${test} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run.sh ${file})
+# lockstep_torch_test(test device label PYTEST_ARGUMENT...)
+function(lockstep_torch_test test device label)
+  add_test(NAME ${test} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run.sh ${ARGN})
   lockstep_mpi_properties(${test} 1)
-  set_tests_properties(${test} PROPERTIES LABELS ${label} SKIP_RETURN_CODE 77 TIMEOUT 1200)
+  # These are the longest tests, so they start first.
+  set_tests_properties(${test} PROPERTIES LABELS ${label} SKIP_RETURN_CODE 77 TIMEOUT 1200 COST 200)
   set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT LOCKSTEP_PROGRAM=$<TARGET_FILE:lockstep> LOCKSTEP_DEVICE=${device})
 endfunction()
 
 file(GLOB files CONFIGURE_DEPENDS test_*.py)
-foreach(file IN LISTS files)
-  string(REGEX REPLACE "^.*/test_(.*)\\.py$" "\\1" name ${file})
-  if(dnnl_FOUND)
-    lockstep_torch_test(torch.${name} ${file} cpu torch)
+if(LOCKSTEP_CUDA)
+  foreach(file IN LISTS files)
+    string(REGEX REPLACE "^.*/test_(.*)\\.py$" "\\1" name ${file})
+    lockstep_torch_test(torch.${name}.cuda cuda gpu ${file})
+  endforeach()
+endif()
+if(NOT dnnl_FOUND)
+  return()
+endif()
+
+set(slow_file ${PROJECT_SOURCE_DIR}/tests/slow.txt)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${slow_file})
+
+# Takes those of `files` that match test_<names>.py for one pytest process, since importing PyTorch takes longer than most tests.
+function(lockstep_torch_group group names)
+  set(taken ${files})
+  list(FILTER taken INCLUDE REGEX "/test_(${names})\\.py$")
+  list(REMOVE_ITEM files ${taken})
+  set(files ${files} PARENT_SCOPE)
+  lockstep_torch_test(torch.${group} cpu torch -m "not slow" ${taken})
+
+  list(TRANSFORM taken REPLACE "^.*/" "" OUTPUT_VARIABLE own)
+  list(JOIN own "|" own)
+  file(STRINGS ${slow_file} slow_lines REGEX "^(${own}) ")
+  if(slow_lines)
+    lockstep_torch_test(torch.${group}.slow cpu torch -m slow ${taken})
   endif()
-  if(LOCKSTEP_CUDA)
-    lockstep_torch_test(torch.${name}.cuda ${file} cuda gpu)
-    set_tests_properties(torch.${name}.cuda PROPERTIES COST 200) # the longest GPU tests start first
-  endif()
-endforeach()
+endfunction()
+
+# A group's name starts with its route: see `./test.sh --route`.
+lockstep_torch_group(base "search|torch_private|old_.*|swallowed")
+lockstep_torch_group(loop "own_loop|horovod_calls")
+lockstep_torch_group(run.supervision "run_supervision")
+lockstep_torch_group(run "run.*")
+lockstep_torch_group(train.libraries "architectures|examples|host_work|lightning|transformers_losses|user_models")
+lockstep_torch_group(train.data "data_.*|scientific_.*|evaluation_settings|split_metrics")
+lockstep_torch_group(train.state ".*state|own_optimizer|kept_code|survivor|asynchronous|compressed_rules")
+lockstep_torch_group(train.checks "bad_input|check|split_check")
+lockstep_torch_group(train ".*")

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import fork_server
@@ -14,6 +15,26 @@ DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
 pytest.register_assert_rewrite("harness")
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m selects
+def pytest_collection_modifyitems(config, items):
+    """Marks the cases of tests/slow.txt."""
+    whole_files = not any("::" in argument for argument in config.args)
+    for line in (ROOT / "tests/slow.txt").read_text().splitlines():
+        if not line.startswith("test_"):
+            continue
+        file, pattern, *kept = line.split()
+        cases = [item for item in items if item.path.name == file and fnmatchcase(item.name, pattern)]
+        short = []
+        for parameter in kept:
+            found = [item for item in cases if fnmatchcase(item.name, f"*[[]{parameter}]")]
+            if cases and whole_files and not found:
+                raise pytest.UsageError(f"tests/slow.txt: {pattern} has no parameter {parameter}")
+            short += found
+        for item in cases:
+            if item not in short:
+                item.add_marker(pytest.mark.slow)
 
 
 def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):

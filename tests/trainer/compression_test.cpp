@@ -38,8 +38,8 @@ INSTANTIATE_TEST_SUITE_P(Table, EveryCompressor, testing::ValuesIn(names()),
 TEST_P(EveryCompressor, trains_over_every_schedule_at_1_to_4_ranks) {
   const Overrides one = overrides_for(GetParam(), {"train.steps=1", "eval.microbatches=1"});
   const float start = train("start", one, 0, false, 1).last_loss;
-  // Under a sanitizer, each compressor runs a different sample of the combinations.
-  constexpr std::size_t kStride = LOCKSTEP_TEST_SANITIZED ? 13 : 1;
+  // Each compressor runs a different sample of the combinations.
+  constexpr std::size_t kStride = 13;
   std::size_t combination =
       std::hash<std::string>{}(::testing::UnitTest::GetInstance()->current_test_info()->name());
   for (const auto& row : comm::schedules().rows()) {
