@@ -3,21 +3,25 @@
 import importlib
 from typing import TYPE_CHECKING
 
-from ._base.process_sets import ProcessSet, add_process_set, global_process_set, remove_process_set
+from . import _old_paths
+from ._base.job import is_initialized, local_rank, local_size, rank, shutdown, size
+from ._base.library import LockstepError
+from ._base.process_sets import ProcessSet, add_process_set, allgather_object, barrier, broadcast_object
+from ._base.process_sets import global_process_set, remove_process_set
+from ._base.stop import should_stop
+from ._loop.lifetime import init
 from ._loop.queries import ccl_built, cross_rank, cross_size, cuda_built, ddl_built, gloo_built, gloo_enabled
 from ._loop.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_supported, nccl_built, rocm_built
-from ._base.job import allgather_object, barrier, broadcast_object, init, is_initialized, local_rank, local_size, rank
-from ._base.job import shutdown, size
-from ._base.library import LockstepError
-from ._base.stop import should_stop
+
+_old_paths.install()
 
 HorovodInternalError = LockstepError
 
 _TORCH_MODULES = (
     "._base.reduction",
     "._base.compression",
-    "._base.collectives",
     "._loop.calls",
+    "._loop.broadcasts",
     "._loop.asynchronous",
     "._base.batch_norm",
     "._loop.optimizer",
@@ -34,25 +38,25 @@ _ABSENT = {
 
 if TYPE_CHECKING:
     from ._base.batch_norm import SyncBatchNorm
-    from ._base.collectives import allgather, allreduce, allreduce_, broadcast, broadcast_, broadcast_optimizer_state
-    from ._base.collectives import broadcast_parameters
+    from ._base.compression import Compression
+    from ._base.reduction import Adasum, Average, Max, Min, Product, Sum
     from ._loop.asynchronous import allgather_async, allreduce_async, allreduce_async_, alltoall_async
     from ._loop.asynchronous import broadcast_async, broadcast_async_, grouped_allgather_async
     from ._loop.asynchronous import grouped_allreduce_async, grouped_allreduce_async_, grouped_reducescatter_async
     from ._loop.asynchronous import poll, reducescatter_async, sparse_allreduce_async, synchronize
-    from ._loop.calls import alltoall, grouped_allgather, grouped_allreduce, grouped_allreduce_
-    from ._loop.calls import grouped_reducescatter, reducescatter
-    from ._base.compression import Compression
-    from ._base.reduction import Adasum, Average, Max, Min, Product, Sum
+    from ._loop.broadcasts import broadcast, broadcast_, broadcast_optimizer_state, broadcast_parameters
+    from ._loop.calls import allgather, allreduce, allreduce_, alltoall, grouped_allgather, grouped_allreduce
+    from ._loop.calls import grouped_allreduce_, grouped_reducescatter, reducescatter
     from ._loop.optimizer import DistributedOptimizer
     from ._run.compression import compress_replicas
 else:
 
     def __getattr__(name):
         """Imports PyTorch only when a name that needs it is used."""
-        for module in _TORCH_MODULES if name in __all__ else ():
-            if name in (names := vars(importlib.import_module(module, __name__))):
-                return globals().setdefault(name, names[name])
+        if name in __all__:
+            for module in _TORCH_MODULES:
+                if name in (names := vars(importlib.import_module(module, __name__))):
+                    return globals().setdefault(name, names[name])
         remedy = f": Horovod's {name} is not available; {_ABSENT[name]}" if name in _ABSENT else ""
         raise AttributeError(f"module 'lockstep' has no attribute '{name}'{remedy}")
 

@@ -11,7 +11,8 @@ from torch import nn, optim
 from torch.testing import assert_close
 
 import lockstep as hvd
-from lockstep._base.job import Place, job
+from lockstep._base.group import Place
+from lockstep._base.job import job
 
 rejects = partial(pytest.raises, hvd.LockstepError)
 OPS = {hvd.Sum: torch.sum, hvd.Average: torch.mean, hvd.Min: torch.amin, hvd.Max: torch.amax, hvd.Product: torch.prod}

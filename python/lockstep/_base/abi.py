@@ -1,4 +1,7 @@
-"""The structs of include/lockstep/model.h and trainer/external/python.h, and tensors over raw addresses."""
+"""The structs of include/lockstep/model.h and trainer/external/python.h, and tensors over raw addresses.
+
+Each class mirrors the C struct with the corresponding name, whose header documents its fields.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ DTYPES = {
     5: torch.int32,
     7: torch.uint8,
 }
+DTYPE_CODES = {dtype: code for code, dtype in DTYPES.items()}
 CPU = torch.device("cpu")
 
 
@@ -34,11 +38,8 @@ def tensor_at(
     if device.type == "cpu":
         return torch.frombuffer((c_char * size).from_address(address), dtype=dtype).view(tuple(shape))
     interface = {"shape": (size,), "typestr": "|u1", "data": (address, False), "version": 2}
-    return (
-        torch.as_tensor(SimpleNamespace(__cuda_array_interface__=interface), device=device)
-        .view(dtype)
-        .view(tuple(shape))
-    )
+    raw = torch.as_tensor(SimpleNamespace(__cuda_array_interface__=interface), device=device)
+    return raw.view(dtype).view(tuple(shape))
 
 
 class Tensor(Structure):

@@ -14,7 +14,8 @@ import torch.nn.functional as F
 from torch import nn
 from torch.autograd.function import once_differentiable
 
-from .collectives import Channel, gather_blocks, uncompiled
+from . import torch_private
+from .collectives import Channel, gather_blocks
 from .job import current, job
 
 TAG = "SyncBatchNorm"
@@ -37,6 +38,8 @@ def _global_statistics(x: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, tor
 
 
 class _Normalise(torch.autograd.Function):
+    """Batch norm with the statistics of all ranks. Its backward pass is collective."""
+
     @staticmethod
     def forward(
         context: Any,
@@ -47,18 +50,21 @@ class _Normalise(torch.autograd.Function):
         eps: float,
     ) -> torch.Tensor:
         context.save_for_backward(x, weight)
-        context.statistics, context.eps = statistics, eps
+        context.statistics = statistics
+        context.eps = eps
         return F.batch_norm(x, *statistics[1:], weight, bias, eps=eps)
 
     @staticmethod
     @once_differentiable
     def backward(context: Any, dy: torch.Tensor) -> Any:
         """With y = w z + b and the normalised input z: dx = w / std * (dy - mean(dy) - z mean(dy z))."""
-        (x, weight), (count, mean, variance), eps = context.saved_tensors, context.statistics, context.eps
+        x, weight = context.saved_tensors
+        count, mean, variance = context.statistics
+        eps = context.eps
         inverse_std = (variance + eps).rsqrt()
         if x.numel():
             dx, dw, db = torch.ops.aten.native_batch_norm_backward(
-                dy, x, weight, mean, variance, mean, inverse_std, False, eps, [True] * 3
+                dy, x, weight, mean, variance, mean, inverse_std, train=False, eps=eps, output_mask=[True] * 3
             )
         else:
             dx, dw, db = dy, torch.zeros_like(weight), torch.zeros_like(weight)
@@ -74,9 +80,9 @@ class _Normalise(torch.autograd.Function):
 _normalise: Callable[..., torch.Tensor] = _Normalise.apply
 
 
-@uncompiled
+@torch_private.uncompiled
 def _synchronised(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
-    layer._check_input_dim(x)
+    torch_private.check_input_dim(layer, x)
     with torch.no_grad():
         statistics = count, mean, variance = _global_statistics(x.detach())
         if layer.track_running_stats:
@@ -99,7 +105,7 @@ class SyncBatchNorm(nn.SyncBatchNorm):
         running = current()
         if self.training and running is not None and running.synchronises_norm:
             return _synchronised(self, input)
-        return nn.modules.batchnorm._BatchNorm.forward(self, input)
+        return torch_private.BatchNorm.forward(self, input)
 
 
 def _forward(self: Any, input: torch.Tensor) -> torch.Tensor:
@@ -109,5 +115,4 @@ def _forward(self: Any, input: torch.Tensor) -> torch.Tensor:
 
 def install() -> None:
     """Replaces the method of the class, because an own loop never shows Lockstep its modules."""
-    layer: Any = nn.SyncBatchNorm
-    layer.forward = _forward
+    nn.SyncBatchNorm.forward = _forward  # type: ignore[method-assign]

@@ -11,10 +11,7 @@ from typing import Any
 
 import torch
 
-from . import abi
-
-# Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening small tensors.
-_without_autograd = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
+from . import abi, torch_private
 
 
 def _real(gradient: torch.Tensor) -> torch.Tensor:
@@ -23,11 +20,14 @@ def _real(gradient: torch.Tensor) -> torch.Tensor:
 
 
 class Bucket:
+    """Copies gradients into and out of `flat`, which is memory of the library."""
+
     def __init__(self, parameters: Mapping[str, torch.Tensor], addresses: Sequence[int], device: torch.device) -> None:
         """`addresses` are those of the parameters' gradients on `device`."""
         self.names = list(parameters)
         starts = [(address - addresses[0]) // torch.float32.itemsize for address in addresses]
-        ends = [start + each.numel() * (1 + each.is_complex()) for start, each in zip(starts, parameters.values())]
+        sizes = [2 * each.numel() if each.is_complex() else each.numel() for each in parameters.values()]
+        ends = [start + size for start, size in zip(starts, sizes)]
         self.ranges = {name: slice(start, end) for name, start, end in zip(self.names, starts, ends)}
         self.flat = abi.tensor_at(addresses[0], (ends[-1],), device)
         self.views: dict[str, torch.Tensor] = {}
@@ -39,12 +39,14 @@ class Bucket:
         self.zeros = parameters[self.names[0]].detach().real.new_zeros(max(gaps) + 1)
         self.padding = [self.zeros[:gap] for gap in gaps]
         # The parts of the bucket, as indices into the gradients followed by the padding.
-        self.parts = [at for index, gap in enumerate(gaps) for at in (index, len(gaps) + index)[: 2 if gap else 1]]
+        self.parts: list[int] = []
+        for index, gap in enumerate(gaps):
+            self.parts += [index, len(gaps) + index] if gap else [index]
 
     def pack(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
         """A new tensor in the layout of `flat`, on the parameters' device. A missing gradient counts as zeros."""
         device = self.zeros.device
-        with _without_autograd(), torch._C._DisableAutocast():
+        with torch_private.without_autograd(), torch_private.without_autocast():
             # Inspecting the gradients takes longer than copying them, so first try them as they are.
             with contextlib.suppress(TypeError, RuntimeError):  # one is missing, sparse or on another device
                 flat = self.concatenate(gradients)
@@ -59,15 +61,15 @@ class Bucket:
 
     def concatenate(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
         sources: list[Any] = [*gradients, *self.padding]
-        flat: torch.Tensor = torch._C._nn.flatten_dense_tensors([sources[at] for at in self.parts])
+        flat = torch_private.flatten_dense_tensors([sources[at] for at in self.parts])
         return flat.clone() if len(self.parts) == 1 else flat  # a single tensor is not copied
 
     def unpack(self, gradients: Mapping[str, torch.Tensor], factor: float | torch.Tensor) -> None:
         """Writes the bucket times `factor` into those of its gradients that are given. It becomes undefined."""
         self.flat.mul_(factor)
-        # Some versions of _foreach_copy_ convert all tensors as if they had the type of the first.
+        # Some versions of PyTorch convert all tensors as if they had the type of the first.
         names = [name for name in self.names if name in gradients]
         types = {gradients[name].dtype for name in names}
         for dtype in types:
             group = names if len(types) == 1 else [name for name in names if gradients[name].dtype == dtype]
-            torch._foreach_copy_([gradients[name] for name in group], [self.views[name] for name in group])
+            torch_private.foreach_copy_([gradients[name] for name in group], [self.views[name] for name in group])

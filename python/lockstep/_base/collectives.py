@@ -1,40 +1,31 @@
-"""Collectives on PyTorch tensors, with Horovod's signatures. Calls are matched by order, so `name` is ignored."""
+"""Differentiable collectives on PyTorch tensors. A gradient is that of the sum of all ranks' losses."""
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
-import io
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from ctypes import byref, c_int64, c_void_p
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 
-from .abi import CPU, DTYPES
+from .abi import CPU, DTYPE_CODES
 from .compression import compressor
-from .process_sets import ProcessSet
-from .reduction import FOLDS, Average, ReduceOp, Reduction, chosen_op, is_integer
-from .reduction import Sum as Sum
-from .job import HOST, Buffer, Group, group_of, job, rank
+from .group import HOST, Buffer, Group
+from .job import job
 from .library import ArgumentError, LockstepError
-
-DTYPE_CODES = {dtype: code for code, dtype in DTYPES.items()}
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-def uncompiled(function: F) -> F:
-    """Like torch.compiler.disable(), but it imports Dynamo only at the first call."""
-    disable: Callable[[F], F] = vars(torch)["_disable_dynamo"]
-    return disable(function)
+from .reduction import FOLDS, Average, ReduceOp, Reduction, Sum
+from .torch_private import uncompiled
 
 
 class Channel:
     """Where the library takes the tensors of a device: on that GPU if it was built with CUDA, else on the host."""
 
     def __init__(self, device: torch.device, group: Group | None = None) -> None:
-        self.group, handle = group or job(), c_void_p()
+        self.group = group or job()
+        handle = c_void_p()
         if device.type == "cuda":
             with torch.cuda.device(device):
                 self.group.call("comm_stream", device.index, byref(handle))
@@ -67,6 +58,8 @@ class Channel:
 
 
 class _Differentiable(torch.autograd.Function):
+    """Applies `function` in the forward pass and `adjoint` in the backward pass."""
+
     @staticmethod
     def forward(context: Any, tensor: torch.Tensor, function: Callable[..., Any], adjoint: Callable[..., Any]) -> Any:
         context.adjoint = adjoint
@@ -97,12 +90,13 @@ def _part_sizes(rows: Sequence[int], data: torch.Tensor, unit: int) -> object:
 
 
 def _even_rows(count: int, ranks: int) -> list[int]:
-    return [count // ranks + (index < count % ranks) for index in range(ranks)]
+    return [len(range(index, count, ranks)) for index in range(ranks)]
 
 
 def gather_blocks(mine: torch.Tensor, rows: int, group: Group, tag: str) -> torch.Tensor:
     """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the host."""
-    channel, place = Channel(mine.device, group), group.visible_place()
+    channel = Channel(mine.device, group)
+    place = group.visible_place()
     blocks = torch.empty((place.size, rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
     blocks[place.rank, : len(mine)] = mine
     channel.call("allgather", _as_bytes(blocks[place.rank]), c_void_p(blocks.data_ptr()), tag=tag)
@@ -140,7 +134,8 @@ def _fold_scatter(data: torch.Tensor, rows: list[int], op: ReduceOp, group: Grou
 
 
 def _reduce(tensor: torch.Tensor, how: Reduction, group: Group, scatter: bool) -> torch.Tensor:
-    place, tag = group.visible_place(), f"{'reducescatter with ' * scatter}{how} of {describe(tensor)}"
+    place = group.visible_place()
+    tag = f"{'reducescatter with ' if scatter else ''}{how} of {describe(tensor)}"
     how.require_support(tensor)
     if tensor.is_sparse and not scatter:
         group.call("barrier", tag.encode())
@@ -150,11 +145,14 @@ def _reduce(tensor: torch.Tensor, how: Reduction, group: Group, scatter: bool) -
     total = channel.copy(tensor, how.working_type(tensor))
     how.before(total)
     real = torch.view_as_real(total) if total.is_complex() else total
-    rows = _even_rows(len(total) if scatter else total.numel(), place.size) if scatter or how.op in FOLDS else []
-    if how.op in FOLDS:
-        part = _fold_scatter(total if scatter else total.view(-1), rows, how.op, group, tag)
-        total = part if scatter else _gather_rows(part, rows, group, tag).view(total.shape)
+    if how.op in FOLDS and scatter:
+        total = _fold_scatter(total, _even_rows(len(total), place.size), how.op, group, tag)
+    elif how.op in FOLDS:
+        rows = _even_rows(total.numel(), place.size)
+        part = _fold_scatter(total.view(-1), rows, how.op, group, tag)
+        total = _gather_rows(part, rows, group, tag).view(total.shape)
     elif scatter:
+        rows = _even_rows(len(total), place.size)
         channel.call("reduce_scatter", real, _part_sizes(rows, real, 1), tag=tag)
         total = total.split(rows)[place.rank].clone()  # a view would keep all rows in memory
     else:
@@ -182,85 +180,35 @@ def reduce_with_gradient(
     if sent is not tensor:
         how = dataclasses.replace(how, compressed=True)
     saved = sent.detach().clone() if how.op in FOLDS and sent.requires_grad else None
-    ranks, count = group.visible_place().size, len(sent) if scatter else 0
+    ranks = group.visible_place().size
+    count = len(sent) if scatter else 0
 
     def adjoint(gradient: torch.Tensor) -> torch.Tensor:
-        whole = _gather(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter") if scatter else None
+        if scatter:
+            total = gather_with_gradient(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter")
+        else:
+            total = reduce_with_gradient(gradient, how if saved is None else Reduction(Sum), group)
         if saved is not None:
-            total = reduce_with_gradient(gradient, Reduction(Sum), group) if whole is None else whole
             return _fold_gradient(saved, total, how, group)
-        if whole is None:
-            return reduce_with_gradient(gradient, how, group)
-        return whole * (how.prescale * how.postscale / (ranks if how.op is Average else 1))
+        return total * (how.prescale * how.postscale / (ranks if how.op is Average else 1)) if scatter else total
 
-    result: torch.Tensor = codec.decompress(
-        differentiable(sent, lambda x: _reduce(x, how, group, scatter), adjoint), context
-    )
-    return result
+    reduced = differentiable(sent, lambda x: _reduce(x, how, group, scatter), adjoint)
+    return codec.decompress(reduced, context)  # type: ignore[no-any-return]
 
 
 @uncompiled
-def allreduce(
-    tensor: torch.Tensor,
-    average: bool | None = None,
-    name: str | None = None,
-    compression: Any = None,
-    op: ReduceOp | None = None,
-    prescale_factor: float = 1.0,
-    postscale_factor: float = 1.0,
-    process_set: ProcessSet | None = None,
-) -> torch.Tensor:
-    """Returns the average over all ranks, or the result of another op. Differentiable.
-
-    Without scale factors, integers give a float64 average and an int64 sum.
-    """
-    op = chosen_op(average, op)
-    widens = op in (Average, Sum) and prescale_factor == postscale_factor == 1
-    how = Reduction(op, prescale_factor, postscale_factor, widens)
-    return reduce_with_gradient(tensor, how, group_of(process_set), compression)
+@torch.no_grad()
+def sum_in_place(tensor: torch.Tensor) -> None:
+    """Over all ranks of the job."""
+    tensor.copy_(reduce_with_gradient(tensor, Reduction(Sum, widens_integers=True), job()))
 
 
-def allreduce_(
-    tensor: torch.Tensor,
-    average: bool | None = None,
-    name: str | None = None,
-    op: ReduceOp | None = None,
-    prescale_factor: float = 1.0,
-    postscale_factor: float = 1.0,
-    process_set: ProcessSet | None = None,
-) -> torch.Tensor:
-    """The in-place version of allreduce(). Not differentiable."""
-    with torch.no_grad():
-        result = allreduce(tensor, average, name, None, op, prescale_factor, postscale_factor, process_set)
-        if is_integer(tensor) and not is_integer(result):
-            raise LockstepError("cannot average an integer tensor in place", "use allreduce(), or op=lockstep.Sum")
-        return tensor.copy_(result)
-
-
-def _gather(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
+def gather_with_gradient(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
     return differentiable(
         tensor,
         lambda x: _gather_rows(x, rows, group, tag),
         lambda x: reduce_with_gradient(x, Reduction(Sum), group).split(rows)[group.visible_place().rank],
     )
-
-
-@uncompiled
-def allgather(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> torch.Tensor:
-    """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
-    tensor, group = torch.atleast_1d(tensor), group_of(process_set)
-    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
-    return _gather(tensor, group.gather_integers(len(tensor), tag), group, tag)
-
-
-def as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
-    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights that it had."""
-    describe(tensor)
-    for each in () if tensor.is_sparse else job().overwritten:
-        if each.is_stored_in(tensor):
-            job().overwritten.remove(each)
-            return each.own_value(tensor).to(tensor.device) if rank() == root_rank else tensor
-    return tensor
 
 
 def broadcast_from(tensor: torch.Tensor, root: int, group: Group, label: str = "") -> torch.Tensor:
@@ -271,63 +219,3 @@ def broadcast_from(tensor: torch.Tensor, root: int, group: Group, label: str = "
     data = channel.copy(tensor)
     channel.call("broadcast", _as_bytes(data), root, tag=label + describe(tensor))
     return data.to(tensor.device)
-
-
-def _broadcast(tensor: torch.Tensor, root_rank: int, group: Group, label: str = "") -> torch.Tensor:
-    return broadcast_from(as_initialised(tensor, root_rank), group.index_of(root_rank), group, label)
-
-
-@uncompiled
-def broadcast(
-    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
-) -> torch.Tensor:
-    """Returns a copy of the root's tensor. Differentiable."""
-    group = group_of(process_set)
-    return differentiable(
-        tensor,
-        lambda x: _broadcast(x, root_rank, group),
-        lambda x: reduce_with_gradient(x, Reduction(Sum), group) * (rank() == root_rank),
-    )
-
-
-def broadcast_(
-    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
-) -> torch.Tensor:
-    """The in-place version of broadcast(). Not differentiable."""
-    with torch.no_grad():
-        return tensor.copy_(_broadcast(tensor, root_rank, group_of(process_set)))
-
-
-def broadcast_parameters(
-    params: Mapping[str, Any] | Iterable[Any], root_rank: int = 0, process_set: ProcessSet | None = None
-) -> None:
-    """Overwrites the tensors of a state_dict(), named_parameters() or parameters() with those of the root."""
-    items: list[Any] = sorted(params.items()) if isinstance(params, Mapping) else list(params)
-    group = group_of(process_set)
-    group.call("barrier", f"broadcast_parameters with {len(items)} entries".encode())
-    for index, item in enumerate(items):
-        name, tensor = item if isinstance(item, tuple) else (index, item)
-        if not isinstance(tensor, torch.Tensor) or tensor.layout != torch.strided:
-            hint = "use model.load_state_dict(lockstep.broadcast_object(model.state_dict()))"
-            raise LockstepError(f"'{name}' is not a dense tensor, so it cannot be overwritten in place", hint)
-        # An expanded buffer can only be written through one of its repetitions.
-        once = tuple(slice(None if stride else 1) for stride in tensor.stride())
-        tensor.detach()[once] = _broadcast(tensor, root_rank, group, f"'{name}' ")[once]
-
-
-def copy_optimizer_state(optimizer: torch.optim.Optimizer, root: int, group: Group) -> None:
-    """`root` is a rank of the group."""
-    file, is_root = io.BytesIO(), group.visible_place().rank == root
-    if is_root:
-        torch.save(optimizer.state_dict(), file)
-    saved = group.broadcast_object(file.getvalue(), root)
-    if not is_root:
-        optimizer.load_state_dict(torch.load(io.BytesIO(saved), map_location="cpu", weights_only=False))
-
-
-def broadcast_optimizer_state(
-    optimizer: torch.optim.Optimizer, root_rank: int = 0, model: object = None, process_set: ProcessSet | None = None
-) -> None:
-    """Loads the root's state_dict(), including its hyperparameters, on all other ranks. `model` is not needed."""
-    group = group_of(process_set)
-    copy_optimizer_state(optimizer, group.index_of(root_rank), group)

@@ -1,4 +1,4 @@
-"""Horovod's `Compression`. Its members are also the names of Lockstep's compressors, as strings."""
+"""The `compression` argument of the collectives and of DistributedOptimizer."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from .library import ArgumentError
 
 
 class Compressor(str):
+    """The name of a compressor, with the methods of Horovod's compressors."""
+
     def compress(self, tensor: torch.Tensor) -> tuple[torch.Tensor, torch.dtype | None]:
         if self == "fp16" and tensor.is_floating_point():
             return tensor.to(torch.float16), tensor.dtype
@@ -20,6 +22,8 @@ class Compressor(str):
 
 
 class Compression:
+    """Horovod's names for two of Lockstep's compressors."""
+
     none = Compressor("none")
     fp16 = Compressor("fp16")
 

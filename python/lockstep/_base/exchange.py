@@ -12,13 +12,15 @@ import torch
 
 from . import abi
 from .buckets import Bucket
-from .collectives import DTYPE_CODES, Channel
-from .job import Group, job, setting_list
+from .collectives import Channel
+from .group import Group, setting_list
 from .library import check, library
 from .messages import with_status
 
 
 class Info(Structure):
+    """The result of lockstep_exchange_describe()."""
+
     _fields_ = [
         ("gradients", POINTER(c_void_p)),
         ("nonfinite", c_void_p),
@@ -42,16 +44,16 @@ def _free_abandoned(group: Group) -> None:
 
 
 class Exchange:
+    """All-reduces buckets in order. Once `owner` is gone on all ranks, the group's next new Exchange frees it."""
+
     def __init__(
-        self,
-        owner: object,
-        parameters: Mapping[str, torch.Tensor],
-        settings: Mapping[str, object],
-        group: Group | None = None,
+        self, owner: object, parameters: Mapping[str, torch.Tensor], settings: Mapping[str, object], group: Group
     ) -> None:
-        self.group = group or job()
+        self.group = group
         _free_abandoned(self.group)
-        self.owner, self.names, self.handle = weakref.ref(owner), list(parameters), c_void_p()
+        self.owner = weakref.ref(owner)
+        self.names = list(parameters)
+        self.handle = c_void_p()
         self.channel = Channel(parameters[self.names[0]].device, self.group)
         specs = [abi.parameter(name, _real_shape(each)) for name, each in parameters.items()]
         layout = (abi.Parameter * len(specs))(*specs), c_int64(len(specs)), self.channel.gpu
@@ -60,8 +62,10 @@ class Exchange:
         self.group.exchanges.append(self)
         library().lockstep_exchange_describe.restype = POINTER(Info)
         library().lockstep_exchange_bytes_sent.restype = c_int64
-        info, device = library().lockstep_exchange_describe(self.handle).contents, self.channel.device
-        self.overlap, self.compresses = bool(info.overlap), bool(info.nonfinite)
+        info = library().lockstep_exchange_describe(self.handle).contents
+        device = self.channel.device
+        self.overlap = bool(info.overlap)
+        self.compresses = bool(info.nonfinite)
         self.nonfinite = abi.tensor_at(info.nonfinite, (), device, torch.int64) if self.compresses else 0
         self.ends: list[int] = info.bucket_ends[: info.bucket_count]  # as indices into `names`
         self.buckets = [
@@ -109,7 +113,7 @@ class Exchange:
         if self.compresses and rate > 0:
             for name in [name for name in self.names if name not in gradients or name in self.deferred]:
                 released = self.views[name] * (0 if name in gradients else rate / self.group.place.size)
-                self.deferred[name] = torch.where(finite, released, self.deferred[name] if name in self.deferred else 0)
+                self.deferred[name] = torch.where(finite, released, self.deferred.get(name, 0))
         for bucket in self.buckets:
             bucket.unpack(gradients, factor)
 
@@ -128,7 +132,13 @@ class Exchange:
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         host = {name.encode(): tensor.cpu().contiguous() for name, tensor in state["tensors"].items()}
         tensors = [
-            abi.Tensor(name, DTYPE_CODES[each.dtype], each.ndim, (c_int64 * each.ndim)(*each.shape), each.data_ptr())
+            abi.Tensor(
+                name=name,
+                dtype=abi.DTYPE_CODES[each.dtype],
+                ndim=each.ndim,
+                shape=(c_int64 * each.ndim)(*each.shape),
+                data=each.data_ptr(),
+            )
             for name, each in host.items()
         ]
         self.call("load", (abi.Tensor * len(tensors))(*tensors), c_int64(len(tensors)))

@@ -17,7 +17,9 @@ class LockstepError(RuntimeError):
 
     def __init__(self, message: str, hint: str = "", status: int = CONFIG) -> None:
         super().__init__(message, hint, status)
-        self.message, self.hint, self.status = message, hint, status
+        self.message = message
+        self.hint = hint
+        self.status = status
 
     def __str__(self) -> str:
         return f"{self.message}\n  hint: {self.hint}" if self.hint else self.message
@@ -71,5 +73,5 @@ def library() -> ctypes.CDLL:
 def check(status: int) -> None:
     """Raises the error of a library function that did not return LOCKSTEP_OK."""
     if status != 0:
-        message, hint = library().lockstep_error_message(), library().lockstep_error_hint()
-        raise LockstepError(message.decode(errors="replace"), hint.decode(errors="replace"), status)
+        message = library().lockstep_error_message().decode(errors="replace")
+        raise LockstepError(message, library().lockstep_error_hint().decode(errors="replace"), status)

@@ -45,8 +45,10 @@ def finding(topic: str, level: Literal["ok", "skipped", "corrected", "warning"],
     """Records the result of a check, and logs it if Lockstep or the user has to act on it."""
     if (entry := {"topic": topic, "level": level, "text": text}) not in findings:
         findings.append(entry)
-    if level in ("corrected", "warning"):
-        (warn if level == "warning" else note)(text)
+    if level == "warning":
+        warn(text)
+    elif level == "corrected":
+        note(text)
 
 
 def chosen(text: str) -> str:

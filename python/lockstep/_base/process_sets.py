@@ -1,17 +1,20 @@
-"""Horovod's process sets: subsets of the ranks that run collectives among themselves."""
+"""Horovod's process sets, which are subsets of the ranks, and their collectives that need no PyTorch."""
 
 from __future__ import annotations
 
 import itertools
 import operator
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, TypeVar
 
-from .job import Group, Place, current, group_of, job, rank, size
+from .group import Group, Place
+from .job import current, job, rank, size
 from .library import ArgumentError
 
+T = TypeVar("T")
 _ids = itertools.count(1)  # not per job, so that a set from before shutdown() is not found afterwards
-_NOT_ADDED, _ALONE = -1, -2  # the latter is the key of the group that has only this rank
+_NOT_ADDED = -1
+_ALONE = -2  # the key of the group that has only this rank
 
 
 class ProcessSet:
@@ -65,7 +68,8 @@ global_process_set._id = 0
 
 def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
     """Collective over all ranks, including those outside the set."""
-    added, running = process_set if isinstance(process_set, ProcessSet) else ProcessSet(process_set), job()
+    added = process_set if isinstance(process_set, ProcessSet) else ProcessSet(process_set)
+    running = job()
     if added.process_set_id is not None:
         return added
     running.require_subgroups()
@@ -78,10 +82,10 @@ def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
     group = None
     if not worker:
         running.call("barrier", f"add_process_set({ranks if added.mpi_comm is None else 'a communicator'})".encode())
-    if rank() in ranks:
-        group = (
-            Group(Place(ranks.index(rank()), len(ranks)), 0) if worker else running.subgroup(ranks, running.settings)
-        )
+    if rank() in ranks and worker:
+        group = Group(Place(ranks.index(rank()), len(ranks)), process=0)
+    elif rank() in ranks:
+        group = running.subgroup(ranks, running.settings)
     added._id = next(_ids)
     running.groups[added._id] = group
     return added
@@ -97,6 +101,12 @@ def remove_process_set(process_set: ProcessSet) -> bool:
     return True
 
 
+def group_of(process_set: ProcessSet | None) -> Group:
+    if process_set is not None and not hasattr(process_set, "process_set_id"):
+        raise ArgumentError(f"{process_set!r} is not a ProcessSet", "pass the result of add_process_set()")
+    return job() if process_set is None else process_set._group()
+
+
 def optimizer_group(process_set: ProcessSet | None) -> Group:
     """As in Horovod, the optimizer of a rank outside the set works alone."""
     running = job()
@@ -105,3 +115,22 @@ def optimizer_group(process_set: ProcessSet | None) -> Group:
     if (alone := running.groups.get(_ALONE)) is None:
         alone = running.groups[_ALONE] = running.subgroup([rank()], {})
     return alone
+
+
+def barrier(process_set: ProcessSet | None = None) -> None:
+    """Also completes the asynchronous collectives that all of its ranks have called."""
+    group = group_of(process_set)
+    if group.requests.pending:
+        group.requests.start_round(blocked=False)
+    group.call("barrier", None)
+
+
+def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None) -> T:
+    """Returns the root's object, which must be picklable."""
+    group = group_of(process_set)
+    return group.broadcast_object(obj, group.index_of(root_rank))
+
+
+def allgather_object(obj: T, name: str | None = None, process_set: ProcessSet | None = None) -> list[T]:
+    """Returns the objects of all ranks, in rank order."""
+    return group_of(process_set).allgather_object(obj)

@@ -13,6 +13,8 @@ from .library import ArgumentError
 
 
 class ReduceOp(enum.Enum):
+    """Horovod's reductions. Pickles hold these values, so the order must not change."""
+
     Average = enum.auto()
     Sum = enum.auto()
     Min = enum.auto()
@@ -33,7 +35,9 @@ def is_integer(tensor: torch.Tensor) -> bool:
 def chosen_op(average: bool | None, op: ReduceOp | None) -> ReduceOp:
     if average is not None and (op is not None or not isinstance(average, int)):
         raise ArgumentError("average must be a bool, and cannot be combined with op", "pass only op=...")
-    return op if op is not None else Average if average is None or average else Sum
+    if op is not None:
+        return op
+    return Average if average is None or average else Sum
 
 
 def _truncated(values: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
@@ -49,6 +53,8 @@ def _truncated(values: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
 
 @dataclass(frozen=True)
 class Reduction:
+    """An op with the options of one call."""
+
     op: ReduceOp
     prescale: float = 1.0
     postscale: float = 1.0
@@ -62,9 +68,8 @@ class Reduction:
             raise ArgumentError(f"op={self.op!r} is not supported", "use lockstep.Average, Sum, Min, Max or Product")
 
     def __str__(self) -> str:
-        return (
-            f"{self.op} scaled by {float(self.prescale)} and {float(self.postscale)}" if self.scales else str(self.op)
-        )
+        scaled = f" scaled by {float(self.prescale)} and {float(self.postscale)}" if self.scales else ""
+        return f"{self.op}{scaled}"
 
     @property
     def scales(self) -> bool:
@@ -72,18 +77,15 @@ class Reduction:
 
     def require_support(self, tensor: torch.Tensor) -> None:
         if (tensor.is_sparse and self.op in FOLDS) or (tensor.is_complex() and self.op in (Min, Max)):
-            raise ArgumentError(
-                f"{self.op.name} does not support {'sparse' if tensor.is_sparse else 'complex'} tensors"
-            )
+            kind = "sparse" if tensor.is_sparse else "complex"
+            raise ArgumentError(f"{self.op.name} does not support {kind} tensors")
 
     def working_type(self, tensor: torch.Tensor) -> torch.dtype:
         if is_integer(tensor):
             return torch.int64
-        return (
-            tensor.dtype
-            if self.compressed and tensor.is_floating_point()
-            else torch.promote_types(tensor.dtype, torch.float32)
-        )
+        if self.compressed and tensor.is_floating_point():
+            return tensor.dtype
+        return torch.promote_types(tensor.dtype, torch.float32)
 
     def before(self, data: torch.Tensor) -> None:
         """In place, on a copy in the working type."""

@@ -48,7 +48,9 @@ def should_stop() -> bool:
         return any(job.gather_integers(bool(_received), "should_stop()"))
     if (torch := sys.modules.get("torch")) is None or not torch.distributed.is_initialized():
         return bool(_received)
-    devices = [each.type for each in torch.distributed.group.WORLD._device_types]
+    from .torch_private import group_device_types
+
+    devices = group_device_types(torch.distributed.group.WORLD)
     flag = torch.tensor(len(_received), device="cpu" if "cpu" in devices else devices[0])
     torch.distributed.all_reduce(flag)
     return bool(flag)

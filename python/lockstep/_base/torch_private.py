@@ -163,6 +163,11 @@ def group_names() -> dict[Any, str]:
     return dict(dist.distributed_c10d._world.pg_names)
 
 
+def group_ranks(group: Any) -> list[int]:
+    """Raises KeyError if the group has been destroyed."""
+    return list(dist.distributed_c10d._world.pg_group_ranks[group])
+
+
 def collective_count(group: Any) -> int:
     """Raises RuntimeError if the group's backend does not count."""
     return int(group._get_sequence_number_for_group())

@@ -1,4 +1,4 @@
-"""Horovod's asynchronous collectives. Each copies its input, and runs the blocking call later; see requests.py.
+"""Horovod's asynchronous collectives. Each copies its input, and runs the blocking call later; see _base/group.py.
 
 As in Horovod, they return a handle for synchronize() and are not differentiable.
 """
@@ -14,17 +14,20 @@ from typing import Any
 
 import torch
 
-from .._base.collectives import allgather, as_initialised, broadcast, describe, reduce_with_gradient, uncompiled
-from .._base.job import group_of
+from .._base.collectives import describe, reduce_with_gradient
+from .._base.group import Request, Requests
 from .._base.library import ArgumentError
-from .calls import Tensors, alltoall, grouped_allgather, grouped_allreduce, grouped_reducescatter, row_counts
-from .._base.process_sets import ProcessSet
+from .._base.process_sets import ProcessSet, group_of
 from .._base.reduction import Average, ReduceOp, Reduction, chosen_op
-from .._base.requests import Request, Requests
+from .._base.torch_private import uncompiled
+from .broadcasts import as_initialised, broadcast
+from .calls import Tensors, allgather, alltoall, grouped_allgather, grouped_allreduce, grouped_reducescatter, row_counts
 
 
 @dataclass
 class _Handle:
+    """What the integer that an asynchronous call returns stands for."""
+
     requests: Requests
     request: Request
     stream: torch.cuda.Stream | None  # that was current at the call
@@ -40,7 +43,8 @@ def _start(
     kind: str, name: str | None, process_set: ProcessSet | None, tensors: Tensors, work: Callable[..., Any]
 ) -> int:
     """`work` gets copies of the tensors as its arguments."""
-    requests, copies = group_of(process_set).requests, []
+    requests = group_of(process_set).requests
+    copies = []
     for each in tensors:
         describe(each)
         copies.append(each.detach().clone())
@@ -52,9 +56,8 @@ def _start(
         with on_stream, torch.inference_mode(inference), torch.no_grad():
             return work(*copies)
 
-    handle = _Handle(requests, requests.add(kind, name, run), stream)
     number = next(_numbers)
-    _handles[number] = handle
+    _handles[number] = _Handle(requests, requests.add(kind, name, run), stream)
     return number
 
 
@@ -143,7 +146,8 @@ def grouped_allreduce_async_(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> int:
-    listed, how = list(tensors), (average, name, None, op, prescale_factor, postscale_factor, process_set)
+    listed = list(tensors)
+    how = average, name, None, op, prescale_factor, postscale_factor, process_set
 
     def work(*copies: torch.Tensor) -> list[torch.Tensor]:
         return [each.copy_(result) for each, result in zip(listed, grouped_allreduce(copies, *how))]
@@ -169,7 +173,8 @@ def broadcast_async(
 def broadcast_async_(
     tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
 ) -> int:
-    source, how = as_initialised(tensor, root_rank), (root_rank, name, process_set)
+    source = as_initialised(tensor, root_rank)
+    how = root_rank, name, process_set
     return _start("broadcast", name, process_set, [source], lambda x: tensor.copy_(broadcast(x, *how)))
 
 

@@ -1,7 +1,7 @@
-"""Horovod's reducescatter, alltoall and grouped collectives.
+"""Horovod's reductions, all-gathers and all-to-alls. Calls are matched by order, so `name` is ignored.
 
-As in _collectives.py, a gradient is that of the sum of all ranks' losses. Horovod's are that divided by the number of
-ranks for allgather and multiplied by it for reducescatter, so the two together have the same gradient in both.
+A gradient is that of the sum of all ranks' losses. Horovod's are that divided by the number of ranks for allgather and
+multiplied by it for reducescatter, so the two together have the same gradient in both.
 """
 
 from __future__ import annotations
@@ -13,13 +13,61 @@ from typing import Any
 
 import torch
 
-from .._base.collectives import allgather, describe, differentiable, exchange_rows, reduce_with_gradient, uncompiled
-from .._base.job import Group, group_of
-from .._base.library import ArgumentError
-from .._base.process_sets import ProcessSet
-from .._base.reduction import Average, ReduceOp, Reduction, chosen_op
+from .._base.collectives import describe, differentiable, exchange_rows, gather_with_gradient, reduce_with_gradient
+from .._base.group import Group
+from .._base.library import ArgumentError, LockstepError
+from .._base.process_sets import ProcessSet, group_of
+from .._base.reduction import Average, ReduceOp, Reduction, Sum, chosen_op, is_integer
+from .._base.torch_private import uncompiled
 
 Tensors = Iterable[torch.Tensor]
+
+
+@uncompiled
+def allreduce(
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    compression: Any = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> torch.Tensor:
+    """Returns the average over all ranks, or the result of another op. Differentiable.
+
+    Without scale factors, integers give a float64 average and an int64 sum.
+    """
+    op = chosen_op(average, op)
+    widens = op in (Average, Sum) and prescale_factor == postscale_factor == 1
+    how = Reduction(op, prescale_factor, postscale_factor, widens_integers=widens)
+    return reduce_with_gradient(tensor, how, group_of(process_set), compression)
+
+
+def allreduce_(
+    tensor: torch.Tensor,
+    average: bool | None = None,
+    name: str | None = None,
+    op: ReduceOp | None = None,
+    prescale_factor: float = 1.0,
+    postscale_factor: float = 1.0,
+    process_set: ProcessSet | None = None,
+) -> torch.Tensor:
+    """The in-place version of allreduce(). Not differentiable."""
+    with torch.no_grad():
+        result = allreduce(tensor, average, name, None, op, prescale_factor, postscale_factor, process_set)
+        if is_integer(tensor) and not is_integer(result):
+            raise LockstepError("cannot average an integer tensor in place", "use allreduce(), or op=lockstep.Sum")
+        return tensor.copy_(result)
+
+
+@uncompiled
+def allgather(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> torch.Tensor:
+    """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
+    tensor = torch.atleast_1d(tensor)
+    group = group_of(process_set)
+    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
+    return gather_with_gradient(tensor, group.gather_integers(len(tensor), tag), group, tag)
 
 
 @uncompiled
@@ -32,7 +80,7 @@ def reducescatter(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> torch.Tensor:
-    """This rank's rows of the all-reduce. If they do not divide evenly, the first ranks get one more. Differentiable."""
+    """This rank's rows of the all-reduce. The first ranks get one more if they divide unevenly. Differentiable."""
     reduction = Reduction(op, prescale_factor, postscale_factor)
     return reduce_with_gradient(tensor, reduction, group_of(process_set), compression, scatter=True)
 
@@ -75,7 +123,8 @@ def alltoall(
     """
     group = group_of(process_set)
     sent = row_counts(tensor, splits, group.visible_place().size)
-    ones, tag = [1] * len(sent), f"alltoall of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
+    ones = [1] * len(sent)
+    tag = f"alltoall of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
     received = exchange_rows(torch.tensor(sent, device="cpu"), ones, ones, group, tag)
     output = _exchange(tensor[: sum(sent)], sent, received.tolist(), group)
     if splits is None:
@@ -107,7 +156,8 @@ def grouped_allreduce(
     process_set: ProcessSet | None = None,
 ) -> list[torch.Tensor]:
     """One all-reduce for all dense tensors of the same type and device. Differentiable."""
-    reduction, group = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
+    reduction = Reduction(chosen_op(average, op), prescale_factor, postscale_factor)
+    group = group_of(process_set)
     results = _matched(tensors, "grouped_allreduce", process_set)
     fused: dict[object, list[int]] = {}
     for index, each in enumerate(results):

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NoReturn, cast
 
 import torch
 
+from .._base import torch_private
+from .._base.library import ArgumentError, LockstepError
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
-from .._base.library import ArgumentError, LockstepError
 from .reducer import Reducer
 from .replicas import Replicas
 
@@ -81,9 +81,11 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if "betas" in optimizer.defaults:  # as with Lockstep's AdamW
             chosen.setdefault("compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False))
         names = {id(parameter): name for name, parameter in pairs}
-        self._reducer = Reducer(optimizer, names, op, chosen, optimizer_group(process_set), sparse_as_dense)
-        self._replicas = Replicas(self._reducer, dict(pairs), check_replicas)
-        self.process_set, self.backward_passes_per_step = process_set or global_process_set, backward_passes_per_step
+        group = optimizer_group(process_set)
+        self._reducer = Reducer(optimizer, names, op, settings=chosen, group=group, sparse_as_dense=sparse_as_dense)
+        self._replicas = Replicas(self._reducer, dict(pairs), enabled=check_replicas)
+        self.process_set = process_set or global_process_set
+        self.backward_passes_per_step = backward_passes_per_step
 
     def set_backward_passes_per_step(self, passes: int) -> None:
         self.backward_passes_per_step = passes
@@ -97,17 +99,17 @@ class DistributedOptimizer(torch.optim.Optimizer):
     @contextlib.contextmanager
     def skip_synchronize(self) -> Iterator[None]:
         """In this block, step() uses the gradients as they are and does not communicate."""
-        before, self._skips_synchronize = self._skips_synchronize, True
+        before = self._skips_synchronize
+        self._skips_synchronize = True
         try:
             yield
         finally:
             self._skips_synchronize = before
 
+    @torch_private.without_step_hooks
     def step(self, *arguments: Any, **options: Any) -> Any:
         """Collective. With a closure, the gradients and the loss are averaged after each evaluation."""
         return self._run_step(super().step, *arguments, **options)
-
-    vars(step)["hooked"] = True  # otherwise step hooks would run twice after load_state_dict()
 
     def _run_step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         if not self._skips_synchronize:
@@ -143,17 +145,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._reducer.averaged = None
         super().zero_grad(*arguments, **options)
 
-    @property
-    def _step_supports_amp_scaling(self) -> bool:
-        """GradScaler.step() reads this before it checks for Inf. All ranks must find the same, so average first."""
-        if sys._getframe(1).f_code.co_name == "step" and not self._skips_synchronize:
+    def _before_inf_check(self, flags: list[torch.Tensor]) -> None:
+        """GradScaler must find the same on all ranks. An earlier unscale_() may have checked only local gradients."""
+        if not self._skips_synchronize:
             self._reducer.synchronize("GradScaler.step()")
-            # An earlier unscale_() may have checked only this rank's gradients.
-            state = getattr(sys._getframe(1).f_locals.get("self"), "_per_optimizer_states", {}).get(id(self), {})
-            for found in state.get("found_inf_per_device", {}).values():
+            for found in flags:
                 found.copy_(self._reducer.allreduce(found) > 0)
-        name = "_step_supports_amp_scaling"
-        return bool(vars(self).get(name, getattr(super(), name, False)))
 
     @property
     def bytes_sent(self) -> int:
@@ -172,6 +169,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     def __reduce__(self) -> NoReturn:
         raise LockstepError("a DistributedOptimizer cannot be copied or pickled", "use its state_dict()")
+
+
+torch_private.watch_grad_scaler(DistributedOptimizer, DistributedOptimizer._before_inf_check)
 
 
 def _initialised(*arguments: Any, **options: Any) -> None:

@@ -17,6 +17,7 @@ import torch
 
 from .._base.buckets import Bucket
 from .._base.exchange import Exchange
+from .._base.torch_private import version_of
 
 HISTORY = 8  # steps; covers the usual five critic updates per generator update
 PAUSE = 100  # steps without overlap after an edit, which limits repeated all-reduces to 1 % of the steps
@@ -24,6 +25,8 @@ INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by
 
 
 class Sent(NamedTuple):
+    """A bucket that is in flight, and what it was packed from."""
+
     bucket: Bucket
     passes: list[int | None]  # of each gradient; None if it was missing
     copy: torch.Tensor  # from PyTorch's allocator, so it can reuse the memory of activations
@@ -31,7 +34,8 @@ class Sent(NamedTuple):
 
 def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
     """In the layout of the bucket. Unlike a comparison of floats, this finds NaN equal to itself."""
-    now, integer = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names]), INTEGERS[sent.copy.itemsize]
+    now = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names])
+    integer = INTEGERS[sent.copy.itemsize]
     if (now.dtype, now.shape) != (sent.copy.dtype, sent.copy.shape):
         return torch.ones_like(sent.copy, dtype=integer)
     return now.view(integer).bitwise_xor_(sent.copy.view(integer))
@@ -51,12 +55,14 @@ def _edited(sent: list[Sent], gradients: Mapping[str, torch.Tensor]) -> list[str
 
 
 class Overlap:
+    """Counts the accumulations of each gradient, and sends a bucket when it expects no more."""
+
     def __init__(self) -> None:
         self.passes: dict[str, int] = {}  # accumulations since the last all-reduce
         self.versions: dict[str, tuple[int, int]] = {}  # after the last accumulation, in the order of backward
         self.history: deque[dict[str, int]] = deque(maxlen=HISTORY)
         self.expected: dict[str, int] = {}  # the most passes of any step in the history
-        self.paused = 0
+        self.paused = 0  # remaining steps
         self.forget_sent()
 
     def forget_sent(self) -> None:
@@ -70,7 +76,9 @@ class Overlap:
         for passes in self.history:
             if passes != self.expected:
                 self.expected.update({name: n for name, n in passes.items() if n > self.expected.get(name, 0)})
-        self.passes, self.versions, self.paused = {}, {}, max(self.paused - 1, 0)
+        self.passes = {}
+        self.versions = {}
+        self.paused = max(self.paused - 1, 0)
         self.forget_sent()
 
     def accumulated(self, name: str, gradient: torch.Tensor) -> bool:
@@ -78,7 +86,7 @@ class Overlap:
         passes = self.passes[name] = self.passes.get(name, 0) + 1
         if passes > 1:
             del self.versions[name]
-        self.versions[name] = id(gradient), gradient._version
+        self.versions[name] = id(gradient), version_of(gradient)
         if self.paused or passes != self.expected.get(name):
             return False
         self.awaited.discard(name)
@@ -106,7 +114,7 @@ class Overlap:
         edited = [
             name
             for name, each in gradients.items()
-            if name in self.versions and self.versions[name] != (id(each), each._version)
+            if name in self.versions and self.versions[name] != (id(each), version_of(each))
         ]
         stale = any(
             passes != self.count_passes(bucket, [gradients.get(name) for name in bucket.names])
@@ -122,5 +130,6 @@ class Overlap:
                 stacklevel=1,
             )
         if edited or (self.sent and rate != self.rate):
-            self.paused, stale = PAUSE, True
+            self.paused = PAUSE
+            stale = True
         return stale and bool(self.sent)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from ctypes import byref, c_int
 
-from .._base.job import Place, job
+from .._base.group import Place
+from .._base.job import job
 from .._base.library import LockstepError, library
 
 
@@ -12,7 +13,7 @@ def _places() -> list[Place]:
     running = job()
     place = running.visible_place()
     if place.local_size == place.size:
-        return [Place(rank, place.size, rank, place.size) for rank in range(place.size)]
+        return [place._replace(rank=rank, local_rank=rank) for rank in range(place.size)]
     if not running.places:
         hint = "on several nodes, these queries work only in the main process of your own training loop"
         raise LockstepError("cross_rank(), cross_size() and is_homogeneous() are not known here", hint)

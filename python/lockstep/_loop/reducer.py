@@ -16,17 +16,17 @@ from typing import Any
 
 import torch
 
-from .._base.collectives import reduce_sparse, reduce_with_gradient, uncompiled
+from .._base.collectives import reduce_sparse, reduce_with_gradient
 from .._base.exchange import Exchange
-from .._base.reduction import Average, ReduceOp, Reduction, Sum
-from .._base.job import Group, setting_list
+from .._base.group import Group, setting_list
 from .._base.library import ArgumentError, LockstepError
+from .._base.reduction import Average, ReduceOp, Reduction, Sum
+from .._base.torch_private import uncompiled
 from .overlap import Overlap
 
 
 def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
-    reducer, gradient = reference(), parameter.grad
-    if reducer is not None and gradient is not None:
+    if (reducer := reference()) is not None and (gradient := parameter.grad) is not None:
         with reducer.lock:  # autograd has one thread per device
             reducer.averaged = None
             if reducer.overlap.accumulated(name, gradient):
@@ -39,6 +39,8 @@ def _remove_hooks(hooks: dict[str, Any]) -> None:
 
 
 class Reducer:
+    """The communication of one DistributedOptimizer. It follows changes to the optimizer's parameters."""
+
     def __init__(
         self,
         optimizer: torch.optim.Optimizer,
@@ -48,21 +50,28 @@ class Reducer:
         group: Group,
         sparse_as_dense: bool,
     ) -> None:
-        self.group, self.optimizer, self.names = group, weakref.proxy(optimizer), names
-        self.op, self.reduction, self.settings = op, Reduction(op, widens_integers=True), settings
+        self.group = group
+        self.optimizer = weakref.proxy(optimizer)
+        self.names = names  # by the id() of a parameter
+        self.op = op
+        self.reduction = Reduction(op, widens_integers=True)
+        self.settings = settings
         if op not in (Average, Sum):
             raise ArgumentError(f"gradients cannot be reduced with {op.name}", "use lockstep.Average or lockstep.Sum")
-        self.divisor, self.sparse_as_dense = group.place.size if op is Average else 1, sparse_as_dense
+        self.sparse_as_dense = sparse_as_dense
         self.group.call("comm_check", setting_list(settings))
         self.group.optimizers += 1
-        self.number, self.overlap, self.lock = self.group.optimizers, Overlap(), threading.Lock()
+        self.number = self.group.optimizers
+        self.overlap = Overlap()
+        self.lock = threading.Lock()
         self.exchange: Exchange | None = None
         self.parameters: dict[str, torch.Tensor] = {}
         self.trainable = array("i")  # a flag for each parameter
         self.hooks: dict[str, Any] = {}
         self.sparse: set[str] = set()  # have had a sparse gradient
         self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
-        self.layout = self.earlier_bytes = self.reductions = 0
+        self.layout = 0  # the result of find_parameters() that the buckets were built for
+        self.earlier_bytes = self.reductions = 0
         # Most steps are like the one before. These remember the inputs of work that can then be skipped.
         self.described: tuple[list[Any], int] = [], 0  # with the result of find_parameters()
         self.bucketed: set[str] = set()
@@ -84,7 +93,8 @@ class Reducer:
         found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
         if any(found.get(name) is not each for name, each in self.parameters.items()):
             _remove_hooks(self.hooks)
-        self.parameters, self.trainable = found, array("i", [each.requires_grad for each in found.values()])
+        self.parameters = found
+        self.trainable = array("i", [each.requires_grad for each in found.values()])
         for name, each in found.items():
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
@@ -107,7 +117,8 @@ class Reducer:
 
     def synchronize(self, caller: str) -> None:
         """Collective. Sends nothing if no rank has new gradients."""
-        layout, rate = self.find_parameters(), self.rate()
+        layout = self.find_parameters()
+        rate = self.rate()
         tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
         if self.exchange is not None and self.exchange.compresses:
             tag += f" at learning rate {rate:.9g}"
@@ -144,7 +155,8 @@ class Reducer:
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
     ) -> tuple[bool, bool, set[str], set[str], set[str]]:
         """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
-        old, names = self.averaged, list(self.parameters)
+        old = self.averaged
+        names = list(self.parameters)
         flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
         if len(gradients) < len(names) or any([each.is_sparse for each in gradients.values()]):
             for index, name in enumerate(names):
@@ -185,7 +197,9 @@ class Reducer:
         if self.exchange is not None:
             self.earlier_bytes += self.exchange.bytes_sent()
             self.exchange.free()
-        self.exchange, self.layout, self.bucketed = None, layout, set()
+        self.exchange = None
+        self.layout = layout
+        self.bucketed = set()
         if order:
             self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings, self.group)
             if state:
@@ -200,9 +214,10 @@ class Reducer:
             rate = self.rate()
             for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
                 self.exchange.send(index, bucket.pack([gradients.get(name) for name in bucket.names]), rate)
-            self.exchange.finish(gradients, self.divisor, rate)
+            self.exchange.finish(gradients, divisor=self.group.place.size if self.op is Average else 1, rate=rate)
         others: dict[object, list[torch.Tensor]] = {}
-        for name in sorted(used.difference(() if self.exchange is None else self.exchange.names)):
+        unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
+        for name in sorted(unbucketed):
             others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
         for group in others.values():
             total = self.allreduce(torch.cat([each.reshape(-1) for each in group]))
@@ -218,7 +233,8 @@ class Reducer:
         self.group.call("barrier", f"load_compression_state_dict() of optimizer {self.number}".encode())
         if state and "order" not in state:
             raise LockstepError("this is not the result of compression_state_dict()")
-        layout, order = self.find_parameters(), state.get("order", [])
+        layout = self.find_parameters()
+        order = state.get("order", [])
         for name in order:
             if name not in self.parameters:
                 hint = "pass the same named_parameters as in the run that saved it"

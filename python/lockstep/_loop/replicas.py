@@ -14,23 +14,19 @@ from typing import Any
 
 import torch
 
-from .._base.collectives import broadcast_from, copy_optimizer_state
-from .._base.job import Group, job
+from .._base.collectives import broadcast_from
+from .._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
+from .._base.group import Group
+from .._base.job import job
 from .._base.messages import listing
 from .._base.nested import tensors_in
+from .broadcasts import copy_optimizer_state
 from .overlap import INTEGERS
 from .reducer import Reducer
 
 LONGEST_INTERVAL = 128  # all-reduces between two checks, each of which reads the weights about once
 CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
-ROUNDING = 1e-5  # relative distance that different processors or thread counts may cause in fp32
 OPT_OUT = "If the replicas differ on purpose, pass check_replicas=False to DistributedOptimizer."
-
-
-def _is_plain(tensor: torch.Tensor) -> bool:
-    if torch.nn.parameter.is_lazy(tensor) or type(tensor.data) is not torch.Tensor:
-        return False
-    return tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized) and tensor.numel() > 0
 
 
 def _checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
@@ -58,23 +54,22 @@ def _differing(group: Group, mine: Mapping[str, object]) -> dict[str, list[Any]]
 
 def _differing_weights(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
     """Collective. Leaves out those that do not have the same shape and type on all ranks."""
-    plain = {name: each for name, each in parameters.items() if _is_plain(each)}
+    plain = {name: each for name, each in parameters.items() if is_comparable(each)}
     sums = _checksums(plain.values())
-    found = _differing(
-        group, {name: (each.shape, each.dtype, each.is_cuda, s) for (name, each), s in zip(plain.items(), sums)}
-    )
+    mine = {name: (each.shape, each.dtype, each.is_cuda, total) for (name, each), total in zip(plain.items(), sums)}
+    found = _differing(group, mine)
     return {name: plain[name] for name, values in found.items() if all(v and v[:3] == values[0][:3] for v in values)}
 
 
 def _distances(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, float]:
     """Collective. The largest relative distance of a rank from rank 0, for those where rounding cannot explain it."""
+    if not parameters:
+        return {}
     mine = []
     for each in parameters.values():
         first = broadcast_from(each.data, 0, group).to(torch.promote_types(each.dtype, torch.float32))
-        distance = float(((each.data - first).norm() / torch.maximum(first.norm(), each.data.norm())).nan_to_num())
-        rounding = max(ROUNDING, torch.finfo(each.dtype).eps) if each.is_floating_point() else ROUNDING
-        mine.append(distance if distance > rounding else 0)
-    largest = map(max, zip(*group.allgather_object(mine))) if parameters else ()
+        mine.append(drift(each.data, first, tolerance_of(each)))
+    largest = map(max, zip(*group.allgather_object(mine)))
     return {name: distance for name, distance in zip(parameters, largest) if distance}
 
 
@@ -105,18 +100,23 @@ class Overwritten:
 
 
 class Replicas:
+    """Compares the weights, state and hyperparameters of one DistributedOptimizer between the ranks."""
+
     def __init__(self, reducer: Reducer, named: Mapping[str, torch.Tensor], enabled: bool) -> None:
         """Collective if enabled. Copies rank 0's weights now, because the first gradient must be computed with them."""
-        self.reducer, self.group, self.enabled = reducer, reducer.group, enabled and reducer.group.place.size > 1
-        self.due = self.steps = self.checked_steps = 0
+        self.reducer = reducer
+        self.group = reducer.group
+        self.enabled = enabled and reducer.group.place.size > 1
+        self.due = 0  # the number of all-reduces at the next check
+        self.steps = self.checked_steps = 0
         self.rates = 0  # a hash of the learning rates since the last check
         self.local = False  # a step has used gradients that were not averaged
         self.known: set[str] = set()  # the parameters of earlier checks
         self.overwritten: list[Overwritten] = []
+        if not self.enabled:
+            return
         frozen = {name: each for name, each in named.items() if not each.requires_grad}
-        for name, each in (
-            _differing_weights(self.group, {**frozen, **reducer.parameters}).items() if self.enabled else ()
-        ):
+        for name, each in _differing_weights(self.group, {**frozen, **reducer.parameters}).items():
             own = each.data.to("cpu", copy=True) if self.group.place.rank else None
             each.data.copy_(broadcast_from(each.data, 0, self.group))
             self.overwritten.append(Overwritten(name, each, own, _checksums([each])))
@@ -130,16 +130,18 @@ class Replicas:
     def record_step(self, local: bool) -> None:
         """Runs at every step, so it must not wait for a GPU."""
         if self.enabled:
-            self.steps, self.local = self.steps + 1, self.local or local
+            self.steps += 1
+            self.local |= local
             rates = [group.get("lr") for group in self.reducer.optimizer.param_groups]
             self.rates = hash((self.rates, *[each for each in rates if isinstance(each, (int, float))]))
 
     def check(self) -> None:
         """Collective, before an update."""
-        reductions, parameters = self.reducer.reductions, self.reducer.parameters
-        if not self.enabled or (reductions < self.due and parameters.keys() <= self.known):
+        parameters = self.reducer.parameters
+        if not self.enabled or (self.reducer.reductions < self.due and parameters.keys() <= self.known):
             return
-        first, self.due = self.due == 0, reductions + min(max(reductions, 1), LONGEST_INTERVAL)
+        first = self.due == 0
+        self.due = next_check(self.reducer.reductions, LONGEST_INTERVAL)
         if first:
             self._report_overwritten()
         if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
@@ -152,8 +154,10 @@ class Replicas:
                 self._adopt_state()
             if cause := self._cause({name: each for name, each in distances.items() if name in self.known}):
                 self.enabled = False
-                self._warn(f"the replicas are drifting apart at step {self.steps + 1}: {cause}")
-        self.known, self.checked_steps, self.rates = set(parameters), self.steps, 0
+                self._warn(f"{DRIFTING} at step {self.steps + 1}: {cause}")
+        self.known = set(parameters)
+        self.checked_steps = self.steps
+        self.rates = 0
 
     def _report_overwritten(self) -> None:
         pending = job().overwritten
@@ -162,7 +166,8 @@ class Replicas:
                 f"the ranks had different initial values of {listing(names)}, so all start from rank 0's; to copy "
                 "the buffers too, call lockstep.broadcast_parameters(model.state_dict())"
             )
-        pending[:], self.overwritten = [each for each in pending if each not in self.overwritten], []
+        pending[:] = [each for each in pending if each not in self.overwritten]
+        self.overwritten = []
 
     def _adopt_new(self, names: list[str]) -> None:
         """These were loaded, materialised or added after the optimizer had been created."""
@@ -178,7 +183,7 @@ class Replicas:
     def _state_differs(self) -> bool:
         state = self.reducer.optimizer.state
         values = [state[each] for each in self.reducer.parameters.values() if each in state]
-        sums = _checksums(filter(_is_plain, tensors_in(values)))
+        sums = _checksums(filter(is_comparable, tensors_in(values)))
         return not _all_equal(self.group, sums, "the comparison of optimizer state")
 
     def _adopt_state(self) -> None:

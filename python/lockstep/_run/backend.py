@@ -17,13 +17,13 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from .._base.collectives import DTYPE_CODES
-from .._base.job import HOST, U8, Buffer, Group
+from .._base import torch_private
+from .._base.abi import DTYPE_CODES
+from .._base.group import HOST, U8, Buffer, Group
 from .._base.library import COMMUNICATION, LockstepError
 from .groups import Groups
 from .options import Options
 
-Base: Any = torch._C._distributed_c10d.Backend if hasattr(torch._C._distributed_c10d, "Backend") else object
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
 GLOO_COLLECTIVES = (
@@ -34,6 +34,8 @@ GLOO_METHODS = "send recv recv_anysource set_timeout get_error abort shutdown sp
 
 
 class Work(dist.Work):
+    """The handle of a collective, as torch.distributed returns it."""
+
     def __init__(self) -> None:
         super().__init__()
         self.source: torch.futures.Future[Any] = torch.futures.Future()
@@ -79,11 +81,13 @@ def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None
         tensor.copy_(dense)
 
 
-class LockstepBackend(Base):  # type: ignore[misc]
+class LockstepBackend(torch_private.Backend):
+    """Serves one process group. PyTorch calls these methods by name."""
+
     def __init__(self, gloo: Any, group: Group, groups: Groups) -> None:
         super().__init__(gloo.rank(), gloo.size())
-        self.gloo, self.group, self.groups = gloo, group, groups
-        self.collectives = 0
+        self.gloo = gloo
+        self.group = group
         self.worker = Worker(groups)
 
     def getBackendName(self) -> str:
@@ -96,12 +100,6 @@ class LockstepBackend(Base):  # type: ignore[misc]
     @property
     def supports_splitting(self) -> bool:
         return bool(self.gloo.supports_splitting)
-
-    def _get_sequence_number_for_group(self) -> int:
-        return self.collectives
-
-    def _set_sequence_number_for_group(self) -> None:
-        pass
 
     def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
         self.collectives += 1
@@ -200,9 +198,10 @@ class LockstepBackend(Base):  # type: ignore[misc]
         self._with_gloo("monitored_barrier", options.timeout, wait_all_ranks)
 
 
-def _delegate(method: str, counted: bool) -> None:
+def _delegate(method: str) -> None:
     def delegated(self: LockstepBackend, *arguments: Any) -> Any:
-        self.collectives += counted
+        if method in GLOO_COLLECTIVES:
+            self.collectives += 1
         return getattr(self.gloo, method)(*arguments)
 
     setattr(LockstepBackend, method, delegated)
@@ -214,7 +213,9 @@ class Worker:
     def __init__(self, groups: Groups) -> None:
         self.groups = groups
         self.tasks: queue.SimpleQueue[tuple[Callable[[], object], list[torch.Tensor], Work]] = queue.SimpleQueue()
-        self.pending, self.counting, self.running = 0, threading.Lock(), threading.Lock()
+        self.pending = 0
+        self.counting = threading.Lock()  # guards `pending`
+        self.running = threading.Lock()
         self.thread = threading.Thread(target=self._serve, name="lockstep backend", daemon=True)
         self.thread.start()
 
@@ -251,14 +252,6 @@ class Worker:
             work.source.set_exception(failure)
 
 
-def _accepts_python_backends() -> bool:
-    try:
-        type("Trial", (Base,), {})(0, 1)
-    except TypeError:
-        return False
-    return hasattr(dist.Backend, "_ensure_backend_registered") and hasattr(Base, "all_gather_single_coalesced")
-
-
 def _job_ranks(gloo: Any, rank: int) -> list[int]:
     """Collective. The script may number its ranks in another way. This also applies Gloo's timeout to an absent one."""
     everyone = torch.empty(gloo.size(), dtype=torch.int64, device="cpu")
@@ -270,17 +263,15 @@ def install(options: Options, groups: Groups) -> str:
     """Returns what serves the CPU collectives."""
     if options.cpu_backend == "gloo":
         return "Gloo"
-    if not _accepts_python_backends():
+    if (create_gloo := torch_private.gloo_creator()) is None:
         return f"Gloo, because PyTorch {torch.__version__} does not accept backends in Python"
     for method in *GLOO_COLLECTIVES, *GLOO_METHODS:
-        _delegate(method, method in GLOO_COLLECTIVES)
-    registry: Any = dist.Backend
-    registry._ensure_backend_registered("gloo")
-    plugin, place = registry._plugins["GLOO"], groups.world.place
+        _delegate(method)
+    place = groups.world.place
     settings = {key: value for key, value in options.settings.items() if not key.startswith("compress.")}
 
     def create(request: Any, backend_options: Any) -> Any:
-        gloo = plugin.creator_fn(request, backend_options)
+        gloo = create_gloo(request, backend_options)
         world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
         if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
             return gloo
@@ -291,5 +282,5 @@ def install(options: Options, groups: Groups) -> str:
         return backend
 
     # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
-    registry.register_backend("gloo", create, extended_api=True, devices=registry.backend_capability["gloo"])
+    dist.Backend.register_backend("gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"])
     return "Lockstep's backend"

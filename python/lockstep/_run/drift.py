@@ -8,44 +8,36 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import functools
 import json
 import weakref
 from typing import Any, NamedTuple
 
 import torch
-import torch.distributed as dist
-from torch._C._distributed_c10d import Store
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
+from .._base import torch_private
+from .._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
 from .._base.messages import listing
 from .groups import Groups
-from .rendezvous import peek
+from .rendezvous import Store, peek
 from .run_directory import RunDirectory
 
 LONGEST_INTERVAL = 512  # steps
 ELEMENTS = 64  # of each parameter
-ROUNDING = 1e-5  # relative distance that different processors may cause in fp32
 ALONE_AFTER = 4  # steps; a power of 2
 
 
 class Sample(NamedTuple):
+    """A few elements of each parameter of one model, at one step."""
+
     first_rank: int
     key: str
     wrapped: bool  # the parameters are those of DistributedDataParallel, so all must be equal
     layout: object  # samples are comparable if this is equal
-    names: list[str]
+    sizes: dict[str, int]  # the number of values of each parameter
     values: list[float]
-    sizes: list[int]
     tolerance: float
-
-
-def _is_plain(parameter: torch.Tensor) -> bool:
-    """Not a DTensor, which FSDP2 and tensor parallelism keep consistent themselves."""
-    if torch.nn.parameter.is_lazy(parameter) or type(parameter.data) is not torch.Tensor:
-        return False
-    return parameter.layout == torch.strided and parameter.is_floating_point() and parameter.numel() > 0
 
 
 def _elements(parameter: torch.Tensor) -> torch.Tensor:
@@ -55,28 +47,23 @@ def _elements(parameter: torch.Tensor) -> torch.Tensor:
 
 
 class Drift:
+    """Takes samples on the main thread, and compares them on a supervising thread."""
+
     def __init__(self, groups: Groups, directory: RunDirectory) -> None:
-        self.groups, self.directory, self.rank = groups, directory, groups.world.place.rank
-        self.models: list[weakref.ref[DistributedDataParallel]] = []
+        self.groups = groups
+        self.directory = directory
+        self.rank = groups.world.place.rank
+        self.models: list[weakref.ref[DistributedDataParallel]] = []  # filled by ddp.py
         self.samples: collections.deque[Sample] = collections.deque(maxlen=32)
         self.published: collections.deque[str] = collections.deque()
-        self.due, self.enabled = 1, len(groups.everyone) > 1
-        self.first_count = 0
-
-    def install(self) -> None:
-        construct = DistributedDataParallel.__init__
-
-        @functools.wraps(construct)
-        def construct_and_watch(model: DistributedDataParallel, *arguments: Any, **options: Any) -> None:
-            construct(model, *arguments, **options)
-            self.models.append(weakref.ref(model))
-
-        DistributedDataParallel.__init__ = construct_and_watch  # type: ignore[assignment]
+        self.due = 1  # the step of the next sample
+        self.enabled = len(groups.everyone) > 1
+        self.first_count = 0  # collectives after step 1
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
         if completed < self.due or not self.enabled:
             return
-        self.due = completed + min(completed, LONGEST_INTERVAL)
+        self.due = next_check(completed, LONGEST_INTERVAL)
         if completed <= ALONE_AFTER:
             self._check_alone(completed)
         if self.enabled and not self.groups.own_loop:  # DistributedOptimizer compares its replicas itself
@@ -105,29 +92,28 @@ class Drift:
             ignored = model.parameters_to_ignore
             named = {name: each for name, each in model.module.named_parameters() if name not in ignored}
             # With join(), ranks count different steps. Then they have also begun different numbers of collectives.
-            count = counts.get(f"process group {dist.distributed_c10d._world.pg_names.get(model.process_group)}")
+            count = counts.get(f"process group {torch_private.group_names().get(model.process_group)}")
             if count is not None and self.groups.has_torch_ranks():
-                self._keep(
-                    Sample(min(count.members), f"{completed}/{index}", True, count.collectives, [], [], [], 0), named
-                )
+                self._keep(named, f"{completed}/{index}", count.collectives, min(count.members), wrapped=True)
         parameters = [each for group in optimizer.param_groups for each in group["params"]]
         if not models and any(each.ndim > 1 for each in parameters):  # the shards of FSDP1 and DeepSpeed are flat
             named = {str(index): each for index, each in enumerate(parameters) if each.requires_grad}
-            self._keep(Sample(0, str(completed), False, self.groups.collectives(), [], [], [], 0), named)
+            self._keep(named, str(completed), self.groups.collectives(), first_rank=0, wrapped=False)
 
-    def _keep(self, sample: Sample, parameters: dict[str, Any]) -> None:
-        plain = {name: each for name, each in parameters.items() if _is_plain(each)}
-        if plain and (sample.wrapped or len(plain) == len(parameters)):
+    def _keep(self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool) -> None:
+        plain = {name: each for name, each in parameters.items() if is_comparable(each) and each.is_floating_point()}
+        if plain and (wrapped or len(plain) == len(parameters)):
             parts = list(map(_elements, plain.values()))
-            values = torch.cat([each.to(parts[0].device, torch.float32) for each in parts]).tolist()
-            filled = sample._replace(
-                layout=[sample.layout, [list(each.shape) for each in plain.values()]],
-                names=list(plain),
-                values=values,
-                sizes=list(map(len, parts)),
-                tolerance=max(ROUNDING, *(torch.finfo(each.dtype).eps for each in parts)),
+            sample = Sample(
+                first_rank=first_rank,
+                key=key,
+                wrapped=wrapped,
+                layout=[collectives, [list(each.shape) for each in plain.values()]],
+                sizes=dict(zip(plain, map(len, parts))),
+                values=torch.cat([each.to(parts[0].device, torch.float32) for each in parts]).tolist(),
+                tolerance=max(map(tolerance_of, parts)),
             )
-            self.samples.append(filled)
+            self.samples.append(sample)
 
     def poll(self, store: Store) -> None:
         """On a supervising thread. Publishes this rank's samples, or compares them once the first rank's are there."""
@@ -148,19 +134,19 @@ class Drift:
     def _compare(self, mine: Sample, layout: object, values: list[float]) -> str:
         if layout != mine.layout:
             return ""
-        pairs = zip(*(torch.tensor(each, device="cpu").split(mine.sizes) for each in (mine.values, values)))
-        distances = [float((own - other).norm() / torch.maximum(own.norm(), other.norm())) for own, other in pairs]
-        differing = [name for name, distance in zip(mine.names, distances) if distance > mine.tolerance]
+        sizes = list(mine.sizes.values())
+        own, other = (torch.tensor(each, device="cpu").split(sizes) for each in (mine.values, values))
+        differing = [name for index, name in enumerate(mine.sizes) if drift(own[index], other[index], mine.tolerance)]
         ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.key.partition('/')[0]}"
         if mine.wrapped and differing:
             return (
-                f"the replicas are drifting apart: {listing(differing)} differ between {ranks}; unless that is "
+                f"{DRIFTING}: {listing(differing)} differ between {ranks}; unless that is "
                 "intended, look for a learning rate, a checkpoint or a change to the weights that only some ranks get"
             )
         # Under tensor or expert parallelism, some parameters are still replicated.
-        if not mine.wrapped and len(differing) == len(mine.names):
+        if not mine.wrapped and len(differing) == len(sizes):
             return (
-                f"the replicas are drifting apart: all parameters differ between {ranks}; unless the ranks hold "
+                f"{DRIFTING}: all parameters differ between {ranks}; unless the ranks hold "
                 "different parts of a model, wrap it in DistributedDataParallel"
             )
         return ""

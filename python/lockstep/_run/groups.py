@@ -12,8 +12,9 @@ from typing import Any, NamedTuple, NoReturn
 
 import torch.distributed as dist
 
-from .._base import job as _job
-from .._base.job import Group
+from .._base import torch_private
+from .._base.group import Group
+from .._base.job import current
 from .._base.library import LockstepError, check, library
 from .options import Options
 
@@ -21,17 +22,21 @@ NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
 
 
 class Count(NamedTuple):
+    """The collectives that this rank has begun in one group."""
+
     members: Sequence[int]
     collectives: int
-    exact: bool  # PyTorch's own backends may also count sends and receives
+    exact: bool = True  # PyTorch's own backends may also count sends and receives
 
 
 class Groups:
+    """Owns MPI and every connection that `lockstep run` opens."""
+
     def __init__(self, options: Options) -> None:
         """Collective. Starts MPI."""
         context = c_void_p()
-        deadline_s, directory = c_double(options.deadline_s), os.fsencode(options.run_directory)
-        check(library().lockstep_private_init_world(deadline_s, directory, byref(context)))
+        directory = os.fsencode(options.run_directory)
+        check(library().lockstep_private_init_world(c_double(options.deadline_s), directory, byref(context)))
         self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
         self.everyone = range(self.world.place.size)
         self.hosts = self.world.allgather_object(socket.gethostname())
@@ -59,18 +64,17 @@ class Groups:
 
     def counts(self) -> dict[str, Count]:
         """By a name that is equal on all members, and unique in the job. Any thread; it only reads counters."""
-        found = {name: Count(ranks, group.calls, True) for name, (ranks, group) in list(self.counted.items())}
-        if (job := _job.current()) is not None and job.place.size == len(self.everyone):
-            found["lockstep.init()"] = Count(self.everyone, job.calls, True)
-        state: Any = dist.distributed_c10d._world
-        for group, name in list(state.pg_names.items()):
+        found = {name: Count(ranks, group.calls) for name, (ranks, group) in list(self.counted.items())}
+        if (job := current()) is not None and job.place.size == len(self.everyone):
+            found["lockstep.init()"] = Count(self.everyone, job.calls)
+        for group, name in torch_private.group_names().items():
             # The group may be destroyed meanwhile, and other backends need not count.
             with contextlib.suppress(KeyError, RuntimeError):
-                count = group._get_sequence_number_for_group()
-                found[f"process group {name}"] = Count(list(state.pg_group_ranks[group]), count, False)
-        for name, (members, backend) in list(self.served.items()):
+                members = torch_private.group_ranks(group)
+                found[f"process group {name}"] = Count(members, torch_private.collective_count(group), exact=False)
+        for name, (ranks, backend) in list(self.served.items()):
             # A group for CPUs and GPUs has two backends, and reports the count of only one.
-            found[f"CPU backend {name}"] = Count(members, backend.collectives, True)
+            found[f"CPU backend {name}"] = Count(ranks, backend.collectives)
         return found
 
     def collectives(self) -> int:
@@ -80,7 +84,8 @@ class Groups:
 
     def counts_all(self) -> bool:
         """Whether collectives() sees every process group. It never sees mpi4py."""
-        names, counts = dist.distributed_c10d._world.pg_names.values(), self.counts()
+        names = torch_private.group_names().values()
+        counts = self.counts()
         return all(f"process group {name}" in counts for name in names) and "mpi4py.MPI" not in sys.modules
 
     def lost_host(self) -> str:

@@ -1,4 +1,4 @@
-"""Reports which ranks have not arrived at a collective, and the line of Python at which each rank stands.
+"""Reports which ranks have not arrived at a collective, and the line of Python that each rank has reached.
 
 A rank is blocked while its stack, its step and its counts of collectives stay the same. After run.deadline_s it starts
 an inquiry, which the others answer through the store. It waits for them if it has begun more collectives than they
@@ -21,25 +21,31 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-import torch
-from torch._C._distributed_c10d import Store
-
+from .._base import torch_private
 from .._base.library import COMMUNICATION, LockstepError
 from .._base.messages import OWN_FILES
+from .._base.user_code import is_users_code
 from .groups import Groups
 from .options import Options
-from .rendezvous import peek
+from .rendezvous import Store, peek
 from .run_directory import RunDirectory
 from .steps import Steps
 
 ANSWER_WITHIN_S = 5
 AFTER_AN_END_S = 3  # once a rank has finished the script, those that wait for it need not wait for the deadline
 MOST_LINES = 12
-LIBRARIES = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
-COMMUNICATING = ("distributed/distributed_c10d.py", "distributed/rendezvous.py", OWN_FILES + "_base/job.py")
+PYTHON_AND_LOCKSTEP = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
+COMMUNICATING = (
+    "distributed/distributed_c10d.py",
+    "distributed/rendezvous.py",
+    OWN_FILES + "_base/group.py",
+    OWN_FILES + "_loop/lifetime.py",
+)
 
 
 class Position(NamedTuple):
+    """A rank's answer to an inquiry."""
+
     line: str
     step: int
     counts: dict[str, int]
@@ -53,14 +59,15 @@ def _ranks_text(ranks: Iterable[int]) -> str:
     ordered = sorted(ranks)
     runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda at: at[1] - at[0])]
     listed = ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
-    return f"rank{'s' * (len(ordered) > 1)} {listed}"
+    return f"ranks {listed}" if len(ordered) > 1 else f"rank {listed}"
 
 
-def _line_of(stack: traceback.StackSummary) -> str:
+def _line_of(stack: traceback.StackSummary, home: str) -> str:
     """The innermost line of the user's code, and the library function that it is in."""
-    own = [each for each in stack if "-packages/" not in each.filename and not each.filename.startswith(LIBRARIES)]
-    outside = [each for each in stack if not each.filename.startswith(LIBRARIES)] or list(stack)
-    frame, inner = (own or outside)[-1], outside[-1]
+    own = [each for each in stack if is_users_code(each.filename, home)]
+    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(stack)
+    frame = (own or outside)[-1]
+    inner = outside[-1]
     text = f"{frame.filename}:{frame.lineno}: {frame.line}"
     if inner is frame:
         return text
@@ -86,8 +93,15 @@ def _differing_from(positions: dict[int, Position], extreme: Callable[[int, int]
 
 
 class Hangs:
+    """Watches the main thread from a supervising thread, and starts and answers inquiries."""
+
     def __init__(self, options: Options, groups: Groups, directory: RunDirectory, steps: Steps) -> None:
-        self.groups, self.directory, self.steps, self.deadline_s = groups, directory, steps, options.deadline_s
+        self.groups = groups
+        self.directory = directory
+        self.steps = steps
+        self.deadline_s = options.deadline_s
+        script = options.command[0]
+        self.home = os.getcwd() if script == "-m" else os.path.dirname(os.path.abspath(script))
         # Otherwise the timeouts that the script has chosen end the job, as under torchrun.
         self.ends_job = "run.deadline_s" in options.settings
         self.rank = groups.world.place.rank
@@ -95,16 +109,20 @@ class Hangs:
         self.state: object = None
         self.failed_at: traceback.StackSummary | None = None  # the main thread has left the script with an error
         self.changed_at = self.armed_at = self.asked_at = 0.0
-        self.reported, self.answered = False, 0
+        self.reported = False  # since the state has changed
+        self.answered = 0  # the number of the last inquiry
 
     def _frame(self) -> Any:
         return sys._current_frames()[threading.main_thread().ident or 0]
 
     def poll(self, store: Store, ended: bool) -> None:
-        now, self.ended = time.monotonic(), ended
+        now = time.monotonic()
+        self.ended = ended
         stack = [(id(frame), frame.f_lasti) for frame, _ in traceback.walk_stack(self._frame())]
         if (state := (stack, self.steps.count, self.groups.counts())) != self.state:
-            self.state, self.changed_at, self.reported = state, now, False
+            self.state = state
+            self.changed_at = now
+            self.reported = False
         if now - self.armed_at > self.deadline_s / 8:
             # If a call holds the GIL, this thread cannot answer, but faulthandler's still writes the stacks.
             faulthandler.dump_traceback_later(max(self.deadline_s, ANSWER_WITHIN_S) * 0.9, file=self.directory.log)
@@ -114,18 +132,20 @@ class Hangs:
         overdue = now - self.changed_at >= self.deadline_s and not self.reported
         abandoned = self.some_ended and min(now - self.changed_at, (now - self.asked_at) / 4) >= AFTER_AN_END_S
         if not ended and (overdue or abandoned):
-            self.reported, self.asked_at = self.reported or overdue, now
+            self.reported |= overdue
+            self.asked_at = now
             self._investigate(store, overdue)
 
     def _answer(self, store: Store, inquiry: int) -> None:
-        self.answered, stack = inquiry, self.failed_at or traceback.extract_stack(self._frame())
+        self.answered = inquiry
+        stack = self.failed_at or traceback.extract_stack(self._frame())
         position = Position(
-            "has finished the script" if self.ended else "at " + _line_of(stack),
-            self.steps.count,
-            {name: count.collectives for name, count in self.groups.counts().items()},
-            not self.ended and any(each.filename.endswith(COMMUNICATING) for each in stack),
-            self.ended,
-            time.monotonic() - self.changed_at,
+            line="has finished the script" if self.ended else "at " + _line_of(stack, self.home),
+            step=self.steps.count,
+            counts={name: count.collectives for name, count in self.groups.counts().items()},
+            communicating=not self.ended and any(each.filename.endswith(COMMUNICATING) for each in stack),
+            ended=self.ended,
+            blocked_s=time.monotonic() - self.changed_at,
         )
         store.set(f"position/{inquiry}/{self.rank}", json.dumps(position))
         if not self.some_ended:
@@ -137,9 +157,9 @@ class Hangs:
             with open(f"{records}/rank-{self.rank}.stack", "w") as file:
                 file.writelines(stack.format())
             # NCCL counts a collective when it is enqueued. Only its flight recorder knows which ones have completed.
-            if torch.cuda.is_initialized() and hasattr(torch._C._distributed_c10d, "_dump_nccl_trace"):
-                with open(f"{records}/nccl_trace_rank_{self.rank}", "wb") as trace:
-                    trace.write(torch._C._distributed_c10d._dump_nccl_trace())
+            if (trace := torch_private.nccl_trace()) is not None:
+                with open(f"{records}/nccl_trace_rank_{self.rank}", "wb") as binary:
+                    binary.write(trace)
 
     def _inquire(self, store: Store) -> dict[int, Position]:
         """The positions of the ranks that answer. Ranks that ask at the same time share one inquiry."""
@@ -193,13 +213,14 @@ class Hangs:
         return self._report(self._inquire(store))
 
     def _report(self, positions: dict[int, Position]) -> str:
-        behind, lines = _behind(positions), []
+        behind = _behind(positions)
         absent = behind - _waiting(positions) or behind  # in a cycle, every rank also waits
         if not absent and positions[self.rank].communicating:
             absent = {rank for rank, each in positions.items() if not each.communicating}
         alike: dict[tuple[bool, int, str], list[int]] = {}
         for rank, each in positions.items():
             alike.setdefault((rank not in absent, each.step, each.line), []).append(rank)
+        lines = []
         if silent := set(self.groups.everyone) - positions.keys():
             lines.append(
                 f"  {self._where(silent)} did not answer: stopped, cut off, or in a call that holds the GIL; "
@@ -212,4 +233,4 @@ class Hangs:
 
     def _where(self, ranks: Iterable[int]) -> str:
         hosts = list(dict.fromkeys(self.groups.hosts[rank] for rank in sorted(ranks)))
-        return f"{_ranks_text(ranks)} on {', '.join(hosts[:4])}{', ...' * (len(hosts) > 4)}"
+        return f"{_ranks_text(ranks)} on {', '.join(hosts[:4])}{', ...' if len(hosts) > 4 else ''}"

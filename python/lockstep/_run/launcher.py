@@ -16,10 +16,10 @@ from typing import NoReturn, TypeVar
 
 from torch.optim import Optimizer
 
-from .._base import job as _job, stop as _stop
+from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import as_error
-from . import backend, compression, rendezvous, script
+from . import backend, compression, ddp, rendezvous, script
 from .drift import Drift
 from .groups import Groups
 from .hangs import Hangs
@@ -40,12 +40,18 @@ def run_script(options: str, command: list[str]) -> int:
 
 
 class Launcher:
+    """Connects the components of `lockstep run`, and decides how the job ends."""
+
     def __init__(self, options: Options) -> None:
         """Collective. Connects the ranks and prepares the script's environment."""
-        self.options, self.groups = options, Groups(options)
+        self.options = options
+        self.groups = Groups(options)
+        self.ranks = self.groups.world.place.size
         self.directory = RunDirectory(options, self.groups)
-        self.ended, self.all_ended = threading.Event(), threading.Event()
-        self.stop, self.steps = Stop(self.groups, self.directory), Steps()
+        self.ended = threading.Event()  # the script, on this rank
+        self.all_ended = threading.Event()
+        self.stop = Stop(self.groups, self.directory)
+        self.steps = Steps()
         try:
             self.store = rendezvous.prepare(options, self.groups, self.directory)
         except Exception as raised:
@@ -67,23 +73,22 @@ class Launcher:
         return self.guarded(self.finish)
 
     def install(self) -> None:
-        options, place = self.options, self.groups.world.place
-        _job.default_settings.update(options.settings)
-        _stop.supervisor = self.stop.poll
+        options = self.options
+        job.default_settings.update(options.settings)
+        stop.supervisor = self.stop.poll
         served_by = backend.install(options, self.groups)
-        compression.install(options, self.groups, self.directory)
+        ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
         self.steps.install(self.drift.before_step, self.after_step)
-        self.drift.install()
         self.stop.install()
+        ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"
         self.directory.note(
-            f"running {options.name} on {place.size} rank{'s' * (place.size > 1)}; CPU collectives use {served_by}; "
-            f"run directory {self.directory.path}"
+            f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory {self.directory.path}"
         )
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
         self.log.record(step, optimizer)
-        if (job := _job.current()) is not None and job.optimizers:
+        if (own := job.current()) is not None and own.optimizers:
             self.groups.own_loop = True
         if 0 < self.options.steps <= step:
             raise script.Ended
@@ -106,7 +111,7 @@ class Launcher:
         script.run_exit_handlers()
 
     def exchange_rounds(self) -> None:
-        while (ended := self.stop.exchange(self.ended.is_set())) < self.groups.world.place.size:
+        while (ended := self.stop.exchange(self.ended.is_set())) < self.ranks:
             self.hangs.some_ended = ended > 0
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
@@ -114,8 +119,8 @@ class Launcher:
         self.all_ended.set()
 
     def store_rounds(self) -> None:
-        interval_s = max(INTERVAL_S, self.groups.world.place.size / 2000)  # bounds the load on the store
-        while self.groups.world.place.size > 1:
+        interval_s = max(INTERVAL_S, self.ranks / 2000)  # bounds the load on the store
+        while self.ranks > 1:
             last = self.all_ended.wait(interval_s)
             with self.store.connection() as store:
                 if store is not None:
@@ -135,12 +140,13 @@ class Launcher:
                 if store is not None:
                     self.drift.poll(store)
         compression.finish()
-        self.log.close("stopped" if reason else "done")
+        status = "stopped" if reason else "done"
+        self.log.close(status)
         code = STOPPED if reason else 0
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         if self.groups.world.place.rank == 0:
-            self.directory.record(status="stopped" if reason else "done", exit_code=code, reason=reason)
+            self.directory.record(status=status, exit_code=code, reason=reason)
         self.groups.close(code)
         return code
 

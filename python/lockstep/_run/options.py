@@ -1,4 +1,4 @@
-"""The options of `lockstep run`, as cli/run.cpp has checked them."""
+"""Reads the options that cli/run.cpp has checked and passed as JSON."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Options:
+    """The command line of `lockstep run`."""
+
     name: str  # of the script
     run_directory: str  # empty: a new one
     settings: dict[str, str]  # of --set
@@ -26,5 +28,6 @@ class Options:
     @property
     def compressor(self) -> str:
         """Empty without compression."""
-        name = self.settings.get("compress.name", "none")
-        return name if name != "none" else "compress.rules" if "compress.rules" in self.settings else ""
+        if (name := self.settings.get("compress.name", "none")) != "none":
+            return name
+        return "compress.rules" if "compress.rules" in self.settings else ""

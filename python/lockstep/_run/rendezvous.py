@@ -16,16 +16,18 @@ from datetime import timedelta
 from typing import Any
 
 import torch
-from torch._C._distributed_c10d import PrefixStore, Store, TCPStore
+from torch.distributed import PrefixStore, Store as Store, TCPStore  # type: ignore[attr-defined]
 
-from .._base.job import Group
+from .._base.group import Group
 from .._base.library import COMMUNICATION, LockstepError
+from .._base.torch_private import STORE_FACTORY
 from .groups import Groups
 from .options import Options
 from .run_directory import RunDirectory
 
 SIOCGIFADDR = 0x8915
-PROBE_S, STORE_TIMEOUT = 5, timedelta(seconds=30)
+PROBE_S = 5
+STORE_TIMEOUT = timedelta(seconds=30)
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 
 
@@ -33,7 +35,10 @@ class Rendezvous:
     """The store's server on rank 0, and a client for each supervising thread."""
 
     def __init__(self, address: str, port: int, server: object) -> None:
-        self.address, self.port, self.server, self.clients = address, port, server, threading.local()
+        self.address = address
+        self.port = port
+        self.server = server
+        self.clients = threading.local()
 
     @contextlib.contextmanager
     def connection(self) -> Iterator[Store | None]:
@@ -60,9 +65,8 @@ def _interfaces() -> dict[str, str]:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
             with contextlib.suppress(OSError):  # it has no address
-                found[socket.inet_ntoa(fcntl.ioctl(probe, SIOCGIFADDR, struct.pack("256s", name.encode()))[20:24])] = (
-                    name
-                )
+                reply = fcntl.ioctl(probe, SIOCGIFADDR, struct.pack("256s", name.encode()))
+                found[socket.inet_ntoa(reply[20:24])] = name
     return {address: name for address, name in found.items() if not address.startswith("127.")}
 
 
@@ -83,7 +87,7 @@ def _reach(address: str, port: int) -> tuple[str, str] | None:
 
 def _choose_address(world: Group, on_first_node: bool) -> str:
     """Collective. The first name or address of rank 0 that all nodes reach. Host names do not resolve at all sites."""
-    with _listen(True) if world.place.rank == 0 else contextlib.nullcontext() as probe:
+    with _listen(everywhere=True) if world.place.rank == 0 else contextlib.nullcontext() as probe:
         names = [*filter(None, [os.environ.get("MASTER_ADDR")]), socket.gethostname(), *_interfaces()]
         port, candidates = world.allgather_object((probe.getsockname()[1], names) if probe else None)[0] or (0, [])
         for address in candidates:
@@ -110,7 +114,8 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
     """Collective."""
     several = len(set(hosts)) > 1
     address = _choose_address(world, hosts[world.place.rank] == hosts[0]) if several else "127.0.0.1"
-    port, server = 0, None
+    port = 0
+    server = None
     if world.place.rank == 0:
         listener = _listen(several)
         port = listener.getsockname()[1]
@@ -120,10 +125,10 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
 
 def _allow_own_rendezvous(port: int, directory: RunDirectory, ranks: int) -> None:
     """A script that chooses its own port, or starts its own processes, must serve the store itself."""
-    rendezvous, spawn = (
-        vars(sys.modules[name]) for name in ("torch.distributed.rendezvous", "torch.multiprocessing.spawn")
-    )
-    create_store, start_processes = rendezvous["_create_c10d_store"], spawn["start_processes"]
+    rendezvous = vars(sys.modules["torch.distributed.rendezvous"])
+    spawn = vars(sys.modules["torch.multiprocessing.spawn"])
+    create_store = rendezvous[STORE_FACTORY]
+    start_processes = spawn["start_processes"]
 
     @functools.wraps(create_store)
     def create_own_store(hostname: str, wanted: int, *arguments: Any, **options: Any) -> Any:
@@ -140,20 +145,22 @@ def _allow_own_rendezvous(port: int, directory: RunDirectory, ranks: int) -> Non
         )
         return start_processes(*arguments, **options)
 
-    rendezvous["_create_c10d_store"], spawn["start_processes"] = create_own_store, start_own_processes
+    rendezvous[STORE_FACTORY] = create_own_store
+    spawn["start_processes"] = start_own_processes
 
 
 def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendezvous:
     """Collective. The variables are those of torch/distributed/elastic/agent/server/local_elastic_agent.py."""
-    place, hosts = groups.world.place, groups.hosts
-    store, nodes = _serve(groups.world, hosts), list(dict.fromkeys(hosts))
+    place = groups.world.place
+    store = _serve(groups.world, groups.hosts)
+    nodes = list(dict.fromkeys(groups.hosts))
     restarts = sum(int(os.environ.get(name) or 0) for name in ("SLURM_RESTART_COUNT", "LOCKSTEP_RELAUNCH"))
     variables = {
         "RANK": place.rank,
         "WORLD_SIZE": place.size,
         "LOCAL_RANK": place.local_rank,
         "LOCAL_WORLD_SIZE": place.local_size,
-        "GROUP_RANK": nodes.index(hosts[place.rank]),
+        "GROUP_RANK": nodes.index(groups.hosts[place.rank]),
         "GROUP_WORLD_SIZE": len(nodes),
         "ROLE_NAME": "default",
         "ROLE_RANK": place.rank,

@@ -20,13 +20,15 @@ from typing import Any, NoReturn
 import torch
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
+from .._base.swallowed import swallowed
 from .groups import Groups
 from .options import Options
 from .script import OWN_EXIT
 
 STOPPED = 75
 FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device"}
-CLEAN_UP_S, LET_REPORTER_ABORT_S = 5, 10
+CLEAN_UP_S = 5
+LET_REPORTER_ABORT_S = 10
 
 
 class Tee(io.FileIO):
@@ -57,9 +59,13 @@ def _write_error_file(error: LockstepError, reason: str) -> None:
 
 
 class RunDirectory:
+    """Copies this rank's output to its log, and records how the job has ended."""
+
     def __init__(self, options: Options, groups: Groups) -> None:
         """Collective. Raises on all ranks if rank 0 cannot create or lock it."""
-        self.groups, self.rank, self.step = groups, groups.world.place.rank, 0
+        self.groups = groups
+        self.rank = groups.world.place.rank
+        self.step = 0
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
@@ -85,7 +91,8 @@ class RunDirectory:
 
     @staticmethod
     def _open(options: Options) -> tuple[str, str] | LockstepError:
-        launch, created = uuid.uuid4().hex, c_char_p()
+        launch = uuid.uuid4().hex
+        created = c_char_p()
         config = "".join(f"{key}: {value}\n" for key, value in options.settings.items())
         texts = map(os.fsencode, (options.run_directory, options.name, config, launch))
         facts = dict(command=options.command, directory=os.getcwd(), python=sys.executable, torch=torch.__version__)
@@ -153,7 +160,7 @@ class RunDirectory:
     def _becomes_reporter(self) -> bool:
         self.aborting.acquire()  # any other thread that fails waits for the end of the process
         for stream in sys.stdout, sys.stderr:
-            with contextlib.suppress(Exception):
+            with swallowed(AttributeError, OSError, RuntimeError, ValueError):  # closed or replaced by the script
                 stream.flush()
         try:
             Path(self.path, f".reporter-{self.launch}").touch(exist_ok=False)

@@ -16,6 +16,7 @@ import types
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, LockstepError
 from .._base.messages import with_traceback
+from .._base.swallowed import swallowed
 
 # PyTorch's distributed exceptions, and the plain RuntimeErrors of Gloo and of older releases.
 COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}
@@ -40,7 +41,8 @@ def execute(command: list[str]) -> None:
         sys.path.insert(0, os.getcwd())
         run_as_main(command[1])
         return
-    sys.argv, path = list(command), os.path.abspath(command[0])
+    sys.argv = list(command)
+    path = os.path.abspath(command[0])
     if os.path.isdir(path) or path.endswith((".zip", ".pyz")):
         sys.path.insert(0, path)
         run_as_main("__main__", False)
@@ -52,7 +54,7 @@ def execute(command: list[str]) -> None:
 
 
 def run_exit_handlers() -> None:
-    with contextlib.suppress(Exception, SystemExit):  # Python 3.9 raises a handler's error again after printing it
+    with contextlib.suppress(SystemExit), swallowed():  # Python 3.9 raises a handler's error again after printing it
         atexit._run_exitfuncs()
 
 
@@ -73,9 +75,8 @@ def _is_communication(error: BaseException | None, depth: int = 0) -> bool:
         return error.status == COMMUNICATION
     if type(error).__name__ in COMMUNICATION_TYPES:
         return True
-    if (isinstance(error, RuntimeError) or type(error).__name__ == "CheckpointException") and COMMUNICATION_TEXT.search(
-        str(error)
-    ):
+    is_plain = isinstance(error, RuntimeError) or type(error).__name__ == "CheckpointException"
+    if is_plain and COMMUNICATION_TEXT.search(str(error)):
         return True
     return _is_communication(error.__cause__, depth + 1)
 
@@ -84,8 +85,8 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
     """Only COMMUNICATION, UNFIT and a lost CUDA context make a Slurm job try again."""
     if isinstance(raised, SystemExit):
         if isinstance(raised.code, int):
-            return LockstepError(f"{OWN_EXIT} with status {raised.code}", "", raised.code % 256 or 1)
-        return LockstepError(f"{OWN_EXIT}: {raised.code}", "", 1)
+            return LockstepError(f"{OWN_EXIT} with status {raised.code}", status=raised.code % 256 or 1)
+        return LockstepError(f"{OWN_EXIT}: {raised.code}", status=1)
     if isinstance(raised, LockstepError) and not _passed_through_script(raised):
         return raised
     # PyTorch's futures turn the backend's error into a RuntimeError.

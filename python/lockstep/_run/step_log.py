@@ -19,7 +19,8 @@ import torch
 import torch.distributed as dist
 from torch.optim import Optimizer
 
-from .._base.job import Group
+from .._base.group import Group
+from .._base.torch_private import group_backend
 from .input_sizes import InputSizes
 from .options import Options
 
@@ -43,21 +44,24 @@ def _backend(device: torch.device) -> str:
     """What serves the default process group on this device; empty if there is none."""
     if not dist.is_initialized():
         return ""
-    group: Any = dist.group.WORLD
     try:
-        backend = group._get_backend(device)
+        backend = group_backend(dist.group.WORLD, device)
     except RuntimeError:
         return str(dist.get_backend())
-    name = type(backend).__name__
-    return "lockstep" if name == "LockstepBackend" else str(backend.name())
+    return "lockstep" if type(backend).__name__ == "LockstepBackend" else str(backend.name())
 
 
 class StepLog:
+    """Times the steps of the script. It does nothing on the other ranks."""
+
     def __init__(self, directory: str, world: Group, options: Options) -> None:
         """Collective, before the script starts."""
-        self.directory, self.world, self.options = Path(directory), world, options
+        self.directory = Path(directory)
+        self.world = world
+        self.options = options
         self.began = time.perf_counter()
-        self.steps, self.times_ms = 0, array("d")
+        self.steps = 0
+        self.times_ms = array("d")
         self.facts: dict[str, object] = {}
         self.inputs = InputSizes()
         # The end of a step is a host time in seconds, or a CUDA event.
@@ -71,7 +75,8 @@ class StepLog:
             return
         end: Any = time.perf_counter()
         line: dict[str, object] = dict(event="step", step=step, rate=_rate(optimizer), elapsed_s=end - self.began)
-        self.steps, device = step, _device(optimizer)
+        self.steps = step
+        device = _device(optimizer)
         if device.type == "cuda":
             end = vars(torch.cuda)["Event"](enable_timing=True)
             end.record(torch.cuda.current_stream(device))

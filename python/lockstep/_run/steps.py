@@ -13,7 +13,7 @@ import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
-from .._base.collectives import uncompiled
+from .._base.torch_private import uncompiled
 
 
 def _is_capturing() -> bool:
@@ -22,8 +22,11 @@ def _is_capturing() -> bool:
 
 
 class Steps:
+    """Follows the leader, and calls back before and after each of its steps."""
+
     def __init__(self) -> None:
-        self.count, self.process = 0, os.getpid()
+        self.count = 0
+        self.process = os.getpid()
         self.leader = 0  # by id(), so as not to keep an optimizer's state alive
         self.others: set[int] = set()  # have stepped since the leader has
         self.stepping = False
@@ -39,7 +42,8 @@ class Steps:
         def after_step(optimizer: Optimizer, *_: object) -> None:
             # A subclass that calls super().step() runs the hooks twice.
             if self.stepping and id(optimizer) == self.leader:
-                self.stepping, self.count = False, self.count + 1
+                self.stepping = False
+                self.count += 1
                 after(self.count, optimizer)
 
         register_optimizer_step_pre_hook(uncompiled(before_step))

@@ -19,7 +19,7 @@ from array import array
 from collections.abc import Callable
 from typing import Any
 
-from .._base.job import Group
+from .._base.group import Group
 from .._base.stop import SIGNALS
 from .groups import NO_DEADLINE, Groups
 from .run_directory import RunDirectory
@@ -36,19 +36,36 @@ def _add(group: Group, values: list[int], tag: str) -> list[int]:
 
 
 class Stop:
+    """The state of one rank between a stop signal and the end of its script.
+
+        running    `requested` is 0. Signals collect in `received`, and the script's SIGTERM handler is held back.
+           |       exchange() finds that some rank has a signal.
+        requested  All ranks have the same `requested` and `passed`. The script continues.
+           |       after_step() passes the agreed step. If no step is coming, _stop_without_step() acts instead.
+        notified   `reason` is set. The script's handler has been called; without one, the script has been ended.
+
+    Once the script has called should_stop(), `polled` is set. From then on its handler is not held back, and only
+    poll() leads to `notified`, from either state.
+
+    exchange() and _stop_without_step() run on a supervising thread. The other transitions are on the main thread.
+    """
+
     def __init__(self, groups: Groups, directory: RunDirectory) -> None:
         """Collective."""
-        self.groups, self.directory = groups, directory
-        self.polls = groups.connect(groups.everyone, NO_DEADLINE, "lockstep.should_stop()")
+        self.groups = groups
+        self.directory = directory
+        self.polls = groups.connect(groups.everyone, NO_DEADLINE, name="lockstep.should_stop()")
         self.received: set[int] = set()  # by this rank
         self.handler: Any = signal.SIG_DFL  # the script's, of SIGTERM
         self.releases = False  # it runs as soon as the signal arrives
         self.requested = 0  # the signal, once the ranks have agreed
-        self.requested_at, self.has_trained = 0.0, False
-        self.progress, self.lock = (0, 0), threading.Lock()  # the last step, and the collectives before it
+        self.requested_at = 0.0
+        self.has_trained = False  # any rank had completed a step by then
+        self.progress = (0, 0)  # the last step, and the collectives before it
+        self.lock = threading.Lock()  # guards `progress` and `passed`
         self.passed: tuple[int, int] | None = None  # the script stops once its progress exceeds both
         self.polled = False
-        self.reason = ""  # set once the script has been told
+        self.reason = ""  # set once the script has been notified
 
     def install(self) -> None:
         self.pipe, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -62,7 +79,9 @@ class Stop:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 
     def _intercept_sigterm_handler(self) -> None:
-        set_handler, get_handler, process = signal.signal, signal.getsignal, os.getpid()
+        set_handler = signal.signal
+        get_handler = signal.getsignal
+        process = os.getpid()
 
         def is_ours(number: int) -> bool:
             return number == signal.SIGTERM and os.getpid() == process
@@ -111,7 +130,8 @@ class Stop:
         if signals and not self.requested:
             with self.lock:  # no rank passes a step while they agree on the last one
                 steps, collectives, numbers = zip(*control.allgather_object((*self.progress, self._signal())))
-                self.requested, self.requested_at = max(numbers), time.monotonic()
+                self.requested = max(numbers)
+                self.requested_at = time.monotonic()
                 # The step counts diverge under DistributedDataParallel.join(), or if one rank has its own optimizer.
                 self.passed = (0, max(collectives)) if max(steps) - min(steps) > 1 else (max(steps), -1)
                 self.has_trained = max(steps) > 0
@@ -153,7 +173,8 @@ class Stop:
     def after_step(self, step: int) -> None:
         collectives = self.groups.collectives()
         with self.lock:
-            self.progress, passed = (step, collectives), self.passed
+            self.progress = step, collectives
+            passed = self.passed
         if passed is None or step <= passed[0] or collectives <= passed[1] or self.polled:
             return
         if not self._is_handled():

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator
 from ctypes import byref, c_int, c_void_p
 from typing import Any
 
-from .._base.job import Job, Place, allgather_object, setting_list
+from .._base.group import Place, setting_list
+from .._base.job import Job
 from .._base.library import COMMUNICATION, UNFIT, LockstepError, check, library
 
 COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter", "alltoall")
@@ -118,7 +119,7 @@ class CommandJob(Job):
     def _cause_of(self, mismatch: LockstepError) -> LockstepError:
         """Collective, because all ranks see a mismatch."""
         with self.running(Mode.TOGETHER):
-            errors = allgather_object(self.own_error)
+            errors = self.allgather_object(self.own_error)
         for rank, error in enumerate(errors):
             if error is not None:
                 status = COMMUNICATION if error.status == UNFIT else error.status  # this rank's node is not at fault

@@ -225,7 +225,7 @@ class OwnOptimizer:
         if replica.settings.ranks > 1:
             with replica.collectives.between_passes():
                 for each in flat, totals:
-                    collectives.allreduce_(each, op=collectives.Sum)
+                    collectives.sum_in_place(each)
         flat.div_(totals[1].clamp_(min=1e-30))
         if replica.settings.clip_norm:
             flat.mul_((replica.settings.clip_norm / (flat.norm() + 1e-6)).clamp(max=1))

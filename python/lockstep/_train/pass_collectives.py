@@ -15,7 +15,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from .._base import abi
+from .._base import abi, batch_norm
 from .._base.batch_norm import TAG
 from .._base.job import begin
 from .._base.job import job as current_job
@@ -29,6 +29,7 @@ from .task import Plan
 def take_over() -> None:
     """Called before the user's file is imported and before MPI starts: the command owns the job."""
     begin(CommandJob())
+    batch_norm.install()
 
 
 def _command() -> CommandJob:

@@ -1,0 +1,248 @@
+"""A group of ranks: its connection, its collectives on Python objects, and its pending asynchronous calls."""
+
+from __future__ import annotations
+
+import collections
+import ctypes
+import json
+import os
+import pickle
+from array import array
+from collections.abc import Callable, Mapping, Sequence
+from ctypes import byref, c_char, c_char_p, c_int, c_int32, c_int64, c_void_p
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeVar, cast
+
+from .library import COMMUNICATION, ArgumentError, LockstepError, check, library
+
+T = TypeVar("T")
+G = TypeVar("G", bound="Group")
+I32, U8, HOST = 5, 7, -1  # include/lockstep/collectives.h
+LOCAL_CALLS = ("comm_check", "comm_stream")  # all other functions of a lockstep_comm are collective
+ROUND = "the wait for an asynchronous collective"  # the tag of the barrier that starts a round
+
+
+class Buffer(ctypes.Structure):
+    """A lockstep_buffer."""
+
+    _fields_ = [("data", c_void_p), ("count", c_int64), ("dtype", c_int32), ("gpu", c_int32)]
+
+
+class Place(NamedTuple):
+    """The position of a rank in its group and on its node."""
+
+    rank: int = 0
+    size: int = 1
+    local_rank: int = 0
+    local_size: int = 1  # 0: the local values are not known yet
+
+
+def setting_list(settings: Mapping[str, object]) -> ctypes.Array[c_char_p]:
+    texts = [f"{key}={value if isinstance(value, str) else json.dumps(value)}" for key, value in settings.items()]
+    return (c_char_p * (len(texts) + 1))(*(text.encode() for text in texts))
+
+
+def _bytes_of(data: Any) -> object:
+    return byref(Buffer(ctypes.addressof(data), ctypes.sizeof(data), U8, HOST))
+
+
+class Group:
+    """Ranks that communicate with each other: a lockstep_context and its lockstep_comm. One thread at a time."""
+
+    def __init__(self, place: Place, process: int) -> None:
+        """Only `process` may communicate. It is 0 in a spawned worker."""
+        self.place = place
+        self.process = process
+        self.context = c_void_p()
+        self.comm = c_void_p()
+        self.exchanges: list[Any] = []
+        self.requests = Requests(self)
+        self.groups: dict[int, Group | None] = {}  # subgroups that close with this one; None if this rank is outside
+        self.parent_ranks: list[int] | None = None  # of a subgroup
+        self.calls = 0  # collectives that this rank has begun, for hang reports
+        self.optimizers = 0
+        self.closed = False
+
+    @classmethod
+    def connect(cls: type[G], context: c_void_p, settings: Mapping[str, object]) -> G:
+        """Collective. Takes ownership of `context`."""
+        group = cls(Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)), os.getpid())
+        try:
+            check(library().lockstep_comm_create(context, setting_list(settings), byref(group.comm)))
+        except LockstepError:
+            library().lockstep_finalize(context)
+            raise
+        group.context = context
+        return group
+
+    def subgroup(self, ranks: Sequence[int], settings: Mapping[str, object]) -> Group:
+        """Collective over `ranks` only. They may be all ranks, for use by another thread."""
+        context = c_void_p()
+        check(library().lockstep_init_group(self.context, (c_int * len(ranks))(*ranks), len(ranks), byref(context)))
+        group = Group.connect(context, settings)
+        group.parent_ranks = list(ranks)
+        return group
+
+    def close(self) -> None:
+        """Collective, with no timeout."""
+        for exchange in self.exchanges:
+            exchange.wait_for_readers()
+        self.call("comm_free")
+        self.comm = c_void_p()
+        self.closed = True
+        for group in filter(None, self.groups.values()):  # all ranks have created them in the same order
+            group.close()
+        library().lockstep_finalize(self.context)
+        self.context = c_void_p()
+
+    @property
+    def active(self) -> bool:
+        return not self.closed and self.process == os.getpid()
+
+    @property
+    def defers(self) -> bool:
+        """Whether asynchronous collectives run later, matched by name, and not at once."""
+        return self.place.size > 1
+
+    @property
+    def alone(self) -> bool:
+        """Whether collectives bypass the library, and so take tensors on any device."""
+        return False
+
+    def require_active(self) -> None:
+        if self.closed:
+            raise LockstepError("the process set has been removed, or lockstep.shutdown() has been called")
+        if self.process != os.getpid():
+            kind = "forked" if self.process else "spawned"
+            raise LockstepError(f"a {kind} process cannot communicate", "call collectives outside DataLoader workers")
+
+    def call(self, function: str, *arguments: object) -> None:
+        while not self.attempt(function, *arguments):
+            self.requests.join_round(blocked=True)
+
+    def attempt(self, function: str, *arguments: object) -> bool:
+        """Returns False on all ranks if only some of them have started a round of asynchronous collectives."""
+        self.require_active()
+        if function not in LOCAL_CALLS:
+            self.calls += 1
+        try:
+            check(getattr(library(), "lockstep_" + function)(self.comm, *arguments))
+        except LockstepError as error:
+            if error.message.startswith("mismatched collectives") and ROUND in error.message:
+                return False
+            raise
+        return True
+
+    def index_of(self, root_rank: int) -> int:
+        """As in Horovod, the root of a broadcast is a rank of the job, also in a process set."""
+        if self.parent_ranks is None:
+            return root_rank
+        if root_rank not in self.parent_ranks:
+            hint = "root_rank is a value of rank(), not an index into the set"
+            raise ArgumentError(f"root rank {root_rank} is not in the process set {self.parent_ranks}", hint)
+        return self.parent_ranks.index(root_rank)
+
+    def gather_integers(self, value: int, tag: str) -> list[int]:
+        everyone = (c_int64 * self.visible_place().size)()
+        mine = c_int64(value)
+        self.call("allgather", _bytes_of(mine), everyone, tag.encode())
+        return list(everyone)
+
+    def allreduce_counts(self, counts: array[int], tag: str) -> None:
+        """Sums an array of type "i" in place."""
+        self.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag.encode())
+
+    def broadcast_object(self, obj: T, root: int = 0) -> T:
+        is_root = self.visible_place().rank == root
+        pickled = pickle.dumps(obj) if is_root else b""
+        data = (c_char * max(self.gather_integers(len(pickled), "broadcast_object")))()
+        data.raw = pickled
+        self.call("broadcast", _bytes_of(data), root, b"broadcast_object")
+        return obj if is_root else cast(T, pickle.loads(memoryview(data)))
+
+    def allgather_object(self, obj: T) -> list[T]:
+        pickled = pickle.dumps(obj)
+        block = c_char * max(self.gather_integers(len(pickled), "allgather_object"))
+        everyone = (block * self.visible_place().size)()
+        mine = block()
+        mine.raw = pickled
+        self.call("allgather", _bytes_of(mine), everyone, b"allgather_object")
+        return [pickle.loads(each) for each in everyone]
+
+    def visible_place(self) -> Place:
+        """What rank() and size() report."""
+        return self.place
+
+
+@dataclass(eq=False)
+class Request:
+    """One asynchronous call."""
+
+    key: str
+    work: Callable[[], Any] | None  # None once it is done
+    result: Any = None
+    error: LockstepError | None = None
+
+    def run(self) -> None:
+        work, self.work = self.work, None
+        assert work is not None
+        try:
+            self.result = work()
+        except LockstepError as error:
+            self.error = error  # for synchronize(), because this rank may be in an unrelated call
+            if error.status == COMMUNICATION:
+                raise
+
+
+class Requests:
+    """Matches the asynchronous calls of a group by name, so that its ranks may make them in different orders.
+
+    A request is only recorded until a rank waits for it. That rank then starts a round: the ranks exchange the names
+    of their requests, and run those that all of them have. A rank that is in another collective sees the round as a
+    mismatch, takes part in it, and repeats its call. So there is no thread, and no second communicator on a GPU.
+    """
+
+    def __init__(self, group: Group) -> None:
+        self.group = group
+        self.pending: dict[str, Request] = {}
+        self.unnamed: collections.Counter[str] = collections.Counter()  # by kind
+
+    def add(self, kind: str, name: str | None, work: Callable[[], Any]) -> Request:
+        """Requests without a name are matched by their order."""
+        self.group.require_active()
+        if name is None:
+            self.unnamed[kind] += 1
+        request = Request(f"{kind} number {self.unnamed[kind]}" if name is None else f"{kind} '{name}'", work)
+        if not self.group.defers:
+            self.group.call("barrier", (kind if name is None else request.key).encode())
+            request.result = work()
+            request.work = None
+        elif self.pending.setdefault(request.key, request) is not request:
+            raise ArgumentError(f"{request.key} is still pending", "synchronize it first, or use another name")
+        return request
+
+    def wait(self, request: Request) -> None:
+        while request.work is not None:
+            try:
+                self.start_round(blocked=True)
+            except LockstepError as error:
+                self.pending.pop(request.key, None)
+                request.work = None
+                request.error = error
+
+    def start_round(self, blocked: bool) -> None:
+        """`blocked`: this rank can add no request unless the round completes one."""
+        self.group.attempt("barrier", ROUND.encode())
+        self.join_round(blocked)
+
+    def join_round(self, blocked: bool) -> None:
+        offers = self.group.allgather_object((blocked, list(self.pending)))
+        common = set(self.pending).intersection(*(keys for _, keys in offers))
+        if not common and all(stuck for stuck, _ in offers):
+            rank, key = next((rank, keys[0]) for rank, (_, keys) in enumerate(offers) if keys)
+            other = next(rank for rank, (_, keys) in enumerate(offers) if key not in keys)
+            message = f"mismatched collectives: rank {rank} has called the asynchronous {key}, but rank {other} has not"
+            raise LockstepError(message, "all ranks must make the same calls with the same names")
+        for key in offers[0][1]:
+            if key in common:
+                self.pending.pop(key).run()
