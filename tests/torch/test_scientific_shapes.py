@@ -80,12 +80,18 @@ def test_a_forecast_does_not_use_the_statistics_of_another_tensor(lockstep, trai
     train("input: y, target: y, lead: 1, estimate_statistics: true")
 
 
-def test_evaluation_ignores_the_statistics_of_its_own_file(train):
-    for name in ("a.h5", "b.h5"):
+def test_evaluation_ignores_the_statistics_of_its_own_file(train, tmp_path):
+    for name in ("a.h5", "b.h5", "plain.h5"):
         write(name, x=noise(4, 1, 4, 4), y=noise(4, 1, 4, 4))
     with h5py.File("b.h5", "r+") as file:
         file.attrs.update(mean=5.0, deviation=2.0, mean_of="y")
-    train("estimate_statistics: true", "--set", "eval.files=[b.h5]")
+
+    def loss_on(name):
+        train("estimate_statistics: true", "--set", f"eval.files=[{name}]")
+        run = (tmp_path / "run").rename(tmp_path / f"run-{name}")
+        return json.loads((run / "summary.json").read_text())["eval"]["loss"]
+
+    assert loss_on("b.h5") == loss_on("plain.h5")
 
 
 @pytest.mark.parametrize("data", ["sample_axes: 0", "series: continuous", "sample_axes: 0, stage_in: ."])
