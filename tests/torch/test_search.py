@@ -99,6 +99,14 @@ def test_all_parts_of_a_concatenation_are_searched(parts):
     assert generators(dataset) == [f"dataset.datasets.{i}.rng" for i in range(parts)]
 
 
+@pytest.mark.parametrize("parts, objects", [(5000, 50), (25_000, 0)])
+def test_the_first_parts_are_searched_completely_before_a_limit_is_reached(parts, objects):
+    def part():
+        return types.SimpleNamespace(transforms=[*(object() for _ in range(objects)), [[random.Random(0)]]])
+
+    assert f"dataset.0.transforms.{objects}.0.0" in generators([part() for _ in range(parts)])
+
+
 def test_long_containers_and_deques_do_not_renumber_other_generators():
     dataset = {"long": [Part()] * 300, "deque": collections.deque([random.Random()]), "deep": [[[Part()]]]}
     assert generators(dataset) == ["dataset.deep.0.0.0.rng", "dataset.long.0.rng", "dataset.deque.0"]

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
+from .torch_private import own_modules
 from .user_code import is_users_code
 
 MOST_OBJECTS = 100_000  # bounds the time of a search
@@ -137,8 +138,7 @@ class Search:
         """Yields each object of these types once, but a number once per place. Paths start with the keys of `roots`."""
         seen = {id(each): each for each in skip}
         pending: collections.deque[Find] = collections.deque()
-        postponed: collections.deque[Find] = collections.deque()
-        late_entries = 0
+        postponed: list[tuple[Find, int]] = []  # long containers and deques, with their sizes
 
         def visit(references: Iterable[Reference], parent: Find | None, late: bool) -> Iterator[Find]:
             for reference in list(references):
@@ -151,24 +151,30 @@ class Search:
                 if issubclass(type(value), kinds):
                     yield Find(*reference, parent, late)
 
-        yield from visit(((name, root, None, None) for name, root in roots.items()), None, late=False)
-        while (pending or postponed) and len(seen) < MOST_OBJECTS:
-            if pending:
+        def descend() -> Iterator[Find]:
+            while pending and len(seen) < MOST_OBJECTS:
                 find = pending.popleft()
                 base = _container_type(find.value)
                 size = base.__len__(find.value) if base else 0
-                is_late = size > LONG or (size > 0 and base is collections.deque)
-                if is_late:
-                    postponed.append(find)
-                if self.libraries and issubclass(type(find.value), kinds):
-                    continue
-                yield from visit(self._references(find.value, with_entries=size > 0 and not is_late), find, find.late)
-            else:
-                find = postponed.popleft()
-                size = _container_type(find.value).__len__(find.value)
-                if late_entries + size <= MOST_LATE_ENTRIES and not _holds_samples(find.value):
-                    late_entries += size
-                    yield from visit(_entries(find.value), find, late=True)
+                with_entries = 0 < size <= LONG and base is not collections.deque
+                if size and not with_entries:
+                    postponed.append((find, size))
+                elif size and find.late and base is list:  # thousands of short lists of samples would end the search
+                    with_entries = not _holds_samples(find.value)
+                if not (self.libraries and issubclass(type(find.value), kinds)):
+                    yield from visit(self._references(find.value, with_entries), find, find.late)
+
+        yield from visit(((name, root, None, None) for name, root in roots.items()), None, late=False)
+        yield from descend()
+        remaining = MOST_LATE_ENTRIES
+        for find, size in postponed:  # it grows meanwhile
+            if not _holds_samples(find.value):
+                count = size if size <= remaining else min(LONG, remaining)
+                remaining -= count
+                # One entry at a time, so that the first ones are searched completely before a limit is reached.
+                for entry in list(itertools.islice(_entries(find.value), count)):
+                    yield from visit([entry], find, late=True)
+                    yield from descend()
 
     def numbers(self, roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> list[Find]:
         """The ints and floats that can be replaced, with distinct paths, grouped by the member of a root above them."""
@@ -217,7 +223,7 @@ class Search:
             if self.libraries or issubclass(kind, NAMESPACES) or self._is_users(kind.__module__):
                 yield from _attributes(value)
             elif issubclass(kind, nn.Module):
-                yield from ((name, child, None, None) for name, child in nn.Module.named_children(value))
+                yield from ((name, child, None, None) for name, child in own_modules(value).items())
 
     def _used_by(self, function: types.FunctionType) -> Iterator[Reference]:
         code = function.__code__
