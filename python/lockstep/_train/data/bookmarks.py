@@ -12,27 +12,33 @@ import time
 from pathlib import Path
 from typing import Any
 
+from ..._base.swallowed import swallowed
 from ..recipe.script import replacing
 from .cursor import Cursor
 from .samples import content_digest
 
-SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S = 1.0, 60.0  # it doubles after each bookmark
+SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S = 1.0, 60.0  # the interval doubles after each bookmark
 KEPT = 16  # files per stream
 
 
 class Bookmarks:
+    """Reads the blocks of one stream. A bookmark is its state before a block, with a digest of that block."""
+
     def __init__(self, cursor: Cursor, name: str) -> None:
-        self.cursor, self.name = cursor, name
-        self.interval_s, self.saved_at = SHORTEST_INTERVAL_S, time.monotonic()
+        self.cursor = cursor
+        self.name = name
+        self.interval_s = SHORTEST_INTERVAL_S
+        self.due_at = time.monotonic() + self.interval_s
 
     def block(self, number: int, size: int, wraps: bool, wanted: range, run: str) -> list[Any]:
         """As Cursor.block(). The state lacks the samples with which `wraps` would complete an epoch."""
-        cursor, directory = self.cursor, Path(run, "streams", f"{self.name}-{size}")
+        cursor = self.cursor
+        directory = Path(run, "streams", f"{self.name}-{size}")
         if not run or wraps:
             return cursor.block(number, size, wraps, wanted)
         if number != cursor.blocks:
             self._jump(directory, number, size)
-        due = time.monotonic() > self.saved_at + self.interval_s and number == cursor.blocks > 0 and not cursor.ahead
+        due = time.monotonic() > self.due_at and number == cursor.blocks > 0 and not cursor.ahead
         state = self._state() if due else None
         items = cursor.block(number, size, wraps, wanted)
         if state and (digest := content_digest(items)):
@@ -42,14 +48,13 @@ class Bookmarks:
 
     def _state(self) -> bytes | None:
         cursor = self.cursor
-        self.interval_s, self.saved_at = min(2 * self.interval_s, LONGEST_INTERVAL_S), time.monotonic()
-        if not hasattr(cursor.iterable, "load_state_dict"):
-            return None
-        try:
+        self.interval_s = min(2 * self.interval_s, LONGEST_INTERVAL_S)
+        self.due_at = time.monotonic() + self.interval_s
+        if hasattr(cursor.iterable, "load_state_dict"):
             random = cursor.random.states, cursor.random.entropy.drawn
-            return pickle.dumps((cursor.iterable.state_dict(), cursor.epoch, cursor.offset, random))
-        except Exception:  # replay needs no state
-            return None
+            with swallowed(pickle.PicklingError, TypeError, AttributeError):  # replay needs no state
+                return pickle.dumps((cursor.iterable.state_dict(), cursor.epoch, cursor.offset, random))
+        return None
 
     def _jump(self, directory: Path, number: int, size: int) -> None:
         """Moves the cursor past the latest bookmark before the block `number`, if that is a shortcut."""
@@ -57,7 +62,7 @@ class Bookmarks:
         start = cursor.blocks if cursor.blocks < number else 0
         if not (useful := [each for each in numbers_in(directory) if start < each < number]):
             return
-        with contextlib.suppress(Exception):
+        with swallowed(OSError, EOFError, pickle.UnpicklingError):
             state, wanted, digest = pickle.loads((directory / str(useful[-1])).read_bytes())
             own, epoch, offset, (states, drawn) = pickle.loads(state)
             cursor.rewind()

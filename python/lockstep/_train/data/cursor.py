@@ -11,12 +11,13 @@ import contextlib
 import copy
 import itertools
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error
-from ..seeds import derive
-from .generators import RandomStates, find_generators, preserving, set_state, state_of
+from ..seeds import derive, seed_host
+from .generators import MOST_GENERATORS, RandomStates, find_generators, preserving, state_of
 
 
 def set_epoch(iterable: Any, epoch: int) -> None:
@@ -24,10 +25,11 @@ def set_epoch(iterable: Any, epoch: int) -> None:
     if callable(method := getattr(iterable, "set_epoch", None)):
         method(epoch)
     attributes = getattr(iterable, "__dict__", {})
-    members = attributes.get("datasets")
-    for inner in [attributes.get("sampler"), *(members if isinstance(members, (list, tuple)) else ())]:
-        if inner is not None:
-            set_epoch(inner, epoch)
+    if (sampler := attributes.get("sampler")) is not None:
+        set_epoch(sampler, epoch)
+    if isinstance(members := attributes.get("datasets"), (list, tuple)):
+        for member in members:
+            set_epoch(member, epoch)
 
 
 def length_of(iterable: Any) -> int | None:
@@ -40,28 +42,36 @@ def length_of(iterable: Any) -> int | None:
 class Origin:
     """Creates an iterable, the same each time. `function` is the user's, which may use generators in globals."""
 
-    def __init__(self, create: Callable[[], Any], function: Any) -> None:
-        self.create, self.function = create, function
-        self.shared = find_generators(function)
+    def __init__(self, create: Callable[[], Any], function: Any, home: Path) -> None:
+        self.create = create
+        self.function = function
+        self.home = home
+        self.shared = self._generators(None)
         self.initial = list(map(state_of, self.shared))
 
+    def _generators(self, iterable: Any) -> list[Any]:
+        finds = find_generators(self.home, iterable=iterable, function=self.function)
+        return [each.value for each in finds if not each.late or len(finds) <= MOST_GENERATORS]
+
     def again(self, seed: int) -> tuple[Any, RandomStates]:
-        with preserving(self.shared):
-            for generator, state in zip(self.shared, self.initial):
-                set_state(generator, state)
+        with preserving(self.shared, self.initial):
             iterable = self.create()
             return iterable, self.states_for(iterable, seed)
 
     def states_for(self, iterable: Any, seed: int) -> RandomStates:
-        return RandomStates(find_generators(iterable, self.function), seed)
+        return RandomStates(self._generators(iterable), seed)
 
 
 class Cursor:
-    """`iterable` is an unused result of `origin`, or None to create one when it is needed."""
+    """A position in a sampler or a stream, which moves back by creating the iterable again."""
 
     def __init__(self, name: str, origin: Origin, seed: int, iterable: Any = None) -> None:
-        self.name, self.origin, self.seed = name, origin, seed
-        self.iterable, self.hint_if_empty = iterable, "check its path"
+        """`iterable` is an unused result of `origin`, or None to create one when it is needed."""
+        self.name = name
+        self.origin = origin
+        self.seed = seed
+        self.iterable = iterable
+        self.hint_if_empty = "check its path"
         if iterable is not None:
             self.random = origin.states_for(iterable, seed)
         self._reset()
@@ -97,9 +107,12 @@ class Cursor:
 
     def begin(self, epoch: int) -> None:
         """Call it, like items(), inside reading()."""
-        self.random.seed_globals(derive(self.seed, epoch))
+        seed = derive(self.seed, epoch)
+        seed_host(seed)
+        self.random.entropy.restart(seed)
         set_epoch(self.iterable, epoch)
-        self.epoch, self.offset, self.first_block = epoch, 0, []
+        self.epoch, self.offset = epoch, 0
+        self.first_block = []
         self.ahead.clear()
         self.iterator = iter(self.iterable)
 
@@ -135,7 +148,8 @@ class Cursor:
 
     def block(self, number: int, size: int, wraps: bool, wanted: range) -> list[Any]:
         """Its items at the offsets `wanted`. The others are discarded at once, because they may fill much memory."""
-        if number < self.blocks - bool(self.failure):
+        failed_here = self.failure and number == self.blocks - 1
+        if number < self.blocks and not failed_here:
             self.rewind()
         with self.reading():
             while self.blocks < number:
@@ -146,7 +160,8 @@ class Cursor:
         """The last items of an epoch are dropped or, with `wraps`, completed with its first ones."""
         self.blocks += 1
         for renewed in False, False, True:
-            start, kept = self.offset, []
+            start = self.offset
+            kept = []
             for offset, item in enumerate(self.items(size)):
                 if wraps and start == 0:
                     self.first_block.append(copy.deepcopy(item))
@@ -162,8 +177,7 @@ class Cursor:
                 break
             if self.offset == 0:  # it wraps an iterator that the previous epoch has used up
                 self.iterable = self.origin.create()
-            self.begin(self.epoch + (self.offset > 0))
+            self.begin(self.epoch + 1 if self.offset else self.epoch)
         hint = "lower the batch size, or set data.tail to wrap" if count else self.hint_if_empty
-        raise LockstepError(
-            f"{self.name} has {count} samples in epoch {self.epoch}, but a step takes {size}", hint, DATA
-        )
+        message = f"{self.name} has {count} samples in epoch {self.epoch}, but a step takes {size}"
+        raise LockstepError(message, hint, DATA)

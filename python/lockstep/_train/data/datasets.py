@@ -18,9 +18,9 @@ from ..._base.messages import as_error, listing, note, warn
 from ..._base.nested import same
 from ..recipe.script import Script
 from ..seeds import derive
-from .cursor import Cursor, Origin
+from .cursor import Cursor
 from .evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
-from .samplers import Order, defines_sampler, file_sampler
+from .samplers import Order
 from .samples import arrays_in, class_names, content_digest, count_classes, digest
 from .split import Split, evenly
 from .split import whole as whole
@@ -61,8 +61,12 @@ class Datasets:
 
     def __init__(self, script: Script, settings: DataSettings, needs_training: bool, recorded: dict[str, Any]) -> None:
         """Opens nothing. `recorded` are the facts of the run that is resumed or evaluated."""
-        self.script, self.settings, self.needs_training, self.recorded = script, settings, needs_training, recorded
-        self.code, self.sharded = script.digest, defines_stream(script)
+        self.script = script
+        self.settings = settings
+        self.needs_training = needs_training
+        self.recorded = recorded
+        self.code = script.digest
+        self.sharded = defines_stream(script)
         self.grid: tuple[int, ...] = tuple(recorded.get("grid") or (1, 1))
         self.opened: dict[str, Split | LockstepError | None] = {}
         self.used: dict[bool, Split] = {}
@@ -73,10 +77,6 @@ class Datasets:
     @property
     def splits(self) -> dict[bool, Any]:
         return {training: split.dataset for training, split in self.used.items()}
-
-    @property
-    def names(self) -> dict[bool, str]:
-        return {training: split.name for training, split in self.used.items()}
 
     def _create(self, name: str, training: bool) -> Split | None:
         calls: list[tuple[Any, ...]] = [("dataset", name)] if self.script.defines("dataset") else []
@@ -97,13 +97,13 @@ class Datasets:
 
     def open(self, name: str) -> Any:
         """A new instance of any split, or None."""
-        split = self._create(name, False)
+        split = self._create(name, training=False)
         return None if split is None else split.dataset
 
     def _candidate(self, name: str) -> Split | None:
         if name not in self.opened:
             try:
-                self.opened[name] = self._create(name, False)
+                self.opened[name] = self._create(name, training=False)
             except LockstepError as error:
                 self.opened[name] = error
         if isinstance(result := self.opened[name], LockstepError):
@@ -116,7 +116,7 @@ class Datasets:
             return
         self.opened[""] = None
         with contextlib.nullcontext() if self.needs_training else contextlib.suppress(LockstepError):
-            if (split := self._create(name := self.settings.train_split, True)) is None:
+            if (split := self._create(name := self.settings.train_split, training=True)) is None:
                 message = f"{'stream' if self.sharded else 'dataset'}('{name}') returned None"
                 raise LockstepError(message, "return a dataset, or set data.split", DATA)
             self.used[True] = split
@@ -164,14 +164,15 @@ class Datasets:
             facts["stream"] = self._measure_stream(choice)
         for split in self.used.values():
             with contextlib.suppress(LockstepError):
-                if split.generators and split.derives_seeds(split.spread(4)):
+                if split.derives_seeds():
                     facts["own_seeds"].append(split.name)
         self.follow(facts)
         return facts
 
     def _measure_stream(self, choice: Choice) -> dict[str, Any]:
         """How many samples of an evaluation stream are used. Counting reads them, so a restart reuses the result."""
-        split, wanted = self.used[False], self.settings.eval_samples
+        split = self.used[False]
+        wanted = self.settings.eval_samples
         if self.settings.eval_split == "none":
             return {"samples": len(split.spread(self.settings.batch)), "cut": False}
         if split.dataset.length:
@@ -183,15 +184,13 @@ class Datasets:
             return dict(earlier)
         with self.script.setting_up():
             counted = split.dataset.count(limit + 1)
-        return {
-            "samples": counted if counted <= limit else wanted or ENDLESS_SAMPLES,
-            "cut": counted > limit,
-            "key": key,
-        }
+        samples = counted if counted <= limit else wanted or ENDLESS_SAMPLES
+        return {"samples": samples, "cut": counted > limit, "key": key}
 
     def follow(self, facts: dict[str, Any]) -> None:
         """Opens the splits that the facts name, unless they are open. Reads no sample."""
-        self.grid, choice = tuple(facts["grid"] or (1, 1)), Choice(*facts["choice"])
+        self.grid = tuple(facts["grid"] or (1, 1))
+        choice = Choice(*facts["choice"])
         self._open_training()
         self._open_passed_over(choice)
         if False not in self.used:
@@ -205,11 +204,13 @@ class Datasets:
         if facts["stream"]:
             self.used[False].dataset.size = facts["stream"]["samples"]
         for split in self.used.values():
-            split.generators = [] if split.name in facts["own_seeds"] else split.generators
+            if split.name in facts["own_seeds"]:
+                split.generators.enabled = False
         loader_collate[self.script] = self.used[self.needs_training].collate
         if self.needs_training and self.used[True].streamed:
-            key = digest([self.code, self.script.task.seed, repr(self.script.task.args), self.names[True], self.grid])
-            self.lanes = Lanes(self.grid[0], self.grid[1], self._cursor_for, self.settings.wraps, key)
+            task = self.script.task
+            key = digest([self.code, task.seed, repr(task.args), self.used[True].name, self.grid])
+            self.lanes = Lanes(self.grid[0], self.grid[1], self._cursor_for, wraps=self.settings.wraps, key=key)
 
     def _cursor_for(self, index: int) -> Cursor:
         first = self.used[True]
@@ -227,17 +228,19 @@ class Datasets:
 
     def fill_task(self) -> str:
         """Reads samples. Returns a digest of the start of a sampler or stream, which must be equal on all ranks."""
-        task, split = self.script.task, self.used[True]
+        task = self.script.task
+        split = self.used[True]
         if self.script.record.get("classes") != 0:  # model() of a run that began without them must not change
-            task.class_names, task.classes = class_names(whole(split.dataset)), count_classes(whole(split.dataset))
-        self.order = self._open_order(split)
+            task.class_names = class_names(whole(split.dataset))
+            task.classes = count_classes(whole(split.dataset))
+        self.order = split.open_order(self.settings.wraps)
         indices = self.order.first_indices()[:4] if self.order else range(min(4, len(split.dataset)))
         samples = split.inspect(indices)
         self.repeatable = all(map(same, arrays_in(samples), arrays_in(split.inspect(indices))))
         if not self.repeatable:
             note(
                 "resume will not be exact, and ranks and workers may draw the same numbers: the dataset has state that "
-                "Lockstep cannot reset; use the generators of torch, NumPy or random, and create them in __init__"
+                f"Lockstep cannot reset; {split.generators.remedy()}"
             )
         self.script.bare_samples = hasattr(samples[0], "shape")
         parts = samples[0] if isinstance(samples[0], (tuple, list)) else samples[:1]
@@ -245,23 +248,6 @@ class Datasets:
         if self.order:
             return content_digest(self.order.first_indices())
         return content_digest(samples) if split.streamed else ""
-
-    def _open_order(self, split: Split) -> Order | None:
-        script, own = self.script, defines_sampler(self.script)
-        if split.streamed:
-            if own:
-                raise LockstepError(f"sampler() cannot order {split.title}, which is iterable", "remove sampler()")
-            return None
-        if own:
-            origin = Origin(lambda: file_sampler(script, split.dataset), script.module.sampler)
-            sampler = origin.create()
-        elif split.loader is not None:
-            origin = Origin(lambda: Split(script, split.call, True).loader.batch_sampler, script.module.dataset)
-            sampler = split.loader.batch_sampler
-        if not (own or split.loader is not None) or sampler is None:
-            return None
-        with script.setting_up():
-            return Order(origin, sampler, len(split.dataset), script.task.seed, self.settings.wraps)
 
     def check_classes(self) -> None:
         """ImageFolder numbers the directories that it finds, so a missing one shifts all later labels."""
@@ -284,24 +270,21 @@ class Datasets:
             return split.inspect([drawn[i] for i in evenly(len(drawn), count)])
         return split.inspect(split.spread(count if training else min(count, len(split.dataset))), training)
 
-    def samples(self, request: Request) -> list[Any]:
-        return list(self.used[request.training].fetch(request.indices, *request[:3]))
-
     def read(self, request: Request | StreamRequest) -> Any:
         if isinstance(request, StreamRequest):
             assert self.lanes
-            split, samples = self.used[True], self.lanes.samples(request)
-            split.seed(derive(self.script.task.seed, "sample", True, request.position))
+            samples = self.lanes.samples(request)
+            split = self.used[True]
+            split.generators.seed(derive(self.script.task.seed, "sample", True, request.position))
         else:
             split = self.used[request.training]
-            samples = split.fetch(request.indices, *request[:3], collated=split.collate is not None)
+            samples = split.fetch(**request._asdict(), collated=split.collate is not None)
         return collate_with(split.collate, samples)
 
 
 def collate(script: Script, samples: list[Any]) -> Any:
-    return collate_with(
-        loader_collate.get(script) or (script.module.collate if script.defines("collate") else None), samples
-    )
+    own = script.module.collate if script.defines("collate") else None
+    return collate_with(loader_collate.get(script) or own, samples)
 
 
 def collate_with(function: Any, samples: list[Any]) -> Any:

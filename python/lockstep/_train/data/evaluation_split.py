@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import NamedTuple
 
 from ..._base.library import DATA, LockstepError
-from .samples import arrays_in, digest, is_placeholder, label_of, read_same_files, uniform_value
+from .samples import arrays_in, digest, label_of, read_same_files, uniform_value
 from .split import Split
 
 NAMES = ("test", "validation", "val", "valid")
@@ -15,6 +16,8 @@ TRAINING_DATA, HIDDEN, SUSPECT = "is the training data", "has hidden labels", "s
 
 
 class Choice(NamedTuple):
+    """The evaluation split. data.json stores these fields in this order."""
+
     name: str  # empty: the training split stands in
     flaw: str = ""
     remark: str = ""  # for the log
@@ -31,7 +34,8 @@ def is_training_data(split: Split, training: Split) -> bool:
         return False
     elif read_same_files(split.dataset, training.dataset):
         return True
-    indices, inputs = split.spread(COMPARED // 2), set()
+    indices = split.spread(COMPARED // 2)
+    inputs = set()
     for index in indices:  # each with the same seed, so that augmentation does not hide it
         ours, theirs = (each.inspect([index]) for each in (split, training))
         if not digest(ours) or digest(ours) != digest(theirs):
@@ -49,26 +53,23 @@ def label_flaw(split: Split, training: Split) -> str:
     values = (uniform_value(label_of(split.inspect([index])[0])) for index in indices)
     if (value := next(values)) is None or any(other != value for other in values):
         return ""
-    placeholder, trained = is_placeholder(value), []
+    placeholder = value in ("missing", "nan") or value.startswith("-")
+    trained = []
     for index in training.spread(COMPARED):
         trained.append(uniform_value(label_of(training.inspect([index])[0])))
         if placeholder and trained[-1] == value:
             return ""
     if placeholder:
         return SUSPECT if value == "missing" else HIDDEN  # the file's loss() may need no labels
-    # A stream may be sorted by class.
-    return (
-        SUSPECT if len(indices) == COMPARED and not split.streamed and 2 * trained.count(value) <= len(trained) else ""
-    )
+    conclusive = len(indices) == COMPARED and not split.streamed  # a stream may be sorted by class
+    return SUSPECT if conclusive and 2 * trained.count(value) <= len(trained) else ""
 
 
 def flaw_of(split: Split, training: Split | None) -> str:
-    try:
-        if training is None:
-            return ""
-        return TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
-    except LockstepError:  # it recurs when the sample is needed
-        return ""
+    with contextlib.suppress(LockstepError):  # it recurs when the sample is needed
+        if training is not None:
+            return TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
+    return ""
 
 
 def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split | None, str]:
@@ -97,18 +98,17 @@ def choose(open_split: Callable[[str], Split | None], training: Split | None, ke
         return Choice("", remark="dataset() has no evaluation split: evaluating on the training data")
     flaws = {first.name: flaw_of(first, training)}
     if not flaws[first.name]:
-        return Choice(
-            first.name, "", "" if first.name == NAMES[0] else f"evaluating on the split '{first.name}': {reason}"
-        )
-    for name in () if keep_first else NAMES[NAMES.index(first.name) + 1 :]:
-        try:
+        remark = "" if first.name == NAMES[0] else f"evaluating on the split '{first.name}': {reason}"
+        return Choice(first.name, remark=remark)
+    alternatives = () if keep_first else NAMES[NAMES.index(first.name) + 1 :]
+    for name in alternatives:
+        with contextlib.suppress(LockstepError):
             if split := open_split(name):
                 flaws[name] = flaw_of(split, training)
-        except LockstepError:
-            continue
-        if split and not flaws[name]:
+        if flaws.get(name) == "":
             remark = f"evaluating on the split '{name}': '{first.name}' {flaws[first.name]}"
-            return Choice(name, "", remark, tuple(each for each, flaw in flaws.items() if flaw in (HIDDEN, SUSPECT)))
+            passed_over = tuple(each for each, flaw in flaws.items() if flaw in (HIDDEN, SUSPECT))
+            return Choice(name, remark=remark, passed_over=passed_over)
     remedy = "set eval.split to a held-out split, or to none"
     usable = [name for flaw in (SUSPECT, TRAINING_DATA) for name in flaws if keep_first or flaws[name] == flaw]
     if not usable:

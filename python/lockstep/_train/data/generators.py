@@ -1,26 +1,24 @@
-"""The random number generators that datasets, transforms and samplers own."""
+"""The random number generators that the user's objects own: how to find, save, restore and reseed them."""
 
 from __future__ import annotations
 
-import collections
+import bisect
 import contextlib
-import functools
-import itertools
 import random
 import sys
-import sysconfig
-import types
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import torch
+from torch.utils.data import ConcatDataset
 
+from ..._base.patching import replaced
+from ..._base.search import Find, Search
 from ..seeds import derive, seed_host
+from .samples import digest
 
-SEARCH_LIMIT = 100_000  # objects, which bounds the search to a fraction of a second
-LONG = 256  # entries; a longer container holds samples rather than transforms
-LIBRARIES = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
-LEAVES = (str, bytes, int, float, type(None), torch.Tensor, types.ModuleType)
+MOST_GENERATORS = 256  # reseeding more for each sample, or saving them in each step, would take too long
 
 
 def numpy_random() -> Any:
@@ -32,68 +30,12 @@ def global_generators() -> list[Any]:
     return [torch.default_generator, vars(random)["_inst"], *([numpy.mtrand._rand] if numpy else [])]
 
 
-def names_in(code: types.CodeType) -> list[str]:
-    nested = [each for each in code.co_consts if isinstance(each, types.CodeType)]
-    return [*code.co_names, *itertools.chain.from_iterable(map(names_in, nested))]
-
-
-def used_by(function: types.FunctionType) -> Iterator[Any]:
-    """Its closure, and for the user's code also the globals and module attributes that it names."""
-    for cell in function.__closure__ or ():
-        with contextlib.suppress(ValueError):  # not assigned yet
-            yield cell.cell_contents
-    yield from function.__defaults__ or ()
-    file = function.__code__.co_filename
-    if file.startswith(LIBRARIES) or "site-packages" in file:
-        return
-    names = names_in(function.__code__)
-    for value in map(function.__globals__.get, names):
-        yield from map(vars(value).get, names) if isinstance(value, types.ModuleType) else [value]
-
-
-def references(item: Any) -> list[Any]:
-    """Reads no properties, so no code of the user runs."""
-    kind = type(item)
-    if kind is types.FunctionType:
-        return list(used_by(item))
-    if kind in (types.MethodType, types.BuiltinMethodType):
-        return [item.__self__, getattr(item, "__func__", None)]
-    if kind in (staticmethod, classmethod, property):
-        return [item.fget if kind is property else item.__func__]
-    if issubclass(kind, type):
-        return [*item.__bases__, *(value for name, value in vars(item).items() if name != "__init__")]
-    found: list[Any] = [kind]
-    if issubclass(kind, functools.partial):
-        found += [item.func, item.args, item.keywords]
-    elif base := next((each for each in (dict, list, tuple) if issubclass(kind, each)), None):
-        entries = dict.values(item) if base is dict else base.__iter__(item)
-        found += itertools.islice(entries, LONG) if base.__len__(item) <= LONG else []
-    with contextlib.suppress(AttributeError):
-        found += object.__getattribute__(item, "__dict__").values()
-    for slot in itertools.chain.from_iterable(
-        vars(each).values() for each in kind.__mro__ if "__slots__" in vars(each)
-    ):
-        with contextlib.suppress(AttributeError):
-            found += [slot.__get__(item)] if isinstance(slot, types.MemberDescriptorType) else []
-    return found
-
-
-def find_generators(*roots: Any) -> list[Any]:
-    """All that the roots can reach, except the global ones, in an order that is the same in every process."""
+def find_generators(home: Path, *, libraries: bool = True, **roots: Any) -> list[Find]:
+    """All except the global ones, in an order that is the same in every process. The arguments are those of Search."""
     numpy = numpy_random()
     kinds = (torch.Generator, random.Random, *((numpy.Generator, numpy.RandomState) if numpy else ()))
-    seen = {id(each): each for each in global_generators()}
-    found, pending = [], collections.deque(roots)
-    while pending and len(seen) < SEARCH_LIMIT:
-        item = pending.popleft()
-        if issubclass(type(item), LEAVES) or id(item) in seen:
-            continue
-        seen[id(item)] = item
-        if not issubclass(type(item), kinds):
-            pending += references(item)
-        elif not isinstance(item, random.SystemRandom):
-            found.append(item)
-    return found
+    finds = Search(str(home), libraries=libraries).find(kinds, roots, skip=global_generators())
+    return [each for each in finds if not isinstance(each.value, random.SystemRandom)]
 
 
 def state_of(generator: Any) -> Any:
@@ -113,6 +55,11 @@ def set_state(generator: Any, state: Any) -> None:
         generator.set_state(state)
 
 
+def state_digest(generators: list[Any]) -> str:
+    """Changes when one of them draws a number."""
+    return digest(list(map(state_of, generators)))
+
+
 def reseed(generator: Any, seed: int) -> None:
     if isinstance(generator, torch.Generator):
         generator.manual_seed(seed)
@@ -127,26 +74,34 @@ def reseed(generator: Any, seed: int) -> None:
 
 
 @contextlib.contextmanager
-def preserving(generators: list[Any]) -> Iterator[None]:
-    states = list(map(state_of, generators))
+def preserving(generators: list[Any], states: list[Any] | None = None) -> Iterator[None]:
+    """Gives them `states`, if any, and restores their current ones afterwards."""
+    before = list(map(state_of, generators))
     try:
+        for generator, state in zip(generators, states or []):
+            set_state(generator, state)
         yield
     finally:
-        for generator, state in zip(generators, states):
+        for generator, state in zip(generators, before):
             set_state(generator, state)
 
 
 class Entropy:
-    """While it is entered, generators that are created without a seed get theirs from it instead of from the system."""
+    """While it is active, generators that are created without a seed get theirs from it instead of from the system."""
 
     def __init__(self, seed: int) -> None:
-        self.seed, self.drawn = seed, 0
+        self.restart(seed)
+
+    def restart(self, seed: int) -> None:
+        self.seed = seed
+        self.drawn = 0
 
     def draw(self, _bits: int = 0) -> int:
         self.drawn += 1
         return derive(self.seed, "entropy", self.drawn)
 
-    def __enter__(self) -> Entropy:
+    @contextlib.contextmanager
+    def active(self) -> Iterator[None]:
         original = random.Random.seed
 
         def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
@@ -155,35 +110,100 @@ class Entropy:
             unseeded = a is None and not (creator and creator.f_globals.get("__name__") == "tempfile")
             original(generator, self.draw() if unseeded else a, version)
 
-        patches: list[tuple[Any, str, Any]] = [(random.Random, "seed", seed)]
-        if hasattr(module := getattr(numpy_random(), "bit_generator", None), "randbits"):
-            patches.append((module, "randbits", self.draw))
-        self.originals = [(owner, name, getattr(owner, name)) for owner, name, _ in patches]
-        for patch in patches:
-            setattr(*patch)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for original in self.originals:
-            setattr(*original)
+        with replaced(random.Random, "seed", seed), contextlib.ExitStack() as stack:
+            if hasattr(module := getattr(numpy_random(), "bit_generator", None), "randbits"):
+                stack.enter_context(replaced(module, "randbits", self.draw))
+            yield
 
 
 class RandomStates:
     """The states that an iterator sees of the global generators and of `owned`, whoever else uses those meanwhile."""
 
     def __init__(self, owned: list[Any], seed: int) -> None:
-        self.generators, self.entropy = [*global_generators(), *owned], Entropy(seed)
+        self.generators = [*global_generators(), *owned]
         self.states = list(map(state_of, self.generators))
-
-    def seed_globals(self, seed: int) -> None:
-        """Call it inside active()."""
-        seed_host(seed)
-        self.entropy.seed, self.entropy.drawn = seed, 0
+        self.entropy = Entropy(seed)
 
     @contextlib.contextmanager
     def active(self) -> Iterator[None]:
-        with preserving(self.generators), self.entropy:
-            for generator, state in zip(self.generators, self.states):
-                set_state(generator, state)
+        with preserving(self.generators, self.states), self.entropy.active():
             yield
             self.states = list(map(state_of, self.generators))
+
+
+class SampleGenerators:
+    """The generators that are reseeded for each sample: the global ones, and those that the roots own.
+
+    The parts of a ConcatDataset may own too many. Those of a part are then reseeded when a sample is read from it.
+    """
+
+    def __init__(self, home: Path, **roots: Any) -> None:
+        self.home = home
+        self.enabled = True  # False: only the global ones are reseeded
+        self.in_part = ""  # the path of a generator that is reseeded with its part
+        self.left_out = ""  # the path of a generator that is never reseeded, because there are too many
+        self.common = self._select(find_generators(home, **roots))
+        self.of_part: dict[int, list[Any]] = {}  # by the id of a part that has been read
+        self._seed = 0
+        self._reseeded: set[int] = set()  # ids, for the current sample
+        self._undo: contextlib.ExitStack | None = None
+
+    def _select(self, finds: list[Find]) -> list[Any]:
+        """A generator's seed derives from its position in the result, so late finds must come last."""
+        selected = [each for each in finds if not each.late]
+        if len(selected) > MOST_GENERATORS:
+            selected = []
+        outside = []
+        for find in finds[len(selected) :]:
+            if any(issubclass(type(each.value), ConcatDataset) for each in find.route()):
+                self.in_part = self.in_part or find.path
+            else:
+                outside.append(find)
+        if len(selected) + len(outside) <= MOST_GENERATORS:
+            selected += outside
+        else:
+            self.left_out = outside[-1].path
+        return [each.value for each in selected]
+
+    def remedy(self) -> str:
+        """For a dataset whose samples are not repeatable."""
+        if self.left_out:
+            return f"it has more than {MOST_GENERATORS} generators, such as '{self.left_out}': use fewer"
+        if self.in_part and not self.of_part:
+            return f"'{self.in_part}' is reseeded only if its part is read through ConcatDataset.__getitem__"
+        return "use the generators of torch, NumPy or random, and create them in __init__"
+
+    def seed(self, seed: int) -> None:
+        """Begins a sample."""
+        seed_host(seed)
+        self._seed = seed
+        self._reseeded.clear()
+        self._reseed(self.common)
+
+    def _reseed(self, generators: list[Any]) -> None:
+        for generator in generators:
+            if self.enabled and id(generator) not in self._reseeded:
+                if self._undo:
+                    self._undo.callback(set_state, generator, state_of(generator))
+                reseed(generator, derive(self._seed, len(self._reseeded)))
+                self._reseeded.add(id(generator))
+
+    def reading(self) -> contextlib.AbstractContextManager[None]:
+        """Intercepts ConcatDataset rather than computing the part here, because any dataset may wrap it."""
+        original: Any = ConcatDataset.__getitem__
+
+        def get_item(dataset: ConcatDataset[Any], index: int) -> Any:
+            part = dataset.datasets[bisect.bisect_right(dataset.cumulative_sizes, index % len(dataset))]
+            if id(part) not in self.of_part:
+                self.of_part[id(part)] = self._select(find_generators(self.home, part=part))
+            self._reseed(self.of_part[id(part)])
+            return original(dataset, index)
+
+        return replaced(ConcatDataset, "__getitem__", get_item) if self.in_part else contextlib.nullcontext()
+
+    @contextlib.contextmanager
+    def preserved(self) -> Iterator[None]:
+        """Restores those that it reseeds afterwards, even if set_epoch() has changed them first."""
+        common = self.common if self.enabled else []
+        with preserving(common), contextlib.ExitStack() as undo, replaced(self, "_undo", undo):
+            yield

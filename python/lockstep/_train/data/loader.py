@@ -22,10 +22,11 @@ def request_of(batch: abi.Batch) -> Request:
 
 
 class Loader:
-    """With a sampler or a stream, only the position and the size of a training request count."""
+    """Prefetches and holds microbatches. With a sampler or a stream, the indices of a training request are unused."""
 
     def __init__(self, datasets: Datasets, workers: list[Worker]) -> None:
-        self.datasets, self.workers = datasets, workers
+        self.datasets = datasets
+        self.workers = workers
         self.turns = itertools.cycle(self.workers)
         self.buffers = HostBuffers()  # replaced by pinned ones when the device is known
         self.results: dict[Request, Future[Any]] = {}
@@ -40,21 +41,23 @@ class Loader:
             for key in list(self.results):
                 self.results.pop(key).cancel()
             if self.workers and self.datasets.lanes:
-                self.datasets.splits[True].cursor.rewind()  # frees its shuffle buffer
+                self.datasets.used[True].dataset.cursor.rewind()  # frees its shuffle buffer
         self.started = True
 
     def _resolve(self, request: Request) -> tuple[Request | StreamRequest, int | None]:
         """What to read for it, and the result of size()."""
-        order, size = self.datasets.order, len(request.indices)
+        order = self.datasets.order
+        size = len(request.indices)
         if not request.training or not (order or self.datasets.lanes):
             return request, None
         global_batch = size * self.microbatches
         if order is None and self.started:
-            return StreamRequest(request.position, size, global_batch, size * self.own_microbatches, self.run), None
+            window = size * self.own_microbatches
+            return StreamRequest(request.position, size, global_batch, window=window, run=self.run), None
         if order is None or not (self.started or order.batched):
             first = order.first_indices() if order else range(request.position + size)
             indices = (first[each % len(first)] for each in range(request.position, request.position + size))
-            return Request(True, request.position, 0, tuple(indices)), None
+            return request._replace(epoch=0, indices=tuple(indices)), None
         if self.started:
             step, microbatch = divmod(request.position // size, self.microbatches)
             epoch, batch = order.batch(step, global_batch)
@@ -64,9 +67,10 @@ class Loader:
         offsets = share(len(batch), microbatch, self.microbatches)
         # An empty microbatch gets filler samples, two of them because batch norm rejects a single one.
         own = batch[offsets.start : offsets.stop] or batch[:2]
+        resolved = request._replace(epoch=epoch, indices=tuple(own))
         if order.batched:
-            return Request(True, step * BATCH_STRIDE + offsets.start, epoch, tuple(own)), len(offsets)
-        return Request(True, request.position, epoch, tuple(own)), None
+            return resolved._replace(position=step * BATCH_STRIDE + offsets.start), len(offsets)
+        return resolved, None
 
     def _worker_for(self, request: Request | StreamRequest) -> Worker | None:
         """A stream stays with one worker, which would otherwise have to read the samples of the others too."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import itertools
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator
@@ -17,6 +18,7 @@ from torch.utils import data
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error, note, warn
+from ..._base.patching import replaced
 from ..recipe.script import Script
 from ..seeds import derive
 from .cursor import Cursor, Origin, length_of, set_epoch
@@ -26,28 +28,21 @@ TRIAL_ITEMS = 1024  # of the first epoch: trial passes take their samples from t
 STATELESS = (data.SequentialSampler, data.RandomSampler, data.SubsetRandomSampler, data.WeightedRandomSampler)
 
 
-@contextlib.contextmanager
-def one_replica() -> Iterator[None]:
+def one_replica() -> contextlib.AbstractContextManager[None]:
     """Makes DistributedSampler yield the indices of all ranks. A global batch then has the same samples as in DDP."""
     original = data.DistributedSampler.__init__
 
-    def initialise(
-        self: Any, dataset: Any, num_replicas: Any = None, rank: Any = None, *more: Any, **named: Any
-    ) -> None:
+    def initialise(self: Any, dataset: Any, num_replicas: Any = None, rank: Any = None, *args: Any, **kw: Any) -> None:
         note("DistributedSampler is used with one replica, because Lockstep divides each batch among the ranks")
-        original(self, dataset, 1, 0, *more, **named)
+        original(self, dataset, 1, 0, *args, **kw)
 
-    setattr(data.DistributedSampler, "__init__", initialise)  # noqa: B010
-    try:
-        yield
-    finally:
-        setattr(data.DistributedSampler, "__init__", original)  # noqa: B010
+    return replaced(data.DistributedSampler, "__init__", initialise)
 
 
 def call_hook(script: Script, name: str, *arguments: Any) -> Any:
     """Calls a function of the file that creates data, so that the result is the same in every process."""
     keys = (each for each in arguments if isinstance(each, (str, int)))
-    with one_replica(), Entropy(derive(script.task.seed, name, *keys)):
+    with one_replica(), Entropy(derive(script.task.seed, name, *keys)).active():
         return script.call_with_task(name, *arguments)
 
 
@@ -68,7 +63,8 @@ class Renewed:
     """Calls `create(epoch)` for each epoch."""
 
     def __init__(self, create: Callable[[int], Iterable[Any]]) -> None:
-        self.create, self.epoch = create, 0
+        self.create = create
+        self.epoch = 0
 
     def set_epoch(self, epoch: int) -> None:
         self.epoch = epoch
@@ -114,9 +110,12 @@ def is_stateless(sampler: Any) -> bool:
 
 
 class Order:
+    """The indices of each step, which a sampler or a batch sampler yields."""
+
     def __init__(self, origin: Origin, sampler: Any, samples: int, seed: int, wraps: bool) -> None:
         """`samples` is the length of the dataset."""
-        self.cursor, self.wraps = Cursor("the sampler", origin, derive(seed, "sampler"), sampler), wraps
+        self.cursor = Cursor("the sampler", origin, derive(seed, "sampler"), sampler)
+        self.wraps = wraps
         self.stateless = is_stateless(sampler)
         self.length = length_of(sampler)  # of the first epoch, in items; None: endless
         self.first = self.cursor.peek(TRIAL_ITEMS)
@@ -128,7 +127,7 @@ class Order:
         self.recent: dict[int, tuple[int, list[Any]]] = {}  # by step, because prefetching runs ahead
 
     def first_indices(self) -> list[Any]:
-        return [as_index(index) for item in self.first for index in (item if self.batched else [item])]
+        return list(map(as_index, itertools.chain.from_iterable(self.first) if self.batched else self.first))
 
     def first_batch(self, step: int) -> list[Any]:
         """For a trial pass with a batch sampler."""
@@ -139,7 +138,7 @@ class Order:
         if step not in self.recent:
             size = 1 if self.batched else global_batch
             self._skip_epochs(step, size)
-            items = self.cursor.block(step, size, self.wraps, range(size))
+            items = self.cursor.block(step, size, wraps=self.wraps, wanted=range(size))
             indices = list(map(as_index, items[0] if self.batched else items))
             if not indices:
                 raise LockstepError(f"the sampler's batch for step {step} is empty", "leave it out", DATA)

@@ -17,6 +17,7 @@ import torch
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
 from ..._base.nested import map_leaves, tensors_in
+from ..._base.swallowed import swallowed
 
 LABEL_KEYS = ("label", "labels", "target", "targets", "y", "cls")
 
@@ -35,6 +36,8 @@ def digest(value: Any) -> str:
     """Equal for equal contents, in any process. Empty if the value cannot be pickled."""
 
     class Pickler(pickle.Pickler):
+        """Replaces each tensor with a hash of its elements."""
+
         def persistent_id(self, item: Any) -> Any:
             if not isinstance(item, torch.Tensor):
                 return None
@@ -44,11 +47,10 @@ def digest(value: Any) -> str:
 
     pickler = Pickler(file := io.BytesIO(), 4)
     pickler.fast = True  # or the result would depend on which objects are identical
-    try:
+    with swallowed(pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError):
         pickler.dump(value)
-    except Exception:
-        return ""
-    return hashlib.sha256(file.getbuffer()).hexdigest()[:16]
+        return hashlib.sha256(file.getbuffer()).hexdigest()[:16]
+    return ""
 
 
 def content_digest(samples: list[Any]) -> str:
@@ -67,17 +69,13 @@ def uniform_value(label: Any) -> str | None:
     """The value that all its elements have, as text in which NaN equals NaN. None if they differ."""
     if label is None or isinstance(label, str):
         return f"'{label}'" if label else "missing"
-    with contextlib.suppress(Exception):
+    with swallowed(TypeError, ValueError, RuntimeError):  # not numbers
         values = torch.as_tensor(label.copy() if type(label).__module__ == "numpy" else label).flatten()
         if values.numel() == 0:
             return "missing"
         if bool(values.isnan().all() or (values == values[0]).all()):
             return f"{float(values[0]):g}"
     return None
-
-
-def is_placeholder(value: str) -> bool:
-    return value in ("missing", "nan") or value.startswith("-")
 
 
 def read_same_files(first: Any, second: Any) -> bool:
@@ -110,8 +108,8 @@ def class_names(dataset: Any) -> list[str]:
 
 def count_classes(dataset: Any) -> int:
     """From the names of the classes, or from labels that cost nothing to read."""
-    while isinstance(dataset, Subset):
-        dataset = dataset.dataset
+    if isinstance(dataset, Subset):
+        return count_classes(dataset.dataset)
     if names := class_names(dataset):
         return len(names)
     if getattr(getattr(dataset, "classes", None), "ndim", 0) == 1:
@@ -130,10 +128,8 @@ def count_classes(dataset: Any) -> int:
 
 def count_stored_labels(dataset: Any, name: str) -> int:
     """They count only if they include 0, because otherwise __getitem__ probably renumbers them."""
-    labels = getattr(dataset, "__dict__", {}).get(name)
-    values = labels.tolist() if getattr(labels, "ndim", 0) == 1 and labels is not None else labels
-    if not isinstance(values, (list, tuple)) or not all(
-        issubclass(each, numbers.Integral) for each in set(map(type, values))
-    ):
-        return 0
-    return int(max(values)) + 1 if 0 in values else 0
+    labels: Any = getattr(dataset, "__dict__", {}).get(name)
+    values = labels.tolist() if getattr(labels, "ndim", 0) == 1 else labels
+    if isinstance(values, (list, tuple)) and all(issubclass(each, numbers.Integral) for each in set(map(type, values))):
+        return int(max(values)) + 1 if 0 in values else 0
+    return 0

@@ -21,9 +21,13 @@ RECORD = "data.json"  # in the run directory: the facts of Datasets
 
 
 class Data:
+    """The file's data in one rank. It opens the splits, and owns the loader and the workers."""
+
     def __init__(self, script: Script, purpose: str, **settings: Any) -> None:
         """Runs before MPI starts. Several ranks open the data later, in turns."""
-        self.script, self.purpose, self.settings = script, purpose, DataSettings(**settings)
+        self.script = script
+        self.purpose = purpose
+        self.settings = DataSettings(**settings)
         self.defined = script.defines("dataset") or defines_stream(script)
         self.failure = LockstepError("the file defines no dataset()")
         self.facts: dict[str, Any] = {}
@@ -36,19 +40,21 @@ class Data:
             return
         record = Path(script.run, RECORD)
         self.recorded: dict[str, Any] = json.loads(record.read_text()) if script.record and record.exists() else {}
-        self.datasets = Datasets(script, self.settings, purpose == "train" or not script.record, self.recorded)
+        needs_training = purpose == "train" or not script.record
+        self.datasets = Datasets(script, self.settings, needs_training, self.recorded)
         try:
             if self.settings.ranks == 1 or purpose == "infer":
                 self.datasets.open_likely(1)
                 self._fork()
-                self.open(None, 1, workers=True)
+                self.open(facts=None, ranks=1, workers=True)
             else:
                 self._fork()
         except BaseException as error:
             self.close()
             if not (isinstance(error, LockstepError) and purpose == "infer" and script.record):
                 raise
-            self.failure, self._pending = error, False
+            self.failure = error
+            self._pending = False
 
     def _check_hooks_without_dataset(self) -> None:
         if self.script.defines("collate"):
@@ -60,17 +66,16 @@ class Data:
 
     def _fork(self) -> None:
         # Only a worker can stay in the run's working directory.
-        if self.purpose != "infer" and (count := max(self.settings.workers, self.script.moved)):
-            self._supervisor, self._waiting = Supervisor(self.datasets, count), True
+        if self.purpose != "infer" and (self.settings.workers or self.script.moved):
+            self._supervisor = Supervisor(self.datasets, self.settings.workers or 1)
 
     def open(self, facts: dict[str, Any] | None, ranks: int, workers: bool) -> dict[str, Any]:
         """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0 has no `facts`."""
-        supervisor = self._supervisor if workers and self._supervisor and self._waiting else None
+        supervisor = self._supervisor if workers and self._supervisor and not self._supervisor.started else None
         if self._pending and facts is None:
             self.datasets.open_likely(ranks)
         self.facts = self.facts or facts or self.datasets.examine()
         if supervisor:
-            self._waiting = False
             supervisor.start(self.facts)
         if self._pending:
             self._pending = False
@@ -95,21 +100,21 @@ class Data:
             self.datasets.repeatable = False
         if digest and self.recorded.get("start", digest) != digest:
             self.datasets.repeatable = False
-            warn(
-                f"resume is not exact: {what} begins differently than it did before; unless you have changed it, {cause}"
-            )
+            difference = f"{what} begins differently than it did before"
+            warn(f"resume is not exact: {difference}; unless you have changed it, {cause}")
 
     def _report(self) -> None:
-        datasets, choice, stream = self.datasets, Choice(*self.facts["choice"]), self.facts["stream"]
+        datasets = self.datasets
         title = datasets.used[False].title
-        recipe["split"] = (
-            "none" if self.settings.eval_split == "none" else chosen(title) if self.facts["guessed"] else title
-        )
+        recipe["split"] = chosen(title) if self.facts["guessed"] else title
+        if self.settings.eval_split == "none":
+            recipe["split"] = "none"
+        choice = Choice(*self.facts["choice"])
         if choice.flaw:
             finding("evaluation split", "warning", choice.remark)
         elif choice.remark:
             note(choice.remark)
-        if stream and stream["cut"] and not self.settings.eval_samples:
+        if (stream := self.facts["stream"]) and stream["cut"] and not self.settings.eval_samples:
             remedy = "give it a __len__, or set eval.microbatches"
             note(f"{title} seems endless, so its first {stream['samples']} samples are evaluated: {remedy}")
         if self.purpose != "train":
@@ -121,9 +126,8 @@ class Data:
             )
         if datasets.sharded:
             lanes, turns = datasets.grid
-            note(
-                f"training reads {lanes * turns} streams; `streams = {lanes}, {turns}` repeats this order in a new run"
-            )
+            remedy = f"`streams = {lanes}, {turns}` repeats this order in a new run"
+            note(f"training reads {lanes * turns} streams; {remedy}")
         elif datasets.lanes and max(self.settings.ranks, self.settings.workers) > 1:
             note("one process of each rank reads the whole stream; to shard it, define stream(split, index, count)")
 
@@ -136,13 +140,13 @@ class Data:
         return self._loader
 
     def split(self, training: bool) -> dict[str, Any]:
-        loader, datasets = self.loader, self.datasets
-        assert loader
-        split, order = datasets.used[training], datasets.order if training else None
+        assert self.loader
+        split = self.datasets.used[training]
+        order = self.datasets.order if training else None
         streamed = training and split.streamed
-        readers = (
-            min(len(loader.workers), datasets.grid[1] if training else 1) if split.streamed else len(loader.workers)
-        )
+        readers = len(self.loader.workers)
+        if split.streamed:
+            readers = min(readers, self.datasets.grid[1] if training else 1)
         return {
             "name": split.title,
             "samples": (order and order.length) or len(split.dataset),
@@ -169,16 +173,15 @@ class Data:
             return 0
         if order and order.batched and not getattr(order.cursor.iterable, "drop_last", False):
             return 0
-        return (
-            int(self.recorded.get("whole_batches_of", self.settings.batch))
-            if self.purpose != "train"
-            else self.settings.batch
-        )
+        if self.purpose == "train":
+            return self.settings.batch
+        return int(self.recorded.get("whole_batches_of", self.settings.batch))
 
     def steps_per_epoch(self, microbatch: int, microbatches: int) -> int:
         """A run whose epochs have no known length counts as one epoch."""
         assert self._loader
-        datasets, length, batch = self.datasets, self._epoch_length(), microbatch * microbatches
+        datasets = self.datasets
+        batch = microbatch * microbatches
         self._loader.microbatches = microbatches
         self.facts["whole_batches_of"] = batch if self._whole_batches_of() else 0
         if datasets.grid[0] > batch:
@@ -186,6 +189,7 @@ class Data:
             raise LockstepError(message, "raise the batch size, or lower `streams` in a new run")
         if datasets.lanes and (own := datasets.used[True].loader) is not None and own.batch_size != batch:
             warn(f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch is {batch} samples")
+        length = self._epoch_length()
         if length is None and not self.settings.steps:
             what = "the sampler" if datasets.order else datasets.used[True].title
             hint = "set train.steps, and train.epochs to 0" + ("" if datasets.sharded else "; or give it a __len__")
@@ -203,13 +207,14 @@ class Data:
     def seek(self, step: int) -> None:
         """Training continues at this step."""
         assert self._loader
-        datasets, first = self.datasets, not self._loader.started
+        datasets = self.datasets
+        resumes = step > 0 and not self._loader.started
         self._loader.start()
-        if first and step and datasets.lanes:
+        if resumes and datasets.lanes:
             saves = hasattr(datasets.splits[True].dataset, "load_state_dict") and not self.settings.wraps
             start = "its last state_dict() that reproduces its samples, or else " if saves else ""
             note(f"resuming the data at step {step} by replaying each stream from {start}its beginning")
-        elif first and step and datasets.order and not datasets.order.stateless:
+        elif resumes and datasets.order and not datasets.order.stateless:
             note(f"resuming the sampler at step {step} by replaying it from its beginning")
 
     def start(self, run: str, rank: int) -> None:

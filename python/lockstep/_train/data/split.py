@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import itertools
 from collections.abc import Sequence
 from typing import Any
 
@@ -10,12 +11,13 @@ from torch.utils import data
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error
+from ..._base.patching import replaced
 from ..recipe.script import Script
-from ..seeds import derive, seed_host
+from ..seeds import derive
 from .cursor import Cursor, Origin
-from .generators import LONG, Entropy, find_generators, preserving, reseed, state_of
-from .samplers import as_index, call_hook
-from .samples import content_digest, digest
+from .generators import Entropy, SampleGenerators, preserving, state_digest
+from .samplers import Order, as_index, call_hook, defines_sampler, file_sampler
+from .samples import content_digest
 from .streams import Stream, is_stream, seed_web_dataset
 
 
@@ -41,14 +43,16 @@ def evenly(size: int, count: int) -> list[int]:
 
 
 class Split:
-    """`call` is the name of a function of the file, and its arguments. `dataset` is None if that returns None."""
+    """A result of dataset() or stream(). Its `dataset` is map-style, or None if the function returns None."""
 
     def __init__(self, script: Script, call: tuple[Any, ...], training: bool) -> None:
-        self.script, self.call, self.name = script, call, call[1]
+        """`call` is the name of the function, and its arguments."""
+        self.script = script
+        self.call = call
+        self.name = call[1]
         self.title = f"{call[0]}('{self.name}')"
         self.loader: Any = None  # the DataLoader that the function has returned
-        self.generators: list[Any] = []  # are reseeded for each sample
-        origin = Origin(self._create, getattr(script.module, call[0]))
+        origin = Origin(self._create, getattr(script.module, call[0]), script.path.parent)
         self.dataset = self._create()
         if self.dataset is None:
             return
@@ -57,17 +61,18 @@ class Split:
             self.dataset = Stream(Cursor(self.title, origin, seed, self.dataset))
         elif call[0] == "stream" or not (hasattr(self.dataset, "__len__") and hasattr(self.dataset, "__getitem__")):
             kinds = "an iterable of samples" if call[0] == "stream" else "a Dataset, an IterableDataset or a DataLoader"
-            raise LockstepError(
-                f"{self.title} returned an unsupported {type(self.dataset).__name__}", "return " + kinds
-            )
+            message = f"{self.title} returned an unsupported {type(self.dataset).__name__}"
+            raise LockstepError(message, "return " + kinds)
         elif len(self.dataset) == 0:
             raise LockstepError(f"{self.title} has no samples", "check its path", DATA)
         elif self.loader is not None and not training:
             self._select_as_loader()
-        # A stream's generators continue from sample to sample instead; see Cursor.
-        roots = None if self.streamed else self.dataset, self.collate, getattr(script.module, "collate", None)
-        found = find_generators(*roots)
-        self.generators = found if len(found) <= LONG else []
+        self.generators = SampleGenerators(
+            script.path.parent,
+            dataset=None if self.streamed else self.dataset,  # Cursor keeps the generators of a stream
+            collate_fn=self.collate,
+            collate=getattr(script.module, "collate", None),
+        )
 
     def _create(self) -> Any:
         dataset = call_hook(self.script, *self.call)
@@ -110,22 +115,40 @@ class Split:
             other.dataset.cursor = Cursor(cursor.name, cursor.origin, cursor.seed) if own_reader else cursor
         return other
 
-    def seed(self, seed: int) -> None:
-        seed_host(seed)
-        for number, generator in enumerate(self.generators):
-            reseed(generator, derive(seed, number))
+    def open_order(self, wraps: bool) -> Order | None:
+        """From sampler(), or else from the DataLoader. None: the trainer chooses the indices."""
+        script = self.script
+        if defines_sampler(script):
+            if self.streamed:
+                raise LockstepError(f"sampler() cannot order {self.title}, which is iterable", "remove sampler()")
+            origin = Origin(lambda: file_sampler(script, self.dataset), script.module.sampler, script.path.parent)
+            sampler = origin.create()
+        elif self.loader is not None and not self.streamed:
+            origin = Origin(self._new_batch_sampler, script.module.dataset, script.path.parent)
+            sampler = self.loader.batch_sampler
+        else:
+            return None
+        if sampler is None:
+            return None
+        with script.setting_up():
+            return Order(origin, sampler, samples=len(self.dataset), seed=script.task.seed, wraps=wraps)
+
+    def _new_batch_sampler(self) -> Any:
+        return Split(self.script, self.call, training=True).loader.batch_sampler
 
     def fetch(self, indices: Sequence[Any], training: bool, position: int, epoch: int, collated: bool = False) -> Any:
         """A list of samples. As with DataLoader, __getitems__ may return anything if that will be `collated`."""
-        dataset, run_seed = self.dataset, self.script.task.seed
+        dataset = self.dataset
+        run_seed = self.script.task.seed
         if self.streamed:
             samples = dataset.samples(indices, peek=training or list(indices) == list(range(len(indices))))
-            self.seed(derive(run_seed, "sample", training, position))
+            self.generators.seed(derive(run_seed, "sample", training, position))
             return samples
         if hasattr(owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"):
             owner.set_epoch(epoch)
         seeds = [derive(run_seed, "sample", training, position + i) for i in range(len(indices))]
-        with Entropy(0) as entropy:
+        entropy = Entropy(0)
+        with entropy.active(), self.generators.reading():
             if reads_batches(dataset):
                 fetched = self._get(dataset.__getitems__, list(indices), seeds[0], entropy)
                 if collated or isinstance(fetched, list):
@@ -133,8 +156,8 @@ class Split:
             return [self._get(dataset.__getitem__, index, seed, entropy) for index, seed in zip(indices, seeds)]
 
     def _get(self, getter: Any, key: Any, seed: int, entropy: Entropy) -> Any:
-        self.seed(seed)
-        entropy.seed, entropy.drawn = seed, 0
+        self.generators.seed(seed)
+        entropy.restart(seed)
         try:
             return getter(key)
         except Exception as error:
@@ -143,8 +166,8 @@ class Split:
 
     def inspect(self, indices: Sequence[Any], training: bool = True) -> list[Any]:
         """Reads samples during setup. Leaves the generators as they were, because model() may use one too."""
-        with self.script.setting_up(), preserving(self.generators):
-            return list(self.fetch(indices, training, 0, 0))
+        with self.script.setting_up(), self.generators.preserved():
+            return list(self.fetch(indices, training, position=0, epoch=0))
 
     def spread(self, count: int) -> list[int]:
         """Indices from all over the split, or the first ones of a stream."""
@@ -153,16 +176,13 @@ class Split:
         with self.script.setting_up():
             return list(range(len(self.dataset.cursor.peek(count))))
 
-    def derives_seeds(self, indices: Sequence[Any]) -> bool:
+    def derives_seeds(self) -> bool:
         """Whether samples depend on a generator without advancing it, as with `initial_seed() + index`."""
-        generators = self.generators
-        if self.streamed or not generators:
+        if self.streamed or not (self.generators.common or self.generators.in_part):
             return False
-        reseeded, before = content_digest(self.inspect(indices)), digest(list(map(state_of, generators)))
-        with preserving(generators):
-            self.generators = []
-            try:
-                untouched = content_digest(self.inspect(indices))
-            finally:
-                self.generators = generators
-            return untouched != reseeded and digest(list(map(state_of, generators))) == before
+        indices = self.spread(4)
+        reseeded = content_digest(self.inspect(indices))
+        generators = [*self.generators.common, *itertools.chain(*self.generators.of_part.values())]
+        before = state_digest(generators)
+        with preserving(generators), replaced(self.generators, "enabled", False):
+            return content_digest(self.inspect(indices)) != reseeded and state_digest(generators) == before

@@ -11,6 +11,7 @@ import copy
 import inspect
 import random
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from torch.utils.data import IterableDataset
@@ -57,15 +58,18 @@ def stream_grid(script: Script, ranks: int, workers: int) -> tuple[int, int]:
 def seed_web_dataset(dataset: Any, seed: int) -> None:
     """By default, WebDataset seeds its shuffling and resampling with the process ID and the time."""
     stages = getattr(dataset, "__dict__", {}).get("pipeline")
-    for number, stage in enumerate(stages if isinstance(stages, list) else ()):
-        own, kind = derive(seed, number), type(stage).__name__
+    if not isinstance(stages, list):
+        return
+    for number, stage in enumerate(stages):
+        own = derive(seed, number)
+        kind = type(stage).__name__
         if not type(stage).__module__.startswith("webdataset."):
             continue
         if kind == "FilterFunction" and getattr(stage.f, "__name__", "") == "_shuffle":
             if len(stage.args) < 3 and stage.kw.get("rng") is None and stage.kw.get("seed") is None:
                 stage.kw["rng"] = random.Random(own)
         elif kind.startswith("ResampledShard") and not stage.deterministic:
-            stage.deterministic, stage.seed, stage.worker_seed = True, own % 2**31, int
+            vars(stage).update(deterministic=True, seed=own % 2**31, worker_seed=int)
         seed_web_dataset(stage, own)
 
 
@@ -73,7 +77,8 @@ class Stream:
     """The first `size` samples of a stream as a map-style dataset. It is fast only for ascending indices."""
 
     def __init__(self, cursor: Cursor) -> None:
-        self.cursor, self.dataset = cursor, cursor.iterable
+        self.cursor = cursor
+        self.dataset = cursor.iterable
         self.length = length_of(self.dataset)
         self.size = self.length
 
@@ -84,10 +89,6 @@ class Stream:
 
     def __getitem__(self, index: int) -> Any:
         return self.samples([index], peek=False)[0]
-
-    def head(self, count: int) -> list[Any]:
-        """The first samples, which stay in memory for trial passes. There may be fewer than `count`."""
-        return copy.deepcopy(self.cursor.peek(count))
 
     def count(self, limit: int) -> int:
         self.cursor.peek(1)
@@ -113,28 +114,30 @@ class Stream:
         return [found[index] for index in indices]
 
 
+@dataclass
 class Lanes:
     """Reads the training streams. A process opens only those from which it is asked for samples."""
 
-    def __init__(self, lanes: int, turns: int, cursor_for: Callable[[int], Cursor], wraps: bool, key: str) -> None:
-        """`key` changes with everything that defines the streams."""
-        self.lanes, self.turns, self.cursor_for, self.wraps, self.key = lanes, turns, cursor_for, wraps, key
-        self.readers: dict[int, Bookmarks] = {}
-        self.current: dict[int, tuple[int, range, list[Any]]] = {}  # per lane: a step, offsets and their samples
+    lanes: int
+    turns: int
+    cursor_for: Callable[[int], Cursor]  # opens the stream with this index
+    wraps: bool
+    key: str  # changes with everything that defines the streams
+    readers: dict[int, Bookmarks] = field(default_factory=dict)
+    current: dict[int, tuple[int, range, list[Any]]] = field(default_factory=dict)  # per lane: step, offsets, samples
 
     def samples(self, request: StreamRequest) -> list[Any]:
         step, start = divmod(request.position, request.global_batch)
-        lanes, samples = self.lanes, []
-        first, last = (slot * lanes // request.global_batch for slot in (start, start + request.size - 1))
+        samples = []
+        first, last = (slot * self.lanes // request.global_batch for slot in (start, start + request.size - 1))
         for lane in range(first, last + 1):
-            begin, end = (-(-each * request.global_batch // lanes) for each in (lane, lane + 1))
+            begin, end = (-(-each * request.global_batch // self.lanes) for each in (lane, lane + 1))
             needed = range(max(start, begin) - begin, min(start + request.size, end) - begin)
             held_step, held, items = self.current.get(lane, (-1, range(0), []))
             if held_step != step or needed[0] not in held or needed[-1] not in held:
                 held = range(max(start - request.window + request.size, begin) - begin, start + request.window - begin)
-                items = self._reader(lane * self.turns + step % self.turns).block(
-                    step // self.turns, end - begin, self.wraps, held, request.run
-                )
+                reader = self._reader(lane * self.turns + step % self.turns)
+                items = reader.block(step // self.turns, end - begin, wraps=self.wraps, wanted=held, run=request.run)
                 self.current[lane] = step, held, items
             samples += items[needed.start - held.start : needed.stop - held.start]
         return samples

@@ -52,6 +52,8 @@ def write_result(value: Any, file: BinaryIO) -> int:
     """Writes the elements of packed tensors, a pickle that refers to them, and its offset. Returns the size."""
 
     class Pickler(pickle.Pickler):
+        """Refers to a packed tensor by its offset in the file."""
+
         def persistent_id(self, item: Any) -> Any:
             if not is_packed(item):
                 return None
@@ -68,6 +70,8 @@ def write_result(value: Any, file: BinaryIO) -> int:
 
 
 class Unpickler(pickle.Unpickler):
+    """Reads the pickle of write_result(), whose tensors become views of `memory`."""
+
     def __init__(self, memory: ctypes.Array[ctypes.c_char], structure: memoryview) -> None:
         super().__init__(io.BytesIO(structure))
         self.memory = memory
@@ -80,14 +84,15 @@ class Unpickler(pickle.Unpickler):
 def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
     """The tensors of the result are views of one buffer."""
     memory = buffers.lease(size)
-    data, done = memoryview(memory)[:size], 0
+    data = memoryview(memory)[:size]
+    done = 0
     while done < size:  # one call reads at most 2 GiB
         done += os.preadv(descriptor, [data[done:]], done)
     return Unpickler(memory, data[int.from_bytes(data[-WORD:], "little") :]).load()
 
 
 class Worker:
-    """A reply is the size of the result, or else -1 minus the wait status of the process."""
+    """Both ends of one worker. A reply is the size of the result, or -1 minus the wait status of the process."""
 
     def __init__(self) -> None:
         self.channel, self.theirs = socket.socketpair()
@@ -118,7 +123,8 @@ class Worker:
         self.theirs.sendall(number.to_bytes(WORD, "little", signed=True))
 
     def serve(self, datasets: Datasets) -> None:
-        requests, file = self.theirs.makefile("rb"), open(self.file, "wb")
+        requests = self.theirs.makefile("rb")
+        file = open(self.file, "wb")
         while True:
             request = pickle.load(requests)
             try:
@@ -129,15 +135,19 @@ class Worker:
 
 
 class Supervisor:
+    """The process that forks the workers, and the rank's handle to it."""
+
     def __init__(self, datasets: Datasets, count: int) -> None:
         """Fork it before reading a sample, or the workers would share the handles that a dataset opens lazily."""
         self.workers = [Worker() for _ in range(count)]
+        self.started = False
         self.channel, theirs = socket.socketpair()
         self.process = fork(lambda: self._supervise(datasets, theirs))
         for end in theirs, *(each.theirs for each in self.workers):
             end.close()
 
     def start(self, facts: dict[str, Any]) -> None:
+        self.started = True
         with contextlib.suppress(ConnectionError):
             self.channel.sendall(pickle.dumps(facts))
 
@@ -147,9 +157,9 @@ class Supervisor:
             with self.channel.makefile("rb") as replies:
                 failure = pickle.load(replies)
         except (EOFError, ConnectionError):
-            process, self.process = self.process, 0
-            message = f"a data worker {ending_of(os.waitpid(process, 0)[1])} while it opened the dataset"
-            failure = LockstepError(message, WORKER_HINT, DATA)
+            _, status = os.waitpid(self.process, 0)
+            self.process = 0
+            failure = LockstepError(f"a data worker {ending_of(status)} while it opened the dataset", WORKER_HINT, DATA)
         if failure:
             raise failure
 
@@ -210,7 +220,8 @@ def reopen_files(offsets: dict[int, int]) -> None:
 
 
 def fork(work: Callable[[], None]) -> int:
-    parent, offsets = os.getpid(), file_offsets()
+    parent = os.getpid()
+    offsets = file_offsets()
     sys.stdout.flush()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
