@@ -9,7 +9,9 @@ import torch
 import torch.nn.functional as F
 
 from ..._base.library import DATA, LockstepError
+from ..._base.torch_private import node_name
 from ..objective import Loss, Objective, apply, is_pair, scalar
+from .values import Sums
 
 TARGET_KEYS = ("labels", "label", "targets", "target", "y", "mask")
 OWN_METRIC = "remove metric.name, and return the metric from metrics(model, batch)"
@@ -35,17 +37,34 @@ def ends_with_sigmoid(output: torch.Tensor, compute: Callable[[], torch.Tensor])
     with torch.enable_grad():
         node = compute().grad_fn
     reshapes = ("View", "Squeeze", "Unsqueeze", "Select", "Slice", "Reshape", "Permute", "ToCopy", "Clamp", "Upsample")
-    while node is not None and node.name().startswith(reshapes):
+    while node is not None and node_name(node).startswith(reshapes):
         node = node.next_functions[0][0]
-    return node is not None and node.name().startswith("Sigmoid")
+    return node is not None and node_name(node).startswith("Sigmoid")
+
+
+def default_accuracy(output: Any, batch: Any, objective: Objective, classes: int) -> Sums:
+    """Only for a classifier. Under the user's loss, an output of another width than `classes` may be an embedding."""
+    target = batch[1] if is_pair(batch) else batch.get("labels") if isinstance(batch, Mapping) else None
+    if not (isinstance(output, torch.Tensor) and isinstance(target, torch.Tensor)) or target.is_floating_point():
+        return {}
+    if output.ndim != 2 or output.shape[1] < 2 or output.shape[:1] != target.shape:
+        return {}
+    if objective.own and output.shape[1] != classes:
+        return {}
+    counted = target.long() != objective.options["ignore_index"]
+    return {"accuracy": (float(((output.argmax(1) == target) & counted).sum()), float(counted.sum()))}
 
 
 class BuiltinMetric:
+    """Converts the output and the target of each microbatch to the form that the metric `metric.name` reads."""
+
     def __init__(self, name: str, objective: Objective) -> None:
         if name == "average_precision":
             hint = "return a MeanAveragePrecision of torchmetrics from metrics(model, batch)"
             raise LockstepError("metric 'average_precision' needs the built-in model 'detector'", hint)
-        self.name, self.objective, self.ignored = name, objective, objective.options["ignore_index"]
+        self.name = name
+        self.objective = objective
+        self.ignored = objective.options["ignore_index"]
         # What trainer/metric/metric.h calls Judged, and whether the model returns probabilities.
         self.targets: dict[str, Any] = {"classes": 0, "shape": [], "tokens": False, "multi_label": False}
         self.probabilities: bool | None = None
@@ -58,13 +77,13 @@ class BuiltinMetric:
 
     def add(self, batch: Any, outputs: list[Any], loss: Loss, samples: int) -> None:
         """`outputs` are those of the model during the loss."""
-        target, model = target_of(batch), self.objective.model
+        model = self.objective.model
         output = outputs[0] if len(outputs) == 1 and isinstance(outputs[0], torch.Tensor) else None
         if self.name == "perplexity":
             self.targets |= {"classes": 1, "tokens": True}
             self.tensors = {"loss": torch.tensor(self._token_losses(batch, output, loss, samples), dtype=torch.float32)}
             return
-        if target is None:
+        if (target := target_of(batch)) is None:
             raise LockstepError(f"metric '{self.name}' needs (input, target) pairs, or dicts with 'labels'", OWN_METRIC)
         output = (apply(model, inputs_of(batch)) if output is None else output).detach().float()
         if self.name in ("rmse", "mae"):

@@ -20,8 +20,10 @@ from torch import nn
 
 from ..._base.library import LockstepError
 from ..._base.nested import map_leaves, moved, same
+from ..._base.patching import replaced
+from ..._base.search import Search
+from ..._base.swallowed import raise_if_own_bug
 from ..recipe.script import Script
-from .reachable import reachable
 
 State = dict[str, Any]
 FOLDS: dict[str, Callable[[Any, Any, Any], Any]] = {
@@ -29,6 +31,7 @@ FOLDS: dict[str, Callable[[Any, Any, Any], Any]] = {
     "dim_zero_max": lambda first, second, _: torch.maximum(first, second),
     "dim_zero_min": lambda first, second, _: torch.minimum(first, second),
 }
+METHODS = ("update", "forward", "compute")
 IN_LOSS = "loss:"  # starts the key of a total that loss() has updated
 
 
@@ -79,6 +82,8 @@ def folded(leaf: Any, first: State, second: State) -> State:
 
 @dataclass
 class Total:
+    """All updates of one leaf in this rank's evaluation."""
+
     state: State | None = None
     updates: list[Any] = field(default_factory=list)  # the arguments of those whose state cannot be folded
 
@@ -95,30 +100,32 @@ class Usage:
     returned: set[str] = field(default_factory=set)
     placeholders: dict[str, Any] | None = None  # earlier readings, whose form is used if compute() fails
 
+    def shifted(self) -> Usage:
+        """With other readings, which reveal the values that depend on them."""
+
+        def shift(leaf: Any) -> Any:
+            if not torch.is_tensor(leaf):
+                return leaf
+            return leaf.nan_to_num() * 0.7 + 0.11 if leaf.is_floating_point() else leaf + 1
+
+        return Usage(map_leaves(shift, self.readings), self.reused, self.returned)
+
 
 def undefined(leaf: Any) -> Any:
     return leaf * torch.nan if isinstance(leaf, torch.Tensor) else leaf
 
 
-@contextlib.contextmanager
-def replaced(leaf: Any, **methods: Callable[..., Any]) -> Iterator[None]:
-    attributes = vars(leaf)
-    before = {name: attributes[name] for name in methods if name in attributes}
-    attributes.update(methods)
-    try:
-        yield
-    finally:
-        for name in methods:
-            del attributes[name]
-        attributes.update(before)
-
-
+@dataclass
 class Tap:
     """Stands in for the methods of one leaf while the file uses it."""
 
-    def __init__(self, leaf: Any, key: str, total: Callable[[], Total], usage: Usage) -> None:
-        self.leaf, self.key, self.total, self.usage = leaf, key, total, usage
-        self.own_update, self.own_forward, self.own_compute = leaf.update, leaf.forward, leaf.compute
+    leaf: Any
+    key: str
+    total: Callable[[], Total]  # creates it at the first update
+    usage: Usage
+
+    def __post_init__(self) -> None:
+        self.own_update, self.own_forward, self.own_compute = (getattr(self.leaf, name) for name in METHODS)
         self.in_forward = self.counted = False
 
     def update(self, *args: Any, **kwargs: Any) -> None:
@@ -148,9 +155,10 @@ class Tap:
     def compute(self) -> Any:
         try:
             result = self.own_compute()
-        except Exception:
+        except Exception as error:
             if self.usage.placeholders is None:
                 raise
+            raise_if_own_bug(error)
             # One microbatch may be too small, as for an R2 score. A real error recurs for the whole split.
             result = map_leaves(undefined, self.usage.placeholders.get(self.key, torch.zeros(())))
         if not self.in_forward:
@@ -159,28 +167,32 @@ class Tap:
 
 
 class MetricObjects:
+    """The torchmetrics objects that the file and the model can reach, with their totals."""
+
     def __init__(self, script: Script, model: nn.Module, device: torch.device) -> None:
-        self.script, self.model, self.device = script, model, device
+        self.search = Search(str(script.path.parent))
+        self.roots = {"model": model, "file": script.module}
+        self.device = device
         self.leaves: dict[str, Any] = {}  # those that the file can reach
         self.totals: dict[str, Total] = {}
         self.received: list[dict[str, Total]] = []  # the totals of the other ranks
 
     def discover(self) -> bool:
         """Returns whether there are new leaves."""
-        if "torchmetrics" not in sys.modules:
+        if not (library := sys.modules.get("torchmetrics")):
             return False
-        known, count = set(map(id, self.leaves.values())), len(self.leaves)
-        for path, value in reachable(self.script, self.model):
-            if id(value) not in known and is_metric_object(value):
-                self._prepare(value)
-                if has_state(value):
-                    self.leaves[path] = value
-        return len(self.leaves) > count
+        known = set(map(id, self.leaves.values()))
+        for find in self.search.find((library.Metric, library.MetricCollection), self.roots):
+            if id(find.value) not in known:
+                self._prepare(find.value)
+                if has_state(find.value):
+                    self.leaves[find.path] = find.value
+        return len(self.leaves) > len(known)
 
     def _prepare(self, metric: Any) -> None:
         if vars(metric).get("_enable_compute_groups"):
             # A collection shares the state of members that agree after its first update, which differs between ranks.
-            metric._enable_compute_groups, metric._groups_checked, metric._groups = False, False, {}
+            vars(metric).update(_enable_compute_groups=False, _groups_checked=False, _groups={})
             for leaf in leaves_of(metric).values():
                 set_state(leaf, state_of(leaf))
         if has_state(metric) and metric.device.type != self.device.type:
@@ -206,7 +218,8 @@ class MetricObjects:
         with contextlib.ExitStack() as stack:
             for key, leaf in (self.leaves if leaves is None else leaves).items():
                 tap = Tap(leaf, key, functools.partial(self.totals.setdefault, prefix + key, Total()), usage)
-                stack.enter_context(replaced(leaf, update=tap.update, forward=tap.forward, compute=tap.compute))
+                for method in METHODS:
+                    stack.enter_context(replaced(leaf, method, getattr(tap, method)))
             yield
 
     @contextlib.contextmanager
@@ -216,7 +229,8 @@ class MetricObjects:
         with contextlib.ExitStack() as stack:
             for key in (usage.readings.keys() | usage.returned) - usage.reused:
                 constant = functools.partial(lambda value, /, *_, **__: value, usage.readings.get(key))
-                stack.enter_context(replaced(self.leaves[key], update=constant, forward=constant, compute=constant))
+                for method in METHODS:
+                    stack.enter_context(replaced(self.leaves[key], method, constant))
             yield
 
     def keys_of(self, name: str, metric: nn.Module, own_totals: bool) -> dict[str, Any]:
@@ -226,7 +240,7 @@ class MetricObjects:
 
     def add(self, name: str, metric: Any, arguments: tuple[Any, ...], usage: Usage) -> None:
         """For an object that metrics() has returned, alone or with the arguments of an update."""
-        leaves = self.keys_of(name, metric, bool(arguments))
+        leaves = self.keys_of(name, metric, own_totals=bool(arguments))
         if arguments:
             for each in filter(is_metric_object, metric.modules()):
                 self._prepare(each)

@@ -21,6 +21,8 @@ FUNCTIONS: dict[str, Callable[[float], float]] = {
 
 @dataclass
 class OfLoss:
+    """The weighted sum of the losses of microbatches, and the metrics that have followed them."""
+
     total: float = 0
     weight: float = 0
     fitting: set[tuple[str, str]] | None = None  # each metric with a function that has given it in all microbatches
@@ -39,7 +41,8 @@ class OfLoss:
 
     def extend(self, other: OfLoss) -> None:
         if other.fitting is not None:
-            self.total, self.weight = self.total + other.total, self.weight + other.weight
+            self.total += other.total
+            self.weight += other.weight
             self.fitting = other.fitting if self.fitting is None else self.fitting & other.fitting
 
     def values(self) -> dict[str, float]:

@@ -11,15 +11,18 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
+import functools
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping
 from typing import Any
 
 import torch
 from torch import nn
+from torch.overrides import TorchFunctionMode
 
 from ..._base.nested import map_leaves, moved, tensors_in
-from .objects import is_metric_object, replaced
+from ..._base.patching import replaced
+from .objects import is_metric_object
 
 Columns = dict[str, Any]
 MOST_CALLS = 64  # more are the steps of a decoder, which depend on each other
@@ -28,11 +31,23 @@ INPUTS = "/inputs/"
 
 
 class CannotReplay(Exception):
-    pass
+    """metrics() has called the model in another way than when it was recorded."""
 
 
 def bytes_in(value: Any) -> int:
     return sum(each.numel() * each.element_size() for each in tensors_in(value))
+
+
+class LargestTensor(TorchFunctionMode):
+    """Measures the largest result of a PyTorch function."""
+
+    bytes = 1
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        result = func(*args, **kwargs or {})
+        if isinstance(result, torch.Tensor) and not result.is_meta:
+            self.bytes = max(self.bytes, bytes_in(result))
+        return result
 
 
 def has_rows(value: Any, rows: int) -> bool:
@@ -94,38 +109,34 @@ def selected(columns: Columns, rows: list[int]) -> Columns:
 def intercepted(model: nn.Module, answer: Callable[[str, Any, Callable[[], Any]], Any]) -> Iterator[None]:
     """Outermost calls go to answer(name, inputs, run). Layers without parameters, such as losses, just run."""
     names = {id(module): name for name, module in model.named_modules()}
-    own_call, inside = nn.Module.__call__, False
+    own_call = nn.Module.__call__
 
     def ask(name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        nonlocal inside
-        if inside:
+        if nn.Module.__call__ is own_call:  # inside another call
             return function(*args, **kwargs)
-        inside, nn.Module.__call__ = True, own_call  # type: ignore[method-assign]
-        try:
+        with replaced(nn.Module, "__call__", own_call):
             return answer(name, {**dict(enumerate(args)), **kwargs}, lambda: function(*args, **kwargs))
-        finally:
-            inside, nn.Module.__call__ = False, call  # type: ignore[method-assign]
 
     def call(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
         if id(module) not in names or is_metric_object(module) or next(module.parameters(), None) is None:
             return own_call(module, *args, **kwargs)
         return ask(names[id(module)], own_call.__get__(module), *args, **kwargs)
 
-    with contextlib.ExitStack() as stack:
-        for module in model.modules():
+    with replaced(nn.Module, "__call__", call), contextlib.ExitStack() as stack:
+        for name, module in model.named_modules():
             if callable(getattr(type(module), "generate", None)):
-                name, method = names[id(module)] + ".generate", module.generate
-                stack.enter_context(replaced(module, generate=lambda *a, _=(name, method), **k: ask(*_, *a, **k)))
-        nn.Module.__call__ = call  # type: ignore[method-assign]
-        try:
-            yield
-        finally:
-            nn.Module.__call__ = own_call  # type: ignore[method-assign]
+                generate = functools.partial(ask, name + ".generate", module.generate)
+                stack.enter_context(replaced(module, "generate", generate))
+        yield
 
 
 class Recording:
+    """The batch of one call of metrics(), and what the model has returned to it."""
+
     def __init__(self, model: nn.Module, batch: Any, rows: int, with_inputs: bool) -> None:
-        self.model, self.rows, self.with_inputs = model, rows, with_inputs
+        self.model = model
+        self.rows = rows
+        self.with_inputs = with_inputs
         self.tree: dict[str, Any] = {"batch": moved(batch), "inputs": {}, "outputs": {}}
         self.calls: list[str] = []
         self.complete = True
@@ -180,7 +191,8 @@ class Recording:
     @contextlib.contextmanager
     def replaying(self, paths: Collection[str], columns: Columns, rows: int) -> Iterator[Any]:
         """Yields the batch. If `columns` has inputs, the model must get these again, or its outputs would not apply."""
-        tree, number = self.rebuilt(paths, columns, rows), 0
+        tree = self.rebuilt(paths, columns, rows)
+        number = 0
 
         def check(path: str, value: Any) -> Any:
             if isinstance(expected := columns.get(path), torch.Tensor) and not is_close(value, expected):

@@ -30,6 +30,19 @@ def add_sums(total: Sums, sums: Sums) -> None:
         total[name] = before[0] + value, before[1] + count
 
 
+def reproduced(sums: Sums, *replays: Sums) -> list[str]:
+    """The metrics that have the same value in all replays."""
+
+    def is_same(first: float, second: float) -> bool:
+        return math.isclose(first, second, rel_tol=1e-5, abs_tol=1e-7) or (math.isnan(first) and math.isnan(second))
+
+    return [
+        name
+        for name, pair in sums.items()
+        if all(name in each and is_same(mean_of(pair), mean_of(each[name])) for each in replays)
+    ]
+
+
 def joined(name: str, key: Any) -> str:
     """{"map": {"map": 1, "map_50": 2}} gives "map" and "map/map_50"."""
     return f"{name}/{key}" if name and key != name else str(key)
@@ -56,7 +69,8 @@ class Returned:
         return returned
 
     def _add(self, name: str, value: Any, samples: int, readings: set[int]) -> None:
-        what, is_sequence = f"the metric '{name}'", isinstance(value, (tuple, list)) and len(value) > 0
+        what = f"the metric '{name}'"
+        is_sequence = isinstance(value, (tuple, list)) and len(value) > 0
         if is_metric_object(value):
             self.objects[name] = (value,)
         elif isinstance(value, Mapping):
