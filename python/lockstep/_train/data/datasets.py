@@ -1,7 +1,7 @@
 """Opens the training and the evaluation split, and reads microbatches of them.
 
-Rank 0 examines the data and makes all choices. It passes them as *facts* to the other ranks and the workers, and through
-the run directory to later commands.
+Rank 0 examines the data and makes all choices. It passes them as *facts* to the other ranks and the workers, and
+through the run directory to later commands.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The processes that read microbatches, and the threads of the rank that fetch those from them.
 
-Some fabrics forbid fork() once MPI has started. So the rank forks a supervisor before that, which opens the splits if it
-has not inherited them, forks the workers, and reports how each one ends. All of them ignore the stop signals, which
+Some fabrics forbid fork() once MPI has started. So the rank forks a supervisor before that, which opens the splits if
+it has not inherited them, forks the workers, and reports how each one ends. All of them ignore the stop signals, which
 batch systems send to every process of a job, and the kernel kills them when their parent ends.
 
 A worker writes each result to one anonymous memory file, which leaves nothing in /dev/shm. Its thread copies the result
