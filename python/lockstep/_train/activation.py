@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 import torch
 
 from .._base.messages import note
-from .data.datasets import Datasets, collate
+from .._base.swallowed import swallowed
+from .data.datasets import collate
 from .metrics.builtin import ends_with_sigmoid, target_of
 from .runner import Runner
 
@@ -17,6 +17,8 @@ SAMPLES = 64  # whose targets show whether a sample has one class or several
 
 
 class Activation(NamedTuple):
+    """The function that is applied to the output for one sample."""
+
     kind: Literal["", "softmax", "sigmoid"]  # empty: the output is written as it is
     in_model: bool = False  # the model has applied it already
 
@@ -28,11 +30,10 @@ class Activation(NamedTuple):
 
 def some_targets(runner: Runner) -> torch.Tensor | None:
     """Preferably of the training split, since those of a test split may be hidden."""
-    if runner.loader is None:
-        return None
-    datasets: Datasets = runner.loader.datasets
-    with contextlib.suppress(Exception), runner.script.setting_up():
-        return target_of(collate(runner.script, datasets.spread(True in datasets.splits, SAMPLES)))
+    if runner.loader is not None:
+        datasets = runner.loader.datasets
+        with swallowed(), runner.script.setting_up():
+            return target_of(collate(runner.script, datasets.spread(True in datasets.splits, SAMPLES)))
     return None
 
 
@@ -62,12 +63,12 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
 
 def activation_for(runner: Runner, row: torch.Tensor, again: Callable[[], torch.Tensor]) -> Activation:
     """`row` is the output for the first sample, and `again` computes that of its batch."""
-    classes, loss = runner.script.task.classes, runner.objective.options["name"]
+    loss = runner.objective.options["name"]
     if runner.script.defines("predict"):
         return Activation("")
     if loss == "binary_cross_entropy":
         activation, evidence = Activation("sigmoid"), ""
-    elif classes < 2 or row.shape[:1] != (classes,):
+    elif (classes := runner.script.task.classes) < 2 or row.shape[:1] != (classes,):
         return Activation("")
     elif loss != "softmax_cross_entropy":
         activation, evidence = Activation(""), f"the loss is {loss}"
@@ -76,9 +77,9 @@ def activation_for(runner: Runner, row: torch.Tensor, again: Callable[[], torch.
     if activation.kind and runner.objective.own:
         values = row.double()
         if bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all()) and activation.kind == "softmax":
-            activation = Activation("softmax", True)
+            activation = Activation("softmax", in_model=True)
         elif ends_with_sigmoid(row, again):
-            activation = Activation("sigmoid", True)
+            activation = Activation("sigmoid", in_model=True)
     if evidence and (runner.objective.own or activation.kind != "softmax"):
         action = f"applying {activation.kind} to the output" if activation.kind else "writing the output as it is"
         text = "the model returns probabilities" if activation.in_model else f"{evidence}: {action}"

@@ -22,6 +22,8 @@ COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter
 
 
 class Mode(enum.Enum):
+    """Which ranks the user's code can communicate with at the moment."""
+
     APART = enum.auto()  # ranks run independently, as in dataset(): rank() works, but collectives do not
     ALONE = enum.auto()  # as rank 0 of 1, because ranks evaluate different numbers of microbatches
     TOGETHER = enum.auto()  # all ranks run the same code, as in model()
@@ -39,20 +41,15 @@ def read_place() -> Place:
     return place if place.size > 1 else Place()
 
 
-def _on_one_rank(function: str, *arguments: Any) -> None:
-    if function == "allgather":
-        mine, everyone = arguments[0]._obj, ctypes.cast(arguments[1], c_void_p)
-        if mine.data != everyone.value:  # only objects; tensors are gathered in place
-            ctypes.memmove(everyone, mine.data, mine.count)
-
-
 class CommandJob(Job):
+    """Serves lockstep.rank() and the collectives. It connects to the other ranks at the first collective."""
+
     def __init__(self) -> None:
         super().__init__(read_place(), os.getpid())
         self.mode = Mode.APART
         self.before_collective: Callable[[bytes], None] = lambda tag: None  # in a training pass
         self.consulted = False  # the user's code has read the place
-        self.in_step = False  # every training callback ends with meet() or report()
+        self.in_step = False  # every training callback ends with barrier() or report()
         self.failure: LockstepError | None = None  # once it is set, this rank no longer communicates
         self.own_error: LockstepError | None = None
 
@@ -92,11 +89,14 @@ class CommandJob(Job):
         if self.mode is Mode.TRAINING and function in COLLECTIVES:
             self.before_collective(arguments[-1] or b"")
         if self.alone:
-            _on_one_rank(function, *arguments)
+            if function == "allgather":
+                mine = arguments[0]._obj  # the target of ctypes.byref()
+                everyone = ctypes.cast(arguments[1], c_void_p)
+                if mine.data != everyone.value:  # only objects; tensors are gathered in place
+                    ctypes.memmove(everyone, mine.data, mine.count)
         elif self.mode is Mode.APART:
-            hint = (
-                "call it in model(), the forward pass or loss(); dataset() needs no barrier, since rank 0 runs it first"
-            )
+            hint = "call it in model(), the forward pass or loss(); "
+            hint += "dataset() needs no barrier, since rank 0 runs it first"
             raise LockstepError("a collective was called where the ranks do not run together", hint)
         else:
             self._communicate(function, *arguments)
@@ -127,13 +127,13 @@ class CommandJob(Job):
         hint = "every rank must call the same collectives in each pass, whatever its microbatch contains"
         return LockstepError(mismatch.message, hint)
 
-    def meet(self, where: str) -> None:
+    def barrier(self, where: str) -> None:
         """Collective. Raises if a rank is in another collective. The trainer itself reports a rank that has failed."""
         with contextlib.suppress(PeerError):
             self._communicate("barrier", where.encode())
 
     def report(self, error: LockstepError) -> None:
-        """Takes the place of this rank's next collective or meet()."""
+        """Takes the place of this rank's next collective or barrier()."""
         self.own_error = LockstepError(error.message, error.hint, error.status)
         with contextlib.suppress(LockstepError):
             self._communicate("barrier", b"an error")

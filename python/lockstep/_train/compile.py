@@ -10,16 +10,18 @@ from typing import Any
 import torch
 from torch import nn
 
+from .._base.torch_private import allow_recompiles
 from .model import repeated_blocks
 
 
-def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) -> Callable[..., Any]:
+def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) -> Any:
     """Returns the compiled `loss`, which includes the stem and the head of the model.
 
     One graph of the whole model is fastest, but delivers all gradients at its end, too late to overlap their
     all-reduce. With `separate`, each block is a graph of its own. Evaluation always runs the blocks separately.
     """
     blocks = list(dict.fromkeys(repeated_blocks(model))) or [model]
+    # After a graph break inside a block, the rest of it is cached under the code that all blocks share.
     allow_recompiles(4 * len(blocks))  # in training and evaluation, with a static and a dynamic shape
     entries: dict[str, Callable[..., Any]] = {}
     for block in blocks:
@@ -28,8 +30,7 @@ def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) ->
             entry = torch.compile(new_entry_point(f"{type(block).__name__}_{len(entries)}"))
             entries[kind] = opaque(entry) if separate else entry
         block.forward = functools.partial(entries[kind], block.forward)
-    compiled: Callable[..., Any] = torch.compile(loss)
-    return compiled
+    return torch.compile(loss)
 
 
 def new_entry_point(name: str) -> Callable[..., Any]:
@@ -41,19 +42,6 @@ def new_entry_point(name: str) -> Callable[..., Any]:
     return types.FunctionType(call.__code__.replace(co_name=name), globals())
 
 
-def opaque(function: Callable[..., Any]) -> Callable[..., Any]:
+def opaque(function: Callable[..., Any]) -> Any:
     """An outer torch.compile ends its graph at the result, instead of inlining `function`."""
-    wrapper: Callable[..., Any] = torch.compiler.disable(lambda *args, **kwargs: function(*args, **kwargs))
-    return wrapper
-
-
-def allow_recompiles(more: int) -> None:
-    """After a graph break inside a block, the rest of it is cached under the code that all blocks share."""
-    from torch._dynamo import config
-
-    for names in (
-        ("recompile_limit", "cache_size_limit"),
-        ("accumulated_recompile_limit", "accumulated_cache_size_limit"),
-    ):
-        if name := next((each for each in names if hasattr(config, each)), None):
-            setattr(config, name, getattr(config, name) + more)
+    return torch.compiler.disable(lambda *args, **kwargs: function(*args, **kwargs))

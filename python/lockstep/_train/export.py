@@ -12,6 +12,8 @@ from torch import nn
 
 from .._base.library import CHECKPOINT, LockstepError
 from .._base.messages import listing, note
+from .._base.swallowed import swallowed
+from .._base.torch_private import original_module
 from .model import plain_name
 from .recipe.code import replacing
 from .recipe.script import Script
@@ -35,18 +37,16 @@ def tensors_of(model: nn.Module) -> dict[str, torch.Tensor]:
 
 
 def as_floats(model: nn.Module) -> dict[str, torch.Tensor]:
-    return {
-        name: (torch.view_as_real(each) if each.is_complex() else each).float()
-        for name, each in tensors_of(model).items()
-    }
+    tensors = tensors_of(model).items()
+    return {name: (torch.view_as_real(each) if each.is_complex() else each).float() for name, each in tensors}
 
 
 def write(script: Script, model: nn.Module, path: Path, kind: str, facts: dict[str, str]) -> int:
     """Returns the number of tensors."""
-    if kind != "safetensors" and path.exists() and not (path.is_dir() and kind != "torch" and not any(path.iterdir())):
-        raise LockstepError(
-            f"'{path}' exists and would be overwritten", "choose another path, or remove it", CHECKPOINT
-        )
+    is_empty_directory = kind != "torch" and path.is_dir() and not any(path.iterdir())
+    if kind != "safetensors" and path.exists() and not is_empty_directory:
+        hint = "choose another path, or remove it"
+        raise LockstepError(f"'{path}' exists and would be overwritten", hint, CHECKPOINT)
     if not path.parent.is_dir():
         raise LockstepError(f"there is no directory '{path.parent}'", "create it first", CHECKPOINT)
     with replacing(path) as partial:
@@ -54,7 +54,7 @@ def write(script: Script, model: nn.Module, path: Path, kind: str, facts: dict[s
             return write_safetensors(model, partial, facts)
         if kind == "torch":
             return write_pickle(model, partial)
-        return write_directory(script, getattr(model, "_orig_mod", model), partial, kind)
+        return write_directory(script, original_module(model), partial, kind)
 
 
 def write_pickle(model: nn.Module, path: Path) -> int:
@@ -69,12 +69,11 @@ def write_pickle(model: nn.Module, path: Path) -> int:
 
 def loads_safely(value: Any) -> bool:
     file = io.BytesIO()
-    try:
+    with swallowed():
         torch.save(value, file)
         torch.load(io.BytesIO(file.getvalue()), weights_only=True)
-    except Exception:
-        return False
-    return True
+        return True
+    return False
 
 
 def write_safetensors(model: nn.Module, path: Path, facts: dict[str, str]) -> int:
@@ -92,7 +91,8 @@ def write_directory(script: Script, model: Any, path: Path, kind: str) -> int:
     if not hasattr(model, "save_pretrained") or (kind == "peft" and not adapters):
         raise LockstepError(f"{type(model).__name__} is not a {kind} model", "export to a .safetensors or .pt file")
     if kind == "transformers" and hasattr(model, "merge_and_unload"):
-        model, adapters = model.float().merge_and_unload(), False  # in bfloat16, small updates would round away
+        model = model.float().merge_and_unload()  # in bfloat16, small updates would round away
+        adapters = False
         note("merged the adapters into float32 weights; --format peft writes only the adapters")
     elif not adapters:
         require_standard_layers(model)

@@ -7,6 +7,7 @@ from typing import Any
 import torch
 
 from .._base.nested import tensors_in
+from .._base.torch_private import set_cudnn_benchmark, watch_cudnn_benchmark
 
 MOST_SHAPES = 8  # cuDNN times its algorithms again for each input shape, which takes seconds
 
@@ -15,14 +16,13 @@ _user_set_benchmark = False
 
 def watch_benchmark() -> None:
     """Call it before the user's code runs: cudnn.benchmark is False by default too, so its value shows no choice."""
-    flag = vars(type(torch.backends.cudnn))["benchmark"]
 
     def setter(value: bool) -> None:
         global _user_set_benchmark
         _user_set_benchmark = True
-        torch._C._set_cudnn_benchmark(value)
+        set_cudnn_benchmark(value)
 
-    flag.setter = setter
+    watch_cudnn_benchmark(setter)
 
 
 def apply_precision(precision: str) -> None:
@@ -36,10 +36,11 @@ class Tuning:
     """Implements device.cuda.tune with cudnn.benchmark, as long as that pays."""
 
     def __init__(self, tune: bool) -> None:
-        self.active, self.shapes = tune and not _user_set_benchmark, set[Any]()
+        self.active = tune and not _user_set_benchmark
+        self.shapes: set[Any] = set()
         self.notes: list[str] = []  # for the log
         if self.active or not tune:
-            torch._C._set_cudnn_benchmark(tune)
+            set_cudnn_benchmark(tune)
 
     def observe(self, batch: Any) -> None:
         if not self.active or _user_set_benchmark:
@@ -47,5 +48,5 @@ class Tuning:
         self.shapes.add(tuple(each.shape for each in tensors_in(batch) if not each.is_nested and each.ndim > 1))
         if len(self.shapes) > MOST_SHAPES:
             self.active = False
-            torch._C._set_cudnn_benchmark(False)
+            set_cudnn_benchmark(False)
             self.notes.append("the shapes of the batches vary: turning off cudnn.benchmark")

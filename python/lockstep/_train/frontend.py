@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import io
 import json
+import math
 import operator
 import os
 import sys
@@ -15,19 +16,20 @@ from typing import Any
 
 import torch
 
-from .._base import abi
+from .._base import abi, batch_norm
+from .._base.job import begin
 from .._base.library import CONFIG, LockstepError, library
 from .._base.messages import as_error, findings, note, notes, recipe, with_status
 from . import export, flags, own_optimizer, pass_collectives
+from .command_job import CommandJob
 from .data.loader import Loader, request_of
 from .data.source import Data
 from .predict import Predictor
-from .recipe.code import replacing
+from .recipe.code import write_json
 from .recipe.script import Script, pack_code
 from .recipe.trials import Trials
 from .replica import Replica
 from .runner import Runner
-from .schedule import as_numbers
 from .settings import Settings
 from .task import Arguments, Plan, Task
 
@@ -56,10 +58,12 @@ class Frontend:
         """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on them."""
         if purpose == "check" and file == self.opened:
             return
-        self.opened, self.failure = file, None
+        self.opened = file
+        self.failure = None
         torch.set_num_threads(1)  # as in the workers
         flags.watch_benchmark()
-        pass_collectives.take_over()
+        begin(CommandJob())  # the user's file may call rank() when it is imported
+        batch_norm.install()
         try:
             self.script = Script(file, Task(Arguments.from_paths(args), seed), run, run_copy)
             if purpose != "train" and self.script.record:
@@ -85,14 +89,15 @@ class Frontend:
         return None
 
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
-        if self.optimizer:
-            self.optimizer.evaluation = step, as_numbers(values)
+        if self.optimizer:  # JSON has null in place of NaN
+            self.optimizer.evaluation = step, {name: math.nan if value is None else value for name, value in values}
 
     def recipe(self) -> dict[str, str]:
         return recipe
 
     def configure(self, args: dict[str, Any], **settings: Any) -> None:
-        self.settings, task = Settings(**settings), self.script.task
+        self.settings = Settings(**settings)
+        task = self.script.task
         task.args = Arguments.from_paths(args)
         if self.settings.weights:
             Trials(self.script).restore_progress(self.settings.weights)
@@ -103,15 +108,15 @@ class Frontend:
         assert isinstance(self.runner, Replica)
         self.script.keep_copy(run)
         self.runner.preparation.trials.save(run)
-        with replacing(Path(run, "checks.json")) as partial:
-            partial.write_text(json.dumps({"findings": findings}, indent=2) + "\n")
+        write_json(Path(run, "checks.json"), {"findings": findings}, indent=2)
         note(f"PyTorch {torch.__version__} in {sys.executable}")
 
     def pack_code(self) -> dict[str, Any]:
         return pack_code()
 
     def take_notes(self) -> list[str]:
-        taken, notes[:] = list(notes), []
+        taken = list(notes)
+        notes.clear()
         return taken
 
     def profile(self) -> dict[str, Any]:
@@ -129,11 +134,8 @@ class Frontend:
     def export(self, path: str, kind: str, facts: dict[str, str]) -> int | list[dict[str, Any]]:
         if kind != "hdf5":
             return export.write(self.script, self.runner.model, Path(path), kind, facts)
-        self.exported = export.as_floats(self.runner.model)
-        return [
-            {"name": name, "shape": list(each.shape), "address": each.data_ptr()}
-            for name, each in self.exported.items()
-        ]
+        self.exported = export.as_floats(self.runner.model).items()  # the library reads them after this call
+        return [{"name": name, "shape": list(each.shape), "address": each.data_ptr()} for name, each in self.exported]
 
     def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
         if self.failure and method not in (b"open", b"pack_code"):
@@ -170,9 +172,8 @@ class Frontend:
             read=abi.Read(with_status(lambda _, output, losses: self.runner.read(output, losses))),
             release=abi.Release(lambda _: self.runner.release()),
         )
-        data = abi.Data(
-            ctypes.sizeof(abi.Data), prefetch=self._on_batch(Loader.prefetch), wait=self._on_batch(Loader.wait)
-        )
+        prefetch, wait = map(self._on_batch, (Loader.prefetch, Loader.wait))
+        data = abi.Data(struct_size=ctypes.sizeof(abi.Data), prefetch=prefetch, wait=wait)
         return abi.Frontend(program, abi.Call(with_status(self._call)), ctypes.pointer(model), ctypes.pointer(data))
 
 
@@ -180,12 +181,11 @@ def run_command(arguments: list[str]) -> int:
     """`arguments` start with the path of the executable."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # an aborted job does not flush Python's buffers
-    words = [os.fsencode(each) for each in arguments]
+    argv = (ctypes.c_char_p * (len(arguments) + 1))(*map(os.fsencode, arguments))
     frontend = Frontend()
-    callbacks = frontend._callbacks(words[0])
-    argv = (ctypes.c_char_p * (len(words) + 1))(*words)
+    callbacks = frontend._callbacks(program=os.fsencode(arguments[0]))
     try:
-        return int(library().lockstep_private_main(len(words), argv, ctypes.byref(callbacks)))
+        return int(library().lockstep_private_main(len(arguments), argv, ctypes.byref(callbacks)))
     finally:
         if frontend.data:
             frontend.data.close()

@@ -12,12 +12,13 @@ import bisect
 import collections
 import functools
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import torch
 from torch import nn
 
 from .._base.library import LockstepError
+from .._base.torch_private import foreach_add_, foreach_copy_, foreach_zero_
 from .state.buffers import for_all
 
 
@@ -32,22 +33,17 @@ class Backward:
 
     targets: list[torch.Tensor]
     accumulate: bool
-    ready: Callable[[int], None] | None = None  # receives the number of leading gradients that are final
-    used: list[bool] = field(init=False)
+    ready: Callable[[int], None] | None  # receives the number of leading gradients that are final
+    used: list[bool]  # per target: whether it has received a gradient
     reported: int = 0
-
-    def __post_init__(self) -> None:
-        self.used = [False] * len(self.targets)
-
-    def clear_unused(self) -> None:
-        if not self.accumulate and not all(self.used):
-            torch._foreach_zero_([target for target, used in zip(self.targets, self.used) if not used])
 
 
 class Gradients:
+    """The hooks on the trainable parameters. The first `early` are expected to receive one gradient per pass."""
+
     def __init__(self, parameters: list[nn.Parameter], names: list[str], early: int) -> None:
-        """The first `early` parameters are expected to receive exactly one gradient per pass."""
-        self.parameters, self.names, self.early = parameters, names, early
+        self.parameters, self.names = parameters, names
+        self.early = early
         self.device = parameters[0].device
         self.current: Backward | None = None
         self.stream: torch.cuda.Stream | None = None
@@ -64,7 +60,9 @@ class Gradients:
         if any([each.grad is not None for each in self.parameters]):
             raise backward_in_loss()
         self.stream = torch.cuda.current_stream(self.device) if self.device.type == "cuda" else None
-        self.current, self.order = backward, None if self.order is None else []
+        self.current = backward
+        if self.order:
+            self.order.clear()
         try:
             if loss is not None and loss.requires_grad:
                 with torch.enable_grad():
@@ -77,13 +75,15 @@ class Gradients:
             raise
         finally:
             self.current = None
-        backward.clear_unused()
+        if not backward.accumulate and not all(backward.used):
+            foreach_zero_([target for target, used in zip(backward.targets, backward.used) if not used])
 
     def merge_hooks(self, bucket_ends: Sequence[int]) -> None:
         """Call it after a pass. A gradient that came twice, never or on another stream keeps its own hook."""
         if not self.order or not bucket_ends:
             return
-        times, buckets = collections.Counter(self.order), collections.defaultdict(list)
+        times = collections.Counter(self.order)
+        buckets = collections.defaultdict(list)
         for i in self.order:
             if i < self.early and times[i] == 1 and i not in self.on_side_streams:
                 buckets[bisect.bisect_right(bucket_ends, i)].append(i)
@@ -114,24 +114,24 @@ class Gradients:
                 backward.ready(backward.reported)
 
     def _move(self, indices: Iterable[int], backward: Backward) -> None:
-        copies: tuple[list[torch.Tensor], list[torch.Tensor]] = [], []
-        sums: tuple[list[torch.Tensor], list[torch.Tensor]] = [], []
+        copies: list[tuple[torch.Tensor, torch.Tensor]] = []
+        sums: list[tuple[torch.Tensor, torch.Tensor]] = []
         for i in indices:
             if (gradient := self.parameters[i].grad) is None:
                 continue
             if i < backward.reported:
                 message = f"'{self.names[i]}' received a second gradient after its all-reduce had started"
                 raise LockstepError(message, "checkpoint with use_reentrant=False, or set exchange.overlap=false")
-            target, adds = backward.targets[i], backward.accumulate or backward.used[i]
+            target = backward.targets[i]
+            adds = backward.accumulate or backward.used[i]
             if gradient.is_sparse or gradient.is_complex():  # not for the fused kernels
                 (target if adds else target.zero_()).add_(gradient)
             else:
-                targets, sources = sums if adds else copies
-                targets.append(target)
-                sources.append(gradient)
-            self.parameters[i].grad, backward.used[i] = None, True
-        for_all(torch._foreach_copy_, *copies)
-        for_all(torch._foreach_add_, *sums)
+                (sums if adds else copies).append((target, gradient))
+            self.parameters[i].grad = None
+            backward.used[i] = True
+        for_all(foreach_copy_, copies)
+        for_all(foreach_add_, sums)
 
     def release(self) -> None:
         for hook in self.hooks.values():

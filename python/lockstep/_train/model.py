@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import itertools
 import os
-import weakref
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,18 +13,17 @@ from torch import nn
 from torch.utils.checkpoint import checkpoint
 
 from .._base.library import DEVICE, LockstepError
-from .._base.messages import listing, note
+from .._base.torch_private import COMPILED_PREFIX, own_parameters
 from .recipe import lightning
 from .recipe.script import Script
 
 TRAINABLE_DTYPES = (torch.float32, torch.bfloat16, torch.float16, torch.complex64)
-
-_kept_in_evaluation: weakref.WeakSet[nn.Module] = weakref.WeakSet()
+OWN_LOOP = "your own loop (docs/guides/own-loop.md)"
 
 
 def plain_name(name: str) -> str:
     """Without the wrappers of torch.compile."""
-    return name.replace("_orig_mod.", "")
+    return name.replace(COMPILED_PREFIX, "")
 
 
 def stored_name(name: str) -> str:
@@ -57,13 +55,7 @@ def build(script: Script) -> nn.Module:
         hint = "return one module, which may be an nn.ModuleDict; optimizer(model, task) returns the optimizer"
         raise LockstepError(f"model() returned {type(model).__name__} instead of a torch.nn.Module", hint)
     lightning.adopt(script, model)
-    if frozen := dict(frozen_in_evaluation(model)) if model.training else {}:
-        _kept_in_evaluation.update(frozen.values())
-        note(f"keeping {listing(frozen)} in evaluation mode: model() returned it frozen and in that mode")
-    for name, tensor in itertools.chain(model.named_parameters(), model.named_buffers()):
-        if tensor.is_meta:
-            raise LockstepError(f"'{name}' is on the meta device", "load the whole model, without offloading")
-    reject_aliases(model)
+    reject_unusable_tensors(model)
     for buffer in filter(is_dense, model.buffers()):
         if 0 in buffer.stride():  # the result of expand() cannot be written to
             buffer.data = buffer.contiguous()
@@ -79,22 +71,18 @@ def frozen_in_evaluation(module: nn.Module, prefix: str = "") -> Iterator[tuple[
             yield prefix + name, child
 
 
-def set_mode(model: nn.Module, training: bool) -> None:
-    model.train(training)
-    for module in _kept_in_evaluation:
-        module.eval()
-
-
 def is_dense(tensor: torch.Tensor) -> bool:
     return type(tensor) in (torch.Tensor, nn.Parameter) and tensor.layout == torch.strided and tensor.numel() > 0
 
 
-def reject_aliases(model: nn.Module) -> None:
-    """Training would separate two tensors that share memory, and loading would overwrite one with the other."""
+def reject_unusable_tensors(model: nn.Module) -> None:
     owners: dict[int, tuple[str, torch.Tensor]] = {}
     for name, tensor in itertools.chain(model.named_parameters(), model.named_buffers()):
+        if tensor.is_meta:
+            raise LockstepError(f"'{name}' is on the meta device", "load the whole model, without offloading")
         if is_dense(tensor):
             other_name, other = owners.setdefault(tensor.data_ptr(), (name, tensor))
+            # Training would separate two tensors that share memory, and loading would overwrite one with the other.
             if other is not tensor and (other.requires_grad or tensor.requires_grad):
                 hint = "to tie them, use one Parameter in both places; to separate them, clone() one"
                 raise LockstepError(f"'{other_name}' and '{name}' are different tensors that share memory", hint)
@@ -104,16 +92,15 @@ def reject_unsupported(model: nn.Module) -> None:
     for name, module in model.named_modules():
         where = f"'{name}'" if name else "the model"
         if isinstance(module, (nn.DataParallel, nn.parallel.DistributedDataParallel)):
-            raise LockstepError(
-                f"{type(module).__name__} ({where}) is not supported", "return the module that it wraps"
-            )
+            message = f"{type(module).__name__} ({where}) is not supported"
+            raise LockstepError(message, "return the module that it wraps")
         if isinstance(module, (nn.Embedding, nn.EmbeddingBag)) and module.max_norm is not None:
             message = f"max_norm ({where}) is not supported: it modifies different weights on each rank"
             raise LockstepError(message, "normalise the output of the embedding instead")
     for name, parameter in model.named_parameters():
         if parameter.requires_grad and (parameter.dtype not in TRAINABLE_DTYPES or parameter.layout != torch.strided):
             kind = parameter.dtype if parameter.layout == torch.strided else parameter.layout
-            hint = "use dense float32, bfloat16, float16 or complex64 parameters, or your own loop (docs/guides/own-loop.md)"
+            hint = f"use dense float32, bfloat16, float16 or complex64 parameters, or {OWN_LOOP}"
             raise LockstepError(f"training a {kind} parameter ('{name}') is not supported", hint)
 
 
@@ -148,7 +135,6 @@ def hidden_matrices(model: nn.Module, ordered: list[nn.Parameter]) -> set[nn.Par
     embeddings = {each.weight for each in model.modules() if isinstance(each, (nn.Embedding, nn.EmbeddingBag))}
     weights = {each for name, each in model.named_parameters() if "weight" in name.rpartition(".")[2]}
     matrices = [each for each in ordered if each in weights and each.ndim > 1 and not each.is_complex()]
-    tied_head = any(
-        isinstance(each, nn.Linear) and each._parameters.get("weight") in embeddings for each in model.modules()
-    )
-    return set(matrices[0 if tied_head else 1 : -1]).difference(embeddings)
+    linear = [own_parameters(each).get("weight") for each in model.modules() if isinstance(each, nn.Linear)]
+    has_own_head = embeddings.isdisjoint(linear)
+    return set(matrices[1:-1] if has_own_head else matrices[:-1]).difference(embeddings)

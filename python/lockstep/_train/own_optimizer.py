@@ -6,6 +6,7 @@ The public methods are the requests of trainer/external/torch_optimizer.cpp.
 from __future__ import annotations
 
 import contextlib
+import copy
 import ctypes
 import inspect
 import io
@@ -19,10 +20,11 @@ from torch import nn
 from .._base import abi, collectives
 from .._base.library import CHECKPOINT, LockstepError
 from .._base.messages import listing, note, recipe, warn
+from .._base.torch_private import has_step_pre_hooks
 from .recipe.script import Script
 from .replica import Replica
 from .schedule import Schedule, direction_of, unpack
-from .seeds import derive, seed_all, seed_host
+from .state.variables import on_own_device
 
 SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
 
@@ -32,9 +34,8 @@ def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
     function = getattr(script.module, "optimizer", None)
     defined = script.defines("optimizer") and takes_model(function)
     if saved_kind == SAVED_KIND and (named or not defined):
-        hint = (
-            "resume with optimizer() in the file and no optimizer in the config, or start a new run with init.weights"
-        )
+        hint = "resume with optimizer() in the file and no optimizer in the config, "
+        hint += "or start a new run with init.weights"
         raise LockstepError("the checkpoint holds the state of the file's optimizer", hint, CHECKPOINT)
     if not defined:
         if script.defines("optimizer"):
@@ -76,7 +77,7 @@ def needs_closure(optimizer: Any) -> bool:
 
 def is_fused_adam(optimizer: Any) -> bool:
     """These kernels scale the gradients and skip the step themselves, as they do for GradScaler."""
-    plain = type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) and not optimizer._optimizer_step_pre_hooks
+    plain = type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) and not has_step_pre_hooks(optimizer)
     return plain and all(group.get("fused") for group in optimizer.param_groups)
 
 
@@ -85,15 +86,14 @@ def numbers_of(optimizer: Any) -> dict[str, Any]:
     return {name: value for name, value in vars(optimizer).items() if type(value) in (bool, int, float)}
 
 
-def rounded(value: float) -> float:
-    """To f32, as the trainer's learning rate is."""
-    return ctypes.c_float(value).value
-
-
 class OwnOptimizer:
+    """The optimizers and schedulers that optimizer() returns, with their checkpoint state."""
+
     def __init__(self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool) -> None:
         """`peak`, `best`: rate.peak and eval.best. `periodic`: there are evaluations during training."""
-        self.replica, self.parameters, script = replica, replica.parameters, replica.script
+        self.replica, self.parameters = replica, replica.parameters
+        self.on_gpu = replica.device.type == "cuda"
+        script = replica.script
         with self.parameters.masters():
             self.optimizers, schedulers = call_file(script, replica.model)
         for each in schedulers:
@@ -101,12 +101,13 @@ class OwnOptimizer:
                 each.monitor = each.monitor or best.partition("=")[0]
             if each.follows_evaluations and not periodic:
                 warn("ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs or eval.every_steps")
-        self.schedule = Schedule(self.optimizers, schedulers, script.task, replica.device.type == "cuda")
+        self.schedule = Schedule(self.optimizers, schedulers, script.task, runs_ahead=self.on_gpu)
         self.definition = repr((script.digest, script.task.args, script.task.steps, script.task.steps_per_epoch))
         first = self.schedule.groups[0]
         own_peak = float(first.get("max_lr", first.get("initial_lr", first.get("lr"))) or 1)
-        # The config's schedule, divided by this, multiplies the learning rates of the file.
-        self.unit, self.factor = rounded(own_peak if sets_peak else peak), 1.0
+        # The config's schedule, divided by this, multiplies the learning rates of the file. Both are f32.
+        self.unit = ctypes.c_float(own_peak if sets_peak else peak).value
+        self.factor = 1.0
         self.fused = all(map(is_fused_adam, self.optimizers))
         self.may_draw = any(not type(each).__module__.startswith("torch.optim") for each in self.optimizers)
         # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as row-wise Adagrad.
@@ -125,9 +126,8 @@ class OwnOptimizer:
         self.initial_numbers = list(map(numbers_of, self.optimizers))
         names = " and ".join(type(each).__name__ for each in self.optimizers)
         rate = f"{peak:g} (rate.peak)" if sets_peak else f"{own_peak:g}"
-        recipe["optimizer"] = (
-            f"{names} from {getattr(script.module.optimizer, '__name__', 'optimizer')}() with lr {rate}"
-        )
+        function = getattr(script.module.optimizer, "__name__", "optimizer")
+        recipe["optimizer"] = f"{names} from {function}() with lr {rate}"
         if schedulers:
             recipe["schedule"] = " and ".join(dict.fromkeys(map(str, schedulers)))
 
@@ -160,21 +160,21 @@ class OwnOptimizer:
         self, values: int, gradients: int, scale: int, clip: int, skip: int, used: int, once_used: bool, stream: int
     ) -> None:
         """The arguments are addresses of device memory. Only fused Adam needs none of them on the host."""
-        replica, on_gpu = self.replica, self.replica.device.type == "cuda"
+        replica = self.replica
         with replica.on_stream(stream):
             skipped = replica.scalar_at(skip).view(torch.int32)
-            if not (self.fused and on_gpu) and skipped.item():
+            if not (self.fused and self.on_gpu) and skipped.item():
                 return
             factor = replica.scalar_at(scale) * replica.scalar_at(clip)
             flat, views = self.parameters.trainable_array(gradients)
             if self.fused:
                 for each in self.optimizers:
-                    each.grad_scale, each.found_inf = factor.reciprocal(), (skipped != 0).float() if on_gpu else None
-            elif on_gpu or factor.item() != 1:
+                    each.grad_scale = factor.reciprocal()
+                    each.found_inf = (skipped != 0).float() if self.on_gpu else None
+            elif self.on_gpu or factor.item() != 1:
                 flat.mul_(factor)
             if self.may_draw:
-                seed = derive(replica.script.task.seed, "optimizer", self.schedule.step)  # the same on all ranks
-                seed_host(seed) if replica.keeps_gpu_seed else seed_all(seed, replica.device)
+                replica.reseed("optimizer", self.schedule.step)  # the same on all ranks
             with self.parameters.masters(values), self._scaled_rates():
                 for parameter, view, flag in zip(self.parameters.trainable, views, self._usage(used, once_used)):
                     if flag:
@@ -211,10 +211,12 @@ class OwnOptimizer:
 
     def _reevaluate(self, flat: torch.Tensor, views: list[torch.Tensor]) -> torch.Tensor:
         """The closure of L-BFGS: the loss and the gradients of the global batch at the current weights."""
-        replica, totals = self.replica, flat.new_zeros(2)
+        replica = self.replica
+        totals = flat.new_zeros(2)  # of the weighted losses and of the weights
         flat.zero_()
         with replica.collectives.active():
-            for loss in replica.repeat_step():
+            for batch, position in replica.kept or ():
+                loss = replica.eager_loss(copy.deepcopy(batch), position)
                 if (weight := 1.0 if loss.labels is None else loss.labels) == 0:
                     continue
                 gradients = torch.autograd.grad(loss.mean, self.parameters.trainable, allow_unused=True)
@@ -266,7 +268,7 @@ class OwnOptimizer:
     def load(self, address: int, size: int) -> None:
         # Optimizers may keep any object in their state. Resuming runs the code in the run directory anyway.
         file = io.BytesIO((ctypes.c_char * size).from_address(address))
-        saved = torch.load(file, map_location=self._on_own_device, weights_only=False)
+        saved = torch.load(file, map_location=on_own_device if self.on_gpu else "cpu", weights_only=False)
         if saved["layout"] != self._layout():
             message = "optimizer() returns other optimizers or parameter groups than the checkpoint has"
             raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
@@ -282,8 +284,5 @@ class OwnOptimizer:
             self.schedule.previous = saved["previous"]
         else:
             self.schedule.redefine(saved["schedule"], saved["initial"])
-        if self.replica.device.type == "cuda":
+        if self.on_gpu:
             torch.cuda.synchronize()  # the trainer's stream does not wait for the default stream
-
-    def _on_own_device(self, storage: Any, location: str) -> Any:
-        return storage.cuda() if location.startswith("cuda") and self.replica.device.type == "cuda" else storage

@@ -1,7 +1,6 @@
 """Connects a module's parameters to the trainer's flat arrays.
 
-A contiguous f32 or complex parameter becomes a view of its master value. Any other is copied from it before each
-step.
+A contiguous f32 or complex parameter becomes a view of its master value. Others are copied from it before each step.
 """
 
 from __future__ import annotations
@@ -17,8 +16,9 @@ from torch import nn
 
 from .._base import abi
 from .._base.messages import listing, note
+from .._base.torch_private import foreach_copy_
 from .model import hidden_matrices
-from .state.buffers import copy_all
+from .state.buffers import for_all
 
 HEADROOM = 1 << 30  # bytes for the trainer's other arrays and the padding between parameters
 
@@ -28,13 +28,16 @@ def real_shape(parameter: torch.Tensor) -> tuple[int, ...]:
 
 
 class Parameters:
+    """The stored parameters, in backward order. `fired` lists the gradients of a trial pass, with repetitions."""
+
     def __init__(self, model: nn.Module, stored: dict[nn.Parameter, str], fired: list[nn.Parameter]) -> None:
-        """`fired` lists the gradients of a trial pass in their order, with repetitions."""
-        times, last = collections.Counter(fired), {parameter: i for i, parameter in enumerate(fired)}
+        times = collections.Counter(fired)
+        last = {parameter: i for i, parameter in enumerate(fired)}
         # A gradient that arrived twice or never is known to be complete only when backward ends.
         self.all = sorted(stored, key=lambda each: (not each.requires_grad, times[each] != 1, last.get(each, math.inf)))
         self.early = sum(count == 1 for count in times.values())
-        self.names, self.device = [stored[each] for each in self.all], self.all[0].device
+        self.names = [stored[each] for each in self.all]
+        self.device = self.all[0].device
         self.trainable = [each for each in self.all if each.requires_grad]
         self.matrices = hidden_matrices(model, [each for each in self.all if times[each]])
         if unused := [stored[each] for each in self.trainable if not times[each]]:
@@ -52,10 +55,10 @@ class Parameters:
         self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
 
     def declarations(self) -> list[abi.Parameter]:
-        return [
-            abi.parameter(name, real_shape(each), abi.NO_DECAY * (each.ndim < 2) | abi.MATRIX * (each in self.matrices))
-            for name, each in zip(self.names, self.all)
-        ]
+        def flags(parameter: nn.Parameter) -> int:
+            return abi.NO_DECAY if parameter.ndim < 2 else abi.MATRIX if parameter in self.matrices else 0
+
+        return [abi.parameter(name, real_shape(each), flags(each)) for name, each in zip(self.names, self.all)]
 
     def make_room(self) -> None:
         """Moves the weights to the host if the GPU cannot hold them and the trainer's values and gradients."""
@@ -90,7 +93,7 @@ class Parameters:
                     parameter.data = values[i]
             self.addresses = [each.data_ptr() for each in self.all]
         if not call.accumulate:
-            copy_all([self.all[i] for i in self.copied], [values[i] for i in self.copied])
+            for_all(foreach_copy_, ((self.all[i], values[i]) for i in self.copied))
 
     def check_bound(self) -> None:
         """Forward may give a parameter new memory, as `.to(memory_format=...)` or `p.data = p.data.clamp(...)` do."""
@@ -120,11 +123,9 @@ class Parameters:
         """In this block the trainable parameters are the master values, by default those of the last pass."""
         loaded = self.values[0].data_ptr()
         values = self.trainable_array(address or loaded)[1]
-        swapped = (
-            [i for i in range(len(values)) if i in self.copied] if address in (None, loaded) else range(len(values))
-        )
-        own = {i: self.all[i].data for i in swapped}
-        for i in swapped:
+        is_loaded = address in (None, loaded)
+        own = {i: self.all[i].data for i in range(len(values)) if i in self.copied or not is_loaded}
+        for i in own:
             self.all[i].data = values[i]
         yield
         for parameter, value in zip(self.trainable, values):
@@ -135,5 +136,6 @@ class Parameters:
 
     def release(self) -> None:
         """The trainer has freed its arrays, so nothing may point into them."""
-        for parameter in self.all if self.values else ():
-            parameter.data = parameter.new_empty(0)
+        if self.values:
+            for parameter in self.all:
+                parameter.data = parameter.new_empty(0)

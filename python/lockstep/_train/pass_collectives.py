@@ -1,7 +1,7 @@
 """lockstep.allgather() and the other collectives inside the passes of `lockstep train`.
 
-All ranks meet once, at the end of describe(). From the first collective in a training pass on, they also meet at the
-end of each training callback, so that a rank that fails or skips a collective cannot leave the others waiting.
+All ranks call a barrier at the end of describe(). From the first collective in a training pass on, each training
+callback ends with one too, so that a rank that fails or skips a collective cannot leave the others waiting.
 """
 
 from __future__ import annotations
@@ -10,26 +10,19 @@ import contextlib
 import math
 import os
 from collections.abc import Iterator
-from typing import Any
 
 import torch
 from torch import nn
 
-from .._base import abi, batch_norm
+from .._base import abi
 from .._base.batch_norm import TAG
-from .._base.job import begin
 from .._base.job import job as current_job
 from .._base.library import UNFIT, LockstepError
 from .._base.messages import as_error, note, warn
+from .autograd import nodes_of
 from .command_job import CommandJob, Mode, read_place
 from .settings import Settings
 from .task import Plan
-
-
-def take_over() -> None:
-    """Called before the user's file is imported and before MPI starts: the command owns the job."""
-    begin(CommandJob())
-    batch_norm.install()
 
 
 def _command() -> CommandJob:
@@ -50,20 +43,21 @@ def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
         job.mode = Mode.ALONE  # also afterwards, for predictions
         yield
         return
-    guessed, job.place = job.place, read_place()
+    guessed = job.place
+    job.place = read_place()
     job.settings = {"run.deadline_s": settings.deadline_s, "transport.name": settings.transport}
-    job.mode, several = Mode.APART, job.place.size > 1
+    job.mode = Mode.APART
     try:
         if job.consulted and guessed[:2] != job.place[:2]:
             message = f"before MPI started, this rank was reported as {guessed.rank} of {guessed.size}, which is wrong"
             raise LockstepError(message, "with this launcher, call rank() and size() only in model() or later")
         with job.running(Mode.TOGETHER):
             yield
-        if several:
-            job.meet("the end of the trial passes")
+        if job.place.size > 1:
+            job.barrier("the end of the trial passes")
     except BaseException as error:
         job.in_step = False
-        if several:
+        if job.place.size > 1:
             job.report(as_error(error))
         raise
     finally:
@@ -74,7 +68,8 @@ def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
 @contextlib.contextmanager
 def callback(call: abi.Pass) -> Iterator[None]:
     """Around every later callback. Only code within PassCollectives.active() sees the other ranks."""
-    job, training = _command(), call.mode != abi.EVALUATE
+    job = _command()
+    training = call.mode != abi.EVALUATE
     try:
         with job.running(Mode.ALONE):
             yield
@@ -82,7 +77,7 @@ def callback(call: abi.Pass) -> Iterator[None]:
             if not 0 <= call.count[0] < math.inf:  # the trainer would notice this too late for the other ranks
                 hint = "return the number of labels, which is 0 or more"
                 raise LockstepError(f"the loss has the count {call.count[0]}", hint)
-            job.meet("the end of the forward or backward pass")
+            job.barrier("the end of the forward or backward pass")
     except BaseException as raised:
         # After a hardware fault the trainer does not finish the step, and notifies the other ranks itself.
         if training and job.in_step and (error := as_error(raised)).status != UNFIT:
@@ -107,23 +102,23 @@ def _without_nan(gradients: tuple[torch.Tensor | None, ...]) -> tuple[torch.Tens
 
 
 class PassCollectives:
+    """Lets the training passes communicate. Create it within describing(), once the model is built."""
+
     def __init__(self, model: nn.Module, settings: Settings, plan: Plan | None) -> None:
-        """Call it within describing(), once the model is built."""
         self.used = False  # whether a training pass has called a collective, other than for SyncBatchNorm
-        self.job, self.settings = _command(), settings
+        self.settings = settings
         self.plan = plan if _trains(settings, plan) else None
-        self.job.mode, self.job.before_collective = Mode.ALONE, self._before_collective
+        self.job = _command()
+        self.job.mode = Mode.ALONE
+        self.job.before_collective = self.expect_use
         if self.plan and any(isinstance(each, nn.SyncBatchNorm) for each in model.modules()):
             if not _obstacle(settings, self.plan):  # otherwise the layers may still be in evaluation mode
                 self._keep_in_step()
 
-    def expect_use(self) -> None:
-        """Declares that training passes call collectives. A restart that skips the trial passes must call it."""
-        self._before_collective(b"")
-
-    def _before_collective(self, tag: bytes) -> None:
-        for_norm, plan = tag == TAG.encode(), self.plan
-        if plan is None or self.used:
+    def expect_use(self, tag: bytes = b"") -> None:
+        """Precedes each collective of a training pass. A restart that skips the trial passes calls it itself."""
+        for_norm = tag == TAG.encode()
+        if (plan := self.plan) is None or self.used:
             self.used = self.used or not for_norm
             return
         what = TAG if for_norm else "a collective in the training pass"
@@ -164,13 +159,8 @@ class PassCollectives:
         """
         if not self.job.in_step:
             return torch.zeros_like(loss)
-        pending: list[Any] = [loss.grad_fn]
-        seen = {None}
-        while pending:
-            if (node := pending.pop()) not in seen:
-                seen.add(node)
-                node.register_prehook(_without_nan)
-                pending += [following for following, _ in node.next_functions]
+        for node in nodes_of(loss):
+            node.register_prehook(_without_nan)
         with torch.enable_grad():
             return loss * 0
 

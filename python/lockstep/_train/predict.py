@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import csv
 import functools
 import itertools
@@ -11,7 +10,7 @@ import os
 import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TextIO
 
 import torch
 
@@ -28,16 +27,24 @@ from .seeds import derive, seed_host
 
 
 class Input(NamedTuple):
+    """A file or a split to predict."""
+
     name: str
     samples: Any  # None: the file is one image, which is read when needed
 
+    @property
+    def size(self) -> int:
+        return 1 if self.samples is None else len(self.samples)
+
 
 class Predictor:
+    """Runs the model on the inputs. `datasets` is an error if they could not be opened, which only some inputs need."""
+
     def __init__(self, runner: Runner, datasets: Datasets | LockstepError, names: list[str]) -> None:
-        """`datasets` is an error if they could not be opened, which matters only for some inputs."""
-        self.runner, self.script, self._datasets = runner, runner.script, datasets
+        self.runner, self.script = runner, runner.script
+        self._datasets = datasets
         self.inputs = [each for name in names for each in self._open(name)]
-        self.samples = sum(1 if each.samples is None else len(each.samples) for each in self.inputs)
+        self.samples = sum(each.size for each in self.inputs)
         if self.samples == 0:
             raise LockstepError("the inputs contain no samples", "check the paths", DATA)
         self.numbered = self.samples != len(self.inputs)
@@ -54,12 +61,9 @@ class Predictor:
         if os.path.isdir(name):
             for path in sorted(Path(name).rglob("*")):
                 hidden = any(part.startswith(".") for part in path.relative_to(name).parts)
-                if (
-                    path.is_file()
-                    and not hidden
-                    and (self.script.defines("inputs") or path.suffix == ".npy" or self._is_image(str(path)))
-                ):
-                    yield from self._open(str(path))
+                if path.is_file() and not hidden:
+                    if self.script.defines("inputs") or path.suffix == ".npy" or self._is_image(str(path)):
+                        yield from self._open(str(path))
         elif not os.path.exists(name):
             dataset = self.datasets().open(name) if name.isidentifier() else None
             if dataset is None:
@@ -79,9 +83,8 @@ class Predictor:
         elif self._is_image(name):
             yield Input(name, None)
         else:
-            hint = (
-                "define inputs(path), which returns the samples of a file; or pass a .npy file or the name of a split"
-            )
+            hint = "define inputs(path), which returns the samples of a file; "
+            hint += "or pass a .npy file or the name of a split"
             raise LockstepError(f"cannot turn '{name}' into samples for this model", hint, DATA)
 
     def _is_image(self, name: str) -> bool:
@@ -103,17 +106,17 @@ class Predictor:
             raise as_error(error, DATA, f"reading '{source.name}' raised ") from None
 
     def _predict(self) -> Iterator[tuple[str, int, Any]]:
-        runner, position = self.runner, 0
-        pending = ((each, i) for each in self.inputs for i in range(1 if each.samples is None else len(each.samples)))
-        while origins := list(itertools.islice(pending, runner.microbatch)):
+        position = 0
+        pending = ((each, i) for each in self.inputs for i in range(each.size))
+        while origins := list(itertools.islice(pending, self.runner.microbatch)):
             samples = [self._read(*origin) for origin in origins]
             raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines("inputs")
             wrapped = raw and not self.script.bare_samples
-            batch = runner.upload((torch.stack(samples),) if wrapped else collate(self.script, samples))
+            batch = self.runner.upload((torch.stack(samples),) if wrapped else collate(self.script, samples))
             has_fields = isinstance(samples[0], (tuple, list)) or wrapped
             if position == 0:
                 self.first_output = functools.partial(self._output, has_fields, cloned(batch))
-            results = runner.infer(functools.partial(self._output, has_fields), batch, position)
+            results = self.runner.infer(functools.partial(self._output, has_fields), batch, position)
             if isinstance(results, (Mapping, str)) or not hasattr(results, "__len__") or len(results) != len(samples):
                 hint = "define predict(model, batch), which returns a tensor or a list with one entry per sample"
                 raise LockstepError(f"the predictions do not have {len(samples)} rows, as the batch does", hint)
@@ -130,20 +133,26 @@ class Predictor:
 
     def begin(self, output: str) -> dict[str, Any]:
         """Describes floating-point predictions for the library's writers, and writes all others itself."""
-        first, task = self.first[2], self.script.task
+        first = self.first[2]
         if not (isinstance(first, torch.Tensor) and first.is_floating_point()):
-            self._write_values(output)
+            if output.lower().endswith((".h5", ".hdf5")):
+                raise LockstepError("HDF5 output needs floating-point tensors from predict()", "write .jsonl or .csv")
+            if output:
+                with replacing(Path(output)) as partial, open(partial, "w", encoding="utf-8", newline="") as file:
+                    self._write_values(file, as_csv=output.lower().endswith(".csv"))
+            else:
+                self._write_values(sys.stdout, as_csv=False)
             return {"samples": self.samples}
         self.activation = activation_for(self.runner, first, self.first_output)
         multi_label = self.activation.kind == "sigmoid"
         # With independent labels, a number or a plane is one label.
         class_axis = first.ndim not in (0, 2) if multi_label else bool(self.activation.kind)
         classes = len(first) if class_axis else 1
-        names = task.class_names if classes == task.classes else None
+        names = self.script.task.class_names if classes == self.script.task.classes else None
         return {
             "samples": self.samples,
             "classes": (names or [str(i) for i in range(classes)]) if self.activation.kind else [],
-            "shape": list(first.shape[class_axis:]),
+            "shape": list(first.shape[1:] if class_axis else first.shape),
             "numbered_by": "sample" if self.numbered else "",
             "multi_label": multi_label,
         }
@@ -151,30 +160,20 @@ class Predictor:
     def next_row(self) -> dict[str, Any]:
         name, number, result = next(self.rows)
         if result.shape != self.first[2].shape:
-            hint = "define predict(model, batch) and return a list of lists or strings"
-            raise LockstepError(
-                f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}", hint
-            )
+            message = f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}"
+            raise LockstepError(message, "define predict(model, batch) and return a list of lists or strings")
         self.row = self.activation(result.float()).cpu().contiguous()
         return {"file": name, "number": number, "address": self.row.data_ptr(), "count": self.row.numel()}
 
-    def _write_values(self, output: str) -> None:
-        if output.lower().endswith((".h5", ".hdf5")):
-            raise LockstepError("HDF5 output needs floating-point tensors from predict()", "write .jsonl or .csv")
-        with contextlib.ExitStack() as stack:
-            file = sys.stdout
-            if output:
-                file = stack.enter_context(
-                    open(stack.enter_context(replacing(Path(output))), "w", encoding="utf-8", newline="")
-                )
-            table = csv.writer(file, lineterminator="\n") if output.lower().endswith(".csv") else None
-            if table:
-                table.writerow(["file", "sample", "prediction"])
-            for name, number, result in self.rows:
-                if table:
-                    table.writerow([name, max(number, 0), result if isinstance(result, str) else as_json(result)])
-                else:
-                    print(as_json({"file": name, "sample": max(number, 0), "prediction": result}), file=file)
+    def _write_values(self, file: TextIO, as_csv: bool) -> None:
+        table = csv.writer(file, lineterminator="\n")
+        if as_csv:
+            table.writerow(["file", "sample", "prediction"])
+        for name, number, result in self.rows:
+            if as_csv:
+                table.writerow([name, max(number, 0), result if isinstance(result, str) else as_json(result)])
+            else:
+                print(as_json({"file": name, "sample": max(number, 0), "prediction": result}), file=file)
 
 
 def as_json(value: Any) -> str:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from typing import Any
 
 import torch
 from torch import nn
-from torch.utils._python_dispatch import TorchDispatchMode
 
 from .._base.nested import map_leaves
+from .._base.torch_private import TorchDispatchMode, overload_packet
+from .autograd import on_gradients
 
 
 class FlopCounter(TorchDispatchMode):
@@ -26,7 +26,7 @@ class FlopCounter(TorchDispatchMode):
 
     def __torch_dispatch__(self, operator: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         result = operator(*args, **(kwargs or {}))
-        if formula := self.formulas.get(getattr(operator, "_overloadpacket", None)):
+        if formula := self.formulas.get(overload_packet(operator)):
             output = "out_val" if torch.__version__ >= "2.4" else "out"
             named = {**(kwargs or {}), "out_shape" if self.takes_shapes else output: result}
             if self.takes_shapes:
@@ -45,12 +45,10 @@ def measure(model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable
         return tensor.detach()
 
     def record(parameter: nn.Parameter) -> None:
-        completed[parameter], parameter.grad = counter.flops - forward_flops, None
+        completed[parameter] = counter.flops - forward_flops
+        parameter.grad = None
 
-    with contextlib.ExitStack() as hooks, FlopCounter() as counter:
-        for parameter in stored:
-            if parameter.requires_grad:
-                hooks.enter_context(parameter.register_post_accumulate_grad_hook(record))
+    with on_gradients(stored, record), FlopCounter() as counter:
         with torch.autograd.graph.saved_tensors_hooks(pack, lambda tensor: tensor):
             loss = forward()
         forward_flops = counter.flops

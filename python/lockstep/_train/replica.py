@@ -6,7 +6,7 @@ import copy
 import ctypes
 import functools
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -21,12 +21,11 @@ from .checks.probe import restore, snapshot
 from .compile import compile_model
 from .data.loader import request_of
 from .gradients import Backward, Gradients
-from .model import recompute_blocks, reject_unsupported, set_mode, stored_name
+from .model import recompute_blocks, reject_unsupported, stored_name
 from .objective import Loss
 from .parameters import Parameters
 from .pass_collectives import PassCollectives
-from .runner import Batch, Runner
-from .seeds import derive, seed_host
+from .runner import Batch, Runner, c_array
 from .state import constants
 from .state.buffers import State
 from .state.unsaved import Unsaved
@@ -40,8 +39,10 @@ def trim_heap() -> None:
 
 
 class Replica(Runner):
-    compute_loss: Callable[[Any], Loss]
+    """Adds training to a Runner. The trainer calls describe() and initialise() once, then forward() and backward()."""
+
     mean: torch.Tensor | None = None  # the loss of the pass in progress
+    passes = 0
     used_all = False  # whether the last backward pass reached every trainable parameter
     kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
     kept_step = 0
@@ -50,8 +51,7 @@ class Replica(Runner):
         model, settings = self.model, self.settings
         reject_unsupported(model)
         self.collectives = PassCollectives(model, settings, self.plan)
-        self.compute_loss = functools.partial(self.objective.loss, training=True)
-        self.keeps_gpu_seed = False
+        self.compute_loss: Callable[[Any], Loss] = functools.partial(self.objective.loss, training=True)
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
             with self.collectives.active():
                 self.eager_loss(self.example(task, 0), 0)
@@ -61,14 +61,14 @@ class Replica(Runner):
         self.set_training(True)
         prepared = self.preparation = Preparation(self, task, stored, self.collectives, self.eager_loss)
         relaxed = settings.local_steps or settings.delayed
-        self.state = State(prepared.plan, self.device, settings.rule if relaxed else "")
-        self.constants, self.passes = prepared.constants, 0
+        self.state = State(prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else "")
+        self.constants = prepared.constants
         initial = snapshot(self.state.variables)
         if settings.plan_only:
             self.profile = profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
         self.set_training(False)
         spec = super().describe(task, prepared.result.get("evaluation"))
-        restore(initial, self.state.variables)
+        restore(initial)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
         spec.counts_labels = self.counts = self.counts or prepared.counts
@@ -100,11 +100,11 @@ class Replica(Runner):
         return stored
 
     def _declare(self, spec: abi.Spec) -> None:
-        parameters, buffers = self.parameters.declarations(), self.state.declarations()
+        parameters = self.parameters.declarations()
         if self.constants:
             parameters.append(abi.parameter(constants.FINGERPRINTS, [len(self.constants), 3], abi.FROZEN))
-        spec.parameters, spec.parameter_count = (abi.Parameter * len(parameters))(*parameters), len(parameters)
-        spec.buffers, spec.buffer_count = (abi.Parameter * len(buffers))(*buffers), len(buffers)
+        spec.parameters, spec.parameter_count = c_array(abi.Parameter, parameters)
+        spec.buffers, spec.buffer_count = c_array(abi.Parameter, self.state.declarations())
         spec.reports_usage = True
         total = sum(each.numel() for each in self.model.parameters())
         stored = sum(each.numel() for each in self.parameters.all)
@@ -124,32 +124,21 @@ class Replica(Runner):
 
     def set_training(self, training: bool) -> None:
         self.training = training
-        set_mode(self.model, training)
-
-    def seed(self, training: bool, position: int) -> None:
-        if training and self.keeps_gpu_seed:
-            seed_host(derive(self.script.task.seed, "model", training, position))
-        else:
-            self.keeps_gpu_seed = False  # or training would repeat its random numbers after each evaluation
-            super().seed(training, position)
-
-    def _loss(self, data: Any) -> Loss:
-        with self.computing(True):
-            loss = self.compute_loss(data)
-            return Loss(loss.mean.float(), loss.labels)
+        self.model.train(training)
+        for module in self.always_evaluating.values():
+            module.eval()
 
     def eager_loss(self, batch: Batch, position: int) -> Loss:
-        self.seed(True, position)
-        return batch.counted(self._loss(batch.data))
+        self.seed(training=True, position=position)
+        with self.computing(gradients=True):
+            loss = self.compute_loss(batch.data)
+            return batch.counted(Loss(loss.mean.float(), loss.labels))
 
     def _check_constants(self) -> None:
         self.unsaved.check_all()
         trained = set(self.parameters.trainable)
-        if added := [
-            name
-            for name, each in self.model.named_parameters()
-            if each.requires_grad and each.numel() and each not in trained
-        ]:
+        named = self.model.named_parameters()
+        if added := [name for name, each in named if each.requires_grad and each.numel() and each not in trained]:
             message = f"{listing(added)} became trainable after model() returned, which is not supported"
             raise LockstepError(message, "create all parameters in model(); freeze some with optimizer.rates")
         if not self.constants or not (names := constants.changed(self.constants, self.fingerprints)):
@@ -200,13 +189,15 @@ class Replica(Runner):
             call.count[0] = count
 
     def _train(self, call: abi.Pass) -> None:
-        batch, position = self.batch(call.batch.contents), call.batch.contents.position
+        batch = self.batch(call.batch.contents)
+        position = call.batch.contents.position
         if self.uploader is not None and self.tuning.notes:
             call.note(self.tuning.notes.pop())
         if self.kept is not None:
             # Reproducible mode starts new gradients for each microbatch, so `accumulate` does not mark a new step.
-            earlier = self.kept if self.kept and self.kept_step == call.step else []
-            self.kept, self.kept_step = [*earlier, (copy.deepcopy(batch), position)], call.step
+            if self.kept_step != call.step:
+                self.kept, self.kept_step = [], call.step
+            self.kept.append((copy.deepcopy(batch), position))
         loss = self.eager_loss(batch, position)
         self.mean = self.report_loss(loss, call)
         if loss.labels == 0:
@@ -215,11 +206,6 @@ class Replica(Runner):
         self.unsaved.check_written()
         self.state.report(call)
         self.keeps_gpu_seed = self.has_rnn_dropout
-
-    def repeat_step(self) -> Iterator[Loss]:
-        """The losses of the microbatches in `kept`, with the same random numbers."""
-        for batch, position in self.kept or ():
-            yield self.eager_loss(copy.deepcopy(batch), position)
 
     @functools.cached_property
     def has_rnn_dropout(self) -> bool:
@@ -231,7 +217,8 @@ class Replica(Runner):
         mean, self.mean = self.mean, None
         reports = self.settings.overlap and self.settings.ranks > 1
         ready = functools.partial(call.ready, ctypes.addressof(call)) if reports else None
-        backward = Backward(self.parameters.gradient_views(call), bool(call.accumulate), ready)
+        targets = self.parameters.gradient_views(call)
+        backward = Backward(targets, accumulate=bool(call.accumulate), ready=ready, used=[False] * len(targets))
         with self.collectives.active():
             self.gradients.run(mean, self.scalar_at(call.scale), backward)
         if self.gradients.order:

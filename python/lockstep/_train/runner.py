@@ -14,16 +14,19 @@ import torch
 
 from .._base import abi
 from .._base.library import LockstepError
+from .._base.messages import listing, note
 from .._base.nested import cloned, moved
+from .._base.swallowed import swallowed
+from .._base.torch_private import clear_cublas_workspaces, original_module
 from . import flags
 from .data.datasets import Request, collate
 from .data.loader import Loader, request_of
 from .metrics.evaluation import Metrics
 from .metrics.mean_check import Example
-from .model import build, select_device
+from .model import build, frozen_in_evaluation, select_device
 from .objective import Loss, Objective, apply, is_detector, scalar
 from .recipe.script import Script
-from .seeds import derive, seed_all
+from .seeds import derive, seed_all, seed_host
 from .settings import Settings
 from .staging import Uploader
 from .state import weights
@@ -32,8 +35,8 @@ from .task import Plan
 AUTOCAST = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 
-def input_dtype(tensor: torch.Tensor) -> torch.dtype:
-    return tensor.dtype if tensor.is_floating_point() else torch.int64
+def c_array(kind: Any, items: list[Any]) -> tuple[Any, int]:
+    return (kind * len(items))(*items), len(items)
 
 
 def needs_autograd(error: Exception) -> bool:
@@ -41,6 +44,8 @@ def needs_autograd(error: Exception) -> bool:
 
 
 class Batch(NamedTuple):
+    """A microbatch that is ready for the model."""
+
     data: Any  # on the device
     labels: float | None  # of a default loss, counted on the host
 
@@ -52,18 +57,28 @@ class Batch(NamedTuple):
 
 
 class Runner:
+    """Builds the model, feeds it microbatches and evaluates it. Replica adds training."""
+
     def __init__(
         self, script: Script, loader: Loader | None, settings: Settings, task: abi.Task, plan: Plan | None
     ) -> None:
-        self.script, self.loader, self.settings, self.plan = script, loader, settings, plan
-        self.microbatch, self.precision = task.microbatch, task.precision.decode()
+        self.script = script
+        self.loader = loader
+        self.settings, self.plan = settings, plan
+        self.microbatch = task.microbatch
+        self.precision = task.precision.decode()
+        self.keeps_gpu_seed = False  # see Replica.has_rnn_dropout
         self.device = select_device(task.gpu, task.threads, settings.reproducible)
         seed_all(task.seed, self.device)
         self.model = build(script)
+        self.always_evaluating = dict(frozen_in_evaluation(self.model)) if self.model.training else {}
+        if names := listing(self.always_evaluating):
+            note(f"keeping {names} in evaluation mode: model() returned it frozen and in that mode")
         self.uploader: Uploader | None = None
         self.streams: dict[int, torch.cuda.Stream] = {}
         if self.device.type == "cuda":
-            self.uploader, self.tuning = Uploader(self.device), flags.Tuning(settings.tune)
+            self.uploader = Uploader(self.device)
+            self.tuning = flags.Tuning(settings.tune)
             if settings.names_precision:
                 flags.apply_precision(self.precision)
             if loader:
@@ -82,13 +97,16 @@ class Runner:
         self.stream: int | None = None  # of the last evaluation pass
         self.evaluates_gradients = False
         self.metrics: list[str] = []  # the sums that the trainer adds up
-        self.class_axis, self.counts = 1, False
+        self.class_axis = 1
+        self.counts = False  # whether the loss reports a number of labels
         self.scalars: dict[int, torch.Tensor] = {}
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
         """Runs no pass if it is given an earlier evaluation_plan() of the same file, data and settings."""
         if known is not None:
-            self.metrics, self.counts, self.evaluates_gradients = known["metrics"], known["counts"], known["gradients"]
+            self.metrics = known["metrics"]
+            self.counts = known["counts"]
+            self.evaluates_gradients = known["gradients"]
             self.output_shape, self.class_axis = known["output_shape"], known["class_axis"]
             self.objective.detectors = list(filter(is_detector, self.model.modules())) if known["detectors"] else []
             self.evaluation.follow(known["evaluation"])
@@ -96,25 +114,23 @@ class Runner:
             if self.evaluates:
                 self._trial_evaluation(task)
             self.output_shape = self._output_shape()
-        self.objective.output = self.objective.rows = None
-        self._evaluation_plan = {
-            "metrics": self.metrics,
+        self.objective.default.output = self.objective.default.rows = None
+        spec = abi.Spec(type(original_module(self.model)).__name__.encode(), counts_labels=self.counts)
+        spec.metrics, spec.metric_count = c_array(ctypes.c_char_p, [name.encode() for name in self.metrics])
+        spec.output_shape, spec.output_ndim = c_array(ctypes.c_int64, self.output_shape)
+        return spec
+
+    def evaluation_plan(self) -> dict[str, Any]:
+        """What describe() has just learned from its passes, as JSON."""
+        return {
+            "metrics": list(self.metrics),
             "counts": self.counts,
             "gradients": self.evaluates_gradients,
             "detectors": bool(self.objective.detectors),
             "output_shape": self.output_shape,
             "class_axis": self.class_axis,
-            "evaluation": self.evaluation.plan(),
+            "evaluation": copy.deepcopy(self.evaluation.plan()),
         }
-        spec = abi.Spec(type(getattr(self.model, "_orig_mod", self.model)).__name__.encode())
-        spec.counts_labels, names, shape = self.counts, [name.encode() for name in self.metrics], self.output_shape
-        spec.metrics, spec.metric_count = (ctypes.c_char_p * len(names))(*names), len(names)
-        spec.output_shape, spec.output_ndim = (ctypes.c_int64 * len(shape))(*shape), len(shape)
-        return spec
-
-    def evaluation_plan(self) -> dict[str, Any]:
-        """What describe() has learned from its passes, as JSON."""
-        return copy.deepcopy(self._evaluation_plan)
 
     def _output_shape(self) -> list[int]:
         """Only if the trainer reads the output, or counts the labels of HDF5 data."""
@@ -124,7 +140,7 @@ class Runner:
         shape = [self.microbatch, *hdf5["target"]]
         if hdf5["classes"]:
             self.class_axis = len(shape) if hdf5["tokens"] else 1
-            classes = self.objective.output.shape[self.class_axis] if self.evaluates else hdf5["classes"]
+            classes = self.objective.default.output.shape[self.class_axis] if self.evaluates else hdf5["classes"]
             shape.insert(self.class_axis, classes)
         return shape
 
@@ -160,18 +176,17 @@ class Runner:
         """The evaluation split may be sorted by class, and have other fields or labels than the training split."""
         if self.loader is None:
             return None
-        datasets = self.loader.datasets
-        try:
-            samples = datasets.spread(False, self.microbatch)
 
-            def collated(rows: Iterable[int]) -> Any:
-                with self.script.setting_up():
-                    return collate(self.script, [copy.deepcopy(samples[row]) for row in rows])
+        def collated(rows: Iterable[int]) -> Any:
+            with self.script.setting_up():
+                return collate(self.script, [copy.deepcopy(samples[row]) for row in rows])
 
-            batch, size = copy.deepcopy(collated(range(len(samples)))), len(datasets.splits[False])
-        except Exception:  # only neighbours may have one shape. Real errors recur when the trainer reads the samples.
-            return None
-        return Example(batch, len(samples), lambda rows: self.upload(collated(rows)), size)
+        with swallowed():  # only neighbours may have one shape. Real errors recur when the trainer reads the samples.
+            samples = self.loader.datasets.spread(False, self.microbatch)
+            batch = copy.deepcopy(collated(range(len(samples))))
+            size = len(self.loader.datasets.splits[False])
+            return Example(batch, len(samples), lambda rows: self.upload(collated(rows)), size)
+        return None
 
     def _first_example(self, task: abi.Task) -> tuple[Batch, int]:
         if self.loader is None:
@@ -191,11 +206,11 @@ class Runner:
         if self.loader is not None:
             request = request_of(batch)
             return self._prepare(self.loader.take(request), self.loader.size(request))
-        # The HDF5 loader reuses its memory. A GPU copies straight from it; see release_batch().
+        # The HDF5 loader reuses its memory. A GPU copies straight from it; see on_stream().
         views = (batch.tensors[i].view() for i in range(batch.tensor_count))
         data, labels = self._prepare(tuple(views))
-        copies = self.uploader is None
-        return Batch(tuple(each.to(input_dtype(each), copy=copies) for each in data), labels)
+        dtypes = (each.dtype if each.is_floating_point() else torch.int64 for each in data)
+        return Batch(tuple(each.to(dtype, copy=self.uploader is None) for each, dtype in zip(data, dtypes)), labels)
 
     def _prepare(self, data: Any, size: int | None = None) -> Batch:
         labels = None if self.predicts else self.objective.inspect(data, size)
@@ -207,22 +222,24 @@ class Runner:
         self.tuning.observe(data)
         return self.uploader.upload(data)
 
-    def release_batch(self) -> None:
-        """Call it before a callback returns. This waits only for the copy, which began before the pass."""
-        if self.uploader is not None and self.loader is None:
-            self.uploader.finish()
-
     def seed(self, training: bool, position: int) -> None:
-        seed_all(derive(self.script.task.seed, "model", training, position), self.device)
+        if not training:
+            self.keeps_gpu_seed = False  # or training would repeat its random numbers after each evaluation
+        self.reseed("model", training, position)
+
+    def reseed(self, *keys: int | str) -> None:
+        seed = derive(self.script.task.seed, *keys)
+        if self.keeps_gpu_seed:
+            seed_host(seed)
+        else:
+            seed_all(seed, self.device)
 
     @contextlib.contextmanager
     def computing(self, gradients: bool) -> Iterator[None]:
         """Autocast is entered anew for each pass, because it caches the weights."""
         dtype = AUTOCAST.get(self.precision)
-        with (
-            torch.set_grad_enabled(gradients),
-            torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext(),
-        ):
+        autocast = torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext()
+        with torch.set_grad_enabled(gradients), autocast:
             yield
 
     @contextlib.contextmanager
@@ -234,7 +251,8 @@ class Runner:
             try:
                 yield
             finally:
-                self.release_batch()
+                if self.uploader is not None and self.loader is None:
+                    self.uploader.finish()  # waits only for the copy from the HDF5 loader, which began before the pass
 
     def scalar_at(self, address: int) -> torch.Tensor:
         if address not in self.scalars:
@@ -248,13 +266,12 @@ class Runner:
         """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the default stream."""
         if self.uploader is not None:
             torch.cuda.synchronize()
-            if clear := getattr(torch._C, "_cuda_clearCublasWorkspaces", None):
-                clear()
+            clear_cublas_workspaces()
             torch.cuda.empty_cache()
 
     @contextlib.contextmanager
     def evaluating(self, position: int) -> Iterator[None]:
-        self.seed(False, position)
+        self.seed(training=False, position=position)
         with self.computing(self.evaluates_gradients or self.objective.needs_graph):
             yield
 
@@ -262,15 +279,15 @@ class Runner:
         """Uses autograd once the model has asked for it, as a potential does that returns forces."""
         if not self.evaluates_gradients:
             try:
-                self.seed(False, position)
-                with self.computing(False):
+                self.seed(training=False, position=position)
+                with self.computing(gradients=False):
                     return function(cloned(batch))
             except RuntimeError as error:
                 if not needs_autograd(error):
                     raise
                 self.evaluates_gradients = True
-        self.seed(False, position)
-        with self.computing(True):
+        self.seed(training=False, position=position)
+        with self.computing(gradients=True):
             return moved(function(batch), copy=False)
 
     def own_prediction(self, batch: Any) -> Any:
@@ -282,7 +299,7 @@ class Runner:
         if self.predicts:
             own = self.script.defines("predict")
             function = self.own_prediction if own else lambda data: apply(self.model, data[0])
-            self.objective.output = self.infer(function, batch.data, request.position)
+            self.objective.default.output = self.infer(function, batch.data, request.position)
             return
         self.stream = call.stream
         with self.evaluating(request.position):
@@ -306,17 +323,15 @@ class Runner:
 
     def read(self, output_address: int | None, losses_address: int | None) -> None:
         if losses_address:
-            abi.tensor_at(losses_address, self.objective.rows.shape).copy_(self.objective.rows)
+            abi.tensor_at(losses_address, self.objective.default.rows.shape).copy_(self.objective.default.rows)
         if output_address:
-            output = self.objective.output.detach()
+            output = self.objective.default.output.detach()
             target = abi.tensor_at(output_address, self.output_shape)[: len(output)]
             if self.script.task.classes and output.ndim == target.ndim:  # a padded vocabulary has more logits
                 output = output.split(target.shape[self.class_axis], self.class_axis)[0]
             if output.squeeze().shape != target.squeeze().shape:
-                message = (
-                    f"the model's output has shape {list(output.shape)}, but the dataset needs {list(target.shape)}"
-                )
-                raise LockstepError(message, "define predict(model, batch) to convert it")
+                shapes = f"shape {list(output.shape)}, but the dataset needs {list(target.shape)}"
+                raise LockstepError(f"the model's output has {shapes}", "define predict(model, batch) to convert it")
             target.copy_(output.reshape(target.shape))
 
     def release(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -45,7 +44,7 @@ def load_state(scheduler: Any, state: dict[str, Any]) -> None:
 
 @dataclass
 class Scheduler:
-    """The fields are those of Lightning's lr_scheduler_config."""
+    """A scheduler and when it steps. The fields are those of Lightning's lr_scheduler_config."""
 
     scheduler: Any
     interval: str
@@ -109,11 +108,13 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
 
 
 class Schedule:
-    """Its state includes the hyperparameters of the parameter groups, which schedulers change."""
+    """Steps all schedulers. Its state includes the hyperparameters of the parameter groups, which they change."""
 
     def __init__(self, optimizers: list[Any], schedulers: list[Scheduler], task: Task, runs_ahead: bool) -> None:
         """`runs_ahead`: a step may be prepared before the previous one is known to have succeeded, as on a GPU."""
-        self.optimizers, self.schedulers, self.task, self.runs_ahead = optimizers, schedulers, task, runs_ahead
+        self.optimizers, self.schedulers = optimizers, schedulers
+        self.task = task
+        self.runs_ahead = runs_ahead
         self.step = 0  # the groups have the hyperparameters of this step
         self.observed = -1  # the step of the last evaluation that the schedulers have seen
         self.initial = self.state()
@@ -165,17 +166,12 @@ class Schedule:
         adaptive = any(each.follows_evaluations for each in self.schedulers)
         replays = not adaptive or len(saved["schedulers"]) != len(self.schedulers)
         self.restore(self.initial if replays else saved)
-        for group, now, then, last in zip(
-            self.groups, self.initial["groups"], saved_initial["groups"], saved["groups"]
-        ):
+        versions = zip(self.initial["groups"], saved_initial["groups"], saved["groups"])
+        for group, (now, then, last) in zip(self.groups, versions):
             group.update(last)
             group.update({key: value for key, value in now.items() if repr(value) != repr(then.get(key))})
             if replays and (self.schedulers or saved["schedulers"]):
                 group["lr"] = copy.deepcopy(now["lr"])
         self.keep_implementation(self.groups)
-        self.observed, self.previous = saved["observed"], None
-
-
-def as_numbers(values: list[tuple[str, float | None]]) -> dict[str, float]:
-    """JSON has null in place of NaN."""
-    return {name: math.nan if value is None else value for name, value in values}
+        self.observed = saved["observed"]
+        self.previous = None

@@ -1,4 +1,4 @@
-"""The parts of the config that affect a PyTorch model, as trainer/external/torch_model.cpp sends them."""
+"""The settings that trainer/external/torch_model.cpp sends."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Settings:
+    """The parts of the config that affect a PyTorch model."""
+
     hdf5: dict[str, Any] | None  # the shapes and classes of the HDF5 loader's samples
     loss: dict[str, Any]
     metric: str  # metric.name

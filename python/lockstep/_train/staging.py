@@ -1,4 +1,4 @@
-"""The way of a microbatch to the GPU: reused host buffers, and a stream that copies while the previous step runs."""
+"""Copies microbatches to the GPU: from reused host buffers, on a stream that overlaps with the previous step."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ SMALLEST_BUFFER = 1 << 16  # bytes
 
 
 class HostBuffers:
-    """Mapping, pinning and unmapping new memory for each large microbatch would take as long as a training step.
+    """A pool of host memory, which is pinned if `device` is a GPU. Any thread may lease a buffer.
 
-    Any thread may lease a buffer. They are pinned if `device` is a GPU.
+    Mapping, pinning and unmapping new memory for each large microbatch would take as long as a training step.
     """
 
     def __init__(self, device: torch.device = CPU) -> None:
@@ -61,13 +61,15 @@ class Uploader:
     """Moves batches to a GPU without waiting for the kernels that are already enqueued."""
 
     def __init__(self, device: torch.device) -> None:
-        self.device, self.stream = device, torch.cuda.Stream(device)
+        self.device = device
+        self.stream = torch.cuda.Stream(device)
         self.buffers = HostBuffers(device)
         self.copied: torch.cuda.Event | None = None
 
     def upload(self, batch: Any) -> Any:
         """The result is for the current stream."""
-        compute, others = torch.cuda.current_stream(self.device), []
+        compute = torch.cuda.current_stream(self.device)
+        others = []
 
         def copy(leaf: Any) -> Any:
             if not is_plain(leaf):

@@ -45,7 +45,7 @@ class Task:
 
     @property
     def epoch(self) -> int:
-        return self.step // (self.steps_per_epoch or self.step + 1)
+        return self.step // self.steps_per_epoch if self.steps_per_epoch else 0
 
     @property
     def epochs(self) -> int:

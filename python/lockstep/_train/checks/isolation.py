@@ -17,28 +17,21 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
+from ..._base.patching import replaced
+from ..._base.torch_private import VF, is_dynamo_imported, set_cudnn_benchmark
+
 DROPOUT = ("dropout", "feature_dropout", "alpha_dropout", "feature_alpha_dropout")
 NOISE = ("rand", "randn", "randint", "rand_like", "randn_like", "randint_like", "normal")
 NOISE_IN_PLACE = ("bernoulli_", "uniform_", "normal_")
 MOST_DRAWS = 2000  # per pass
-MISSING = object()
-
-
-@contextlib.contextmanager
-def replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
-    before = vars(owner).get(name, MISSING)
-    setattr(owner, name, value)
-    try:
-        yield
-    finally:
-        delattr(owner, name) if before is MISSING else setattr(owner, name, before)
 
 
 class Isolation:
     """Serves a pass on the whole batch, followed by passes on its parts."""
 
     def __init__(self, model: nn.Module, device: torch.device, samples: int) -> None:
-        self.model, self.samples = model, samples
+        self.model = model
+        self.samples = samples
         self.generators = [torch.default_generator]
         if device.type == "cuda":
             self.generators.append(torch.cuda.default_generators[device.index])
@@ -53,7 +46,8 @@ class Isolation:
     @contextlib.contextmanager
     def of_rows(self, rows: slice) -> Iterator[None]:
         self.draws = 0
-        self.rows, before = rows, [each.get_state() for each in self.generators]
+        self.rows = rows
+        before = [each.get_state() for each in self.generators]
         with contextlib.ExitStack() as stack:
             for owner, name, value in self._replacements():
                 stack.enter_context(replaced(owner, name, value))
@@ -61,10 +55,10 @@ class Isolation:
                 if isinstance(module, torch.jit.ScriptModule):  # does not call the replacements
                     stack.callback(setattr, module, "training", module.training)
                     module.training = False
-            if "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance"):
+            if is_dynamo_imported() and hasattr(torch.compiler, "set_stance"):
                 stack.enter_context(torch.compiler.set_stance("force_eager"))  # new shapes would compile again
-            stack.callback(torch._C._set_cudnn_benchmark, torch._C._get_cudnn_benchmark())
-            torch._C._set_cudnn_benchmark(False)
+            stack.callback(set_cudnn_benchmark, torch.backends.cudnn.benchmark)
+            set_cudnn_benchmark(False)
             yield
         # Numbers that are drawn once per batch, as for mixup or LayerDrop, are the same in all passes.
         numpy = sys.modules.get("numpy")
@@ -75,7 +69,7 @@ class Isolation:
     def _replacements(self) -> Iterator[tuple[Any, str, Any]]:
         for name in DROPOUT:
             for suffix in "", "_":
-                yield torch._VF, name + suffix, lambda tensor, *_: tensor
+                yield VF, name + suffix, lambda tensor, *_: tensor
         yield F, "batch_norm", functools.partial(self._batch_norm, F.batch_norm)
         yield F, "scaled_dot_product_attention", functools.partial(attend, F.scaled_dot_product_attention)
         for module in self.model.modules():
@@ -112,7 +106,7 @@ class Isolation:
                 dtype = next(each.dtype for each in (weight, running_mean, input) if each is not None)
                 self.statistics[layer] = mean.to(dtype), variance.to(dtype)
             running_mean, running_var = self.statistics[layer]
-        return original(input, running_mean, running_var, weight, bias, False, momentum, eps)
+        return original(input, running_mean, running_var, weight, bias, training=False, momentum=momentum, eps=eps)
 
     def _draw(self, original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:
         """Gives each sample the noise that it had in the whole batch."""
@@ -124,7 +118,8 @@ class Isolation:
         drawn = original(*arguments, **options)
         for generator, state in zip(self.generators, states):
             generator.set_state(state)
-        key, count = (original, drawn.shape[1:], drawn.dtype, drawn.device), self.rows.stop - self.rows.start
+        key = original, drawn.shape[1:], drawn.dtype, drawn.device
+        count = self.rows.stop - self.rows.start
         if count == self.samples:
             recorded = self.noise.setdefault((key, drawn.shape[:1]), drawn.detach().clone())
         elif drawn.shape[:1] == (count,) and (key, (self.samples,)) in self.noise:

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from ..._base import abi
-from ..._base.messages import finding, findings, note, notes, recipe
+from ..._base.messages import finding, findings, listing, note, notes, recipe
 from ..data.datasets import collate
 from ..objective import Loss, is_pair
 from ..pass_collectives import PassCollectives
@@ -18,8 +18,9 @@ from ..recipe.unused_hooks import warn_of_unused_hooks
 from ..runner import Batch, Runner
 from ..state.buffers import StatePlan
 from ..state.unsaved import stamp
-from ..state.variables import Global, Variable, globals_of, variables_of
-from .probe import Probe, user_name
+from ..state.user_objects import UserObjects
+from ..state.variables import Global, Variable, variables_of
+from .probe import Probe
 from .split_check import SplitCheck
 
 TARGET_SAMPLES = 256  # from which the default loss of real-valued targets is chosen
@@ -32,6 +33,8 @@ def is_metric_counter(variable: Variable) -> bool:
 
 
 class Preparation:
+    """Runs the trial passes and the split check, unless trials.json has their result from an earlier start."""
+
     def __init__(
         self,
         runner: Runner,
@@ -40,31 +43,33 @@ class Preparation:
         collectives: PassCollectives,
         training_loss: Callable[[Batch, int], Loss],
     ) -> None:
+        self.runner, self.task = runner, task
+        self.stored = stored
         self.collectives = collectives
         self.training_loss = training_loss
-        self.runner, self.task, self.stored = runner, task, stored
-        script, settings = runner.script, runner.settings
-        self.trials = Trials(script)
-        warn_of_unused_hooks(script)
+        settings = runner.settings
+        self.trials = Trials(runner.script)
+        warn_of_unused_hooks(runner.script)
         self.variables = [each for each in variables_of(runner.model) if not is_metric_counter(each)]
         self.stamps = {each: stamp(each) for each in self.variables if each.in_place}
         self.shapes = {each: getattr(each.get(), "shape", None) for each in self.stamps}
+        self.objects = UserObjects(runner.script, runner.model, self.trials.saved_numbers)
         if not self.trials.unchecked:
-            self.variables += globals_of(script.local_modules(), runner.model)
+            self.variables += self.objects.new_numbers()
         trainable = [name for each, name in stored.items() if each.requires_grad]
         self.facts = (
             (torch.__version__, runner.device.type, runner.precision, trainable, settings.loss, settings.recompute),
             (settings.buffers, settings.local_steps, settings.delayed, settings.metric, settings.evaluates),
             settings.hdf5 and (settings.hdf5, runner.microbatch),  # the output has the shape of a microbatch
         )
+        self.first_note, self.first_finding = len(notes), len(findings)
         self.choices = self.trials.get("loss", settings.loss)
-        if self.choices:
-            runner.objective.restore(self.choices)
         self.result: Any = self.trials.get("passes", self.facts) if self.choices else None
         self.reused = self.result is not None
-        self.first_note, self.first_finding = len(notes), len(findings)
-        for each in self.choices["findings"] if self.choices else ():
-            finding(**each)
+        if self.choices:
+            runner.objective.restore(self.choices)
+            for each in self.choices["findings"]:
+                finding(**each)
         if self.result is not None:
             for text in self.result["notes"]:
                 note(text)
@@ -76,7 +81,7 @@ class Preparation:
         recipe["loss"] = runner.objective.summary()
 
     def _resolve(self, result: dict[str, Any]) -> None:
-        variables = {each.name: each for each in self.variables}
+        variables = {each.name: each for each in (*self.variables, *self.objects.found)}
         parameters = {name: each for each, name in self.stored.items()}
         exact, idle, self.constants, self.unsaved = (
             [variables[name] for name in result[key]] for key in ("exact", "idle", "constants", "unsaved")
@@ -87,18 +92,19 @@ class Preparation:
         unused = {each.weight for each in tables if each.sparse}.difference(self.fired)
         self.sparse = {*(parameters[name] for name in result["sparse"]), *unused}
         self.counts: bool = result["counts"]
-        if counters := [user_name(each) for each in exact if isinstance(each, Global)]:
-            finding(
-                "globals", "corrected", f"'{counters[0]}' changes in a pass: it advances once per step, and is saved"
-            )
+        paths = [each.find.path for each in exact if isinstance(each, Global)]
+        if paths:
+            finding("globals", "corrected", f"'{paths[0]}' changes in a pass: it advances once per step, and is saved")
+        if lost := [each for each in self.trials.saved_numbers or () if each not in paths]:
+            note(f"not restoring {listing(lost)}, which the trial passes of this start did not change")
+        self.trials.sections["numbers"] = paths
 
     def _trial(self, i: int) -> Loss:
-        counters = [each for each in self.variables if isinstance(each, Global)]
-        before = [each.value for each in counters]
+        before = {each: each.value for each in self.objects.found}
         batch = self.runner.example(self.task, i)
-        for each, value in zip(counters, before):
+        for each, value in before.items():
             if each.value != value:  # it belongs to the dataset, which reads ahead of the steps
-                each.container = {}
+                each.find = each.find._replace(holder={}, key=None)
         return self.training_loss(batch, i * self.runner.microbatch)
 
     def _run_passes(self) -> dict[str, Any]:
@@ -107,12 +113,11 @@ class Preparation:
         if checks:
             self._choose_default_loss()
         with self.collectives.active():
-            probe = Probe(runner.model, self.variables, self.stored, self._trial, runner.settings)
+            probe = Probe(runner, self.variables, self.objects, self.stored, forward=self._trial)
         if not probe.repeatable and (runner.loader is None or runner.loader.datasets.repeatable):
-            note(
-                "resume will not be exact: the loss depends on state outside the module's parameters and "
-                "buffers, or on a random generator of its own"
-            )
+            cause = "state outside the module's parameters and buffers, or on a random generator of its own"
+            suspects = f"; a pass changes {listing(probe.suspects)}, which cannot be saved" if probe.suspects else ""
+            note(f"resume will not be exact: the loss depends on {cause}{suspects}")
         if checks and runner.plan and runner.settings.check:
             if self.collectives.used or not probe.repeatable:
                 reason = "communicates with other ranks" if self.collectives.used else "is not repeatable"
@@ -121,15 +126,15 @@ class Preparation:
                 SplitCheck(runner, probe, None if runner.loader else runner.example(self.task, 0).data).run()
         if not any(each["topic"] == "loss" and each["level"] != "skipped" for each in findings):
             objective.warn_of_padding(runner.example(self.task, 0).data, probe.loss)
-        self.initialises = probe.initialises
-        counts = probe.loss.labels is not None
-        lists = {"exact": probe.plan.exact, "idle": probe.plan.idle, "constants": probe.constants}
+        # A restart finds the numbers that a pass creates only by running one.
+        self.initialises = probe.initialises or not set(probe.plan.exact).issubset(self.variables)
+        lists = dict(exact=probe.plan.exact, idle=probe.plan.idle, constants=probe.constants, unsaved=probe.unsaved)
         return {
-            **{key: [each.name for each in value] for key, value in {**lists, "unsaved": probe.unsaved}.items()},
+            **{key: [each.name for each in value] for key, value in lists.items()},
             "averaged": [(each.name, momentum) for each, momentum in probe.plan.averaged.items()],
             "fired": [self.stored[each] for each in probe.fired],
             "sparse": [self.stored[each] for each in probe.sparse],
-            "counts": counts or objective.needs_graph,
+            "counts": probe.loss.labels is not None or objective.needs_graph,
             "communicates": self.collectives.used,
         }
 
@@ -146,7 +151,7 @@ class Preparation:
                 batches = (collate(runner.script, samples[i : i + size]) for i in range(0, len(samples), size))
                 targets = [example[1].cpu(), *(each[1] for each in batches)]
                 if len({each.shape[1:] for each in targets}) == 1:
-                    runner.objective.choose_default(torch.cat(targets))
+                    runner.objective.default.choose(torch.cat(targets))
 
     def finish(self) -> None:
         """Call it after the last trial pass. Passes that have built something must be repeated at each start."""

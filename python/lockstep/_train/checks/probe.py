@@ -6,10 +6,9 @@ data-dependent initialisation.
 
 from __future__ import annotations
 
-import contextlib
 import fnmatch
 from collections.abc import Callable
-from typing import Any, cast
+from typing import cast
 
 import torch
 from torch import nn
@@ -17,12 +16,13 @@ from torch import nn
 from ..._base.library import LockstepError
 from ..._base.messages import listing, note, warn
 from ..._base.nested import on_one_device, same
-from ..denominators import denominators
+from ..autograd import denominators, nodes_of, on_gradients
 from ..gradients import backward_in_loss
 from ..objective import Loss
-from ..settings import Settings
+from ..runner import Runner
 from ..state.buffers import StatePlan, unsupported_by_rule
-from ..state.variables import GLOBAL, Counter, ExtraState, Global, Variable
+from ..state.user_objects import UserObjects
+from ..state.variables import Counter, ExtraState, Global, Variable
 
 SMALL = 1024  # elements; a buffer up to this size is saved even if the trial passes do not change it
 Snapshot = dict[Variable, torch.Tensor]
@@ -37,8 +37,8 @@ def snapshot(variables: list[Variable]) -> Snapshot:
     return {each: None if (value := each.get()) is None else copy(value) for each in variables}
 
 
-def restore(saved: Snapshot, variables: list[Variable]) -> None:
-    for variable in variables:
+def restore(saved: Snapshot, only: list[Variable] | None = None) -> None:
+    for variable in saved if only is None else only:
         value, current = saved[variable], variable.get()
         if value is not None and current is not None and value.shape == current.shape and not same(value, current):
             variable.set(value)
@@ -49,32 +49,26 @@ def nearly_same(first: torch.Tensor, second: torch.Tensor) -> bool:
     return bool(torch.equal(first, second) or torch.allclose(first, second, equal_nan=True))
 
 
-def user_name(variable: Variable) -> str:
-    return variable.name.removeprefix(GLOBAL)
-
-
-def is_batch_norm(variable: Variable) -> bool:
-    statistics = ("running_mean", "running_var", "num_batches_tracked")
-    return isinstance(variable.module, nn.modules.batchnorm._BatchNorm) and variable.key in statistics
-
-
 class Probe:
-    """`forward(i)` computes the training loss of example i. `stored` are the parameters that the trainer will own."""
+    """Runs the trial passes when it is created. `forward(i)` computes the training loss of example i."""
 
     def __init__(
         self,
-        model: nn.Module,
-        everything: list[Variable],
+        runner: Runner,
+        variables: list[Variable],
+        objects: UserObjects,
         stored: dict[nn.Parameter, str],
         forward: Callable[[int], Loss],
-        settings: Settings,
     ) -> None:
-        self.model, self.stored, self.forward, self.settings = model, stored, forward, settings
-        self.rules = [rule.rpartition("=")[::2] for rule in settings.buffers]
-        self.weights = [each for each in everything if each.in_place and each.get() in stored]
-        self.others = [each for each in everything if not (each.in_place and each.get() in stored)]
+        self.model, self.settings = runner.model, runner.settings
+        self.objects = objects
+        self.stored = stored  # the parameters that the trainer will own
+        self.forward = forward
+        self.rules = [rule.rpartition("=")[::2] for rule in self.settings.buffers]
+        self.weights = [each for each in variables if each.in_place and each.get() in stored]
+        self.others = [each for each in variables if not (each.in_place and each.get() in stored)]
         for pattern, kind in self.rules:
-            if kind not in ("mean", "first") or not fnmatch.filter(map(user_name, self.others), pattern):
+            if kind not in ("mean", "first") or not fnmatch.filter((each.label for each in self.others), pattern):
                 message = f"model.torch.buffers: '{pattern}={kind}' is malformed or matches no buffer"
                 raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
         self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
@@ -84,15 +78,14 @@ class Probe:
         self.denominators: set[str] = set()  # those that training can read, which torch.compile may hide
         self.accumulating: set[Variable] = set()  # a second pass on the same example changes them again
         self._run()
-        tracked = {*self.plan.averaged, *self.plan.exact}
-        self.constants = [
-            each for each in self.others if each.persistent and each not in tracked and each.get() is not None
-        ]
-        accounted = {*tracked, *self.constants, *self.caches}
-        self.unsaved = [each for each in self.others if each not in accounted and not isinstance(each, Global)]
+        tracked = set(self.plan.variables)
+        untracked = [each for each in self.others if each not in tracked and not isinstance(each, Global)]
+        self.constants = [each for each in untracked if each.persistent and each.get() is not None]
+        accounted = {*self.constants, *self.caches}
+        self.unsaved = [each for each in untracked if each not in accounted]
 
     def _rule_for(self, variable: Variable) -> str:
-        return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(user_name(variable), pattern)), "")
+        return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(variable.label, pattern)), "")
 
     def matters(self, variable: Variable) -> bool:
         """Whether it may affect training, rather than hold a value for the log, and the user has not set its rule."""
@@ -107,36 +100,43 @@ class Probe:
         affordable = sum(each.get().numel() for each in self.frozen) <= 2 * sum(each.numel() for each in self.stored)
         watched = [each for each in self.others if affordable or each not in self.frozen or self._rule_for(each)]
         watched = [each for each in watched if getattr(each.get(), "layout", torch.strided) == torch.strided]
-        start, flags = snapshot(watched + self.weights), self._flags()
+        start = snapshot(watched + self.weights)
+        flags = self._flags()
         self.loss = self._backward()
         watched = [each for each in watched if not isinstance(each, Counter) or type(each.value) in (int, float)]
-        initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
-        self.initialises = initialises
-        weights = snapshot(self.weights) if initialises else start
+        created = self.objects.new_numbers(created=True)
+        self.initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
+        weights = snapshot(self.weights) if self.initialises else start
+        watched += created
         first = snapshot(watched)
         if perturb := bool(self.frozen) and affordable:
-            self._trial(1, [], weights, False)  # only an unperturbed pass can show that forward modifies weights
+            self._trial(1, [], weights, perturb=False)  # only such a pass can show that forward modifies weights
             restore(first, watched)
         repeated_loss, repeated = self._trial(0, watched, weights, perturb)
         restore(first, watched)
         _, varied = self._trial(1, watched, weights, perturb)
+        start.update({each: value_before(first[each], repeated[each]) for each in created})
+        gone = {each for each in created if each.value is None}  # deleted again, or a number of the dataset
         undone = []
-        for variable in watched:
-            history = start[variable], first[variable], repeated[variable], varied[variable]
-            if self._classify(variable, *history) and not (initialises and same(history[1], history[2])):
-                undone.append(variable)
+        for each in watched:
+            if each not in gone and self._classify(each, start[each], first[each], repeated[each], varied[each]):
+                if not (self.initialises and same(first[each], repeated[each])):
+                    undone.append(each)
         self.caches = {each for each in watched if not each.persistent and not same(first[each], varied[each])}
         steady = [each for each in watched if not each.persistent and each not in self.caches]
         self._track_schedules([each for each in steady if first[each] is not None and same(start[each], first[each])])
-        restore(first, [*self.plan.averaged, *self.plan.exact])
+        restore(first, self.plan.variables)
+        before = self.objects.stamps()
         again, _ = self._trial(0, [], weights, perturb)
         self.repeatable = torch.allclose(repeated_loss, again, rtol=1e-4, equal_nan=True)
-        restore(first, [*self.plan.averaged, *self.plan.exact])
+        restore(first, self.plan.variables)
+        after = before if self.repeatable else self.objects.stamps()
+        self.suspects = [path for path, stamp in before.items() if after.get(path) != stamp]
         restore(start, undone)
 
     def _track_schedules(self, unchanged: list[Variable]) -> None:
         """A module with a step counter may change its other numbers and non-persistent buffers only later."""
-        clocked = {each.module for each in self.plan.exact if each not in self.plan.idle and not is_batch_norm(each)}
+        clocked = {each.module for each in self.plan.exact if each not in self.plan.idle and not each.is_batch_norm}
         untracked = [each for each in unchanged if each not in self.plan.exact and each not in self.plan.averaged]
         small = [each for each in untracked if 0 < each.get().numel() <= SMALL]
         self.plan.exact += [each for each in small if each.module in clocked]
@@ -151,10 +151,7 @@ class Probe:
                 self.sparse.append(parameter)
             parameter.grad = None
 
-        with contextlib.ExitStack() as hooks:
-            for parameter in self.stored:
-                if parameter.requires_grad:
-                    hooks.enter_context(parameter.register_post_accumulate_grad_hook(record))
+        with on_gradients(self.stored, record):
             loss = self.forward(0)
             if self.fired:
                 raise backward_in_loss()
@@ -168,25 +165,18 @@ class Probe:
         return Loss(loss.mean.detach(), loss.labels)
 
     def _warn_of_outsiders(self, loss: torch.Tensor) -> None:
-        pending: list[Any] = [loss.grad_fn]
-        seen = {None}
-        while pending:
-            if (node := pending.pop()) not in seen:
-                seen.add(node)
-                pending += [following for following, _ in node.next_functions]
-                leaf = getattr(node, "variable", None)
-                if isinstance(leaf, nn.Parameter) and leaf.numel() and leaf not in self.stored:
-                    note(
-                        "the loss uses parameters that are not registered in the module from model(): they are neither "
-                        "trained nor saved"
-                    )
+        leaves = (getattr(node, "variable", None) for node in nodes_of(loss))
+        if any(isinstance(each, nn.Parameter) and each.numel() and each not in self.stored for each in leaves):
+            problem = "the loss uses parameters that are not registered in the module from model()"
+            note(f"{problem}: they are neither trained nor saved")
 
     def _trial(
         self, example: int, watched: list[Variable], weights: Snapshot, perturb: bool
     ) -> tuple[torch.Tensor, Snapshot]:
         """Perturbing the weights reveals frozen parameters that follow them."""
-        for parameter in self.stored if perturb else ():
-            parameter.data.mul_(0.75).add_(0.01)
+        if perturb:
+            for parameter in self.stored:
+                parameter.data.mul_(0.75).add_(0.01)
         loss = self.forward(example).mean.detach()
         if perturb:
             restore(weights, self.weights)
@@ -206,15 +196,16 @@ class Probe:
                 hint = "give it a fixed shape, or register it with persistent=False if it is a cache"
                 raise LockstepError(f"the buffer '{variable.name}' changes its shape in the forward pass", hint)
             return False
-        rule, follows_data = self._rule_for(variable), not same(repeated, varied)
+        rule = self._rule_for(variable)
+        follows_data = not same(repeated, varied)
         moves = not same(first, repeated) or (follows_data and variable.persistent)
         if not same(first, repeated):
             self.accumulating.add(variable)
         unsupported = self.settings.delayed or (self.settings.local_steps and follows_data)
         if isinstance(variable, Global) and moves and unsupported:
-            warn(f"'{user_name(variable)}' changes in each pass, and sync.name '{self.settings.rule}' cannot save it")
+            warn(f"'{variable.label}' changes in each pass, and sync.name '{self.settings.rule}' cannot save it")
             return False
-        if is_batch_norm(variable) and first.is_floating_point() and rule != "first":
+        if variable.is_batch_norm and first.is_floating_point() and rule != "first":
             self.plan.averaged[variable] = cast(float, variable.module.momentum) or 1
         elif variable.in_place and (
             rule == "mean" or (moves and not rule and is_statistic(start, first, varied, follows_data))
@@ -222,9 +213,9 @@ class Probe:
             if not first.is_floating_point():
                 raise LockstepError(f"'{variable.name}' has type {first.dtype} and cannot be averaged", "use 'first'")
             self.plan.averaged[variable] = 1
-        elif moves or rule or is_batch_norm(variable):
+        elif moves or rule or variable.is_batch_norm:
             # Only a cumulative average reads the counter of a batch norm.
-            unread = is_batch_norm(variable) and not first.is_floating_point() and variable.module.momentum is not None
+            unread = variable.is_batch_norm and not first.is_floating_point() and variable.module.momentum is not None
             if not unread and unsupported:
                 raise unsupported_by_rule(variable, self.settings.rule)
             self.plan.exact.append(variable)
@@ -238,6 +229,16 @@ class Probe:
         else:
             return False
         return True
+
+
+def value_before(first: torch.Tensor, second: torch.Tensor) -> torch.Tensor:
+    """Undoes the first pass for a number that it has created, if that is an integer counter or a sum from 0.
+
+    The number is not deleted, because the code that created it may run only once.
+    """
+    number, is_integer = first.tolist()
+    before = 2 * number - second[0].item()
+    return first.new_tensor([before, is_integer]) if is_integer or before == 0 else first
 
 
 def is_statistic(start: torch.Tensor, first: torch.Tensor, second: torch.Tensor, follows_data: bool) -> bool:

@@ -7,7 +7,6 @@ same gradients (see Reading in objective.py). metrics/evaluation.py does the sam
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import functools
 import math
@@ -18,14 +17,15 @@ from torch import nn
 
 from ..._base.messages import as_error, finding, listing
 from ..._base.nested import map_leaves, same, tensors_in
+from ..._base.swallowed import raise_if_own_bug
+from ..autograd import Denominator, denominators, on_gradients
 from ..data.datasets import collate
-from ..denominators import Denominator, denominators
 from ..objective import Reading, rows_of, scalar
 from ..runner import Runner
 from ..seeds import seed_host
 from ..state.variables import Variable
 from .isolation import Isolation
-from .probe import Probe, is_batch_norm, restore, snapshot, user_name
+from .probe import Probe, restore, snapshot
 
 SKETCH = 2048  # elements of each gradient that are compared
 ROUNDING = 1e-4  # a smaller difference needs no correction
@@ -33,23 +33,20 @@ DEPENDS = "depends on the microbatch size and the number of ranks"
 
 
 class Observation(NamedTuple):
-    """One pass."""
+    """The results of one pass, on the whole batch or on a part."""
 
     samples: int
     rows: int  # of the batch's first tensor
-    value: float
     returned_count: float | None
     labels: float | None  # counted on the host
     denominators: dict[str, Denominator]
-    gradient: torch.Tensor  # of `value`
+    gradient: torch.Tensor  # the sketches of all parameters, for the value that the loss returns
     buffers: dict[Variable, torch.Tensor]
 
     def weighted(self, reading: Reading) -> tuple[float, float]:
         """The factor that makes a mean of the value, and the weight of that mean."""
         count = self.returned_count or 0
-        factor = (
-            1 / (count or math.inf) if reading.divisor == "count" else 1 / (self.rows or 1) if reading.divisor else 1
-        )
+        factor = 1 / {"count": count or math.inf, "rows": self.rows or 1, "": 1}[reading.divisor]
         if reading.weight in self.denominators:
             return factor, self.denominators[reading.weight].value
         weights = {"samples": self.samples, "count": count, "labels": self.labels or 0}
@@ -76,18 +73,29 @@ def counts_labels(key: str, whole: Observation, part: Observation) -> bool:
     return denominator.by_labels or (uneven and key.startswith("NllLoss"))
 
 
+def sketch_of(tensor: torch.Tensor) -> torch.Tensor:
+    """Evenly spaced elements, scaled so that they have about the norm of the tensor."""
+    stride = tensor.numel() // SKETCH | 1
+    sample = tensor.reshape(-1)[::stride]
+    sample = torch.view_as_real(sample).flatten() if sample.is_complex() else sample
+    return sample.float() * math.sqrt(stride)
+
+
 def percent(fraction: float) -> str:
     return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
 
 
 class SplitCheck:
+    """run() records its findings, and may correct the reading of the runner's objective."""
+
     def __init__(self, runner: Runner, probe: Probe, example: Any) -> None:
         """`example` is a microbatch of HDF5 data; the samples of dataset() are read from all over the split."""
-        self.runner, self.objective, self.probe, self.example = runner, runner.objective, probe, example
+        self.runner, self.objective = runner, runner.objective
+        self.probe = probe
+        self.example = example
         self.name = self.objective.name
-        tracked = [*probe.plan.averaged, *probe.plan.exact]
-        self.start = snapshot(tracked)
-        self.compared = [each for each in tracked if probe.matters(each) and not is_batch_norm(each)]
+        self.start = snapshot(probe.plan.variables)
+        self.compared = [each for each in self.start if probe.matters(each) and not each.is_batch_norm]
         halves = runner.precision in ("bf16", "f16") or any(each.dtype.itemsize == 2 for each in probe.stored)
         self.tolerance = 0.1 if halves else 0.01
 
@@ -99,18 +107,19 @@ class SplitCheck:
             self.isolation = Isolation(self.runner.model, self.runner.device, batches[0][0].stop)
             whole, *parts = (self._observe(*each) for each in batches)
         except Exception as error:
+            raise_if_own_bug(error)
             reason = as_error(error).message.splitlines()[0]
             return finding("loss", "skipped", f"{self.name} was not checked: on a batch of another size, {reason}")
         finally:
-            restore(self.start, list(self.start))
+            restore(self.start)
         self._check_loss(whole, parts)
         if not self.isolation.random:
             self._check_buffers(whole, parts)
 
     def _batches(self) -> list[tuple[slice, Any]]:
         """The whole and its parts."""
-        runner, loader = self.runner, self.runner.loader
-        samples = loader.datasets.spread(True, max(runner.microbatch, 2)) if loader else []
+        loader = self.runner.loader
+        samples = loader.datasets.spread(True, max(self.runner.microbatch, 2)) if loader else []
         count = len(samples) if loader else rows_of(self.example)
         if count < 2:
             return []
@@ -118,7 +127,7 @@ class SplitCheck:
 
         def collated(rows: slice, seed: int) -> Any:
             seed_host(seed)
-            return collate(runner.script, copy.deepcopy(samples[rows]))
+            return collate(self.runner.script, copy.deepcopy(samples[rows]))
 
         whole = collated(cuts[0], 0) if loader else self.example
         # A collate() that pads must see the parts. One that draws masks or mixes samples would change them.
@@ -133,66 +142,60 @@ class SplitCheck:
         return [(rows, map_leaves(functools.partial(part, rows), whole)) for rows in cuts]
 
     def _observe(self, rows: slice, data: Any) -> Observation:
-        runner, sketches = self.runner, dict[nn.Parameter, Any]()
+        runner = self.runner
+        sketches = {each: sketch_of(each.detach()).zero_() for each in self.probe.stored if each.requires_grad}
 
-        def sketch(parameter: nn.Parameter) -> None:
+        def record(parameter: nn.Parameter) -> None:
             assert parameter.grad is not None
-            gradient, parameter.grad = parameter.grad.to_dense(), None
-            stride = gradient.numel() // SKETCH | 1
-            sample = gradient.reshape(-1)[::stride].clone()
-            sample = torch.view_as_real(sample).flatten() if sample.is_complex() else sample
-            sketches[parameter] = sketches.get(parameter, 0) + sample.float() * math.sqrt(stride)
+            sketches[parameter] += sketch_of(parameter.grad.to_dense())
+            parameter.grad = None
 
-        restore(self.start, list(self.start))
-        labels, length = self.objective.inspect(data), rows_of(data)
+        restore(self.start)
+        labels = self.objective.inspect(data)
+        length = rows_of(data)
         data = runner.uploader.upload(data) if runner.uploader else data
-        runner.seed(True, 0)
-        trainable = [each for each in self.probe.stored if each.requires_grad]
-        with contextlib.ExitStack() as stack:
-            for parameter in trainable:
-                stack.enter_context(parameter.register_post_accumulate_grad_hook(sketch))
-            stack.enter_context(self.isolation.of_rows(rows))
-            with runner.computing(True):
-                value, count = self.objective.evaluate_loss(data, True)
+        runner.seed(training=True, position=0)
+        with on_gradients(sketches, record), self.isolation.of_rows(rows):
+            with runner.computing(gradients=True):
+                value, count = self.objective.evaluate_loss(data, training=True)
                 terms = {key: each._replace(value=float(each.value)) for key, each in denominators(value).items()}
                 scaled = value.float() * (1024 if runner.precision == "f16" else 1)
             if scaled.requires_grad:
                 scaled.backward()
-        zeros = {each: len(range(0, each.numel(), each.numel() // SKETCH | 1)) for each in trainable}
-        gradient = [
-            sketches[each].cpu() if each in sketches else torch.zeros(size * (1 + each.is_complex()))
-            for each, size in zeros.items()
-        ]
-        buffers = {each: each.get().detach().to("cpu", torch.float64, copy=True) for each in self.compared}
-        count = None if count is None else scalar(count, "the count that loss() returned")
-        samples = rows.stop - rows.start
-        return Observation(samples, length, value.item(), count, labels, terms, torch.cat(gradient).double(), buffers)
+        return Observation(
+            samples=rows.stop - rows.start,
+            rows=length,
+            returned_count=None if count is None else scalar(count, "the count that loss() returned"),
+            labels=labels,
+            denominators=terms,
+            gradient=torch.cat([each.cpu() for each in sketches.values()]).double(),
+            buffers={each: each.get().detach().to("cpu", torch.float64, copy=True) for each in self.compared},
+        )
 
     def _readings(self, whole: Observation, parts: list[Observation], varying: list[str]) -> dict[Reading, str]:
         """The alternatives to the declared reading, the more plausible first, each with its explanation."""
         readings = {}
         if whole.returned_count is not None:
             if whole.returned_count > 1:
-                readings[Reading("count", "samples")] = (
-                    "returns a count that does not grow with the batch: weighting by samples"
-                )
-            readings[Reading("", "count")] = "returns a mean and a count instead of a sum and a count: not dividing it"
+                text = "returns a count that does not grow with the batch: weighting by samples"
+                readings[Reading(divisor="count")] = text
+            text = "returns a mean and a count instead of a sum and a count: not dividing it"
+            readings[Reading(weight="count")] = text
             readings[Reading()] = "returns a mean and a second value that is not its count: ignoring that value"
         else:
             readings[Reading()] = "is a mean over samples: weighting the microbatches by samples instead of labels"
-        for key in varying if whole.returned_count is None else ():
-            per_sample = whole.denominators[key].value / whole.samples
             text = "is a mean over labels or weights whose number varies: weighting the microbatches by that number"
-            readings[Reading("", key, per_sample)] = text
+            for key in varying:
+                readings[Reading(weight=key, scale=whole.denominators[key].value / whole.samples)] = text
         assert self.runner.plan
         if all(each.rows == each.samples for each in (whole, *parts)):
             text = "is a sum over samples: adding the microbatches of a step instead of averaging them"
-            readings[Reading("rows", "samples", self.runner.plan.global_batch)] = text
+            readings[Reading(divisor="rows", scale=self.runner.plan.global_batch)] = text
         return readings
 
     def _check_loss(self, whole: Observation, parts: list[Observation]) -> None:
-        declared = Reading("count", "count") if whole.returned_count is not None else Reading()
-        declared = Reading("", "labels") if whole.labels is not None else declared
+        declared = Reading(divisor="count", weight="count") if whole.returned_count is not None else Reading()
+        declared = Reading(weight="labels") if whole.labels is not None else declared
         varying = [
             key
             for key, each in whole.denominators.items()
@@ -203,9 +206,11 @@ class SplitCheck:
             return  # the first step reports it
         errors = {each: difference(each, whole, parts) for each in (declared, *readings)}
         if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
-            errors[declared], readings = min(errors.values()), {}
-        error, usable = errors[declared], bool(whole.gradient.isfinite().all() and whole.gradient.any())
-        usable = usable and not torch.equal(parts[0].gradient, parts[1].gradient)  # as from a penalty alone
+            errors[declared] = min(errors.values())
+            readings = {}
+        error = errors[declared]
+        is_constant = torch.equal(parts[0].gradient, parts[1].gradient)  # as that of a penalty alone
+        usable = bool(whole.gradient.isfinite().all() and whole.gradient.any()) and not is_constant
         comparable = usable and not self.isolation.random
         bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1
         fitting = [each for each in readings if errors[each] < bound]
@@ -240,21 +245,20 @@ class SplitCheck:
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
         if self.isolation.asked_distributed:
             return "torch.distributed is not initialised here: use lockstep.allgather(), rank() and size() instead"
-        if difference(Reading("rows"), whole, parts) < difference(Reading(), whole, parts) / 2:
+        if difference(Reading(divisor="rows"), whole, parts) < difference(Reading(), whole, parts) / 2:
             return "a part of it is a sum over samples: return a mean"
-        shares = {
-            round(parts[0].weighted(Reading("", key))[1] / (whole.denominators[key].value or 1), 4) for key in varying
-        }
-        if len(shares) > 1:
-            return (
-                "its terms are means over different things: divide them all by one count, and return a sum and a count"
-            )
-        return "mask any padding; if it compares samples, as a contrastive loss does, gather them with lockstep.allgather()"
+        shares = (parts[0].weighted(Reading(weight=key))[1] / (whole.denominators[key].value or 1) for key in varying)
+        if len({round(each, 4) for each in shares}) > 1:
+            remedy = "divide them all by one count, and return a sum and a count"
+            return f"its terms are means over different things: {remedy}"
+        remedy = "gather them with lockstep.allgather()"
+        return f"mask any padding; if it compares samples, as a contrastive loss does, {remedy}"
 
     def _check_buffers(self, whole: Observation, parts: list[Observation]) -> None:
         errors = {}
         for variable in self.compared:
-            start, expected = self.start[variable].to("cpu", torch.float64), whole.buffers[variable]
+            start = self.start[variable].to("cpu", torch.float64)
+            expected = whole.buffers[variable]
             if any(each.buffers[variable].shape != start.shape for each in (whole, *parts)):
                 continue
             combined = parts[0].buffers[variable]  # the first microbatch of a step sets what cannot be averaged
@@ -263,7 +267,7 @@ class SplitCheck:
             change = max(float((each - start).norm()) for each in (expected, combined))
             error = float((combined - expected).norm())
             if error > self.tolerance * change + 1e-6 * float(expected.norm()):
-                errors[user_name(variable)] = error / change
+                errors[variable.label] = error / change
         if errors:
             problem = f"the state {listing(errors)} {DEPENDS}: its changes in a batch and in its parts differ by"
             remedy = "update it from lockstep.allreduce() or allgather(), or accept that with model.torch.buffers"

@@ -8,7 +8,8 @@ from typing import Any
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import chosen, finding, note, recipe, warn
-from ..recipe.script import Script, replacing
+from ..recipe.code import replacing
+from ..recipe.script import Script
 from ..task import Plan
 from .datasets import Datasets, DataSettings
 from .evaluation_split import Choice

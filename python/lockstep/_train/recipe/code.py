@@ -10,13 +10,14 @@ import json
 import os
 import shutil
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from ..._base.library import LockstepError
 from ..._base.messages import listing
+from ..._base.user_code import is_below
 
 DIRECTORY = "torch-code"  # in the run directory
 SUBMITTED = "LOCKSTEP_SUBMITTED_CODE"  # kCodeVariable in slurm/job.h
@@ -26,6 +27,8 @@ PACKED_LIMIT_BYTES = 2 << 20  # half of Slurm's default max_script_size
 
 @dataclass
 class Source:
+    """One version of a Python file."""
+
     name: str  # of the module
     sha256: str
     content: bytes | None  # None: too large to keep
@@ -38,6 +41,8 @@ class Source:
 
 @dataclass
 class Snapshot:
+    """One version of each local module."""
+
     home: str  # the directory of the model's file
     modules: dict[str, Source] = field(default_factory=dict)  # by absolute path
 
@@ -64,12 +69,9 @@ class Snapshot:
     def left_out(self, holder: str, limit_bytes: int) -> str:
         """A sentence on the files without content; empty if there are none."""
         paths = [path for path, source in self.modules.items() if source.content is None]
-        return (
-            f"{holder} keeps at most {limit_bytes / 2**20:g} MiB of local modules, which leaves out {listing(paths)}: "
-            "their current versions will be used, with a note if they have changed"
-            if paths
-            else ""
-        )
+        limit = f"{limit_bytes / 2**20:g} MiB"
+        problem = f"{holder} keeps at most {limit} of local modules, which leaves out {listing(paths)}"
+        return f"{problem}: their current versions will be used, with a note if they have changed" if paths else ""
 
     def _copy_of(self, path: str, run: str) -> Path:
         parts = Path(os.path.relpath(path, self.home)).parts
@@ -77,13 +79,11 @@ class Snapshot:
 
     def store(self, run: str) -> dict[str, Any]:
         """Writes the copies, and returns what restore() needs."""
-        for path, source in self.modules.items():
+        modules = {}
+        for path, source in sorted(self.modules.items()):
             if source.content is not None:
                 keep_version(self._copy_of(path, run), source.content)
-        modules = {
-            path: {"name": source.name, "sha256": source.sha256, "kept": source.content is not None}
-            for path, source in sorted(self.modules.items())
-        }
+            modules[path] = {"name": source.name, "sha256": source.sha256, "kept": source.content is not None}
         return {"home": self.home, "modules": modules}
 
     @classmethod
@@ -106,27 +106,21 @@ class Submission:
     source: bytes
     snapshot: Snapshot
 
+    def as_json(self, snapshot: Snapshot) -> dict[str, Any]:
+        """Latin-1 maps bytes to characters one to one."""
+        modules = {
+            path: [each.name, each.sha256, None if each.content is None else each.content.decode("latin-1")]
+            for path, each in snapshot.modules.items()
+        }
+        return {"source": self.source.decode("latin-1"), "home": snapshot.home, "modules": modules}
 
-def pack(submissions: Iterable[Submission]) -> dict[str, Any]:
+
+def pack(models: list[Submission]) -> dict[str, Any]:
     """The reply for submitted_code() in tools/jobs/submission.cpp."""
-    limit_bytes, models = LIMIT_BYTES, list(submissions)
+    limit_bytes = LIMIT_BYTES
     while True:
         snapshots = [each.snapshot.limited(limit_bytes) for each in models]
-        content = {
-            each.setting: {
-                "source": each.source.decode("latin-1"),
-                "home": snapshot.home,
-                "modules": {
-                    path: [
-                        source.name,
-                        source.sha256,
-                        None if source.content is None else source.content.decode("latin-1"),
-                    ]
-                    for path, source in snapshot.modules.items()
-                },
-            }
-            for each, snapshot in zip(models, snapshots)
-        }
+        content = {each.setting: each.as_json(snapshot) for each, snapshot in zip(models, snapshots)}
         code = base64.encodebytes(zlib.compress(json.dumps(content).encode(), 9)).decode()
         if len(code) <= PACKED_LIMIT_BYTES:
             warnings = {snapshot.left_out("the job", limit_bytes) for snapshot in snapshots} - {""}
@@ -154,8 +148,9 @@ def submitted(setting: str) -> Submission | None:
     return Submission(setting, entry["source"].encode("latin-1"), Snapshot(entry["home"], modules))
 
 
-def is_below(path: str, directory: str) -> bool:
-    return path.startswith(os.path.join(directory, ""))
+def write_json(path: Path, value: Any, indent: int | None = None) -> None:
+    with replacing(path) as partial:
+        partial.write_text(json.dumps(value, indent=indent) + "\n")
 
 
 def keep_version(copy: Path, content: bytes) -> None:
@@ -177,4 +172,5 @@ def replacing(path: Path) -> Iterator[Path]:
         yield partial
         partial.replace(path)
     finally:
-        shutil.rmtree(partial) if partial.is_dir() else partial.unlink(missing_ok=True)
+        shutil.rmtree(partial, ignore_errors=True)
+        partial.unlink(missing_ok=True)

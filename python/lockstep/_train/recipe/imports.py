@@ -54,8 +54,9 @@ def modules_below(directories: list[str], parent: str) -> Iterator[str]:
 
 def named_paths(text: str, mark: str, bases: list[str]) -> Iterator[str]:
     """Guesses the paths that the lines with `mark` build: their last string literals, relative to one of `bases`."""
-    for line in text.splitlines() if mark in text else ():
-        literals = LITERAL.findall(line) if mark in line else []
+    if mark not in text:
+        return
+    for literals in (LITERAL.findall(line) for line in text.splitlines() if mark in line):
         for first in range(len(literals)):
             paths = (os.path.normpath(os.path.join(base, *literals[first:])) for base in bases)
             if found := next(filter(os.path.exists, paths), None):

@@ -14,14 +14,16 @@ from typing import Any
 import torch
 from torch import nn
 
-import lockstep
-
+from ..._base.collectives import gather_with_gradient
+from ..._base.job import job, local_rank, rank, size
 from ..._base.library import LockstepError
 from ..._base.messages import finding, listing
+from ..._base.torch_private import original_module, uncompiled
 from ..task import Task
 from .script import Script
 from .unused_hooks import names_used_in
 
+PLACES = {"global_rank": rank, "local_rank": local_rank, "world_size": size}
 SET_UP = {"setup": ("fit",), "configure_model": ()}
 VALIDATION = ("on_validation_epoch_start", "validation_step", "on_validation_epoch_end")
 OTHER_HOOKS = (
@@ -59,7 +61,8 @@ class Trainer:
     accumulate_grad_batches = 1  # a step of Lockstep is always an optimizer step
 
     def __init__(self, task: Task, model: nn.Module) -> None:
-        self.task, self.model = task, model
+        self.task = task
+        self.model = model
         # Modules log the learning rate, also in the trial passes, which precede the optimizer.
         self.optimizers: list[Any] = [SimpleNamespace(param_groups=[{"lr": math.nan}])]
         scheduler = SimpleNamespace(get_last_lr=lambda: [math.nan])
@@ -81,9 +84,10 @@ class Trainer:
         }
         if name in values:
             return values[name]
-        places = {"global_rank": lockstep.rank, "local_rank": lockstep.local_rank, "world_size": lockstep.size}
-        if name in places or name == "is_global_zero":
-            return places[name]() if name in places else lockstep.rank() == 0
+        if name in PLACES:
+            return PLACES[name]()
+        if name == "is_global_zero":
+            return rank() == 0
         raise LockstepError(f"self.trainer.{name} is not available", "Lockstep replaces Lightning's Trainer")
 
 
@@ -95,8 +99,10 @@ def overrides(model: nn.Module, name: str) -> bool:
 
 
 class Adapter:
+    """Gives a LightningModule the trainer and the log() that it expects, and calls its steps."""
+
     def __init__(self, script: Script, model: Any) -> None:
-        self.model, self.task = model, script.task
+        self.model = model
         self.trainer = Trainer(script.task, model)
         self.logged: dict[str, Any] = {}
         if hasattr(type(model), "trainer"):
@@ -117,13 +123,16 @@ class Adapter:
         for name, value in values.items():
             self.log(name, value)
 
+    @uncompiled
     def all_gather(self, data: torch.Tensor, group: Any = None, sync_grads: bool = False) -> torch.Tensor:
-        gathered = lockstep.allgather(data[None] if sync_grads else data[None].detach())
-        return gathered if lockstep.size() > 1 else gathered[0]
+        row = data[None] if sync_grads else data[None].detach()
+        tag = f"allgather of {data.dtype} rows of shape {list(data.shape)}"
+        gathered = gather_with_gradient(row, rows=[1] * size(), group=job(), tag=tag)
+        return gathered if size() > 1 else gathered[0]
 
     def step(self, name: str, batch: Any) -> Any:
         method = getattr(self.model, name)
-        index = self.task.step % (self.task.steps_per_epoch or 1) if self.model.training else 0
+        index = self.trainer.task.step % (self.trainer.task.steps_per_epoch or 1) if self.model.training else 0
         result = method(batch, index) if len(inspect.signature(method).parameters) > 1 else method(batch)
         return result.get("loss") if isinstance(result, Mapping) else result
 
@@ -154,10 +163,11 @@ class Adapter:
 
 def adopt(script: Script, module: nn.Module) -> None:
     """Adds loss(), metrics() and optimizer() to the user's file, and warns of the hooks that remain unused."""
-    model: Any = getattr(module, "_orig_mod", module)
+    model: Any = original_module(module)
     if not (overrides(model, "training_step") or overrides(model, "configure_optimizers")):
         return
-    adapter, used = Adapter(script, model), {*SET_UP}
+    adapter = Adapter(script, model)
+    used = {*SET_UP}
 
     def loss(_: nn.Module, batch: Any) -> Any:
         return adapter.loss(batch)
@@ -184,9 +194,8 @@ def adopt(script: Script, module: nn.Module) -> None:
     used.update(name[1:] for name in names_used_in(script) if name.startswith("."))
     if script.defines("optimizer"):
         used.add("configure_optimizers")
-    hooks = [
-        name for name in dir(type(model)) if name.startswith("on_") and "test" not in name and "predict" not in name
-    ]
+    events = (name for name in dir(type(model)) if name.startswith("on_"))
+    hooks = [name for name in events if "test" not in name and "predict" not in name]
     hooks += ["training_step", "validation_step", "configure_optimizers", *OTHER_HOOKS]
     if unused := [name + "()" for name in hooks if name not in used and overrides(model, name)]:
         hint = "put what affects training into loss(), metrics() or optimizer()"

@@ -8,11 +8,9 @@ read once: an edit during the run affects neither later imports nor tracebacks.
 from __future__ import annotations
 
 import contextlib
-import functools
 import linecache
 import os
 import sys
-import sysconfig
 import time
 import types
 from collections.abc import Callable, Iterator, Sequence
@@ -21,32 +19,16 @@ from importlib.util import decode_source, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
-import torch
-
-from ..._base.messages import OWN_FILES
-from .code import LIMIT_BYTES, Snapshot, Source, is_below
+from ..._base.patching import replaced
+from ..._base.swallowed import swallowed
+from ..._base.user_code import is_installed
+from .code import LIMIT_BYTES, Snapshot, Source
 from .imports import imported_names, modules_below, named_paths
 
-LIBRARIES = [sysconfig.get_path("stdlib"), os.path.dirname(torch.__file__), OWN_FILES[:-1]]
-SITE_DIRECTORIES = ("site-packages", "dist-packages")
 SCAN_LIMIT_BYTES = 4 * LIMIT_BYTES  # the rest of a larger tree is recorded when it is imported
 
 # Chooses the version of a file, given its path and its current content, if any. None: the current one.
 Choice = Callable[[str, "Source | None"], "Source | None"]
-
-
-@functools.cache
-def is_installed(directory: str, home: str) -> bool:
-    """Whether it belongs to Python, to an environment or to `pip install --target`. `home` may be in any of them."""
-    if directory in LIBRARIES:
-        return True
-    if is_below(os.path.join(home, ""), directory):
-        return directory != home and not set(SITE_DIRECTORIES).isdisjoint(directory.split("/"))
-    with contextlib.suppress(OSError):
-        if any(name.endswith(".dist-info") for name in os.listdir(directory)):
-            return True
-    parent, name = os.path.split(directory)
-    return name in SITE_DIRECTORIES or is_installed(parent, home)
 
 
 def show_in_tracebacks(file: str, content: bytes) -> None:
@@ -66,32 +48,36 @@ def read_source(name: str, path: str) -> Source | None:
 class LocalModules:
     """A finder for sys.meta_path. It also intercepts SourceFileLoader, through which files are imported by path."""
 
-    def __init__(self, file: str, directory: str, kept: Snapshot, choose: Choice, prefers_kept: bool) -> None:
+    def __init__(self, file: str, directory: str, kept: dict[str, Source], choose: Choice, prefers_kept: bool) -> None:
         """`kept` supplies missing files. With `prefers_kept`, it does so even if another module has their name."""
-        self.file, self.home, self.directory = file, os.path.dirname(file), directory
-        self.kept, self.choose, self.prefers_kept = kept.modules, choose, prefers_kept
-        self.kept_paths = {source.name: path for path, source in kept.modules.items() if source.content is not None}
+        self.file, self.home = file, os.path.dirname(file)
+        self.directory = directory
+        self.choose = choose
+        self.kept, self.prefers_kept = kept, prefers_kept
+        self.kept_paths = {source.name: path for path, source in kept.items() if source.content is not None}
         self.used: dict[str, Source] = {}  # by absolute path, without the model's file
         self.imported: list[str] = []  # the names of those that this process has imported
         self.roots = [self.home]  # entries of sys.path with local modules
         self.on_import: Callable[[str, bool], None] = lambda path, is_new: None
-        self.search_path, self.get_code = list(sys.path), SourceFileLoader.get_code
+        self.search_path = list(sys.path)
+        self.get_code = SourceFileLoader.get_code
 
     def install(self) -> None:
-        setattr(SourceFileLoader, "get_code", lambda loader, name: self._code_of(loader, name))  # noqa: B010
+        self.patch = contextlib.ExitStack()
+        self.patch.enter_context(replaced(SourceFileLoader, "get_code", lambda *args: self._code_of(*args)))
         sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
         sys.path.insert(0, self.home)
 
     def uninstall(self) -> None:
         """Lets another model file have other modules of the same names."""
-        setattr(SourceFileLoader, "get_code", self.get_code)  # noqa: B010
+        self.patch.close()
         sys.meta_path.remove(self)
         sys.path[:] = self.search_path
         for name in self.imported:
             sys.modules.pop(name, None)
 
-    def loaded(self) -> list[types.ModuleType]:
-        return [sys.modules[name] for name in dict.fromkeys(self.imported) if name in sys.modules]
+    def snapshot(self) -> Snapshot:
+        return Snapshot(self.home, dict(self.used))
 
     def _absolute(self, path: str) -> str:
         path = os.path.join(self.directory, path)
@@ -170,7 +156,8 @@ class LocalModules:
         """Records what the model's file, which has this `source`, and the local modules may import later."""
         scanned: set[str] = set()
         packages: dict[str, list[str]] = {}
-        pending, budget_bytes = [self.file], SCAN_LIMIT_BYTES
+        pending = [self.file]
+        budget_bytes = SCAN_LIMIT_BYTES
         while pending and budget_bytes > 0:
             for path in pending:
                 module = self.used.get(path) or Source("", "", source)
@@ -180,7 +167,8 @@ class LocalModules:
             pending = [path for path in self.used if path not in scanned]
 
     def _scan_file(self, path: str, module: Source, packages: dict[str, list[str]]) -> None:
-        text, directory = (module.content or b"").decode(errors="replace"), os.path.dirname(path)
+        text = (module.content or b"").decode(errors="replace")
+        directory = os.path.dirname(path)
         bases = [directory, self.directory, os.path.dirname(directory), os.path.dirname(os.path.dirname(directory))]
         for root in named_paths(text, "sys.path", bases):
             if root not in self.roots and not is_installed(root, self.home):
@@ -213,8 +201,7 @@ class LocalModules:
         packages[name] = []
         if not child or search == []:
             return []
-        spec = self._find_unimported(name, search)
-        if spec is None:
+        if (spec := self._find_unimported(name, search)) is None:
             return []
         if spec.has_location and spec.origin:
             path = self._absolute(spec.origin)
@@ -229,12 +216,13 @@ class LocalModules:
         # Under its own name, a nested namespace package would need its parent to be imported.
         spec = PathFinder.find_spec(name.rpartition(".")[2], search) if search else None
         if search is None:
-            with contextlib.suppress(Exception):  # the import itself will report it
+            with swallowed():  # the import itself will report it
                 spec = self._find_elsewhere(name, None) or PathFinder.find_spec(name, self.roots)
         return self._or_kept(name, spec)
 
 
 def root_of(name: str, path: str) -> str:
     """The directory in which the module's top-level package is stored; empty if its name does not match its path."""
-    stem, relative = path.removesuffix(".py").removesuffix("/__init__"), "/" + name.replace(".", "/")
+    stem = path.removesuffix(".py").removesuffix("/__init__")
+    relative = "/" + name.replace(".", "/")
     return (stem.removesuffix(relative) or "/") if name and stem.endswith(relative) else ""

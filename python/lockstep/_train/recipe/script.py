@@ -23,8 +23,7 @@ from ..._base.messages import note
 from ..seeds import seed_host
 from ..task import Task
 from . import code
-from .code import Snapshot, Source, Submission, keep_version
-from .code import replacing as replacing
+from .code import Snapshot, Source, Submission, keep_version, write_json
 from .local_modules import LocalModules, read_source, show_in_tracebacks
 
 RECORD = "torch.json"
@@ -33,12 +32,14 @@ _opened: list[Script] = []  # a sweep may have several files; only the last one 
 
 
 class Script:
-    local: LocalModules
+    """Imports the user's file, calls its functions, and keeps a copy of it in the run directory."""
 
     def __init__(self, file: str, task: Task, run: str, run_copy: bool) -> None:
-        self.task, self.path, self.directory = task, Path(os.path.abspath(file)), os.getcwd()
+        self.task = task
+        self.setting, self.path = file, Path(os.path.abspath(file))  # model.torch.file
+        self.directory = os.getcwd()
         self.run = run  # the directory of the run that is resumed or evaluated; otherwise empty
-        self.setting, self.run_copy = file, run_copy
+        self.run_copy = run_copy  # prefer the run's copies to the current files
         self.submission = None if run_copy else code.submitted(file)
         if os.environ.get(code.SUBMITTED) and not (self.submission or run_copy):
             note(f"'{file}' was not submitted with this job: using the current files")
@@ -58,7 +59,8 @@ class Script:
 
     def _read_record(self) -> None:
         self.record = json.loads(Path(self.run, RECORD).read_text())
-        trained, missing = Path(self.record["file"]), not self.path.exists()
+        trained = Path(self.record["file"])
+        missing = not self.path.exists()
         if missing and self.path.name != trained.name:
             if self.submission:
                 return
@@ -71,7 +73,8 @@ class Script:
 
     def _find_versions(self) -> str:
         """Sets the trained and the submitted files, the model's among them. Returns the __file__ of the latter."""
-        file, trained = str(self.path), None
+        file = str(self.path)
+        trained = None
         if self.record:
             copy = os.path.abspath(Path(self.run, Path(self.record["file"]).name))
             if trained := read_source("", copy):
@@ -122,7 +125,7 @@ class Script:
             note(f"the {'job' if self.submission else 'run'} has no copy of '{path}': using the current file")
         if is_new and self.keeper and self.keeper[0] == os.getpid():
             try:
-                self._store(self.keeper[1], Snapshot(self.local.home, dict(self.local.used)))
+                self._store(self.keeper[1], self.local.snapshot())
             except OSError as error:
                 note(f"cannot keep a copy of '{path}': {error}")
 
@@ -136,12 +139,14 @@ class Script:
         self.source = source.content
         if _opened:
             _opened[-1].local.uninstall()
-        kept = Snapshot(self.trained.home, {**self.trained.modules, **self.submitted.modules})
-        self.local = LocalModules(file, self.directory, kept, self._choose, self.run_copy or bool(self.submission))
+        kept = {**self.trained.modules, **self.submitted.modules}
+        prefers_kept = self.run_copy or bool(self.submission)
+        self.local: LocalModules = LocalModules(file, self.directory, kept, self._choose, prefers_kept)
         self.local.on_import = self._imported
         self.local.install()
         _opened.append(self)
-        stem, origin = self.path.stem, source.copy or file
+        stem = self.path.stem
+        origin = source.copy or file
         module = types.ModuleType(stem if stem.isidentifier() and stem not in sys.modules else "lockstep_model_file")
         module.__file__ = file
         sys.modules[module.__name__] = module
@@ -157,17 +162,13 @@ class Script:
 
     def _snapshot(self) -> Snapshot:
         """Scans again, because the file's functions may have imported more or extended sys.path."""
-        before = os.getcwd()
-        os.chdir(self.directory)  # for relative entries of sys.path
-        try:
+        with self._in_directory():  # for relative entries of sys.path
             self.local.scan(self.source)
-        finally:
-            os.chdir(before)
-        return Snapshot(self.local.home, dict(self.local.used))
+        return self.local.snapshot()
 
     def local_modules(self) -> list[types.ModuleType]:
         """The model's file, then those of its local modules that this process has imported."""
-        return [self.module, *self.local.loaded()]
+        return [self.module, *(sys.modules[name] for name in dict.fromkeys(self.local.imported) if name in sys.modules)]
 
     @property
     def digest(self) -> str:
@@ -180,10 +181,13 @@ class Script:
         """Whether the run was started in another working directory, to which the file's paths are relative."""
         return self.directory != os.getcwd()
 
-    @contextlib.contextmanager
-    def setting_up(self) -> Iterator[None]:
+    def setting_up(self) -> contextlib.AbstractContextManager[None]:
         """Seeds the generators alike on all ranks, and enters the run's working directory."""
         seed_host(self.task.seed)
+        return self._in_directory()
+
+    @contextlib.contextmanager
+    def _in_directory(self) -> Iterator[None]:
         before = os.getcwd()
         os.chdir(self.directory)
         try:
@@ -198,20 +202,16 @@ class Script:
     def call_with_task(self, name: str, *arguments: Any) -> Any:
         """Appends the task if the function has one more parameter, which is required or called `task`."""
         function = getattr(self.module, name)
-        rest = list(inspect.signature(function).parameters.values())[len(arguments) :]
-        if (
-            rest
-            and rest[0].kind != rest[0].VAR_KEYWORD
-            and (rest[0].name == "task" or rest[0].default is rest[0].empty)
-        ):
+        parameters = list(inspect.signature(function).parameters.values())
+        extra = parameters[len(arguments)] if len(parameters) > len(arguments) else None
+        if extra and extra.kind != extra.VAR_KEYWORD and (extra.name == "task" or extra.default is extra.empty):
             arguments += (self.task,)
         with self.setting_up():
             return function(*arguments)
 
     def restore_task(self) -> None:
-        task, saved = self.task, self.record
-        task.input, task.target = tuple(saved["input"]), tuple(saved["target"])
-        task.classes, task.class_names = saved["classes"], saved["class_names"]
+        self.task.input, self.task.target = tuple(self.record["input"]), tuple(self.record["target"])
+        self.task.classes, self.task.class_names = self.record["classes"], self.record["class_names"]
 
     def keep_copy(self, run: str) -> None:
         """Also keeps the modules that this process imports from now on."""
@@ -223,19 +223,12 @@ class Script:
         if left_out := snapshot.left_out("the run", code.LIMIT_BYTES):
             note(left_out)
         keep_version(Path(run, self.path.name), self.source)
-        record: dict[str, Any] = {
-            "file": str(self.path),
-            "directory": self.directory,
-            "bare_samples": self.bare_samples,
-        }
+        record = {"file": str(self.path), "directory": self.directory, "bare_samples": self.bare_samples}
         record.update({name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")})
         record.update(snapshot.store(run), submitted=os.environ[code.SUBMITTED] if self.submission else "")
-        with replacing(Path(run, RECORD)) as partial:
-            partial.write_text(json.dumps(record, indent=2) + "\n")
+        write_json(Path(run, RECORD), record, indent=2)
 
 
 def pack_code() -> dict[str, Any]:
     """The files that this process has opened, for a batch script."""
-    return code.pack(
-        Submission(each.setting, each.source, Snapshot(each.local.home, each.local.used)) for each in _opened
-    )
+    return code.pack([Submission(each.setting, each.source, each.local.snapshot()) for each in _opened])

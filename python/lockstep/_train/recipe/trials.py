@@ -7,18 +7,14 @@ import json
 from pathlib import Path
 from typing import Any
 
-from .code import replacing
+from .code import write_json
 from .script import Script
 
 FILE = "trials.json"
 
 
-def key_of(*facts: object) -> str:
-    return hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
-
-
 class Trials:
-    """Each section is valid for the code, the arguments and the further facts that it was stored with."""
+    """The sections of trials.json. Each is valid for the code, the arguments and the facts that it was stored with."""
 
     def __init__(self, script: Script) -> None:
         self.script = script
@@ -28,6 +24,8 @@ class Trials:
             self.sections = json.loads(path.read_text())
         # A run that was started without the checks continues as it began, and its checkpoints have no globals.
         self.unchecked: bool = self.sections.setdefault("unchecked", bool(script.record))
+        # The paths of the numbers in the checkpoints, as far as they were recorded. None in a new run.
+        self.saved_numbers: list[str] | None = self.sections.get("numbers", []) if script.record else None
 
     def get(self, section: str, *facts: object) -> Any:
         stored = self.sections.get(section, {})
@@ -37,7 +35,7 @@ class Trials:
         self.sections[section] = {"key": self._key(facts), "value": value}
 
     def _key(self, facts: object) -> str:
-        return key_of(self.script.digest, self.script.task.args, facts)
+        return hashlib.sha256(repr((self.script.digest, self.script.task.args, facts)).encode()).hexdigest()[:16]
 
     def restore_progress(self, weights: str) -> None:
         """Outside training, the task has the length of the run and the step of the checkpoint, if there is one."""
@@ -49,5 +47,4 @@ class Trials:
 
     def save(self, run: str) -> None:
         self.sections["length"] = self.script.task.steps, self.script.task.steps_per_epoch
-        with replacing(Path(run, FILE)) as partial:
-            partial.write_text(json.dumps(self.sections) + "\n")
+        write_json(Path(run, FILE), self.sections)

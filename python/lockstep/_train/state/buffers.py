@@ -10,7 +10,7 @@ steps each replica has its own words, and takes rank 0's when replicas are avera
 from __future__ import annotations
 
 import ctypes
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -19,6 +19,7 @@ import torch
 from ..._base import abi
 from ..._base.library import LockstepError
 from ..._base.nested import same
+from ..._base.torch_private import foreach_copy_
 from .variables import BITS, Variable, typed_view
 
 SHARE = ":share" + BITS
@@ -26,9 +27,15 @@ SHARE = ":share" + BITS
 
 @dataclass
 class StatePlan:
+    """Which variables the trainer stores, and how it combines them over microbatches."""
+
     averaged: dict[Variable, float] = field(default_factory=dict)  # with the momentum of their updates
     exact: list[Variable] = field(default_factory=list)
     idle: list[Variable] = field(default_factory=list)  # those of `exact` that the trial passes did not change
+
+    @property
+    def variables(self) -> list[Variable]:
+        return [*self.averaged, *self.exact]
 
 
 def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
@@ -36,36 +43,38 @@ def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
     return LockstepError(message, "set sync.name to bulk")
 
 
-def copy_all(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
-    for_all(torch._foreach_copy_, targets, sources)
-
-
-def for_all(operation: Callable[..., object], targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+def for_all(operation: Callable[..., object], pairs: Iterable[tuple[torch.Tensor, torch.Tensor]]) -> None:
     """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts are uniform."""
     groups: dict[tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]] = {}
-    for target, source in zip(targets, sources):
+    for target, source in pairs:
         groups.setdefault((target.dtype, source.dtype, target.stride() == source.stride()), []).append((target, source))
-    for pairs in groups.values():
-        operation(*zip(*pairs))
+    for group in groups.values():
+        operation(*zip(*group))
 
 
 class State:
+    """Copies the variables of a plan from the trainer's buffers before a pass, and reports them after it."""
+
     def __init__(self, plan: StatePlan, device: torch.device, relaxed_rule: str) -> None:
-        self.plan, self.device, self.relaxed_rule = plan, device, relaxed_rule
-        self.variables = [*plan.averaged, *plan.exact]
+        self.plan, self.variables = plan, plan.variables
+        self.device = device
+        self.relaxed_rule = relaxed_rule  # sync.name, if it has local steps or delayed updates
         self.arrays: dict[int, torch.Tensor] = {}
 
     def declarations(self) -> list[abi.Parameter]:
-        averaged = [abi.parameter(each.name, each.get().shape, 0, m) for each, m in self.plan.averaged.items()]
-        exact = [abi.parameter(each.name + BITS, [(each.get().nbytes + 1) // 2], 0, 1) for each in self.plan.exact]
-        return [*averaged, *exact, abi.parameter(SHARE, [1], 0, 1)] if self.variables else []
+        averaged = [abi.parameter(each.name, each.get().shape, momentum=m) for each, m in self.plan.averaged.items()]
+        exact = [
+            abi.parameter(each.name + BITS, [(each.get().nbytes + 1) // 2], momentum=1) for each in self.plan.exact
+        ]
+        return [*averaged, *exact, abi.parameter(SHARE, [1], momentum=1)] if self.variables else []
 
     def initialise(self, buffers: Any) -> None:
         """Lays out two scratch arrays like the trainer's: `floats` for the averaged part, `words` for the rest."""
         if not self.variables:
             return
         offsets = [(buffers[i] - buffers[0]) // ctypes.sizeof(ctypes.c_float) for i in range(len(self.variables) + 1)]
-        self.split, self.length = offsets[len(self.plan.averaged)], offsets[-1] + 1
+        self.split = offsets[len(self.plan.averaged)]
+        self.length = offsets[-1] + 1
         self.floats = torch.zeros(self.split, dtype=torch.float32, device=self.device)
         self.gains = torch.ones_like(self.floats)
         self.words = torch.zeros(self.length - self.split, dtype=torch.int16, device=self.device)
@@ -88,14 +97,12 @@ class State:
         return self.arrays[address]
 
     def _gather(self) -> None:
-        for group in self.plan.averaged, self.plan.exact:
-            values = [variable.get() for variable in group]
-            for variable, value in zip(group, values):
-                if value is None or value.shape != self.views[variable].shape:
-                    raise LockstepError(
-                        f"'{variable.name}' changed its shape", "register a cache with persistent=False"
-                    )
-            copy_all([self.views[variable] for variable in group], values)
+        copies = []
+        for variable, view in self.views.items():
+            if (value := variable.get()) is None or value.shape != view.shape:
+                raise LockstepError(f"'{variable.name}' changed its shape", "register a cache with persistent=False")
+            copies.append((view, value))
+        for_all(foreach_copy_, copies)
 
     def load(self, buffers: Any) -> None:
         """`buffers` may be an exponential moving average, which is meaningless for the exact variables."""
@@ -103,21 +110,19 @@ class State:
             return
         self.floats.copy_(self._array(buffers[0])[: self.split])
         self.words.copy_((self.own[self.split :] / self.own[-1]).round_())
-        for group in self.plan.averaged, self.plan.exact:
-            targets, sources = [], []
-            for variable in group:
-                if variable.in_place and (tensor := variable.get()).grad_fn is None:
-                    targets.append(tensor)
-                    sources.append(self.views[variable])
-                else:
-                    variable.set(self.views[variable])
-            copy_all(targets, sources)
+        copies = []
+        for variable, view in self.views.items():
+            if variable.in_place and (tensor := variable.get()).grad_fn is None:
+                copies.append((tensor, view))
+            else:
+                variable.set(view)
+        for_all(foreach_copy_, copies)
 
     def report(self, call: abi.Pass) -> None:
         if not self.variables:
             return
-        for variable in self.plan.idle if self.relaxed_rule else ():
-            if not same(variable.get(), self.views[variable]):
+        for variable in self.plan.idle:
+            if self.relaxed_rule and not same(variable.get(), self.views[variable]):
                 raise unsupported_by_rule(variable, self.relaxed_rule)
         self._gather()
         statistics = self._array(call.statistics[0])

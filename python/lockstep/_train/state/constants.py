@@ -23,19 +23,18 @@ def name_key(variable: Variable) -> int:
 
 def fingerprints(variables: Iterable[Variable]) -> torch.Tensor:
     """One row each: the name's hash, a signed sum with fixed weights, and the sum of magnitudes."""
-    rows, weights = [], torch.arange(CHUNK, dtype=torch.float64).square_().remainder_(1009).div_(504).sub_(1)
+    rows = []
+    weights = torch.arange(CHUNK, dtype=torch.float64).square_().remainder_(1009).div_(504).sub_(1)
     for variable in variables:
         tensor = variable.get().detach()
         if tensor.layout != torch.strided:
             tensor = tensor.to_sparse_coo().coalesce().values()
-        tensor = (
-            torch.view_as_real(tensor)
-            if tensor.is_complex()
-            else tensor.dequantize()
-            if tensor.is_quantized
-            else tensor
-        )
-        weights, sums = weights.to(tensor.device), torch.zeros(2, dtype=torch.float64, device=tensor.device)
+        if tensor.is_complex():
+            tensor = torch.view_as_real(tensor)
+        elif tensor.is_quantized:
+            tensor = tensor.dequantize()
+        weights = weights.to(tensor.device)
+        sums = weights.new_zeros(2)
         for chunk in tensor.reshape(-1).split(CHUNK):
             values = chunk.double().nan_to_num().clamp_(-1e18, 1e18)  # attention masks hold huge numbers
             sums += torch.stack([values @ weights[: len(values)], values.abs().sum()])
@@ -45,7 +44,8 @@ def fingerprints(variables: Iterable[Variable]) -> torch.Tensor:
 
 def changed(variables: list[Variable], saved: torch.Tensor) -> list[str]:
     """The names of the variables that have no matching row in `saved`."""
-    saved, names = saved.cpu(), []
+    saved = saved.cpu()
+    names = []
     for variable, row in zip(variables, fingerprints(variables)):
         candidates = saved[saved[:, 0] == row[0]]
         if not ((candidates - row).abs() <= TOLERANCE * row[2]).all(1).any():

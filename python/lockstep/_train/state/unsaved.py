@@ -9,6 +9,7 @@ import zlib
 import torch
 
 from ..._base.messages import listing
+from ..._base.torch_private import version_of
 from .constants import CHUNK
 from .variables import Counter, Variable
 
@@ -29,15 +30,19 @@ def checksum(tensor: torch.Tensor | None) -> object:
     return tensor.shape, crc
 
 
-def stamp(variable: Variable) -> object:
+def tensor_stamp(value: object) -> object:
     """Changes with assignments and in-place operations, other than through .data. Does not read device memory."""
+    return id(value), isinstance(value, torch.Tensor) and not value.is_inference() and version_of(value)
+
+
+def stamp(variable: Variable) -> object:
     value = getattr(variable.module, variable.key)
-    if isinstance(value, (int, float)):
-        return value
-    return id(value), isinstance(value, torch.Tensor) and not value.is_inference() and value._version
+    return value if isinstance(value, (int, float)) else tensor_stamp(value)
 
 
 class Unsaved:
+    """Watches the given variables, and warns once of each that changes."""
+
     def __init__(self, variables: list[Variable]) -> None:
         self.checksums = {each: checksum(each.get()) for each in variables}
         self.stamps = {each: stamp(each) for each in variables if not isinstance(each, Counter)}

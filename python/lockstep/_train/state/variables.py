@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import math
 import numbers
 import pickle
 from collections.abc import Iterator
-from types import ModuleType, SimpleNamespace
 from typing import Any, cast
 
 import torch
 from torch import nn
 
 from ..._base.library import LockstepError
+from ..._base.search import Find
+from ..._base.torch_private import EXTRA_STATE, BatchNorm, is_persistent, own_buffers, own_parameters
 from ..model import stored_name
 
 BITS = ":bits"  # ends the checkpoint name of a variable whose bytes are stored as 16-bit words
 GLOBAL = ":global:"  # starts the name of a variable outside the module
-MOST_ITEMS = 64  # a larger container holds data rather than counters
 
 
 class Variable:
@@ -27,11 +28,17 @@ class Variable:
     in_place = True  # get() returns the variable itself
 
     def __init__(self, name: str, module: nn.Module, key: str) -> None:
-        self.name, self.module, self.key = name, module, key
+        self.name = stored_name(name)
+        self.label = self.name.removeprefix(GLOBAL)  # for messages and model.torch.buffers
+        self.module, self.key = module, key
 
     @property
     def persistent(self) -> bool:
-        return self.key not in self.module._non_persistent_buffers_set
+        return is_persistent(self.module, self.key)
+
+    @property
+    def is_batch_norm(self) -> bool:
+        return isinstance(self.module, BatchNorm) and self.key in ("running_mean", "running_var", "num_batches_tracked")
 
     def get(self) -> torch.Tensor:
         return cast(torch.Tensor, getattr(self.module, self.key))
@@ -62,12 +69,8 @@ class Counter(Variable):
 
     def get(self) -> torch.Tensor:
         value = self.value
-        number = (
-            float(value)
-            if isinstance(value, (numbers.Real, torch.Tensor)) and getattr(value, "ndim", 0) == 0
-            else math.nan
-        )
-        return torch.tensor([number, isinstance(value, int)], dtype=torch.float64)
+        is_scalar = isinstance(value, (numbers.Real, torch.Tensor)) and getattr(value, "ndim", 0) == 0
+        return torch.tensor([float(value) if is_scalar else math.nan, isinstance(value, int)], dtype=torch.float64)
 
     def set(self, value: torch.Tensor) -> None:
         number, is_integer = value.tolist()
@@ -76,22 +79,20 @@ class Counter(Variable):
 
 
 class Global(Counter):
-    """A Python number outside the module: in a global variable, or in a dict, list or object that one refers to."""
+    """Any other Python number: in a global variable, a class, or a container or object at any depth."""
 
-    def __init__(self, name: str, container: Any, key: Any) -> None:
-        super().__init__(stored_name(GLOBAL + name), nn.Module(), key)
-        self.container = container
+    def __init__(self, find: Find) -> None:
+        super().__init__(GLOBAL + find.path, nn.Module(), key="")
+        self.find = find
 
     @property
     def value(self) -> Any:
-        try:
-            return self.container[self.key]
-        except LookupError:
-            return None
+        return self.find.get()
 
     @value.setter
     def value(self, value: Any) -> None:
-        self.container[self.key] = value
+        with contextlib.suppress(IndexError):  # a list has become shorter
+            self.find.set(value)
 
 
 class ExtraState(Variable):
@@ -111,10 +112,9 @@ class ExtraState(Variable):
 
     def set(self, value: torch.Tensor) -> None:
         data = bytes(value.tolist())
+        length = int.from_bytes(data[:8], "little")
         try:
-            state = torch.load(
-                io.BytesIO(data[8 : 8 + int.from_bytes(data[:8], "little")]), on_own_device, weights_only=True
-            )
+            state = torch.load(io.BytesIO(data[8 : 8 + length]), map_location=on_own_device, weights_only=True)
         except pickle.UnpicklingError:
             hint = "return only tensors, numbers, strings, lists and dicts from get_extra_state()"
             raise LockstepError(f"'{self.name}' holds objects that cannot be loaded safely", hint) from None
@@ -138,36 +138,16 @@ def variables_of(model: nn.Module) -> Iterator[Variable]:
     seen: set[Any] = set()
     for path, module in model.named_modules():
         prefix = path + "." if path else ""
-        for key, tensor in (*module._parameters.items(), *module._buffers.items()):
-            if tensor is None and key in module._buffers or tensor is not None and tensor not in seen:
+        for key, tensor in (*own_parameters(module).items(), *own_buffers(module).items()):
+            if (tensor is None and key in own_buffers(module)) or (tensor is not None and tensor not in seen):
                 seen.add(tensor)
-                yield Variable(stored_name(prefix + key), module, key)
+                yield Variable(prefix + key, module, key)
         if isinstance(module, torch.jit.ScriptModule):
             continue
         if type(module).get_extra_state is not nn.Module.get_extra_state:
-            yield ExtraState(stored_name(prefix + "_extra_state"), module, "")
-        for key, value in vars(module).items():
-            if is_number(value):
-                yield Counter(stored_name(prefix + key), module, key)
+            yield ExtraState(prefix + EXTRA_STATE, module, key="")
+        yield from (Counter(prefix + key, module, key) for key, value in vars(module).items() if is_number(value))
 
 
 def is_number(value: Any) -> bool:
     return type(value) is float or (type(value) is int and abs(value) < 2**53)
-
-
-def globals_of(modules: list[ModuleType], model: nn.Module) -> Iterator[Global]:
-    """`modules` are the user's, starting with the file."""
-    seen, names = set(map(id, model.modules())), {each.__name__ for each in modules}
-    for module in modules:
-        prefix = "" if module is modules[0] else module.__name__ + "."
-        for name, value in list(vars(module).items()):
-            if is_number(value):
-                yield Global(prefix + name, vars(module), name)
-                continue
-            own = getattr(value, "__module__", None) in names or isinstance(value, SimpleNamespace)
-            container = value if isinstance(value, (dict, list)) else getattr(value, "__dict__", None) if own else None
-            if type(container) in (dict, list) and id(value) not in seen and len(container or ()) <= MOST_ITEMS:
-                seen.add(id(value))
-                for key, item in container.items() if isinstance(container, dict) else enumerate(container or ()):
-                    if is_number(item) and isinstance(key, (str, int)):
-                        yield Global(f"{prefix}{name}.{key}", container, key)

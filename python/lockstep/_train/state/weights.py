@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from typing import Any
 
@@ -12,19 +11,20 @@ from torch import nn
 from ..._base import abi
 from ..._base.library import CHECKPOINT, LockstepError, check, library
 from ..._base.messages import listing, note, with_status
+from ..._base.swallowed import swallowed
+from ..._base.torch_private import EXTRA_STATE
 from ..model import plain_name
 from .buffers import SHARE
 from .constants import FINGERPRINTS, changed, name_key
-from .variables import BITS, variables_of
+from .variables import BITS, GLOBAL, variables_of
 
-GLOBAL = ":global:"
 PYTORCH_FORMATS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt")
 SAME_MODEL = "use the file, model.torch.args, run.seed and init.weights that the weights were trained with"
 
 
 def is_description(name: str, value: Any) -> bool:
     """Whether an entry of a state dict is neither a tensor nor extra state, like the arguments of a constructor."""
-    return not isinstance(value, torch.Tensor) and not name.endswith("_extra_state")
+    return not isinstance(value, torch.Tensor) and not name.endswith(EXTRA_STATE)
 
 
 def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
@@ -41,12 +41,12 @@ def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
 def read(path: str, prefix: str) -> dict[str, Any]:
     """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all other formats."""
     if os.path.isfile(path) and path.endswith(".safetensors"):
-        with contextlib.suppress(Exception):  # the library explains what is wrong with the file
+        with swallowed(Exception):  # the library explains what is wrong with the file
             from safetensors.torch import load_file
 
             return dict(load_file(path))
     elif os.path.isfile(path) and path.endswith(PYTORCH_FORMATS):
-        with contextlib.suppress(Exception):
+        with swallowed(AttributeError):  # the file holds no dict
             saved = torch.load(path, map_location="cpu", weights_only=True)
             everything = flattened(saved)
             scopes = [key for key in ("state_dict", "model_state_dict", "model") if isinstance(saved.get(key), dict)]
@@ -92,11 +92,8 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
     parts = ("missing or mismatched", missing), ("other shapes in the file", unfit), ("unexpected", extra)
     if problems := "; ".join(f"{kind}: {listing(names)}" for kind, names in parts if names):
         if not tolerated(mismatch, missing, model, len(state)) or not any(map(torch.is_tensor, fitting.values())):
-            hint = (
-                SAME_MODEL
-                if mismatch == "refuse"
-                else "check the model and init.prefix, or set init.mismatch=new_slots"
-            )
+            advice = "check the model and init.prefix, or set init.mismatch=new_slots"
+            hint = SAME_MODEL if mismatch == "refuse" else advice
             raise LockstepError(f"'{path}' does not match the model: {problems}", hint, CHECKPOINT)
         note(f"weights of '{path}': parameters without a match keep their initial values; {problems}")
     model.load_state_dict({**state, **fitting}, strict=False)
@@ -107,7 +104,7 @@ def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
     own = {id(each) for each in (*model.parameters(), *model.buffers())}
     if not {id(each) for each in model.parameters()} <= set(map(id, state.values())):
         return set()  # the others may stand for parameters
-    return {id(value) for name, value in state.items() if id(value) not in own and not name.endswith("_extra_state")}
+    return {id(value) for name, value in state.items() if id(value) not in own and not name.endswith(EXTRA_STATE)}
 
 
 def is_optional(name: str, value: Any) -> bool:
@@ -125,10 +122,10 @@ def tolerated(mismatch: str, missing: list[str], model: nn.Module, tensors: int)
 
 def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict[str, Any]:
     if not prefix:
-        candidates = {""} | {
-            name[: i + 1] for name in saved for i in range(len(name)) if name[i] == "." and name[i + 1 :] in wanted
+        heads = {
+            name[: i + 1] for name in saved for i, char in enumerate(name) if char == "." and name[i + 1 :] in wanted
         }
-        matches = {each: sum(each + name in saved for name in wanted) for each in sorted(candidates)}
+        matches = {each: sum(each + name in saved for name in wanted) for each in sorted({"", *heads})}
         prefix, *equals = [each for each in matches if matches[each] == max(matches.values())]
         if rivals := [each for each in equals if not each.startswith(prefix)]:
             message = f"the weights contain the model more than once, under the prefixes {listing([prefix, *rivals])}"
@@ -138,11 +135,13 @@ def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict
 
 def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, strict: bool) -> set[str]:
     """Takes from `saved` what only a checkpoint has. Returns the names of the variables that need nothing more."""
-    share, fingerprints = saved.pop(SHARE, None), saved.pop(FINGERPRINTS, None)
+    share = saved.pop(SHARE, None)
+    fingerprints = saved.pop(FINGERPRINTS, None)
     keys = set() if fingerprints is None else set(fingerprints[:, 0].tolist())
     supplied, constants = set(), []
     for variable in list(variables_of(model)):
-        name, current = variable.name.replace("%2F", "/"), variable.get()
+        name = variable.name.replace("%2F", "/")
+        current = variable.get()
         if name + BITS in saved and current is not None:
             if variable.in_place and saved[name + BITS].numel() != (current.nbytes + 1) // 2:
                 continue
