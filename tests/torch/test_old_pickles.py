@@ -1,0 +1,43 @@
+"""Pickles that name the modules of earlier releases. Each release wrote its file with old_pickles/write.py."""
+
+import pickle
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from conftest import PROGRAM, launch
+
+sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+import lockstep  # noqa: E402
+
+pytestmark = pytest.mark.basic
+FILES = Path(__file__).with_name("old_pickles")
+
+
+def load(release):
+    return pickle.loads((FILES / f"{release}.pickle").read_bytes())
+
+
+@pytest.mark.parametrize("release", ["c98c6eed", "92be6e0c"])
+def test_public_names_and_tasks_load(release):
+    stored = load(release)
+    stored["public"].pop("global_process_set", None)  # an instance, so it is copied
+    for name, value in stored["public"].items():
+        assert value is getattr(lockstep, name), name
+    assert isinstance(stored["error"], lockstep.LockstepError) and stored["error"].hint == "hint"
+    assert stored["compression"] == lockstep.Compression.fp16
+    assert (stored["task"].args.net.width, stored["task"].seed, stored["task"].epoch) == (8, 7, 0)
+
+
+def test_layers_and_process_sets_load():
+    stored = load("92be6e0c")
+    assert type(stored["layer"]) is lockstep.SyncBatchNorm and stored["layer"](torch.ones(2, 3)).shape == (2, 3)
+    assert stored["process_set"].ranks == [0, 2]
+    assert stored["public"]["global_process_set"].process_set_id == 0
+    assert stored["compression"].compress(torch.ones(1))[0].dtype == torch.float16
+
+
+def test_the_reader_need_not_import_lockstep(tmp_path):
+    code = "import pickle; print(pickle.loads(b'clockstep._horovod.process_sets\\nProcessSet\\n.')([1]).ranks)"
+    assert launch([sys.executable, "-c", code], tmp_path).strip() == "[1]"

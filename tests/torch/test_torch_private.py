@@ -1,0 +1,344 @@
+"""Each private name of PyTorch in _base/torch_private.py has a test here, and no other module uses such a name."""
+
+import ast
+import importlib
+import re
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+import torch.distributed as dist
+import torch.nn.functional as F
+from conftest import PROGRAM
+from torch import nn
+
+sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+from lockstep._base import torch_private as private  # noqa: E402
+
+pytestmark = pytest.mark.basic
+MODULE = Path(private.__file__)
+RECENT = torch.__version__ >= "2.16"  # earlier versions may lack the names of optional features
+CUDA_BUILD = torch.version.cuda is not None
+# The other private names that modules use without defining them.
+NOT_PYTORCH = {
+    "Lockstep": "_base _loop _run _train",
+    "Python": "_asdict _current_frames _exit _fields _frozen_importlib _getframe _inheriting _inst _obj _replace "
+    "_run_exitfuncs _run_module_as_main _shutdown",
+    "Lightning": "_trainer",
+    "NumPy": "_bit_generator _rand",
+    "torchmetrics": "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions _update_count",
+    "webdataset": "_shuffle",
+}
+
+
+def private_names(tree):
+    """Attributes, imports and strings with one leading underscore. Strings may be arguments of getattr()."""
+    fragments = {part for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
+    for node in set(ast.walk(tree)) - fragments:
+        names = []
+        if isinstance(node, ast.Attribute):
+            names = [node.attr]
+        elif isinstance(node, ast.Import) or (isinstance(node, ast.ImportFrom) and not node.level):
+            names = re.findall(r"\w+", ast.unparse(node))
+        elif isinstance(node, ast.Constant) and re.fullmatch(r"(torch\.[\w.]*|_[\w.]+)", str(node.value)):
+            names = node.value.split(".")
+        yield from (name for name in names if re.match("_[A-Za-z]", name))
+
+
+def own_names(tree):
+    for node in ast.walk(tree):
+        if isinstance(node, (ast.FunctionDef, ast.ClassDef)):
+            yield node.name
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            yield node.id
+        elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and ast.unparse(node.value) == "self":
+            yield node.attr
+
+
+def unknown_names(source):
+    tree = ast.parse(source)
+    return set(private_names(tree)) - set(own_names(tree)) - set(" ".join(NOT_PYTORCH.values()).split())
+
+
+def test_no_other_module_uses_private_names():
+    package = MODULE.parents[1]
+    sources = {path.relative_to(package): path.read_text() for path in package.rglob("*.py") if path != MODULE}
+    methods = set(re.findall(r"def (_\w+)\(self", "".join(sources.values())))  # another module may inherit them
+    found = [f"{path}: {name}" for path, source in sources.items() for name in unknown_names(source) - methods]
+    assert sources and not found, "\n".join(["move these to torch_private.py, or list them in NOT_PYTORCH:", *found])
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "torch._C.f()",
+        "torch._foreach_copy_(a, b)",
+        "from torch._dynamo import config",
+        "from torch.optim import _functional",
+        "import torch._dynamo",
+        "'torch._dynamo' in sys.modules",
+        "getattr(model, '_orig_mod')",
+        "module._buffers = {}",
+    ],
+)
+def test_the_search_finds_private_names(source):
+    assert unknown_names(source)
+
+
+def test_every_name_of_the_module_is_tested():
+    defined = set(re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", MODULE.read_text(), re.M))
+    tested = set(re.findall(r"\bprivate\.(\w+)", Path(__file__).read_text()))
+    assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
+
+
+# Tensors and kernels
+
+
+def test_operations_on_lists():
+    targets = [torch.zeros(2), torch.zeros(1, 1)]
+    sources = [torch.ones(2), torch.full((1, 1), 2.0)]
+    private.foreach_copy_(targets, sources)
+    private.foreach_add_(targets, sources)
+    assert private.flatten_dense_tensors(targets).tolist() == [2, 2, 4]
+    private.foreach_zero_(targets)
+    assert not any(each.any() for each in targets)
+
+
+def test_version_counts_in_place_operations():
+    tensor = torch.zeros(1)
+    assert private.version_of(tensor) + 1 == private.version_of(tensor.add_(1))
+
+
+def test_scopes_without_autograd_and_autocast():
+    weight = torch.ones(2, 2, requires_grad=True)
+    assert private.without_autograd is not torch.no_grad or not RECENT  # the slower fallback
+    with private.without_autograd():
+        assert not (weight * 2).requires_grad
+    with torch.autocast("cpu", torch.bfloat16), private.without_autocast():
+        assert (weight @ weight).dtype == torch.float32
+
+
+@pytest.mark.parametrize("name", ["dropout", "dropout_", "feature_dropout", "alpha_dropout", "feature_alpha_dropout"])
+def test_dropout_calls_the_kernels(name, monkeypatch):
+    monkeypatch.setitem(vars(private.VF), name, lambda *_: name)
+    function = getattr(F, "dropout2d" if name == "feature_dropout" else name.rstrip("_"))
+    assert function(torch.ones(1, 1, 1, 1), inplace=name.endswith("_")) == name
+
+
+def test_cudnn_benchmark(monkeypatch):
+    flag = vars(type(torch.backends.cudnn))["benchmark"]
+    monkeypatch.setattr(flag, "setter", flag.setter)
+    assigned = []
+    private.watch_cudnn_benchmark(assigned.append)
+    torch.backends.cudnn.benchmark = True
+    assert assigned == [True] and not torch.backends.cudnn.benchmark
+    for value in True, False:
+        private.set_cudnn_benchmark(value)
+        assert torch.backends.cudnn.benchmark == value
+
+
+def test_cublas_workspaces(monkeypatch):
+    calls = []
+    monkeypatch.setattr(torch._C, "_cuda_clearCublasWorkspaces", lambda: calls.append(1), raising=CUDA_BUILD)
+    private.clear_cublas_workspaces()
+    assert calls
+
+
+def test_dispatch_mode_sees_overloads():
+    packets = []
+
+    class Recorder(private.TorchDispatchMode):
+        def __torch_dispatch__(self, operator, types, args=(), kwargs=None):
+            packets.append(private.overload_packet(operator))
+            return operator(*args, **(kwargs or {}))
+
+    matrix = torch.ones(2, 2)
+    with Recorder():
+        matrix.mm(matrix)
+    assert packets == [torch.ops.aten.mm]
+
+
+def test_names_of_autograd_nodes():
+    x = torch.ones(2, 3, requires_grad=True)
+    results = {"Mean": x.mean(), "Sum": x.sum(), "Div": x / 2, "Stack": torch.stack([x, x]), "Sigmoid": x.sigmoid()}
+    assert [private.node_name(each.grad_fn) for each in results.values()] == list(results)
+
+
+def test_saved_fields_of_autograd_nodes():
+    x = torch.ones(2, 3, requires_grad=True)
+    assert tuple(private.saved_field(x.mean().grad_fn, "self_sym_sizes")) == (2, 3)
+    assert private.saved_field((x / torch.tensor(4.0)).grad_fn, "other") == 4
+    assert private.saved_field(F.mse_loss(x, x.detach()).grad_fn, "self").shape == (2, 3)
+    loss = F.cross_entropy(x, torch.tensor([0, 2]), weight=torch.full((3,), 5.0), ignore_index=2)
+    fields = [private.saved_field(loss.grad_fn, name) for name in ("reduction", "ignore_index", "total_weight")]
+    assert fields == [1, 2, 5] and private.saved_field(loss.grad_fn, "weight").shape == (3,)
+
+
+# Modules and optimizers
+
+
+def test_own_entries_of_a_module():
+    module = nn.Linear(1, 1, bias=False)
+    module.register_buffer("kept", None)
+    module.register_buffer("temporary", torch.ones(1), persistent=False)
+    module.child = nn.ReLU()
+    assert list(private.own_parameters(module)) == ["weight", "bias"]
+    assert list(private.own_buffers(module)) == ["kept", "temporary"]
+    assert list(private.own_modules(module)) == ["child"]
+    assert private.is_persistent(module, "kept") and not private.is_persistent(module, "temporary")
+
+
+def test_key_of_extra_state():
+    class Stateful(nn.Module):
+        def get_extra_state(self):
+            return 1
+
+    assert list(Stateful().state_dict()) == [private.EXTRA_STATE]
+
+
+def test_batch_norm():
+    assert all(issubclass(each, private.BatchNorm) for each in (nn.BatchNorm1d, nn.BatchNorm3d, nn.SyncBatchNorm))
+    with pytest.raises(ValueError):
+        private.check_input_dim(nn.SyncBatchNorm(1), torch.ones(1))
+
+
+def test_step_hooks():
+    class Marked(torch.optim.SGD):
+        @private.without_step_hooks
+        def step(self):
+            pass
+
+    optimizer = Marked([nn.Parameter(torch.ones(1))], lr=1)
+    assert not private.has_step_pre_hooks(optimizer)
+    optimizer.register_step_pre_hook(lambda *_: pytest.fail("step() has been wrapped"))
+    assert private.has_step_pre_hooks(optimizer)
+    optimizer.load_state_dict(optimizer.state_dict())
+    optimizer.step()
+
+
+def test_grad_scaler_calls_back_before_it_decides(monkeypatch):
+    class Watched(torch.optim.SGD):
+        pass
+
+    calls = []
+    private.watch_grad_scaler(Watched, lambda optimizer, flags: calls.append([each.fill_(1) for each in flags]))
+    weight = nn.Parameter(torch.ones(1))
+    optimizer = Watched([weight], lr=1)
+    if hasattr(torch.amp, "GradScaler"):
+        scaler = torch.amp.GradScaler("cpu")
+        scaler.scale(weight.sum()).backward()
+        scaler.unscale_(optimizer)
+    else:  # it cannot unscale on the CPU, so this records what unscale_() would
+        scaler = torch.cuda.amp.GradScaler(enabled=False)
+        weight.sum().backward()
+        vars(scaler).update(_enabled=True, _scale=torch.ones(1), _growth_tracker=torch.zeros(1))
+        scaler._per_optimizer_states = {id(optimizer): {"stage": None, "found_inf_per_device": {"cpu": torch.zeros(1)}}}
+    scaler.step(optimizer)
+    assert set(map(len, calls)) == {1} and weight.item() == 1  # the flag has made it skip the step
+
+
+# torch.compile
+
+
+def test_compiled_wrapper():
+    graphs = []
+    module = nn.Linear(1, 1)
+    module.forward = lambda x: x + 1
+    compiled = torch.compile(module, backend=lambda graph, _: graphs.append(graph) or graph)
+    compiled(torch.ones(1))
+    assert graphs and private.is_dynamo_imported() and private.compiled_wrapper_class() is type(compiled)
+    assert private.original_module(compiled) is module
+    assert next(compiled.named_parameters())[0] == private.COMPILED_PREFIX + "weight"
+
+
+def test_uncompiled_function_is_not_traced():
+    importlib.import_module("torch._dynamo").reset()  # PyTorch 2.1 warns about a second backend
+    graphs = []
+    function = private.uncompiled(lambda x: x + 1)
+    assert torch.compile(lambda x: function(x), backend=lambda graph, _: graphs.append(graph) or graph)(torch.ones(1))
+    assert not graphs
+
+
+def test_limits_of_recompilation():
+    config = importlib.import_module("torch._dynamo.config")
+    names = ["recompile_limit", "accumulated_recompile_limit"] if RECENT else ["cache_size_limit"]
+    before = [getattr(config, name) for name in names]
+    private.allow_recompiles(3)
+    after = [getattr(config, name) for name in names]
+    private.allow_recompiles(-3)
+    assert after == [each + 3 for each in before]
+
+
+# torch.distributed
+
+
+@pytest.fixture
+def world(monkeypatch):
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+    yield dist.group.WORLD
+    dist.destroy_process_group()
+
+
+def test_rendezvous_calls_the_store_factory(monkeypatch):
+    monkeypatch.setattr(sys.modules["torch.distributed.rendezvous"], private.STORE_FACTORY, lambda *given: given[:2])
+    store, _, _ = next(dist.rendezvous("tcp://127.0.0.1:1", rank=0, world_size=1))
+    assert store == ("127.0.0.1", 1)
+
+
+def test_process_group(world):
+    assert list(private.group_names()) == [world] and private.group_ranks(world) == [0]
+    assert "cpu" in private.group_device_types(world)
+    assert private.group_backend(world, torch.device("cpu")).name() == "gloo"
+    before = private.collective_count(world)
+    dist.all_reduce(torch.ones(1))
+    assert private.collective_count(world) == before + 1 or not RECENT
+
+
+def test_flight_recorder(monkeypatch):
+    exists = RECENT and dist.is_nccl_available()
+    monkeypatch.setattr(torch._C._distributed_c10d, "_dump_nccl_trace", lambda: b"trace", raising=exists)
+    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
+    assert private.nccl_trace() == b"trace"
+
+
+def test_ddp(world):
+    model = nn.parallel.DistributedDataParallel(nn.Linear(1, 1))
+    hooks = private.ddp_comm_hooks(model)
+    model.register_comm_hook(None, lambda state, bucket: None)
+    assert not private.uses_python_reducer(model)
+    if RECENT:
+        assert len(hooks) == 1
+        with torch._dynamo.config.patch(optimize_ddp="python_reducer"):
+            assert private.uses_python_reducer(nn.parallel.DistributedDataParallel(nn.Linear(1, 1)))
+
+
+if RECENT:
+
+    def test_backend_in_python(world):
+        assert callable(private.gloo_creator())
+        backend = private.Backend(0, 1)
+        backend.collectives = 5
+        group = dist.ProcessGroup(dist.HashStore(), 0, 1)
+        group._register_backend(torch.device("cpu"), group.BackendType.CUSTOM, backend)
+        group._set_default_backend(group.BackendType.CUSTOM)
+        assert private.group_backend(group, torch.device("cpu")) is backend
+        base = private.Backend.__base__
+        assert base._get_sequence_number_for_group(backend) == 5  # through C++
+        assert all(hasattr(base, name) for name in vars(private.Backend) if re.match("_[a-z]", name))
+
+    def test_fsdp2(world):
+        from torch.distributed.device_mesh import init_device_mesh
+        from torch.distributed.fsdp import fully_shard
+
+        layer = nn.Linear(2, 2, bias=False)
+        assert not private.is_fsdp_layer(layer)
+        mesh = init_device_mesh("cpu", (1, 1), mesh_dim_names=("replicate", "shard"))
+        assert private.is_fsdp_layer(fully_shard(layer, mesh=mesh))
+        [(group, [record])] = private.fsdp_parameter_groups(layer)
+        assert group is mesh.get_group("replicate") and private.fsdp_parameter(record) is layer.weight
+        gradients = []
+        private.after_fsdp_backward(layer, lambda: gradients.append(private.fsdp_parameter(record).grad))
+        layer(torch.ones(2)).sum().backward()
+        assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
