@@ -1,5 +1,5 @@
 # Detects red cells, white cells and platelets in the BCCD images at a quarter of their size. The files hold images [N, 3, 120, 160] and
-# boxes [N, rows, 5]. docs/guides/scientific-data.md describes the data and the results.
+# boxes [N, rows, 5]. docs/benchmarks/training.md describes the data and the results.
 #   build/release/lockstep train configs/blood_cells.yaml
 # To train on the Pascal VOC files of https://github.com/Shenggan/BCCD_Dataset instead:
 #   build/release/lockstep data import images --input BCCD_Dataset/BCCD --size 120 --width 160 --output bccd.h5

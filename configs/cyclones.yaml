@@ -1,5 +1,5 @@
 # Detects small cyclones in coarse global fields, on a grid of 2 x 2 pixels. The files hold images [N, 2, 64, 144] (ERA5 sea-level
-# pressure and vorticity) and boxes [N, rows, 5]. docs/guides/scientific-data.md describes the data and the results.
+# pressure and vorticity) and boxes [N, rows, 5]. docs/benchmarks/training.md describes the data and the results.
 #   build/release/lockstep train configs/cyclones.yaml
 model: {name: detector, detector: {channels: [16, 32, 48], top_down: 2}}
 loss: detection

@@ -215,7 +215,7 @@ auto within(const std::string& where, const Action& action) {
   } catch (const Error& error) {
     throw Error(
         error.fault(), where + ": " + error.what(),
-        error.hint().empty() ? "see docs/guides/training.md for the settings of each layer" : error.hint());
+        error.hint().empty() ? "see docs/reference/models.md for each layer's settings" : error.hint());
   }
 }
 
