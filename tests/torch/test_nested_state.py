@@ -74,6 +74,12 @@ def test_counters_advance_once_per_step_on_any_number_of_ranks(project):
     assert_weights(project.weights(), Plain(project).train(10))
 
 
+def test_a_rule_can_name_a_counter_that_the_first_pass_creates(project):
+    project.write(COUNTERS)
+    project.train("train.steps=1", 'model.torch.buffers=["by_default.calls=first"]')
+    assert "by_default.calls" in project.read("run/trials.json")["numbers"]
+
+
 def test_a_checkpoint_without_the_nested_counter_resumes_and_the_note_names_it(project):
     """Like those of release 0.4.0, it has only the shallow counter, and trials.json has no list of numbers."""
     project.write(SHALLOW_AND_NESTED.replace('nested["train"]["calls"] += model.training', ""))

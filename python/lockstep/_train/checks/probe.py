@@ -67,10 +67,6 @@ class Probe:
         self.rules = [rule.rpartition("=")[::2] for rule in self.settings.buffers]
         self.weights = [each for each in variables if each.in_place and each.get() in stored]
         self.others = [each for each in variables if not (each.in_place and each.get() in stored)]
-        for pattern, kind in self.rules:
-            if kind not in ("mean", "first") or not fnmatch.filter((each.label for each in self.others), pattern):
-                message = f"model.torch.buffers: '{pattern}={kind}' is malformed or matches no buffer"
-                raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
         self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
         self.fired: list[nn.Parameter] = []
         self.sparse: list[nn.Parameter] = []  # those with a sparse gradient
@@ -83,6 +79,12 @@ class Probe:
         self.constants = [each for each in untracked if each.persistent and each.get() is not None]
         accounted = {*self.constants, *self.caches}
         self.unsaved = [each for each in untracked if each not in accounted]
+
+    def _check_rules(self, variables: list[Variable]) -> None:
+        for pattern, kind in self.rules:
+            if kind not in ("mean", "first") or not fnmatch.filter((each.label for each in variables), pattern):
+                message = f"model.torch.buffers: '{pattern}={kind}' is malformed or matches no buffer"
+                raise LockstepError(message, 'use "pattern=mean" or "pattern=first"')
 
     def _rule_for(self, variable: Variable) -> str:
         return next((kind for pattern, kind in self.rules if fnmatch.fnmatchcase(variable.label, pattern)), "")
@@ -105,6 +107,7 @@ class Probe:
         self.loss = self._backward()
         watched = [each for each in watched if not isinstance(each, Counter) or type(each.value) in (int, float)]
         created = self.objects.new_numbers(created=True)
+        self._check_rules(self.others + created)
         self.initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
         weights = snapshot(self.weights) if self.initialises else start
         watched += created
