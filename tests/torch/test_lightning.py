@@ -68,6 +68,19 @@ def test_weights_and_metrics_equal_those_of_the_trainer(project):
         assert summary["eval"][name] == pytest.approx(trainer.callback_metrics[name].item(), abs=1e-5)
 
 
+def test_all_gather_trains_as_on_the_whole_batch(project):
+    step = """
+        def training_step(self, batch, batch_idx):
+            logits = self.all_gather(self.net(batch[0]), sync_grads=True).reshape(-1, 3)
+            return F.cross_entropy(logits - logits.mean(0), self.all_gather(batch[1]).flatten())
+        Classifier.training_step = training_step
+    """
+    project.write(MODULE, step)
+    project.train("train.steps=4", run="alone")
+    project.train("train.steps=4", ranks=3)
+    torch.testing.assert_close(project.weights(), project.weights("alone"))
+
+
 def test_hooks_that_are_not_called_get_a_warning(project):
     project.write(MODULE, "Classifier.on_after_backward = lambda self: None")
     project.train("train.steps=1")

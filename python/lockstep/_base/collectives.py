@@ -185,7 +185,7 @@ def reduce_with_gradient(
 
     def adjoint(gradient: torch.Tensor) -> torch.Tensor:
         if scatter:
-            total = gather_with_gradient(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter")
+            total = _gather(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter")
         else:
             total = reduce_with_gradient(gradient, how if saved is None else Reduction(Sum), group)
         if saved is not None:
@@ -203,12 +203,19 @@ def sum_in_place(tensor: torch.Tensor) -> None:
     tensor.copy_(reduce_with_gradient(tensor, Reduction(Sum, widens_integers=True), job()))
 
 
-def gather_with_gradient(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
+def _gather(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> torch.Tensor:
     return differentiable(
         tensor,
         lambda x: _gather_rows(x, rows, group, tag),
         lambda x: reduce_with_gradient(x, Reduction(Sum), group).split(rows)[group.visible_place().rank],
     )
+
+
+@uncompiled
+def gather_with_gradient(tensor: torch.Tensor, group: Group) -> torch.Tensor:
+    """Concatenates the tensors of all ranks along the first dimension, in which they may differ."""
+    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
+    return _gather(tensor, group.gather_integers(len(tensor), tag), group, tag)
 
 
 def broadcast_from(tensor: torch.Tensor, root: int, group: Group, label: str = "") -> torch.Tensor:

@@ -64,10 +64,7 @@ def allreduce_(
 @uncompiled
 def allgather(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> torch.Tensor:
     """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
-    tensor = torch.atleast_1d(tensor)
-    group = group_of(process_set)
-    tag = f"allgather of {tensor.dtype} rows of shape {list(tensor.shape[1:])}"
-    return gather_with_gradient(tensor, group.gather_integers(len(tensor), tag), group, tag)
+    return gather_with_gradient(torch.atleast_1d(tensor), group_of(process_set))
 
 
 @uncompiled

@@ -18,7 +18,8 @@ from .._base.library import DATA, LockstepError
 from .._base.messages import as_error
 from .._base.nested import cloned
 from .activation import activation_for
-from .data.datasets import Datasets, collate, whole
+from .data.datasets import Datasets, collate
+from .data.split import whole
 from .metrics.builtin import inputs_of
 from .objective import apply, is_detector
 from .recipe.code import replacing

@@ -22,8 +22,7 @@ from .cursor import Cursor
 from .evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
 from .samplers import Order
 from .samples import arrays_in, class_names, content_digest, count_classes, digest
-from .split import Split, evenly
-from .split import whole as whole
+from .split import Split, evenly, whole
 from .streams import Lanes, StreamRequest, defines_stream, stream_grid
 
 LONGEST_STREAM = 100_000  # samples. An evaluation stream without a length that has more counts as endless.

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import chosen, finding, note, recipe, warn
-from ..recipe.code import replacing
+from ..recipe.code import write_json
 from ..recipe.script import Script
 from ..task import Plan
 from .datasets import Datasets, DataSettings
@@ -223,8 +223,7 @@ class Data:
         if self._loader:
             self._loader.run = str(Path(run).absolute())
             if rank == 0:
-                with replacing(Path(run, RECORD)) as partial:
-                    partial.write_text(json.dumps(self.facts, indent=2) + "\n")
+                write_json(Path(run, RECORD), self.facts, indent=2)
 
     def close(self) -> None:
         if self._loader:

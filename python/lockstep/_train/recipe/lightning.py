@@ -18,7 +18,7 @@ from ..._base.collectives import gather_with_gradient
 from ..._base.job import job, local_rank, rank, size
 from ..._base.library import LockstepError
 from ..._base.messages import finding, listing
-from ..._base.torch_private import original_module, uncompiled
+from ..._base.torch_private import original_module
 from ..task import Task
 from .script import Script
 from .unused_hooks import names_used_in
@@ -123,11 +123,8 @@ class Adapter:
         for name, value in values.items():
             self.log(name, value)
 
-    @uncompiled
     def all_gather(self, data: torch.Tensor, group: Any = None, sync_grads: bool = False) -> torch.Tensor:
-        row = data[None] if sync_grads else data[None].detach()
-        tag = f"allgather of {data.dtype} rows of shape {list(data.shape)}"
-        gathered = gather_with_gradient(row, rows=[1] * size(), group=job(), tag=tag)
+        gathered = gather_with_gradient(data[None] if sync_grads else data[None].detach(), job())
         return gathered if size() > 1 else gathered[0]
 
     def step(self, name: str, batch: Any) -> Any:

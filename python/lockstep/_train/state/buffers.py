@@ -121,9 +121,10 @@ class State:
     def report(self, call: abi.Pass) -> None:
         if not self.variables:
             return
-        for variable in self.plan.idle:
-            if self.relaxed_rule and not same(variable.get(), self.views[variable]):
-                raise unsupported_by_rule(variable, self.relaxed_rule)
+        if self.relaxed_rule:
+            for variable in self.plan.idle:
+                if not same(variable.get(), self.views[variable]):
+                    raise unsupported_by_rule(variable, self.relaxed_rule)
         self._gather()
         statistics = self._array(call.statistics[0])
         if not call.accumulate:

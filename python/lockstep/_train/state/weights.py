@@ -41,7 +41,7 @@ def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
 def read(path: str, prefix: str) -> dict[str, Any]:
     """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all other formats."""
     if os.path.isfile(path) and path.endswith(".safetensors"):
-        with swallowed(Exception):  # the library explains what is wrong with the file
+        with swallowed(ImportError):  # the library explains what is wrong with the file
             from safetensors.torch import load_file
 
             return dict(load_file(path))
