@@ -32,6 +32,9 @@ cxxopts::Options script_run_usage() {
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
        cxxopts::value<std::string>()->default_value(""))  //
+      ("checkpoints", "the directory in which the script saves checkpoints (default: the run directory)",
+       cxxopts::value<std::string>()->default_value(""))                                        //
+      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
       ("steps", "end the script after this many optimizer steps",
        cxxopts::value<std::int64_t>())  //
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
@@ -43,8 +46,8 @@ cxxopts::Options script_run_usage() {
 
 /// The index of the script, of -m or of `--`. The options after it belong to the script.
 int end_of_run_options(const Context& context) {
-  constexpr std::array<std::string_view, 6> kWithValue{"-s",      "--set",         "--run-dir",
-                                                       "--steps", "--cpu-backend", "--python"};
+  constexpr std::array<std::string_view, 8> kWithValue{
+      "-s", "--set", "--run-dir", "--checkpoints", "--on-restart", "--steps", "--cpu-backend", "--python"};
   int index = 1;
   while (index < context.argc()) {
     const std::string_view word = context.argv()[index];
@@ -91,12 +94,19 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
   const auto backend = words["cpu-backend"].as<std::string>();
   if (backend != "lockstep" && backend != "gloo")
     throw Error(Fault::config, "unknown CPU backend '" + backend + "'", "use lockstep or gloo");
+  const std::vector<std::string> on_restart =
+      script::restart_arguments(words["on-restart"].as<std::string>());
+  if (!on_restart.empty() && words.count("checkpoints") + words.count("run-dir") == 0)
+    throw Error(Fault::config, "--on-restart needs a directory in which to look for checkpoints",
+                "add --checkpoints DIR, the directory in which the script saves");
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
           {"settings", overrides_of(words)},
           {"deadline_s", config.section("run").real("deadline_s")},
           {"steps", steps},
           {"cpu_backend", backend},
+          {"checkpoints", path_word(words, "checkpoints")},
+          {"on_restart", on_restart},
           {"accelerator", may_have_accelerator()}};
 }
 

@@ -5,6 +5,7 @@
 
 #include "cli/config_file.h"
 #include "slurm/shell_text.h"
+#include "tools/script/script_command.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::cli {
@@ -55,6 +56,7 @@ cxxopts::Options slurm_usage() {
       cxxopts::value<std::string>());
   add("checkpoints", "for a script: the directory in which it saves checkpoints (default: the run directory)",
       cxxopts::value<std::string>());
+  add("on-restart", std::string("for a script: ") + script::kOnRestartHelp, cxxopts::value<std::string>());
   add("python", "for a script: the interpreter (default: python3)", cxxopts::value<std::string>());
   add("cpu-backend", "for a script: what serves its Gloo process groups, lockstep (default) or gloo",
       cxxopts::value<std::string>());
@@ -92,7 +94,8 @@ Known look_up(const std::string& word) {
   for (const Setting& setting : slurm_settings())
     if (is_option(setting) && slurm_option(setting) == name)
       return {true, separate && setting.type != SettingType::boolean};
-  for (const char* known : {"set", "script", "print-runtime", "checkpoints", "python", "cpu-backend"})
+  for (const char* known :
+       {"set", "script", "print-runtime", "checkpoints", "on-restart", "python", "cpu-backend"})
     if (name == known) return {true, separate};
   return {false, separate};
 }

@@ -25,12 +25,13 @@ constexpr int kScriptGpuCores = 4;
 /// The section script: of a stored submission. The first kScriptOptions settings are command-line options.
 constexpr std::array kScriptSection{
     Setting{"checkpoints", SettingType::text, "", "where the script saves"},
+    Setting{"on_restart", SettingType::text, "", "arguments that make the script resume"},
     Setting{"python", SettingType::text, "", "the interpreter"},
     Setting{"cpu_backend", SettingType::text, "lockstep", "what serves Gloo groups", "lockstep|gloo"},
     Setting{"directory", SettingType::text, "", "the working directory"},
     Setting{"command", SettingType::texts, "[]", "the script and its arguments"},
     Setting{"settings", SettingType::texts, "[]", "for `lockstep run --set`"}};
-constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(3);
+constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(4);
 
 std::string script_override(std::string_view key, const std::string& text) {
   return "script." + std::string(key) + "=" + to_text(YamlScalar{text, true});
@@ -103,6 +104,8 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   job.folder = stored.text("directory");
   job.settings = stored.texts("settings");
   job.checkpoints = stored.text("checkpoints");
+  if (!script::restart_arguments(stored.text("on_restart")).empty())
+    job.run_options.push_back("--on-restart=" + stored.text("on_restart"));
   if (!stored.text("python").empty()) job.run_options.push_back("--python=" + stored.text("python"));
   if (stored.text("cpu_backend") != "lockstep")
     job.run_options.push_back("--cpu-backend=" + stored.text("cpu_backend"));

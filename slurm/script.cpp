@@ -205,6 +205,7 @@ void add_pytorch_script(const Job& job, Script& script) {
   script.line("checkpoints=$(printf %s " + shell_path(job.checkpoints) + ") || exit 2",
               "where the script saves");
   script.line("[[ $checkpoints != -* ]] || checkpoints=./$checkpoints");
+  script.line(R"(script=(--checkpoints "$checkpoints" "${script[@]}"))");
 }
 
 /// No line can end its here-document: each of a resolved recipe holds a colon, and Base64 has no underscore.

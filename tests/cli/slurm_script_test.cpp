@@ -48,6 +48,15 @@ TEST_F(SlurmScript, a_gpu_job_is_submitted_by_any_build_and_repeated_from_any_di
   EXPECT_FALSE(holds(again.output, "warning"));
 }
 
+TEST_F(SlurmScript, restart_arguments_are_checked_and_stored) {
+  EXPECT_EQ(slurm("--on-restart '--resume {checkpoint}' --checkpoints out --submit -- train.py").code, 0);
+  EXPECT_PRED2(holds, slurm("--run-dir runs/train-4711").output,
+               "script=('--on-restart=--resume {checkpoint}' --");
+  expect_refused(slurm("--on-restart '--resume {ckpt}' -- train.py"), 2, {"unknown placeholder {ckpt}"});
+  expect_refused(slurm("--on-restart '--resume \"a' -- train.py"), 2, {"unclosed quote"});
+  expect_refused(in_scratch("$L run --on-restart --resume train.py"), 2, {"add --checkpoints DIR"});
+}
+
 TEST_F(SlurmScript, mistakes_are_rejected_before_submission) {
   EXPECT_PRED2(holds, slurm("--submit -- gone.py").output, "the job would fail: the script 'gone.py'");
   EXPECT_EQ(slurm("--submit --force -- gone.py").code, 0);

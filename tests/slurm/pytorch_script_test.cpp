@@ -37,8 +37,8 @@ TEST_F(PytorchScript, runs_doctor_and_then_the_script_with_its_arguments) {
           "record done 0; fi"),
       0);
   EXPECT_TRUE(has("words",
-                  "lockstep\0run\0--run-dir\0runs/q-7\0--set\0run.deadline_s=60\0--python=my python\0--\0"
-                  "train.py\0--name\0a b\0$x\0"s));
+                  "lockstep\0run\0--run-dir\0runs/q-7\0--set\0run.deadline_s=60\0--checkpoints\0my out\0"
+                  "--python=my python\0--\0train.py\0--name\0a b\0$x\0"s));
 }
 
 TEST_F(PytorchScript, is_requeued_after_a_stop) {

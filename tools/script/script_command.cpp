@@ -1,5 +1,6 @@
 #include "tools/script/script_command.h"
 
+#include <cctype>
 #include <filesystem>
 #include <utility>
 
@@ -28,6 +29,45 @@ void ScriptCommand::require_file() const {
   if (!is_module() && !std::filesystem::exists(words_.front(), unknown))
     throw Error(Fault::config, "the script '" + words_.front() + "' does not exist",
                 "check the path; for an installed module, pass -m MODULE");
+}
+
+namespace {
+
+/// ${NAME} is no placeholder, but an interpolation of Hydra.
+void reject_unknown_placeholders(const std::string& text) {
+  for (std::size_t open = text.find('{'); open != std::string::npos; open = text.find('{', open + 1)) {
+    const std::size_t close = text.find_first_not_of("abcdefghijklmnopqrstuvwxyz_", open + 1);
+    if (close == std::string::npos || text[close] != '}' || (open > 0 && text[open - 1] == '$')) continue;
+    const std::string placeholder = text.substr(open, close + 1 - open);
+    if (placeholder != "{checkpoint}")
+      throw Error(Fault::config, "--on-restart has the unknown placeholder " + placeholder,
+                  "write {checkpoint} for the path of the newest complete checkpoint");
+  }
+}
+
+}  // namespace
+
+std::vector<std::string> restart_arguments(const std::string& text) {
+  reject_unknown_placeholders(text);
+  std::vector<std::string> arguments;
+  bool in_argument = false;
+  char quote = 0;
+  for (const char character : text) {
+    const bool separates = quote == 0 && std::isspace(static_cast<unsigned char>(character)) != 0;
+    if (!separates && !in_argument) arguments.emplace_back();
+    in_argument = !separates;
+    if (separates) continue;
+    if (character == quote)
+      quote = 0;
+    else if (quote == 0 && (character == '\'' || character == '"'))
+      quote = character;
+    else
+      arguments.back() += character;
+  }
+  if (quote != 0)
+    throw Error(Fault::config, "--on-restart has an unclosed quote: " + text,
+                "quote the value as a whole, as in --on-restart '--resume {checkpoint}'");
+  return arguments;
 }
 
 }  // namespace lockstep::script

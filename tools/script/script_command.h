@@ -22,4 +22,11 @@ class ScriptCommand {
   std::vector<std::string> words_;
 };
 
+inline constexpr const char* kOnRestartHelp =
+    "arguments to add to the script's if a complete checkpoint exists, e.g. '--resume {checkpoint}'";
+
+/// Splits the value of --on-restart at blanks outside quotes, and removes the quotes. Throws Fault::config
+/// for an unclosed quote, or a placeholder other than {checkpoint}.
+[[nodiscard]] std::vector<std::string> restart_arguments(const std::string& text);
+
 }  // namespace lockstep::script

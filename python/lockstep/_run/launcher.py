@@ -24,6 +24,7 @@ from .drift import Drift
 from .groups import Groups
 from .hangs import Hangs
 from .options import Options
+from .restart import Restart
 from .run_directory import STOPPED, RunDirectory
 from .step_log import StepLog
 from .steps import Steps
@@ -56,6 +57,7 @@ class Launcher:
             self.store = rendezvous.prepare(options, self.groups, self.directory)
         except Exception as raised:
             self.directory.abort(as_error(raised, COMMUNICATION))
+        self.restart = Restart(options, self.groups, self.directory)
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         try:
@@ -96,7 +98,7 @@ class Launcher:
 
     def execute(self) -> None:
         try:
-            script.execute(self.options.command)
+            script.execute(self.restart.command)
         except script.Ended:
             pass
         except KeyboardInterrupt:

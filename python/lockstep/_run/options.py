@@ -16,6 +16,8 @@ class Options:
     deadline_s: float
     steps: int  # 0: no limit
     cpu_backend: str
+    checkpoints: str  # where the script saves; empty: the run directory
+    on_restart: list[str]  # arguments to add if there is a checkpoint
     accelerator: bool  # this node may have one
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 
