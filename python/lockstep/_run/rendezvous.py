@@ -29,6 +29,7 @@ SIOCGIFADDR = 0x8915
 PROBE_S = 5
 STORE_TIMEOUT = timedelta(seconds=30)
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
+LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")  # and these releases would log an error for the attempt
 
 
 class Rendezvous:
@@ -46,7 +47,7 @@ class Rendezvous:
         if getattr(self.clients, "store", None) is None:
             self.clients.store = None
             with contextlib.suppress(RuntimeError, OSError):
-                client = TCPStore(self.address, self.port, timeout=STORE_TIMEOUT)
+                client = TCPStore(self.address, self.port, timeout=STORE_TIMEOUT, use_libuv=False)  # for any build
                 self.clients.store = PrefixStore("lockstep", client)
         try:
             yield self.clients.store
@@ -110,6 +111,17 @@ def _choose_gloo_interface(own_address: str) -> None:
         os.environ.setdefault("GLOO_SOCKET_IFNAME", name)
 
 
+def _start_server(address: str, port: int, listener: socket.socket) -> object:
+    """The store's own socket would accept connections from other nodes, also in a job on one node."""
+    start = functools.partial(
+        TCPStore, address, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+    )
+    if not torch.__version__.startswith(LIBUV_REFUSES_SOCKETS):
+        with contextlib.suppress(RuntimeError):  # for example, in a build without libuv
+            return start()
+    return start(use_libuv=False)
+
+
 def _serve(world: Group, hosts: list[str]) -> Rendezvous:
     """Collective."""
     several = len(set(hosts)) > 1
@@ -119,7 +131,7 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
     if world.place.rank == 0:
         listener = _listen(several)
         port = listener.getsockname()[1]
-        server = TCPStore(address, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
+        server = _start_server(address, port, listener)
     return Rendezvous(address, world.gather_integers(port, "the port of the store")[0], server)
 
 
