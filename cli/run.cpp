@@ -15,6 +15,7 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "tools/script/loop_settings.h"
+#include "tools/script/restart_advice.h"
 #include "tools/script/script_command.h"
 #include "trainer/run/signals.h"
 
@@ -99,6 +100,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
   if (!on_restart.empty() && words.count("checkpoints") + words.count("run-dir") == 0)
     throw Error(Fault::config, "--on-restart needs a directory in which to look for checkpoints",
                 "add --checkpoints DIR, the directory in which the script saves");
+  const script::RestartAdvice advice(command, ".");
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
           {"settings", overrides_of(words)},
@@ -106,7 +108,8 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"steps", steps},
           {"cpu_backend", backend},
           {"checkpoints", path_word(words, "checkpoints")},
-          {"on_restart", on_restart},
+          {"on_restart", advice.adapted(on_restart)},
+          {"suggestion", advice.suggestion()},
           {"accelerator", may_have_accelerator()}};
 }
 

@@ -13,6 +13,7 @@
 #include "slurm/allocation.h"
 #include "slurm/sweep.h"
 #include "tools/script/loop_settings.h"
+#include "tools/script/restart_advice.h"
 #include "tools/script/script_command.h"
 #include "trainer/setup/input_paths.h"
 
@@ -163,6 +164,10 @@ jobs::SlurmRequest read_script_request(const cxxopts::ParseResult& words,
   request.runs.push_back({config, run});
   if (!stored.empty())
     request.notes.push_back("resubmitting " + run + " with" + typed_options_of(request.job));
+  const std::string suggestion =
+      script::RestartAdvice(script::ScriptCommand(request.job.script), request.job.folder).suggestion();
+  if (!suggestion.empty() && config.section("script").text("on_restart").empty())
+    request.notes.push_back("unless the script resumes by itself, add --on-restart '" + suggestion + "'");
   return request;
 }
 

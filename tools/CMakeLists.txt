@@ -79,6 +79,7 @@ lockstep_library(
           scaling/tables.cpp
           scaling/traces.cpp
           script/loop_settings.cpp
+          script/restart_advice.cpp
           script/script_command.cpp
   LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)

@@ -14,6 +14,10 @@ count_start() {
 }
 
 require_progress() {
+  if [ -s "$run/.repeated" ]; then # written by `lockstep run`
+    say "not requeuing: $(<"$run/.repeated")"
+    exit 78
+  fi
   if [ "$starts" -ge 3 ] && [ "$(progress)" = "$before" ]; then
     say "no new checkpoint after three starts: not requeuing; $no_progress_hint"
     exit 78
@@ -77,6 +81,7 @@ handle_failed_host() {
 }
 
 mkdir -p -- "$run" || exit 2
+rm -f -- "$run/.repeated"
 export LOCKSTEP_RELAUNCH=0
 mapfile -t active < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
 fit_nodes || { say "the job has ${#active[@]} node(s), but needs at least ${node_counts[-1]}" && exit 2; }

@@ -57,6 +57,26 @@ TEST_F(SlurmScript, restart_arguments_are_checked_and_stored) {
   expect_refused(in_scratch("$L run --on-restart --resume train.py"), 2, {"add --checkpoints DIR"});
 }
 
+TEST_F(SlurmScript, the_resume_argument_of_a_known_trainer_is_suggested) {
+  write_text(file("options.py"), "parser.add_argument('--resume-from', default=str())");
+  for (const auto& [source, argument] : std::vector<std::pair<std::string, std::string>>{
+           {"add_argument('--resume', type=str)\nadd_argument('-v', action='store_true')",
+            "--resume {checkpoint}"},
+           {"add_argument(\"--resume\", help='(all)',\n action='store_true')", "--resume"},
+           {"from options import parser", "--resume-from {checkpoint}"},
+           {"HfArgumentParser(x)\ntrain(args.resume_from_checkpoint)",
+            "--resume_from_checkpoint {checkpoint}"},
+           {"LightningCLI(Model)", "--ckpt_path {checkpoint}"},
+           {"import hydra\nfit(ckpt_path=cfg.get(\"ckpt_path\"))", "ckpt_path={checkpoint}"},
+           {"if init_from == 'resume':", "--init_from=resume"}}) {
+    write_text(file("train.py"), source);
+    EXPECT_PRED2(holds, slurm("-- train.py").output, "itself, add --on-restart '" + argument + "'\n");
+  }
+  EXPECT_PRED2(holds, slurm("-- -m trl.scripts.sft").output, "'--resume_from_checkpoint {checkpoint}'\n");
+  for (const char* words : {"-- train.py --init_from=resume", "--on-restart=-r -- train.py", "-- -m other"})
+    EXPECT_FALSE(holds(slurm(words).output, "itself, add --on-restart")) << words;
+}
+
 TEST_F(SlurmScript, mistakes_are_rejected_before_submission) {
   EXPECT_PRED2(holds, slurm("--submit -- gone.py").output, "the job would fail: the script 'gone.py'");
   EXPECT_EQ(slurm("--submit --force -- gone.py").code, 0);

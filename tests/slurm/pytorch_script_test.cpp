@@ -46,6 +46,13 @@ TEST_F(PytorchScript, is_requeued_after_a_stop) {
   EXPECT_EQ(calls(), "requeue 7\n");
 }
 
+TEST_F(PytorchScript, is_not_requeued_after_a_start_that_repeated_the_previous_one) {
+  EXPECT_EQ(after_failure("echo why >runs/q-7/.repeated; record stopped 75"), 78);
+  EXPECT_TRUE(has("log", "not requeuing: why"));
+  EXPECT_EQ(calls(), "");
+  EXPECT_EQ(after_failure("record stopped 75"), 75) << "the verdict of an earlier job does not count";
+}
+
 TEST_F(PytorchScript, its_own_errors_end_the_job) {
   const std::string exits = R"(echo '"error": "the script exited with status"' >runs/q-7/outcome.json; )";
   for (const int code : {1, 4, 77, 200})

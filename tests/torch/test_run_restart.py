@@ -78,3 +78,100 @@ def test_arguments_are_added_only_if_there_is_a_checkpoint(scripts):
     scripts.run(*command, "train.py", "first", ranks=2)
     path = str(scripts.path / "my out/last.pt")
     assert scripts.saved("arguments", 2) == [["first", "--resume", path, f"p='{path}'", "${x}"]] * 2
+
+
+def test_a_path_for_hydra_is_quoted(scripts):
+    scripts.write("# import hydra\nimport sys; print(sys.argv[1])")
+    (scripts.path / "epoch=1.ckpt").write_bytes(FULL)
+    log = scripts.run("--checkpoints", ".", "--on-restart", "ckpt_path={checkpoint}")
+    assert f"\nckpt_path='{scripts.path}/epoch=1.ckpt'\n" in log
+
+
+# train() asks for a stop in its last step, and calls save() after step 3.
+STOPPED_SCRIPT = """
+import glob, os, signal, sys, time, torch, lockstep
+os.makedirs("out", exist_ok=True)
+start = len(glob.glob("started*"))
+open(f"started{start}", "w").close()
+def build(seed=None):
+    global model, optimizer
+    torch.seed() if seed is None else torch.manual_seed(seed)
+    model = torch.nn.Sequential(torch.nn.Linear(16, 16), torch.nn.LayerNorm(16), torch.nn.Linear(16, 16))
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+def load(path):
+    if os.path.exists(path):
+        model.load_state_dict(torch.load(path))
+def train(path, save=lambda path: torch.save(model.state_dict(), path), steps=5, end=signal.SIGTERM):
+    for step in range(1, steps + 1):
+        optimizer.zero_grad(); model(torch.randn(4, 16)).square().mean().backward(); optimizer.step()
+        if step == 3 and path:
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            save(path)
+        time.sleep(0.02)
+    if end:
+        os.kill(os.getpid(), end)
+        assert lockstep.should_stop()
+"""
+REPEATING = {
+    "seeded": "build(0); train('out/last.pt')",
+    "seeded_with_new_names": "build(0); train(f'out/model_{start}.pt')",
+    "unseeded": "build(); train('out/last.pt')",
+    "directory_per_launch": "build(); train(f'out/2026-01-01/10-00-0{start}/epoch={start}.ckpt')",
+    "pretrained": "build(0); torch.seed(); model[2].reset_parameters(); train('out/last.pt')",
+}
+PROGRESSING = {
+    "seeded": "build(0); load('out/last.pt'); train('out/last.pt')",
+    "unseeded": "build(); load('out/last.pt'); train('out/last.pt')",
+    "from_elsewhere": "build(); load('.kept/a'); train('out/a.pt'); os.system('mkdir -p .kept; cp out/a.pt .kept/a')",
+    "first_start_too_short": "build(0); train('out/last.pt' if start else 'out/predictions.pt')",
+    "trial_first": "build(0); train('', end=0); old = optimizer; build(0); load('out/a.pt'); train('out/a.pt')",
+    "one_model_per_start": "build(); train(f'out/fold{start}/last.pt')",
+    "models_with_one_name": "build(); start and open('out/n').read(); train('out/a.pt'); open('out/n', 'w').write('1')",
+    "same_weights_other_data": "build(0); torch.manual_seed(start); train(f'out/fold{start}.pt')",
+}
+
+
+def start(scripts, status=75):
+    """Returns why the job should end, if it should."""
+    scripts.run("--checkpoints", "out", status=status)
+    verdict = scripts.path / "run/.repeated"
+    return verdict.read_text() if verdict.exists() else ""
+
+
+@pytest.mark.parametrize("script", REPEATING)
+def test_a_start_that_repeats_the_previous_one_is_reported(scripts, script):
+    scripts.write(STOPPED_SCRIPT, "# add_argument('--resume')", REPEATING[script])
+    assert not start(scripts)
+    assert scripts.read("summary.json")["suggested_on_restart"] == "--resume {checkpoint}"
+    verdict = start(scripts)
+    assert "repeated the steps" in verdict and "add --on-restart '--resume {checkpoint}'" in verdict
+    assert verdict in scripts.log
+
+
+@pytest.mark.parametrize("script", PROGRESSING)
+def test_a_start_that_makes_progress_is_not_reported(scripts, script):
+    scripts.write(STOPPED_SCRIPT, PROGRESSING[script])
+    assert not start(scripts) and not start(scripts)
+
+
+def test_crashing_starts_that_repeat_each_other_are_reported_in_the_fourth(scripts):
+    scripts.write(STOPPED_SCRIPT, "build(0); train('out/last.pt', end=0); sys.exit(9)")
+    assert [bool(start(scripts, status=9)) for _ in range(4)] == [False, False, False, True]
+
+
+LOSSES = {
+    "never": ("train('')", "5 steps are lost, because the script saved no checkpoint in this start"),
+    "earlier": ("train('out/last.pt')", "2 steps are lost, because the script saved no checkpoint when it was stopped"),
+    "numpy": ("import numpy; train('out/last.npy', lambda path: numpy.save(path, 1))", "2 steps are lost"),
+    "interrupted": ("train('out/last.pt', end=signal.SIGINT)", "2 steps are lost"),
+    "at_the_stop": ("train(''); torch.save(model, '.elsewhere.pt')", None),
+    "numpy_at_the_stop": ("import numpy; train(''); numpy.save('out/last.npy', 1)", None),
+}
+
+
+@pytest.mark.parametrize("saves", LOSSES)
+def test_a_stop_reports_the_lost_steps(scripts, saves):
+    script, warning = LOSSES[saves]
+    scripts.write(STOPPED_SCRIPT, "build(0)", script)
+    scripts.run(status=75)
+    assert [warning in line for line in scripts.warnings()] == ([True] if warning else [])

@@ -143,10 +143,10 @@ def _candidates(root: Path, files: Iterable[File]) -> list[Checkpoint]:
 
 
 def complete_checkpoints(root: Path, since: float = 0, limit: float = float("inf")) -> Iterator[Checkpoint]:
-    """Those that were modified after the time `since`, newest first."""
+    """Those that were modified since the time `since`, newest first."""
     candidates = _candidates(root, files_below(root, limit))
     for index, checkpoint in enumerate(candidates):
-        if checkpoint.modified > since and _is_complete(checkpoint, candidates[index + 1 :]):
+        if checkpoint.modified >= since and _is_complete(checkpoint, candidates[index + 1 :]):
             yield checkpoint
 
 

@@ -80,15 +80,20 @@ class Launcher:
         stop.supervisor = self.stop.poll
         served_by = backend.install(options, self.groups)
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
-        self.steps.install(self.drift.before_step, self.after_step)
+        self.steps.install(self.before_step, self.after_step)
         self.stop.install()
         ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"
         self.directory.note(
             f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory {self.directory.path}"
         )
 
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        self.drift.before_step(completed, optimizer)
+        self.restart.before_step(optimizer)
+
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
+        self.restart.saves.after_step()
         self.log.record(step, optimizer)
         if (own := job.current()) is not None and own.optimizers:
             self.groups.own_loop = True
@@ -143,10 +148,10 @@ class Launcher:
                     self.drift.poll(store)
         compression.finish()
         status = "stopped" if reason else "done"
-        self.log.close(status)
         code = STOPPED if reason else 0
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
+        self.log.close(status, self.restart.after_stop() if reason else {})
         if self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)
         self.groups.close(code)

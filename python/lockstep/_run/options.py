@@ -18,6 +18,7 @@ class Options:
     cpu_backend: str
     checkpoints: str  # where the script saves; empty: the run directory
     on_restart: list[str]  # arguments to add if there is a checkpoint
+    suggestion: str  # a value for --on-restart, if the script is recognised
     accelerator: bool  # this node may have one
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 

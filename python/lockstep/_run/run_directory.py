@@ -66,6 +66,7 @@ class RunDirectory:
         self.groups = groups
         self.rank = groups.world.place.rank
         self.step = 0
+        self.report_loss: Callable[[], None] = lambda: None  # of steps, after a stop
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
@@ -153,7 +154,9 @@ class RunDirectory:
         if self._becomes_reporter():
             self.record(status="stopped", exit_code=STOPPED, reason=reason)
             self.print(f"stopped by {reason} after {self.step} steps")
+            self.report_loss()
         else:
+            self.report_loss()
             time.sleep(LET_REPORTER_ABORT_S)
         self.groups.abort(STOPPED)
 

@@ -30,7 +30,7 @@ def _device(optimizer: Optimizer) -> torch.device:
     return first.device if first is not None else torch.device("cpu")
 
 
-def _rate(optimizer: Optimizer) -> float | None:
+def learning_rate(optimizer: Optimizer) -> float | None:
     rate = optimizer.param_groups[0].get("lr", math.nan) if optimizer.param_groups else math.nan
     if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":  # reading it would wait for the GPU
         return None
@@ -74,7 +74,8 @@ class StepLog:
         if self.file is None:
             return
         end: Any = time.perf_counter()
-        line: dict[str, object] = dict(event="step", step=step, rate=_rate(optimizer), elapsed_s=end - self.began)
+        rate = learning_rate(optimizer)
+        line: dict[str, object] = dict(event="step", step=step, rate=rate, elapsed_s=end - self.began)
         self.steps = step
         device = _device(optimizer)
         if device.type == "cuda":
@@ -102,13 +103,13 @@ class StepLog:
             with contextlib.suppress(OSError):  # a full disk must not end the training
                 self.file.write(json.dumps(line).encode() + b"\n")
 
-    def close(self, status: str) -> None:
+    def close(self, status: str, fields: dict[str, object]) -> None:
         """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
         if self.file is None:
             return
         self._write_finished(wait=True)
         summary: dict[str, object] = {"status": status, "steps": self.steps, "ranks": self.world.place.size}
-        summary.update(self.facts, model=self.options.name, seconds=time.perf_counter() - self.began)
+        summary.update(self.facts, **fields, model=self.options.name, seconds=time.perf_counter() - self.began)
         if self.times_ms:
             p95 = sorted(self.times_ms)[math.ceil(0.95 * len(self.times_ms)) - 1]
             summary["step_ms"] = {"median": statistics.median(self.times_ms), "p95": p95}

@@ -1,0 +1,81 @@
+"""Finds out after which step the script has last saved, in order to report the steps that a stop loses.
+
+Nearly all scripts and frameworks call torch.save(). For the others, the age of their files gives the step.
+"""
+
+from __future__ import annotations
+
+import bisect
+import functools
+import os
+import sys
+import time
+from array import array
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from .checkpoints import Checkpoint, complete_checkpoints
+from .options import Options
+
+GUESSED_ENTRIES = 2000  # to search in a directory that the user has not named, which may hold a dataset
+FILE_CLOCK = 5  # Linux's CLOCK_REALTIME_COARSE. A file can be older than a time.time() from before it was written.
+
+
+def now() -> float:
+    """Comparable with the modification times of files."""
+    return time.clock_gettime(FILE_CLOCK)
+
+
+def how_to_save() -> str:
+    if "transformers.trainer" in sys.modules:
+        return "set enable_jit_checkpoint=True in TrainingArguments (transformers 5)"
+    if "lightning.pytorch" in sys.modules or "pytorch_lightning" in sys.modules:
+        return "set save_on_exception=True in ModelCheckpoint"
+    return "save when lockstep.should_stop() returns True"
+
+
+def _guesses(command: list[str]) -> list[Path]:
+    """The working directory, and whatever the script's arguments may name."""
+    paths = (os.path.abspath(argument.rpartition("=")[2]) for argument in command[1:])
+    return list(map(Path, dict.fromkeys([os.getcwd(), *paths])))
+
+
+class Saves:
+    """The saves of this rank, and the checkpoints that this start has written."""
+
+    def __init__(self, root: Path, options: Options) -> None:
+        """Without --checkpoints, `root` is the run directory, and the script may well save elsewhere."""
+        self.places = [(root, float("inf")), *((each, GUESSED_ENTRIES) for each in _guesses(options.command))]
+        self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
+        self.step_ends = array("d")
+        self.step = 0  # of the last call of torch.save()
+
+    def install(self) -> None:
+        save = torch.save
+
+        @functools.wraps(save)
+        def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
+            save(obj, *arguments, **keywords)
+            if not torch.is_storage(obj):  # as in pickling a tensor
+                self.step = len(self.step_ends)
+
+        vars(torch)["save"] = vars(torch.serialization)["save"] = save_and_record  # pickle requires both
+
+    def after_step(self) -> None:
+        self.step_ends.append(now())
+
+    def checkpoints(self, since: float) -> Iterator[Checkpoint]:
+        for directory, limit in self.checkpoint_places:
+            yield from complete_checkpoints(directory, since, limit)
+
+    def lost_steps(self, saved_step: int) -> int:
+        """`saved_step` is the last one after which any rank has called torch.save()."""
+        steps = len(self.step_ends)
+        if saved_step < steps:
+            for checkpoint in self.checkpoints(since=self.step_ends[saved_step] - 1):
+                rounded = checkpoint.modified.is_integer()  # Lustre stores whole seconds
+                saved_step = max(saved_step, bisect.bisect(self.step_ends, checkpoint.modified + rounded))
+        return max(steps - saved_step, 0)
