@@ -31,7 +31,7 @@ jobs:
         with:
           fetch-depth: 0 # the linters compare with the first release
           persist-credentials: false
-      - if: contains(fromJSON('["conda", "cuda", "lint", "torch-old"]'), inputs.stage)
+      - if: contains(fromJSON('["conda", "cuda", "lint", "torch"]'), inputs.stage)
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -19,6 +19,8 @@ CODE=8 expect 0 'ran one \(comm\)' .ci/run one:comm
 FAILS=one expect 1 'ok +two' .ci/run one two
 FAILS=two expect 1 'FAILED +two' .ci/run --all
 CODE=8 expect 1 'ok +two' .ci/run --all
+script .ci/stage/torch 'echo "ran torch ($*)"'
+expect 0 'ran torch \(2\.1\)' .ci/run torch-old
 
 stages=$(cd "$source/.ci/stage" && LC_ALL=C && echo *)
 grep -qF "stage: [${stages// /, }]" "$source/.github/workflows/nightly.yml" || fail "nightly.yml must list these stages: $stages"
