@@ -2,10 +2,11 @@
 
 import importlib
 import importlib.util
+import sys
 
 import pytest
 import torch
-from conftest import DEVICE
+from conftest import DEVICE, launch
 from scripted import DDP_SCRIPT, SCRIPTS
 
 HAS_BACKEND = hasattr(torch.distributed.Backend, "_ensure_backend_registered")
@@ -108,6 +109,101 @@ def test_script_with_its_own_port_serves_its_own_store(scripts):
         """
     )
     assert scripts.run(ranks=2).count("the first rank is [1]") == 2
+
+
+@pytest.mark.parametrize("start", ["spawn(work)", "start_processes(fn=work, start_method='fork')"])
+def test_workers_with_their_own_port_serve_their_own_store(scripts, start):
+    scripts.write(
+        f"""
+        import datetime, os, socket, torch.distributed as dist, torch.multiprocessing as mp
+        def work(rank):
+            dist.init_process_group("gloo", rank=rank, world_size=1, timeout=datetime.timedelta(seconds=20))
+            print("the worker has a group")
+        if __name__ == "__main__":
+            with socket.create_server(("127.0.0.1", 0)) as free:
+                os.environ["MASTER_PORT"] = str(free.getsockname()[1])
+            mp.{start}
+        """
+    )
+    assert "the worker has a group" in scripts.run() and "not supervised" in scripts.warnings()[0]
+
+
+@pytest.mark.skipif(not HAS_BACKEND, reason="needs Lockstep's backend")
+def test_thread_of_the_backend_ends_before_the_interpreter(scripts):
+    # The callback keeps that thread inside PyTorch, as a busy machine may. The fork server would not finalise Python.
+    scripts.python = sys.executable
+    scripts.write(
+        """
+        import time, torch, torch.distributed as dist
+        def compute(_):
+            until = time.monotonic() + 2
+            while time.monotonic() < until:
+                torch.ones(9).sum()
+            print("completed")
+        dist.init_process_group("gloo")
+        time.sleep(dist.get_rank() / 2)
+        future = dist.all_reduce(torch.ones(1), async_op=True).get_future()
+        if dist.get_rank() == 0:
+            future.add_done_callback(compute)
+        """
+    )
+    assert "completed" in scripts.run(ranks=2)
+
+
+@pytest.mark.parametrize(
+    "version, build, device, expected",
+    [
+        ("2.6.0", "cuda", "/dev/nvidiactl", "TORCH_NCCL_TRACE_BUFFER_SIZE=2000"),
+        ("2.10.0", "xpu", "/dev/dri/renderD128", "TORCH_FR_BUFFER_SIZE=2000"),
+        ("2.10.0", "cuda", "/dev/dri/renderD128", "ACCELERATE_USE_CPU=true"),
+        ("2.10.0", "none", "/dev/nvidiactl", "ACCELERATE_USE_CPU=true"),
+    ],
+)
+def test_accelerator_counts_only_if_pytorch_is_built_for_it(scripts, version, build, device, expected):
+    scripts.write(
+        f"""
+        import os, types, torch
+        from unittest.mock import patch
+        from lockstep._run import rendezvous
+        torch.__version__ = type(torch.__version__)("{version}")
+        torch.version = types.SimpleNamespace({build}="1")
+        with patch.dict(os.environ, clear=True), patch("os.path.exists", "{device}".__eq__):
+            rendezvous._prepare_devices(types.SimpleNamespace(accelerator=True))
+            print("set:", *(f"{{name}}={{value}}" for name, value in os.environ.items() if "ASYNC" not in name))
+        """
+    )
+    assert f"set: {expected}\n" in scripts.run()
+
+
+def test_store_starts_if_its_default_server_refuses_a_socket(scripts):
+    scripts.write(
+        """
+        from lockstep._run import rendezvous
+        def refuse(*arguments, use_libuv=True, real=rendezvous.TCPStore, **options):
+            if use_libuv:
+                raise NotImplementedError("as in PyTorch 2.4 to 2.7")
+            return real(*arguments, use_libuv=False, **options)
+        rendezvous.TCPStore = refuse
+        listener = rendezvous._listen(everywhere=False)
+        port = listener.getsockname()[1]
+        served = rendezvous.Rendezvous("127.0.0.1", port, rendezvous._start_server("127.0.0.1", port, listener))
+        with served.connection() as store:
+            print("sum", store.add("key", 7))
+        """
+    )
+    assert "sum 7" in scripts.run()
+
+
+@pytest.mark.basic
+def test_store_is_read_while_holding_the_gil(tmp_path):
+    script = """if True:
+        import os
+        from lockstep._run.rendezvous import PrefixStore, TCPStore, peek
+        store = PrefixStore("p", TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False))
+        print(peek(store, "key"), store.set("key", "[7]") or peek(store, "key"), peek(store, "key"), flush=True)
+        os._exit(0)  # the debug allocator rejects how PyTorch 2.4 frees its own types
+    """
+    assert "None [7] [7]" in launch([sys.executable, "-c", script], tmp_path, env={"PYTHONMALLOC": "debug"})
 
 
 def test_one_step_is_counted_for_several_and_nested_optimizers(scripts):

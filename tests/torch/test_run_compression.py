@@ -11,6 +11,7 @@ losses = [step() for _ in range(30)]
 weights = [(each.full_tensor() if hasattr(each, "full_tensor") else each).detach() for each in net.parameters()]
 torch.save((losses, weights), f"{sys.argv[1]}.{rank}")
 """
+DOUBLE = "torch.manual_seed(0); torch.set_default_dtype(torch.float64)"
 HSDP = """
 import lockstep
 from torch.distributed.device_mesh import init_device_mesh
@@ -78,17 +79,57 @@ def test_infinite_gradient_reaches_all_ranks_and_training_recovers(scripts):
 @pytest.mark.parametrize(
     "script, warning",
     [
-        ("import torch", "int8 was not applied"),
+        ("import torch", "int8 is not applied"),
+        (DDP_SCRIPT.replace("torch.manual_seed(0)", DOUBLE) + "for _ in range(5): step()", "without dense fp32"),
         (
             DDP_SCRIPT + "from torch.distributed.algorithms.ddp_comm_hooks.debugging_hooks import noop_hook\n"
             "model.register_comm_hook(None, noop_hook)\nfor _ in range(5): step()",
             "the script registers its own DDP hook",
         ),
     ],
-    ids=["no_model", "own_hook"],
+    ids=["no_model", "float64", "own_hook"],
 )
 def test_compressor_that_is_not_applied_says_so(scripts, script, warning):
     scripts.write(script)
     scripts.run("--set", "compress.name=int8", ranks=2)
     assert warning in scripts.warnings()[0]
     assert ("trains alone" in scripts.log) == ("noop_hook" in script)  # the script's hook has run
+
+
+def test_unused_compressor_is_reported_once_in_the_first_steps(scripts):
+    scripts.write(
+        DDP_SCRIPT.replace("DDP(net)", "net"),
+        "for each in net.parameters(): each.register_post_accumulate_grad_hook(lambda it: dist.all_reduce(it.grad))",
+        "for _ in range(4): step()",
+        "print('still training')",
+    )
+    scripts.run("--set", "compress.name=powersgd", ranks=2)
+    assert "powersgd is not applied" in (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
+    assert len(scripts.warnings()) == 1
+
+
+@pytest.mark.parametrize(
+    "device, calls",
+    [("cpu", "send backward send finish"), ("cuda", "backward synchronize send send finish synchronize")],
+)
+def test_exchange_on_a_gpu_never_overlaps_other_nccl_calls(scripts, device, calls):
+    scripts.write(
+        f"""
+        from unittest.mock import Mock
+        import torch
+        from lockstep._run import compression
+        log = Mock()
+        torch.cuda.synchronize = log.synchronize
+        torch.distributed.get_process_group_ranks = lambda group: [0, 1]
+        average = compression.Average(Mock(**{{"options.settings": {{}}}}), None)
+        average.exchange = log
+        log.channel.device = torch.device("{device}")
+        log.buckets = [Mock(names=["a"]), Mock(names=["b"])]
+        gradient = Mock(is_cpu=False)
+        average.send({{"a": gradient}}, complete=False)
+        log.backward()
+        average.send({{"a": gradient, "b": gradient}}, complete=True)
+        print("calls:", *(name for name, _, _ in log.method_calls))
+        """
+    )
+    assert f"calls: {calls}\n" in scripts.run()

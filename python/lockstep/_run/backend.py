@@ -7,7 +7,6 @@ sparse and GPU tensors. Each process group has a connection, and a thread that r
 from __future__ import annotations
 
 import os
-import queue
 import threading
 from collections.abc import Callable, Sequence
 from ctypes import byref, c_int64, c_void_p
@@ -20,9 +19,9 @@ import torch.distributed as dist
 from .._base import torch_private
 from .._base.abi import DTYPE_CODES
 from .._base.group import HOST, U8, Buffer, Group
-from .._base.library import COMMUNICATION, LockstepError
 from .groups import Groups
 from .options import Options
+from .worker import Worker
 
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
@@ -36,11 +35,18 @@ GLOO_METHODS = "send recv recv_anysource set_timeout get_error abort shutdown sp
 class Work(dist.Work):
     """The handle of a collective, as torch.distributed returns it."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout_s: float) -> None:
         super().__init__()
         self.source: torch.futures.Future[Any] = torch.futures.Future()
+        self.timeout_s = timeout_s  # of this collective; 0: only the group's applies
 
     def wait(self, timeout: timedelta | None = None) -> bool:
+        """As with Gloo, a timeout of 0 is none, and the collective continues after a timeout."""
+        if timeout_s := timeout.total_seconds() if timeout else self.timeout_s:
+            done = threading.Event()
+            self.source.add_done_callback(lambda _: done.set())
+            if not done.wait(min(timeout_s, threading.TIMEOUT_MAX)):
+                raise RuntimeError("Operation timed out!")
         self.source.wait()
         return True
 
@@ -103,7 +109,9 @@ class LockstepBackend(torch_private.Backend):
 
     def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
         self.collectives += 1
-        return self.worker.submit(task, outputs, getattr(options, "asyncOp", True))
+        work = Work(max(options.timeout.total_seconds(), 0))
+        self.worker.submit(task, outputs, work.source, getattr(options, "asyncOp", True) or work.timeout_s > 0)
+        return work
 
     def _with_gloo(self, method: str, *arguments: Any) -> Any:
         self.collectives += 1
@@ -205,51 +213,6 @@ def _delegate(method: str) -> None:
         return getattr(self.gloo, method)(*arguments)
 
     setattr(LockstepBackend, method, delegated)
-
-
-class Worker:
-    """Runs tasks in order. ctypes releases the GIL, so they overlap with the backward pass."""
-
-    def __init__(self, groups: Groups) -> None:
-        self.groups = groups
-        self.tasks: queue.SimpleQueue[tuple[Callable[[], object], list[torch.Tensor], Work]] = queue.SimpleQueue()
-        self.pending = 0
-        self.counting = threading.Lock()  # guards `pending`
-        self.running = threading.Lock()
-        self.thread = threading.Thread(target=self._serve, name="lockstep backend", daemon=True)
-        self.thread.start()
-
-    def submit(self, task: Callable[[], object], outputs: list[torch.Tensor], asynchronous: bool) -> Work:
-        work = Work()
-        with self.counting:
-            self.pending += 1
-            # A callback of a future runs on the worker, and may wait for the collective that it starts.
-            at_once = (self.pending == 1 and not asynchronous) or threading.current_thread() is self.thread
-        if at_once:
-            self._run(task, outputs, work)
-        else:
-            self.tasks.put((task, outputs, work))
-        return work
-
-    def _serve(self) -> None:
-        while True:
-            self._run(*self.tasks.get())
-
-    def _run(self, task: Callable[[], object], outputs: list[torch.Tensor], work: Work) -> None:
-        failure = None
-        try:
-            with self.running, torch.inference_mode(any(map(torch.is_inference, outputs))), torch.no_grad():
-                task()
-        except Exception as error:
-            failure = error
-            if isinstance(error, LockstepError) and error.status == COMMUNICATION:
-                self.groups.failure = self.groups.failure or error
-        with self.counting:
-            self.pending -= 1
-        if failure is None:
-            work.source.set_result(outputs)
-        else:
-            work.source.set_exception(failure)
 
 
 def _job_ranks(gloo: Any, rank: int) -> list[int]:

@@ -6,8 +6,9 @@ the script's checkpoints, so a restart drops them.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -24,8 +25,10 @@ from .run_directory import RunDirectory
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
 CPU_BUCKETS = {"exchange.bucket_mib": 4}  # as for `lockstep train`: encoding then overlaps with sending
 MEASURED_STEPS = 3
+EXPECTED_BY_STEP = 3  # a model to compress exists by then
 NO_SAVING = 0.9  # of the bytes of an uncompressed all-reduce
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
+Predicate = Callable[[Bucket], bool]
 
 
 class Context(NamedTuple):
@@ -35,9 +38,18 @@ class Context(NamedTuple):
     groups: Groups
     directory: RunDirectory
     averages: list[Average]
+    reasons: set[str]  # that warn_not_applied() has printed
 
     def warn_not_applied(self, reason: str) -> None:
-        self.directory.note(f"warning: {self.options.compressor} is not applied{reason}")
+        if reason not in self.reasons:
+            self.reasons.add(reason)
+            self.directory.note(f"warning: {self.options.compressor} is not applied{reason}")
+
+    def warn_if_unused(self) -> None:
+        if not (self.averages or self.reasons or self.groups.own_loop):  # DistributedOptimizer has the settings too
+            self.warn_not_applied(
+                ": the script uses neither DistributedDataParallel on several ranks nor lockstep.compress_replicas()"
+            )
 
 
 _context: Context | None = None  # set if the job compresses
@@ -54,6 +66,16 @@ def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tens
         bucket.views[name].copy_(gradients[name])
         end = place.stop
     return bucket.flat
+
+
+@contextlib.contextmanager
+def _exclusively(device: torch.device) -> Iterator[None]:
+    """Kernels of two NCCL communicators, here PyTorch's and ours, can deadlock if they are on a GPU together."""
+    if device.type == "cuda":
+        torch.cuda.synchronize(device)
+    yield
+    if device.type == "cuda":
+        torch.cuda.synchronize(device)
 
 
 class Average:
@@ -77,9 +99,10 @@ class Average:
 
     def plan(self, gradients: Mapping[str, torch.Tensor]) -> None:
         """Collective. They are listed in the order in which backward completes them."""
-        on_gpu = next(iter(gradients.values())).is_cuda
-        settings = {} if on_gpu or "exchange.bucket_mib" in self.context.options.settings else CPU_BUCKETS
-        self.exchange = Exchange(self, gradients, settings, self.group)
+        first = next(iter(gradients.values()))
+        settings = {} if first.is_cuda or "exchange.bucket_mib" in self.context.options.settings else CPU_BUCKETS
+        with _exclusively(first.device):
+            self.exchange = Exchange(self, gradients, settings, self.group)
         self.steps = 0
         ranks = len(self.members)
         self.exact_bytes = 2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
@@ -87,19 +110,26 @@ class Average:
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
         """Starts the buckets whose gradients are all there. If `complete`, it writes the averages into them."""
         assert self.exchange is not None
-        for bucket in self.exchange.buckets[self.sent :]:
-            if not complete and not (self.exchange.overlap and all(name in gradients for name in bucket.names)):
-                return
-            self.exchange.send(self.sent, _filled(bucket, gradients), RATE)
+        exchange = self.exchange
+        device = exchange.channel.device  # the CPU, unless the exchange runs on the GPU
+        if not complete:
+            if exchange.overlap and device.type != "cuda":  # PyTorch may use NCCL until the backward pass ends
+                self._start(exchange, gradients, lambda bucket: all(name in gradients for name in bucket.names))
+            return
+        with _exclusively(device):
+            self._start(exchange, gradients, lambda bucket: True)
+            exchange.finish(gradients, len(self.members), RATE)
+        self.sent = 0
+        self.steps += 1
+        if self.steps == self.warm_up:
+            self.earlier_bytes = self._bytes_sent()
+        if self.steps == self.warm_up + MEASURED_STEPS:
+            self.report()
+
+    def _start(self, exchange: Exchange, gradients: Mapping[str, torch.Tensor], ready: Predicate) -> None:
+        for bucket in itertools.takewhile(ready, exchange.buckets[self.sent :]):
+            exchange.send(self.sent, _filled(bucket, gradients), RATE)
             self.sent += 1
-        if complete:
-            self.exchange.finish(gradients, len(self.members), RATE)
-            self.sent = 0
-            self.steps += 1
-            if self.steps == self.warm_up:
-                self.earlier_bytes = self._bytes_sent()
-            if self.steps == self.warm_up + MEASURED_STEPS:
-                self.report()
 
     def _bytes_sent(self) -> int:
         assert self.exchange is not None
@@ -124,8 +154,13 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Contex
     """Returns None if the job does not compress."""
     global _context
     if options.compressor and len(groups.everyone) > 1:
-        _context = Context(options, groups, directory, averages=[])
+        _context = Context(options, groups, directory, averages=[], reasons=set())
     return _context
+
+
+def after_step(step: int) -> None:
+    if _context is not None and step == EXPECTED_BY_STEP:
+        _context.warn_if_unused()
 
 
 def finish() -> None:
@@ -133,11 +168,7 @@ def finish() -> None:
         return
     for average in _context.averages:
         average.report()
-    if not _context.averages and not _context.groups.own_loop:  # DistributedOptimizer has the settings too
-        _context.directory.note(
-            f"warning: {_context.options.compressor} was not applied: the script used neither "
-            "DistributedDataParallel nor lockstep.compress_replicas()"
-        )
+    _context.warn_if_unused()
 
 
 class Replicas:
@@ -199,4 +230,4 @@ def compress_replicas(model: torch.nn.Module) -> None:
         torch_private.after_fsdp_backward(layer, replicas.after_backward)
     if not by_group:
         hint = "call it after fully_shard(), with a 2-D mesh whose first dimension has several replicas"
-        _context.directory.note(f"warning: compress_replicas() found no replicas; {hint}")
+        _context.warn_not_applied(f": compress_replicas() found no replicas; {hint}")

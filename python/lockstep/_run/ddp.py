@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import functools
+import sys
+import traceback
+import warnings
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -11,6 +15,7 @@ import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
 from .._base import torch_private
+from .._base.patching import replaced
 from .compression import COMPRESSIBLE, Average, Context
 
 
@@ -52,6 +57,8 @@ class Hook:
         self.steps += 1
         if self.steps == 2 and self.gradients:  # DDP has now ordered its buckets as backward completes them
             self.average.plan(self.gradients)
+        elif self.steps == 2:
+            self.average.context.warn_not_applied(" to a model without dense fp32, bf16 or fp16 gradients")
         for result, buffer in self.waiting:
             result.set_result(buffer)
         self.gradients = {}
@@ -80,6 +87,17 @@ def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
     return hook
 
 
+def _skipping_caller(warn: Callable[..., None]) -> Callable[..., None]:
+    """A warnings.warn() whose `stacklevel` does not count the frame that calls this function."""
+    hidden = id(sys._getframe(1))
+
+    def warn_beyond(message: Any, category: Any = None, stacklevel: int = 1, *rest: Any, **keywords: Any) -> None:
+        frames = [id(frame) for frame, _ in traceback.walk_stack(sys._getframe(1))]
+        warn(message, category, max(stacklevel, 1) + 1 + frames[:stacklevel].count(hidden), *rest, **keywords)
+
+    return warn_beyond
+
+
 def install(context: Context | None, models: list[weakref.ref[DistributedDataParallel]]) -> None:
     """Appends each new model to `models`. With a `context`, it gets a Hook."""
     construct = DistributedDataParallel.__init__
@@ -88,7 +106,8 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
 
     @functools.wraps(construct)
     def construct_and_attach(model: DistributedDataParallel, *arguments: Any, **keywords: Any) -> None:
-        construct(model, *arguments, **keywords)
+        with replaced(warnings, "warn", _skipping_caller(warnings.warn)):
+            construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
         if context is not None and (hook := _attach(context, model)) is not None:
             hooks[model] = hook
@@ -99,6 +118,7 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
         if (ours := hooks.pop(model, None)) is None:
             return register(model, state, hook)
         ours.replacement = functools.partial(hook, state)
+        torch_private.ddp_comm_hooks(model).append((hook, state))
         ours.average.context.warn_not_applied(", because the script registers its own DDP hook")
 
     DistributedDataParallel.__init__ = construct_and_attach  # type: ignore[assignment]

@@ -13,18 +13,19 @@ import weakref
 from typing import Any, NamedTuple
 
 import torch
+import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
-from .._base import torch_private
+from .._base import job, torch_private
 from .._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
 from .._base.messages import listing
+from .averaging import Averaging, elements_of
 from .groups import Groups
 from .rendezvous import Store, peek
 from .run_directory import RunDirectory
 
 LONGEST_INTERVAL = 512  # steps
-ELEMENTS = 64  # of each parameter
 ALONE_AFTER = 4  # steps; a power of 2
 
 
@@ -38,12 +39,12 @@ class Sample(NamedTuple):
     sizes: dict[str, int]  # the number of values of each parameter
     values: list[float]
     tolerance: float
+    may_average: bool  # the script may use local SGD
 
 
-def _elements(parameter: torch.Tensor) -> torch.Tensor:
-    """Evenly spaced in memory, which needs no copy whatever the strides."""
-    count = min(ELEMENTS, parameter.numel())
-    return parameter.data.as_strided((count,), (parameter.numel() // count,))
+def _leaves_to_script(model: DistributedDataParallel) -> bool:
+    """Whether its last forward pass ran under no_sync(), or the script's own hook reduces its gradients."""
+    return not model.require_forward_param_sync or bool(torch_private.ddp_comm_hooks(model))
 
 
 class Drift:
@@ -59,8 +60,20 @@ class Drift:
         self.due = 1  # the step of the next sample
         self.enabled = len(groups.everyone) > 1
         self.first_count = 0  # collectives after step 1
+        self.averaging = Averaging(groups, directory)
+        groups.notice_messages()
+
+    def _live_models(self) -> list[DistributedDataParallel]:
+        return [model for reference in self.models if (model := reference()) is not None]
+
+    def _may_average(self) -> bool:
+        if models := self._live_models():
+            return any(map(_leaves_to_script, models))
+        return not self.models and (dist.is_initialized() or job.current() is not None)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        self.averaging.update(may_wait=completed >= self.due)
+        self.enabled = self.enabled and not self.averaging.seen
         if completed < self.due or not self.enabled:
             return
         self.due = next_check(completed, LONGEST_INTERVAL)
@@ -70,24 +83,40 @@ class Drift:
             with contextlib.suppress(RuntimeError):  # a wrapper may have released the storage of a parameter
                 self._sample(completed, optimizer)
 
+    def after_step(self, optimizer: Optimizer) -> None:
+        if (self.enabled and not self.groups.own_loop and self._may_average()) or self.averaging.suspicions:
+            self.averaging.watch(optimizer)
+
+    def finish(self, stopped: bool) -> None:
+        self.averaging.update(may_wait=True)
+        if not stopped:
+            self.averaging.warn()
+
+    def _report(self, problem: str, may_average: bool) -> None:
+        if may_average:
+            self.averaging.suspect(problem)
+        else:
+            self.directory.print(f"warning: {problem}")
+
     def _check_alone(self, completed: int) -> None:
         if completed == 1:
             self.first_count = self.groups.collectives()
-        if completed == ALONE_AFTER and self.groups.collectives() == self.first_count and self.groups.counts_all():
+        if completed < ALONE_AFTER or self.groups.collectives() != self.first_count:
+            return
+        if self.groups.counts_all() and not self.groups.has_messages:
             self.enabled = False
             cause = (
                 "call the DistributedDataParallel wrapper instead of its .module, and not always under no_sync()"
                 if self.models
                 else "wrap the model in DistributedDataParallel, or choose a distributed strategy in your framework"
             )
-            self.directory.note(
-                f"warning: each of the {len(self.groups.everyone)} ranks trains alone: they made no collective call "
-                f"in steps 3 and 4; {cause}"
-            )
+            problem = f"each of the {len(self.groups.everyone)} ranks trains alone: they made no collective call"
+            if self.rank == 0:
+                self._report(f"{problem} in steps 3 and 4; {cause}", self._may_average())
 
     def _sample(self, completed: int, optimizer: Optimizer) -> None:
         counts = self.groups.counts()
-        models = [model for reference in self.models if (model := reference()) is not None]
+        models = self._live_models()
         for index, model in enumerate(models):
             ignored = model.parameters_to_ignore
             named = {name: each for name, each in model.module.named_parameters() if name not in ignored}
@@ -96,14 +125,15 @@ class Drift:
             if count is not None and self.groups.has_torch_ranks():
                 self._keep(named, f"{completed}/{index}", count.collectives, min(count.members), wrapped=True)
         parameters = [each for group in optimizer.param_groups for each in group["params"]]
-        if not models and any(each.ndim > 1 for each in parameters):  # the shards of FSDP1 and DeepSpeed are flat
+        has_shapes = any(each.ndim > 1 for each in parameters)  # the shards of FSDP1 and DeepSpeed are flat
+        if not models and has_shapes and not self.groups.has_messages:
             named = {str(index): each for index, each in enumerate(parameters) if each.requires_grad}
             self._keep(named, str(completed), self.groups.collectives(), first_rank=0, wrapped=False)
 
     def _keep(self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool) -> None:
         plain = {name: each for name, each in parameters.items() if is_comparable(each) and each.is_floating_point()}
         if plain and (wrapped or len(plain) == len(parameters)):
-            parts = list(map(_elements, plain.values()))
+            parts = list(map(elements_of, plain.values()))
             sample = Sample(
                 first_rank=first_rank,
                 key=key,
@@ -112,6 +142,7 @@ class Drift:
                 sizes=dict(zip(plain, map(len, parts))),
                 values=torch.cat([each.to(parts[0].device, torch.float32) for each in parts]).tolist(),
                 tolerance=max(map(tolerance_of, parts)),
+                may_average=self._may_average(),
             )
             self.samples.append(sample)
 
@@ -129,7 +160,7 @@ class Drift:
                 self.samples.append(sample)
             elif self.enabled and (problem := self._compare(sample, *theirs)):
                 if store.add("drift reported", 1) == 1:
-                    self.directory.print(f"warning: {problem}")
+                    self._report(problem, sample.may_average)
 
     def _compare(self, mine: Sample, layout: object, values: list[float]) -> str:
         if layout != mine.layout:

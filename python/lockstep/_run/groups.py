@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import socket
 import sys
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from ctypes import byref, c_char_p, c_double, c_void_p
 from typing import Any, NamedTuple, NoReturn
 
@@ -16,9 +18,11 @@ from .._base import torch_private
 from .._base.group import Group
 from .._base.job import current
 from .._base.library import LockstepError, check, library
+from .exits import flush_files
 from .options import Options
 
 NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
+LAST_COLLECTIVES_S = 5  # for those that the script has not waited for
 
 
 class Count(NamedTuple):
@@ -45,6 +49,8 @@ class Groups:
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         # The backends of backend.py by group name. They outlive their groups, for the ranks that wait in them.
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
+        self.workers: list[Any] = []  # of those backends
+        self.has_messages = False  # the script has used send() or recv()
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
@@ -82,6 +88,20 @@ class Groups:
         counts = self.counts().items()
         return sum(each.collectives for name, each in counts if len(each.members) > 1 and "should_stop" not in name)
 
+    def notice_messages(self) -> None:
+        """Most backends do not count sends and receives, as between the stages of a pipeline."""
+
+        def notice(method: Callable[..., Any]) -> Callable[..., Any]:
+            @functools.wraps(method)
+            def noticed(*arguments: Any, **keywords: Any) -> Any:
+                self.has_messages = True
+                return method(*arguments, **keywords)
+
+            return noticed
+
+        for name in "send", "recv", "recv_anysource":
+            setattr(dist.ProcessGroup, name, notice(getattr(dist.ProcessGroup, name)))
+
     def counts_all(self) -> bool:
         """Whether collectives() sees every process group. It never sees mpi4py."""
         names = torch_private.group_names().values()
@@ -94,8 +114,11 @@ class Groups:
 
     def close(self, exit_code: int) -> None:
         """Collective. Ends MPI."""
-        if any(self.world.gather_integers(self.failure is not None, "the end of the script")):
-            self.abort(exit_code)  # the script has caught a timeout, but a thread is still waiting inside MPI
+        deadline = time.monotonic() + LAST_COLLECTIVES_S
+        ended = [worker.end(deadline - time.monotonic()) for worker in self.workers]
+        if any(self.world.gather_integers(self.failure is not None or not all(ended), "the end of the script")):
+            flush_files()
+            self.abort(exit_code)  # a thread is still waiting inside MPI, as after a timeout that the script has caught
         for group in self.connected:
             group.close()
         self.world.close()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import faulthandler
 import os
+import sys
 import threading
 import time
 import traceback
@@ -19,7 +20,8 @@ from torch.optim import Optimizer
 from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import as_error
-from . import backend, compression, ddp, rendezvous, script
+from .._base.patching import replaced
+from . import backend, compression, ddp, exits, rendezvous, script
 from .drift import Drift
 from .groups import Groups
 from .hangs import Hangs
@@ -53,6 +55,8 @@ class Launcher:
         self.all_ended = threading.Event()
         self.stop = Stop(self.groups, self.directory)
         self.steps = Steps()
+        self.except_hook = exits.ExceptHook()
+        self.threads: list[threading.Thread] = []
         try:
             self.store = rendezvous.prepare(options, self.groups, self.directory)
         except Exception as raised:
@@ -67,10 +71,14 @@ class Launcher:
 
     def run(self) -> int:
         self.guarded(self.install)
-        threads = [self.supervise(self.exchange_rounds), self.supervise(self.store_rounds)]
+        self.threads = [self.supervise(self.exchange_rounds), self.supervise(self.store_rounds)]
         self.guarded(self.execute)
+        return self.end()
+
+    def end(self) -> int:
+        """Collective, after the script."""
         self.ended.set()
-        for thread in threads:
+        for thread in self.threads:
             thread.join()
         return self.guarded(self.finish)
 
@@ -78,6 +86,7 @@ class Launcher:
         options = self.options
         job.default_settings.update(options.settings)
         stop.supervisor = self.stop.poll
+        sys.excepthook = self.except_hook
         served_by = backend.install(options, self.groups)
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
         self.steps.install(self.before_step, self.after_step)
@@ -97,29 +106,47 @@ class Launcher:
         self.log.record(step, optimizer)
         if (own := job.current()) is not None and own.optimizers:
             self.groups.own_loop = True
+        self.drift.after_step(optimizer)
+        compression.after_step(step)
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)
 
     def execute(self) -> None:
-        try:
-            script.execute(self.restart.command)
-        except script.Ended:
-            pass
-        except KeyboardInterrupt:
-            self.directory.abort_stopped("SIGINT")
-        except SystemExit as ending:
-            if ending.code == STOPPED:
-                self.stop.reason = self.stop.reason or f"the script exited with status {STOPPED}"
-            elif ending.code and not self.stop.cause_of_end():
-                raise
-        # What Python does at exit, because the script's threads and handlers may still communicate.
-        vars(threading)["_shutdown"]()
-        script.run_exit_handlers()
+        with replaced(os, "_exit", self.exit_at_once):
+            raised = None
+            try:
+                script.execute(self.restart.command)
+            except BaseException as error:
+                raised = error
+            if os.getpid() != self.groups.world.process:
+                exits.end_fork(raised)
+            if isinstance(raised, KeyboardInterrupt):
+                self.directory.abort_stopped("SIGINT")
+            if isinstance(raised, SystemExit):
+                exits.print_message(raised)
+            if raised is not None and not (isinstance(raised, SystemExit) and self.accept(exits.status_of(raised))):
+                raise raised
+            exits.shut_down()  # now, because the script's threads and handlers may still communicate
+
+    def accept(self, status: int) -> bool:
+        """Whether this exit status of the script means that it has completed or stopped, rather than failed."""
+        if status == STOPPED:
+            self.stop.reason = self.stop.reason or f"the script exited with status {STOPPED}"
+        return status in (0, STOPPED) or (status - 128 in stop.SIGNALS and bool(self.stop.cause_of_end()))
+
+    def exit_at_once(self, status: int) -> NoReturn:
+        """The script's os._exit(). MPI takes a rank that exits without finalising for a lost one."""
+        self.directory.flush()
+        is_rank = os.getpid() == self.groups.world.process and threading.current_thread() is threading.main_thread()
+        if is_rank and not self.ended.is_set() and self.accept(status):
+            status = self.end()
+        exits.exit_at_once(status)
 
     def exchange_rounds(self) -> None:
         while (ended := self.stop.exchange(self.ended.is_set())) < self.ranks:
             self.hangs.some_ended = ended > 0
+            self.directory.flush()
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
             self.ended.wait(INTERVAL_S)
@@ -146,6 +173,7 @@ class Launcher:
             with self.store.connection() as store:
                 if store is not None:
                     self.drift.poll(store)
+        self.drift.finish(stopped=bool(reason))
         compression.finish()
         status = "stopped" if reason else "done"
         code = STOPPED if reason else 0
@@ -166,8 +194,6 @@ class Launcher:
         try:
             return work()
         except BaseException as raised:
-            if os.getpid() != self.groups.world.process:  # a fork of the script has returned
-                raise
             if threading.current_thread() is threading.main_thread():
                 self.hangs.failed_at = traceback.extract_tb(raised.__traceback__)
             self.fail(script.describe(raised, self.groups.failure), raised)
@@ -183,4 +209,4 @@ class Launcher:
                     positions = self.hangs.positions(store) if store is not None else ""
                 error = LockstepError(f"{error.message}\n{positions}".rstrip(), error.hint, error.status)
         on_main = threading.current_thread() is threading.main_thread()
-        self.directory.abort(error, script.clean_up if on_main else lambda: None)
+        self.directory.abort(error, lambda: self.except_hook.clean_up(raised) if on_main else None)

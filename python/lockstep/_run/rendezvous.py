@@ -11,7 +11,7 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any
 
@@ -21,6 +21,7 @@ from torch.distributed import PrefixStore, Store as Store, TCPStore  # type: ign
 from .._base.group import Group
 from .._base.library import COMMUNICATION, LockstepError
 from .._base.torch_private import STORE_FACTORY
+from .accelerators import has_usable_accelerator
 from .groups import Groups
 from .options import Options
 from .run_directory import RunDirectory
@@ -29,6 +30,8 @@ SIOCGIFADDR = 0x8915
 PROBE_S = 5
 STORE_TIMEOUT = timedelta(seconds=30)
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
+TRACE_SIZE = "TORCH_FR_BUFFER_SIZE"
+OLD_TRACE_SIZE = "TORCH_NCCL_TRACE_BUFFER_SIZE"
 LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")  # and these releases would log an error for the attempt
 
 
@@ -56,8 +59,10 @@ class Rendezvous:
 
 
 def peek(store: Store, key: str) -> Any:
-    """The JSON value of a key, or None if it is not set yet. Older releases of PyTorch have no Store.check()."""
-    return json.loads(store.compare_set(key, "null", "null"))
+    """The JSON value of a key, or None if it is not set yet. Older releases of PyTorch have no Store.check(), and
+    their compare_set() corrupts Python's heap, because it allocates its result without the GIL."""
+    store.append(key, "")  # type: ignore[attr-defined]
+    return json.loads(store.get(key) or "null")
 
 
 def _interfaces() -> dict[str, str]:
@@ -135,30 +140,49 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
     return Rendezvous(address, world.gather_integers(port, "the port of the store")[0], server)
 
 
-def _allow_own_rendezvous(port: int, directory: RunDirectory, ranks: int) -> None:
-    """A script that chooses its own port, or starts its own processes, must serve the store itself."""
+def _allow_own_port(port: int) -> None:
+    """A script that chooses a port other than that of the job's store must serve a store itself."""
     rendezvous = vars(sys.modules["torch.distributed.rendezvous"])
-    spawn = vars(sys.modules["torch.multiprocessing.spawn"])
     create_store = rendezvous[STORE_FACTORY]
-    start_processes = spawn["start_processes"]
 
     @functools.wraps(create_store)
     def create_own_store(hostname: str, wanted: int, *arguments: Any, **options: Any) -> Any:
         os.environ[AGENT_STORE] = str(int(wanted) == port)
         return create_store(hostname, wanted, *arguments, **options)
 
+    rendezvous[STORE_FACTORY] = create_own_store
+
+
+def _run_worker(port: int, function: Callable[..., object], *arguments: object) -> None:
+    _allow_own_port(port)
+    function(*arguments)
+
+
+def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
+    """The workers of torch.multiprocessing may use either store too."""
+    start_processes = vars(torch.multiprocessing)["start_processes"]
+
     @functools.wraps(start_processes)
-    def start_own_processes(*arguments: Any, **options: Any) -> Any:
-        os.environ[AGENT_STORE] = "False"
+    def start_own_processes(fn: Callable[..., object], *arguments: Any, **options: Any) -> Any:
         copies = f", and each of the {ranks} ranks starts its own" if ranks > 1 else ""
         directory.note(
             f"warning: the script starts processes with torch.multiprocessing. They are not supervised{copies}; "
             "to train with them as ranks, call the worker function directly with the variables RANK and WORLD_SIZE"
         )
-        return start_processes(*arguments, **options)
+        return start_processes(functools.partial(_run_worker, port, fn), *arguments, **options)
 
-    rendezvous[STORE_FACTORY] = create_own_store
-    spawn["start_processes"] = start_own_processes
+    for module in "torch.multiprocessing", "torch.multiprocessing.spawn":
+        vars(sys.modules[module])["start_processes"] = start_own_processes
+
+
+def _prepare_devices(options: Options) -> None:
+    prefix = "" if torch.__version__.startswith("2.1.") else "TORCH_"
+    os.environ.setdefault(prefix + "NCCL_ASYNC_ERROR_HANDLING", "1")
+    if not (options.accelerator and has_usable_accelerator()):
+        os.environ.setdefault("ACCELERATE_USE_CPU", "true")  # otherwise each rank of Accelerate silently trains alone
+    elif not os.environ.keys() & {TRACE_SIZE, OLD_TRACE_SIZE}:
+        # Older releases record no NCCL calls for hangs.py by default, and newer ones warn about the old name.
+        os.environ[OLD_TRACE_SIZE if torch.__version__ < "2.8" else TRACE_SIZE] = "2000"
 
 
 def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendezvous:
@@ -186,12 +210,10 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         "LOCKSTEP_RUN_DIR": directory.path,
     }
     os.environ.update({name: str(value) for name, value in variables.items()})
-    prefix = "" if torch.__version__.startswith("2.1.") else "TORCH_"
-    os.environ.setdefault(prefix + "NCCL_ASYNC_ERROR_HANDLING", "1")
-    if not options.accelerator:
-        os.environ.setdefault("ACCELERATE_USE_CPU", "true")  # otherwise each rank of Accelerate silently trains alone
+    _prepare_devices(options)
     if place.local_size > 1 and "OMP_NUM_THREADS" not in os.environ:  # _launch.py did not recognise the launcher
         os.environ["OMP_NUM_THREADS"] = "1"
         torch.set_num_threads(1)
-    _allow_own_rendezvous(store.port, directory, place.size)
+    _allow_own_port(store.port)
+    _allow_own_workers(store.port, directory, place.size)
     return store

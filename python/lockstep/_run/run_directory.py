@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 import torch
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
-from .._base.swallowed import swallowed
+from .exits import flush_streams
 from .groups import Groups
 from .options import Options
 from .script import OWN_EXIT
@@ -28,6 +28,7 @@ from .script import OWN_EXIT
 STOPPED = 75
 FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device"}
 CLEAN_UP_S = 5
+LET_OTHERS_CLEAN_UP_S = 0.5
 LET_REPORTER_ABORT_S = 10
 
 
@@ -37,6 +38,7 @@ class Tee(io.FileIO):
     def __init__(self, descriptor: int, log: int) -> None:
         super().__init__(descriptor, "w", closefd=False)
         self.log = log
+        self.name = "<stdout>" if descriptor == 1 else "<stderr>"
 
     def write(self, data: Any) -> int:
         rest = memoryview(data).cast("B")
@@ -46,6 +48,19 @@ class Tee(io.FileIO):
         while rest:
             rest = rest[super().write(rest) or 0 :]
         return size
+
+
+def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
+    """torchrun's streams are unbuffered. Several ranks write whole lines instead, which then do not mix."""
+    streams = tuple(
+        io.TextIOWrapper(Tee(number, log), old.encoding, old.errors, line_buffering=True, write_through=ranks == 1)
+        for number, old in ((1, sys.stdout), (2, sys.stderr))
+    )
+    for name, stream in zip(("stdout", "stderr"), streams):
+        vars(stream)["mode"] = "w"
+        vars(sys)[name] = vars(sys)[f"__{name}__"] = stream
+    os.register_at_fork(before=flush_streams)  # or the child would write an incomplete line again
+    return streams
 
 
 def _failure_fields(error: LockstepError, reason: str) -> dict[str, object]:
@@ -84,10 +99,7 @@ class RunDirectory:
         except OSError:  # a full disk must not end the training
             self.log = os.open(os.devnull, os.O_WRONLY)
         # If the script wraps them again, collecting these would close the streams.
-        self.streams = sys.stdout, sys.stderr = tuple(
-            io.TextIOWrapper(Tee(number, self.log), stream.encoding, stream.errors, line_buffering=True)
-            for number, stream in ((1, sys.stdout), (2, sys.stderr))
-        )
+        self.streams = _copy_streams(self.log, groups.world.place.size)
         faulthandler.enable(2)
 
     @staticmethod
@@ -124,6 +136,12 @@ class RunDirectory:
         with contextlib.suppress(OSError):
             Tee(2, self.log).write(data)  # the script may have redirected sys.stderr
 
+    def flush(self) -> None:
+        """Writes incomplete lines, such as those of a progress indicator."""
+        for stream in self.streams:
+            with contextlib.suppress(OSError, ValueError):  # closed by the script
+                stream.flush()
+
     def record(self, **fields: object) -> None:
         """Writes outcome.json, unless this launch already has a result."""
         text = json.dumps({**fields, "launch": self.launch, "step": self.step}, ensure_ascii=False)
@@ -131,7 +149,7 @@ class RunDirectory:
 
     def abort(self, error: LockstepError, clean_up: Callable[[], None] = lambda: None) -> NoReturn:
         """Ends the job. Of the ranks that fail, the first one reports."""
-        if self._becomes_reporter():
+        if reports := self._becomes_reporter():
             where = f" [rank {self.rank} on {socket.gethostname()}]" if self.groups.world.place.size > 1 else ""
             kind = "script" if error.message.startswith(OWN_EXIT) else FAULTS.get(error.status, "script")
             reason = f"{kind} error{where}: "
@@ -141,12 +159,15 @@ class RunDirectory:
             )
             self.print(f"{reason}{error}")
             _write_error_file(error, reason + error.message)
-            threading.Timer(CLEAN_UP_S, self.groups.abort, [error.status]).start()  # it may wait for other ranks
-            clean_up()
         else:
             with contextlib.suppress(OSError):
                 os.write(self.log, f"{error}\n".encode(errors="replace"))
-            time.sleep(LET_REPORTER_ABORT_S)
+        limit = threading.Timer(CLEAN_UP_S if reports else LET_REPORTER_ABORT_S, self.groups.abort, [error.status])
+        limit.daemon = True
+        limit.start()
+        clean_up()  # it may wait for other ranks
+        if self.groups.world.place.size > 1:
+            time.sleep(LET_OTHERS_CLEAN_UP_S if reports else LET_REPORTER_ABORT_S)
         self.groups.abort(error.status)
 
     def abort_stopped(self, reason: str) -> NoReturn:
@@ -162,9 +183,7 @@ class RunDirectory:
 
     def _becomes_reporter(self) -> bool:
         self.aborting.acquire()  # any other thread that fails waits for the end of the process
-        for stream in sys.stdout, sys.stderr:
-            with swallowed(AttributeError, OSError, RuntimeError, ValueError):  # closed or replaced by the script
-                stream.flush()
+        flush_streams()
         try:
             Path(self.path, f".reporter-{self.launch}").touch(exist_ok=False)
         except OSError as error:

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import atexit
 import builtins
-import contextlib
-import gc
 import importlib.machinery
-import io
 import os
 import re
 import runpy
@@ -16,12 +12,13 @@ import types
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, LockstepError
 from .._base.messages import with_traceback
-from .._base.swallowed import swallowed
+from .exits import status_of
 
 # PyTorch's distributed exceptions, and the plain RuntimeErrors of Gloo and of older releases.
 COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}
 COMMUNICATION_TEXT = re.compile(
     r"gloo/transport/|Connection closed by peer|NCCL (error|communicator)|monitoredBarrier|Socket Timeout"
+    r"|Operation timed out!"
 )
 OWN_EXIT = "the script exited"  # slurm/script/run.sh does not retry after this error
 USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|Duplicate GPU")  # a retry would fail again
@@ -53,20 +50,6 @@ def execute(command: list[str]) -> None:
     exec(loader.source_to_code(loader.get_data(path), path), vars(main))
 
 
-def run_exit_handlers() -> None:
-    with contextlib.suppress(SystemExit), swallowed():  # Python 3.9 raises a handler's error again after printing it
-        atexit._run_exitfuncs()
-
-
-def clean_up() -> None:
-    """Saves what the script's logs and trackers would save when Python exits after an error."""
-    for each in gc.get_objects():
-        if type(each) in (io.TextIOWrapper, io.BufferedWriter):
-            with contextlib.suppress(OSError, ValueError):
-                each.flush()
-    run_exit_handlers()
-
-
 def _is_communication(error: BaseException | None, depth: int = 0) -> bool:
     """Also follows the causes, because frameworks wrap errors."""
     if error is None or depth > 8 or USAGE_TEXT.search(str(error)):
@@ -85,7 +68,7 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
     """Only COMMUNICATION, UNFIT and a lost CUDA context make a Slurm job try again."""
     if isinstance(raised, SystemExit):
         if isinstance(raised.code, int):
-            return LockstepError(f"{OWN_EXIT} with status {raised.code}", status=raised.code % 256 or 1)
+            return LockstepError(f"{OWN_EXIT} with status {raised.code}", status=status_of(raised) or 1)
         return LockstepError(f"{OWN_EXIT}: {raised.code}", status=1)
     if isinstance(raised, LockstepError) and not _passed_through_script(raised):
         return raised

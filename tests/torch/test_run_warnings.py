@@ -1,0 +1,77 @@
+"""Ranks whose weights differ on purpose get no warning. test_run_supervision.py has the mistakes that do."""
+
+import pytest
+from scripted import DDP_SCRIPT
+
+PLAIN = DDP_SCRIPT.replace("DDP(net)", "net")
+AVERAGER = """
+from torch.distributed.algorithms.model_averaging.averagers import PeriodicModelAverager
+averager = PeriodicModelAverager(period=8, warmup_steps={})
+for _ in range(20):
+    step()
+    averager.average_parameters(net.parameters())
+"""
+BY_HAND = """
+for index in range(1, 21):
+    loss = step()
+    {}
+    if index % 10 == 0:
+        for each in net.parameters():
+            dist.all_reduce(each.data.div_(2))
+"""
+POST_LOCAL = """
+from torch.distributed.algorithms.ddp_comm_hooks import post_localSGD_hook as local
+model.register_comm_hook(local.PostLocalSGDState(None, dist.new_subgroups(1)[0], 3), local.post_localSGD_hook)
+"""
+PIPELINE = """
+for _ in range(6):
+    step()
+    dist.recv(torch.ones(1), 0) if rank else dist.send(torch.ones(1), 1)
+"""
+CORRECT = {
+    "averager": PLAIN + AVERAGER.format(0),
+    "by_hand": PLAIN + BY_HAND.format("pass"),
+    "logs_its_loss": PLAIN + BY_HAND.format("dist.all_reduce(torch.tensor(loss)); time.sleep(0.1 * (index < 9))"),
+    "no_sync": DDP_SCRIPT + "(local := model.no_sync()).__enter__()" + BY_HAND.format("pass"),
+    "post_local": DDP_SCRIPT + POST_LOCAL + AVERAGER.format(3),
+    "only_at_the_end": PLAIN + BY_HAND.format("pass").replace("% 10", "% 20"),
+    "pipeline": PLAIN + PIPELINE,
+}
+
+
+@pytest.mark.parametrize("name", CORRECT)
+def test_correct_script_gets_no_warning(scripts, name):
+    scripts.write(CORRECT[name])
+    scripts.run(ranks=2)
+    assert not scripts.warnings()
+    assert ("unless the script uses local SGD" in scripts.log) == ("have averaged their weights" in scripts.log)
+
+
+def test_ranks_that_never_average_get_a_note_at_once_and_a_warning_later(scripts):
+    scripts.write(
+        PLAIN,
+        """
+        for index in range(1, 1041):
+            step()
+            if index % 10 == 0:
+                dist.all_reduce(torch.ones(1))
+            if index in (5, 1040):
+                print("reached", index)
+        """,
+    )
+    scripts.run(ranks=2)
+    early, late, _ = (scripts.path / "run/rank-0.log").read_text().split("reached")
+    assert "note: unless the script uses local SGD, each of the 2 ranks trains alone" in early
+    assert "warning" not in early and "warning: each of the 2 ranks trains alone" in late
+
+
+@pytest.mark.parametrize(
+    "start",
+    [DDP_SCRIPT + "wrapper, model = model, net", PLAIN + "dist.destroy_process_group()"],
+    ids=["bypasses_ddp", "has_no_group"],
+)
+def test_script_that_cannot_be_local_sgd_is_warned_at_once(scripts, start):
+    scripts.write(start, "for _ in range(5): step()", "print('still training')")
+    scripts.run(ranks=2)
+    early = (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
+    assert "warning: each of the 2 ranks trains alone" in early
