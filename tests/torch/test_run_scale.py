@@ -148,6 +148,6 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
     for step in range(1, 6):
         log.record(step, SimpleNamespace(param_groups=groups))
     assert not waits and len((tmp_path / "metrics.jsonl").read_text().splitlines()) == 3
-    log.close("done")
+    log.close("done", {})
     lines = map(json.loads, (tmp_path / "metrics.jsonl").read_text().splitlines())
     assert [line.get("step_ms") for line in lines] == [None, 7, 7, 7, 7]
