@@ -4,6 +4,7 @@ lockstep_library(
   SOURCES bench.cpp
           bench_compress.cpp
           check.cpp
+          check_script.cpp
           config_file.cpp
           config_source.cpp
           data.cpp
@@ -37,5 +38,6 @@ lockstep_library(
 target_compile_definitions(lockstep_cli_general PRIVATE "CXXOPTS_VECTOR_DELIMITER=char(31)" LOCKSTEP_VERSION="${PROJECT_VERSION}")
 
 add_executable(lockstep main.cpp)
+add_dependencies(lockstep lockstep_redirect)
 target_link_libraries(lockstep PRIVATE lockstep::cli)
 set_target_properties(lockstep PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}")

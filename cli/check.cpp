@@ -1,12 +1,16 @@
 // lockstep check MODEL.py | CONFIG.yaml [--set key=value]... [--ranks N]
+// lockstep check [OPTION...] -- train.py [ARGUMENT...]
 #include <unistd.h>
 
+#include <algorithm>
 #include <cstdlib>
 #include <cxxopts.hpp>
 
+#include "cli/check_script.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/scale/scale_script.h"
 #include "tools/check/trial.h"
 #include "tools/check/verdict.h"
 #include "trainer/builtin/generated_data.h"
@@ -22,17 +26,21 @@ cxxopts::Options check_usage() {
       "Finds problems before you queue a job. Trains a few steps in a temporary directory, prints the "
       "recipe\n"
       "and the checks before step 1, and tests a last partial evaluation batch, export and resume.\n"
+      "With a script after `--`, tests whether it saves on a stop signal and resumes exactly, without\n"
+      "changing your files. See docs/guides/checking-scripts.md.\n"
       "Exit code: 0 if nothing is found, 1 for a warning or a wrong result, otherwise that of the first "
       "error.\n");
-  options.positional_help("MODEL.py | CONFIG.yaml").show_positional_help();
+  options.positional_help("MODEL.py | CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
   options.add_options()  //
       ("config", "Python file with a PyTorch model, config file, or name of a bundled recipe",
        cxxopts::value<std::string>())                                                                 //
       ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
       ("ranks",
-       "number of ranks of the real run, which determines the batch sizes; the check uses one process",
+       "number of ranks of the real run, which determines the batch sizes; the check uses one process. "
+       "A script runs on this many ranks, and on 2 without the option",
        cxxopts::value<int>()->default_value("1"))  //
       ("h,help", "show this help");
+  add_script_check_options(options);
   options.add_options("lockstep check (internal)")  //
       ("trial", "only train the first steps in this directory", cxxopts::value<std::string>());
   options.parse_positional({"config"});
@@ -58,10 +66,19 @@ void detach_from_launcher() {
 }
 
 int run_check(Context& context) {
-  const auto words = parse_words(check_usage(), context);
+  const std::vector<std::string> all(context.argv(), context.argv() + context.argc());
+  auto separator = std::ranges::find(all, "--");
+  if (all.end() - separator == 2 && !is_script_command({all.back()})) separator = all.end();  // a recipe
+  const auto words =
+      parse_words(check_usage(), Context(static_cast<int>(separator - all.begin()), context.argv()));
   if (!words) return 0;
   const int ranks = (*words)["ranks"].as<int>();
   if (ranks < 1) throw Error(Fault::config, "--ranks must be at least 1", "omit it for a run on one rank");
+  if (separator != all.end()) {
+    detach_from_launcher();
+    check_script(*words, {separator + 1, all.end()});
+  }
+  reject_script_check_options(*words);
   const Config config = load_config(*words);
   if (words->count("trial") > 0) {
     const auto directory = (*words)["trial"].as<std::string>();
@@ -73,7 +90,7 @@ int run_check(Context& context) {
   }
   detach_from_launcher();
   check::Request request{.program = program_path(),
-                         .trial = {context.argv(), context.argv() + context.argc()},
+                         .trial = all,
                          .extension = trainer::workload_of(config)->needs().python ? ".pt" : ".safetensors"};
   request.trial.emplace_back("--trial");
   if (const std::string rule = config.part_name("sync");
@@ -85,7 +102,6 @@ int run_check(Context& context) {
 
 }  // namespace
 
-const Command kCheck{"check", "test a model's recipe, evaluation, export and resume before a long run",
-                     run_check};
+const Command kCheck{"check", "test a model's recipe or a script's resume before a long run", run_check};
 
 }  // namespace lockstep::cli

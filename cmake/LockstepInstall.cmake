@@ -55,6 +55,7 @@ install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_SKIP)
 if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
   install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
 endif()
+install(TARGETS lockstep_redirect LIBRARY DESTINATION lib)
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
 
 # A Python from outside the conda environment would load the system's older versions of these first (python/lockstep/_base/library.py).

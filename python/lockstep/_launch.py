@@ -71,6 +71,7 @@ def limit_threads() -> None:
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
     runs_script = sys.argv[2] == "run"
+    checks_script = sys.argv[2] == "check-script"
     if runs_script:
         limit_threads()
     elif not (is_rank_zero() and os.isatty(2)):
@@ -78,7 +79,7 @@ def main() -> None:
     package = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
     # First, so that PyTorch gets its own NCCL, cuDNN and OpenMP.
-    require_torch(sys.argv[1], "--python" if runs_script else "model.torch.python")
+    require_torch(sys.argv[1], "--python" if runs_script or checks_script else "model.torch.python")
 
     from lockstep._base.library import LockstepError
 
@@ -87,6 +88,10 @@ def main() -> None:
             from lockstep._run.launcher import run_script
 
             sys.exit(run_script(sys.argv[3], sys.argv[4:]))
+        if checks_script:
+            from lockstep._run.check.verdict import check_script
+
+            sys.exit(check_script(sys.argv[3], sys.argv[4:]))
         from lockstep._train.frontend import run_command
 
         sys.exit(run_command(sys.argv[1:]))

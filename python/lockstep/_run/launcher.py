@@ -22,6 +22,7 @@ from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import as_error
 from .._base.patching import replaced
 from . import backend, compression, ddp, exits, rendezvous, script
+from .check.probe import Probe
 from .drift import Drift
 from .groups import Groups
 from .hangs import Hangs
@@ -48,6 +49,7 @@ class Launcher:
     def __init__(self, options: Options) -> None:
         """Collective. Connects the ranks and prepares the script's environment."""
         self.options = options
+        self.probe = Probe.if_checked()
         self.groups = Groups(options)
         self.ranks = self.groups.world.place.size
         self.directory = RunDirectory(options, self.groups)
@@ -91,6 +93,8 @@ class Launcher:
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
         self.steps.install(self.before_step, self.after_step)
         self.stop.install()
+        if self.probe is not None:
+            self.probe.install(self.directory.rank, lambda: bool(self.stop.requested))
         ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"
         self.directory.note(
             f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory {self.directory.path}"
@@ -99,9 +103,13 @@ class Launcher:
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
         self.drift.before_step(completed, optimizer)
         self.restart.before_step(optimizer)
+        if self.probe is not None:
+            self.probe.before_step(completed)
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
+        if self.probe is not None:
+            self.probe.after_step()
         self.restart.saves.after_step()
         self.log.record(step, optimizer)
         if (own := job.current()) is not None and own.optimizers:

@@ -1,0 +1,56 @@
+#include "cli/check_script.h"
+
+#include <nlohmann/json.hpp>
+
+#include "cli/config_file.h"
+#include "cli/installation.h"
+#include "tools/script/loop_settings.h"
+#include "tools/script/restart_advice.h"
+#include "tools/script/script_command.h"
+#include "trainer/run/signals.h"
+
+namespace lockstep::cli {
+
+void add_script_check_options(cxxopts::Options& options) {
+  // Periodic checkpoints and epochs seldom end at step 7.
+  options.add_options("Script")  //
+      ("checkpoints",
+       "the directory in which the script saves; the check hides its contents (default: detected)",
+       cxxopts::value<std::string>()->default_value(""))                                         //
+      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))   //
+      ("steps", "send the stop signal in this step", cxxopts::value<int>()->default_value("7"))  //
+      ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"));
+}
+
+void reject_script_check_options(const cxxopts::ParseResult& words) {
+  for (const std::string option : {"checkpoints", "on-restart", "steps", "python"})
+    if (words.count(option) > 0)
+      throw Error(Fault::config, "--" + option + " applies only to a script",
+                  "put the script and its arguments after `--`");
+}
+
+void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script) {
+  const trainer::SignalWatch signals;  // for a signal that arrives while Python starts
+  const script::ScriptCommand command(script);
+  if (words.count("config") > 0)
+    throw Error(Fault::config, "a check cannot have both a config and a script",
+                "put the script and all its arguments after `--`");
+  command.require_file();
+  if (words["steps"].as<int>() < 1) throw Error(Fault::config, "--steps must be at least 1", "omit it");
+  static_cast<void>(script::with_loop_settings(script::default_loop_config(), overrides_of(words)));
+  static_cast<void>(script::restart_arguments(words["on-restart"].as<std::string>()));
+  // The fields of Request in python/lockstep/_run/check/trial.py.
+  const nlohmann::json request{{"program", program_path().string()},
+                               {"python", path_word(words, "python")},
+                               {"settings", overrides_of(words)},
+                               {"ranks", words.count("ranks") > 0 ? words["ranks"].as<int>() : 0},
+                               {"steps", words["steps"].as<int>()},
+                               {"checkpoints", path_word(words, "checkpoints")},
+                               {"on_restart", words["on-restart"].as<std::string>()},
+                               {"suggestion", script::RestartAdvice(command, ".").suggestion()}};
+  std::vector<std::string> arguments{"check-script", request.dump()};
+  arguments.insert(arguments.end(), command.words().begin(), command.words().end());
+  exec_python({.python = path_word(words, "python"), .setting = "--python", .arguments = arguments});
+}
+
+}  // namespace lockstep::cli

@@ -1,0 +1,18 @@
+// `lockstep check -- train.py ARGS`: checks the options, and becomes python/lockstep/_run/check/verdict.py.
+#pragma once
+
+#include <cxxopts.hpp>
+#include <string>
+#include <vector>
+
+namespace lockstep::cli {
+
+void add_script_check_options(cxxopts::Options& options);
+
+/// Throws Fault::config if `words` have an option that applies only to a script.
+void reject_script_check_options(const cxxopts::ParseResult& words);
+
+/// `script` is what follows `--`. Throws Fault::config.
+[[noreturn]] void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script);
+
+}  // namespace lockstep::cli

@@ -1,0 +1,90 @@
+"""Keeps a rank from changing the user's files.
+
+The preloaded library of tools/check/redirect redirects all file functions of the C library. For code that makes its
+own system calls, Landlock (Linux 5.19) denies writing anywhere else.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import importlib
+import os
+import struct
+import sys
+from pathlib import Path
+from typing import Any
+
+from ..._base.library import LockstepError
+
+DIRECTORY_VARIABLE = "LOCKSTEP_CHECK_DIRECTORY"
+JOURNAL_VARIABLE = "LOCKSTEP_CHECK_JOURNAL"
+PATH_MAX = 4096
+
+# From linux/landlock.h and linux/prctl.h. The numbers of these system calls are equal on all architectures.
+CREATE_RULESET, ADD_RULE, RESTRICT_SELF = 444, 445, 446
+QUERY_VERSION = 1
+RULE_PATH_BENEATH = 1
+SET_NO_NEW_PRIVS = 38
+WRITE_ACCESS = 0b11_1111_1111_0010  # writing, removing, creating and moving
+TRUNCATE_ACCESS = 1 << 14  # from version 3 on
+
+libc = ctypes.CDLL(None, use_errno=True)
+
+
+def confine(directory: Path) -> None:
+    """Applies to the calling thread, and to the threads and processes that it starts."""
+    if not hasattr(libc, "lockstep_redirect_start") or not libc.lockstep_redirect_start():
+        raise LockstepError(
+            "the script was not started, because its output cannot be redirected",
+            "pass --python with an interpreter that honours LD_PRELOAD, and not a wrapper that starts a container",
+        )
+    _redirect_safetensors()
+    _deny_writes_outside([str(directory), "/dev", "/proc"])
+
+
+def journal_to(path: Path) -> None:
+    os.environ[JOURNAL_VARIABLE] = str(path)
+    libc.lockstep_redirect_start()
+
+
+def _redirect_safetensors() -> None:
+    """It renames its temporary file with a system call of its own."""
+    try:
+        serialize = importlib.import_module("safetensors").serialize_file
+    except (ImportError, AttributeError):
+        return
+
+    @functools.wraps(serialize)
+    def serialize_redirected(tensors: Any, filename: Any, *arguments: Any, **options: Any) -> Any:
+        real = ctypes.create_string_buffer(PATH_MAX)
+        if libc.lockstep_redirect_output(os.fsencode(filename), real) >= 0:
+            filename = os.fsdecode(real.value)
+        return serialize(tensors, filename, *arguments, **options)
+
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] == "safetensors" and vars(module).get("serialize_file") is serialize:
+            vars(module)["serialize_file"] = serialize_redirected
+
+
+def _system_call(*arguments: int | bytes) -> int:
+    return int(libc.syscall(*(each if isinstance(each, bytes) else ctypes.c_long(each) for each in arguments)))
+
+
+def _deny_writes_outside(directories: list[str]) -> None:
+    version = _system_call(CREATE_RULESET, 0, 0, QUERY_VERSION)
+    if version < 2:  # version 1 forbids every move between directories
+        return
+    access = WRITE_ACCESS | (TRUNCATE_ACCESS if version >= 3 else 0)
+    if (ruleset := _system_call(CREATE_RULESET, struct.pack("=Q", access), 8, 0)) < 0:
+        return
+    with contextlib.ExitStack() as opened:
+        opened.callback(os.close, ruleset)
+        for directory in directories:
+            descriptor = os.open(directory, os.O_PATH)
+            opened.callback(os.close, descriptor)
+            if _system_call(ADD_RULE, ruleset, RULE_PATH_BENEATH, struct.pack("=Qi", access, descriptor), 0) < 0:
+                return
+        libc.prctl(*map(ctypes.c_ulong, (SET_NO_NEW_PRIVS, 1, 0, 0, 0)))
+        _system_call(RESTRICT_SELF, ruleset, 0)

@@ -1,0 +1,80 @@
+"""The journal of one rank in one launch: its steps and its file accesses, in the order in which they happened.
+
+Each entry is a letter and a text, and ends with a zero byte. The probe writes the steps, and tools/check/redirect
+writes the paths.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ..checkpoints import LOG, NAMED_CHECKPOINT, TENSORS
+
+STEP = "S"
+EVENT = "E"  # a JSON object, which updates Journal.events
+WRITE = "W"
+READ_USERS = "R"  # a file that existed before the check
+READ_OWN = "r"  # a file that the trial has written
+REFUSED = "X"  # a file of the user that is too large to copy for a change
+
+CACHES = {".cache", "wandb", "mlruns"}
+Record = dict[str, Any]
+
+
+def is_checkpoint_file(path: Path) -> bool:
+    """From the name alone, because the file may have been renamed since."""
+    if not CACHES.isdisjoint(path.parts):
+        return False
+    if any(TENSORS.search(suffix) for suffix in path.suffixes):
+        return True
+    is_text = LOG.search(path.name) or path.suffix in (".json", ".txt")
+    return not is_text and bool(NAMED_CHECKPOINT.search(path.name))
+
+
+class Access(NamedTuple):
+    """One use of a file, after `step` steps of the launch."""
+
+    kind: str
+    path: Path
+    step: int
+
+
+def append(path: Path, kind: str, record: Record) -> None:
+    """With a single write, because the script's child processes append too."""
+    with open(path, "ab", buffering=0) as file:
+        file.write(f"{kind}{json.dumps(record)}\0".encode())
+
+
+@dataclass
+class Journal:
+    """What has been read of a journal so far."""
+
+    path: Path
+    steps: list[Record] = field(default_factory=list)
+    events: Record = field(default_factory=dict)
+    accesses: list[Access] = field(default_factory=list)
+    last_save: int = 0  # the last step after which a checkpoint file was written
+    position: int = 0
+
+    def update(self) -> Journal:
+        with open(self.path, "a+b") as file:
+            file.seek(self.position)
+            *entries, _ = file.read().split(b"\0")
+        for entry in entries:
+            self.position += len(entry) + 1
+            self._add(chr(entry[0]), os.fsdecode(entry[1:]))
+        return self
+
+    def _add(self, kind: str, text: str) -> None:
+        if kind == STEP:
+            self.steps.append(json.loads(text))
+        elif kind == EVENT:
+            self.events.update(json.loads(text))
+        else:
+            self.accesses.append(Access(kind, Path(text), len(self.steps)))
+            if kind == WRITE and is_checkpoint_file(Path(text)):
+                self.last_save = len(self.steps)

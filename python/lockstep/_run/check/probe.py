@@ -1,0 +1,170 @@
+"""Observes a script in one rank of a trial: journals its state at each step, and sends it the stop signal.
+
+The record of a step has the state before the update, the forward passes since the previous update, and the result.
+"""
+
+from __future__ import annotations
+
+import atexit
+import collections
+import functools
+import json
+import os
+import random
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.optim import Optimizer
+
+from ..._base import job
+from ..._base.nested import tensors_in
+from ..._base.swallowed import swallowed
+from ..._base.torch_private import uncompiled
+from ..saves import how_to_save
+from . import confinement, journal
+from .journal import Journal, Record
+from .state import State, buffers, combined, digest, random_state
+
+PLAN_VARIABLE = "LOCKSTEP_CHECK_PLAN"
+KEPT_PASSES = 64  # of one step
+AGREEMENT_S = 10  # the ranks normally agree on a stop within a second
+
+
+class Plan(NamedTuple):
+    """When the probe sends the stop signal. By default, it does not."""
+
+    signal_at: int = 0  # during this step
+    await_save_s: float = 0  # during the step after the first checkpoint, or after training for this long
+
+
+class Probe:
+    """Exists only under `lockstep check`."""
+
+    @staticmethod
+    def if_checked() -> Probe | None:
+        """Confines this process, so call it before anything is written."""
+        plan = os.environ.pop(PLAN_VARIABLE, None)
+        return Probe(Plan(*json.loads(plan))) if plan else None
+
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self.directory = Path(os.environ[confinement.DIRECTORY_VARIABLE])
+        confinement.confine(self.directory)
+        self.process = os.getpid()
+        self.state: State | None = None
+        self.record: Record = {}
+        self.passes: collections.deque[Record] = collections.deque(maxlen=KEPT_PASSES)
+        self.in_forward = False
+        self.restored: set[str] = set()  # what the script has loaded before its first forward pass
+        self.began = 0.0  # the first step
+        self.signalled = False
+
+    def install(self, rank: int, is_stopping: Callable[[], bool]) -> None:
+        """`is_stopping` returns whether the ranks have agreed on a stop."""
+        self.is_stopping = is_stopping
+        self.journal = Journal(self.directory / f"journal-{rank}")
+        confinement.journal_to(self.journal.path)
+        self._watch_forward_passes()
+        setters = [(torch, "set_rng_state"), (torch.random, "set_rng_state"), (random, "setstate")]
+        setters += [(torch.cuda, "set_rng_state"), (torch.cuda, "set_rng_state_all")]
+        if "numpy" in sys.modules:
+            setters.append((sys.modules["numpy"].random, "set_state"))
+        for module, name in setters:
+            self._watch_restore(module, name, module.__name__.replace("torch.random", "torch"))
+        self._watch_restore(Optimizer, "load_state_dict", "optimizer")
+        atexit.register(self._record_end)
+
+    def _event(self, **fields: object) -> None:
+        journal.append(self.journal.path, journal.EVENT, fields)
+
+    def _watch_restore(self, owner: object, name: str, part: str) -> None:
+        original = getattr(owner, name)
+
+        @functools.wraps(original)
+        def restore(*arguments: Any, **options: Any) -> Any:
+            if not self.in_forward and not self.began and os.getpid() == self.process:
+                self.restored.add(part)
+                self._event(restored=sorted(self.restored))
+            return original(*arguments, **options)
+
+        setattr(owner, name, restore)
+
+    def _watch_forward_passes(self) -> None:
+        """Global hooks do not get keyword arguments."""
+        call = nn.Module.__call__
+        record_pass = uncompiled(lambda module, inputs: self._record_pass(module, inputs))  # it sets attributes
+
+        @functools.wraps(call)
+        def record_and_call(module: nn.Module, /, *arguments: Any, **options: Any) -> Any:
+            if self.in_forward or not record_pass(module, (arguments, options)):
+                return call(module, *arguments, **options)
+            self.in_forward = True
+            try:
+                return call(module, *arguments, **options)
+            finally:
+                self.in_forward = False
+
+        setattr(nn.Module, "__call__", record_and_call)
+
+    def _record_pass(self, module: nn.Module, inputs: object) -> bool:
+        """Returns whether this is a training pass of a model, and not of a transform, a loss or an evaluation."""
+        if os.getpid() != self.process or threading.current_thread() is not threading.main_thread():
+            return False
+        if not torch.is_grad_enabled() or not any(each.requires_grad for each in module.parameters()):
+            return False
+        data = []
+        with swallowed():
+            data = [digest(each) for each in tensors_in(inputs) if each.grad_fn is None]
+        if data:  # without any, it is a later part of the model, or a recomputation
+            self.passes.append(dict(batch=combined(data), random=random_state(), buffers=buffers(module)))
+        return True
+
+    def before_step(self, completed: int) -> None:
+        if self.state is None:
+            self.state = State()
+            self.began = time.monotonic()
+            self._event(
+                distributed=dist.is_initialized() or job.current() is not None,
+                how_to_save=how_to_save(),
+                idle_scaler=any(not each.is_enabled() for each in self.state.scalers),
+            )
+        self.record = dict(self.state.snapshot(), random=random_state())
+        if not self.signalled and self._is_due(completed):
+            self._signal(completed + 1)
+
+    def _is_due(self, completed: int) -> bool:
+        if not self.plan.await_save_s:
+            return completed + 1 == self.plan.signal_at
+        return self.journal.update().last_save > 0 or time.monotonic() - self.began > self.plan.await_save_s
+
+    def _signal(self, step: int) -> None:
+        """Waits for the agreement, so that the script stops at the same step whatever its speed."""
+        self.signalled = True
+        self._event(signal_at=step)
+        deadline = time.monotonic() + AGREEMENT_S
+        os.kill(self.process, signal.SIGUSR1)
+        while not self.is_stopping() and time.monotonic() < deadline:
+            time.sleep(0.01)
+
+    def after_step(self) -> None:
+        assert self.state is not None
+        gradients, norm = self.state.gradients()
+        result = combined(sorted(self.state.weights().items()))
+        self.record.update(passes=list(self.passes), gradients=gradients, norm=norm, result=result)
+        self.record.update(random_after=random_state(), time=time.monotonic())
+        self.passes.clear()
+        if self.signalled or self.is_stopping():
+            self._event(after_last_step=self.state.snapshot())
+        journal.append(self.journal.path, journal.STEP, self.record)
+
+    def _record_end(self) -> None:
+        if self.state is not None and os.getpid() == self.process:
+            self._event(at_exit=self.state.snapshot())

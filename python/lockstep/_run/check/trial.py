@@ -1,0 +1,201 @@
+"""Launches the script under `lockstep run`, in a view of the file system whose changes go to a temporary directory.
+
+A trial is one such view. It has one launch, or two for a stop and a restart. Every trial uses the same paths.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import torch
+
+from ..._base.library import LockstepError, find_library
+from .confinement import DIRECTORY_VARIABLE
+from .journal import WRITE, Access, Journal, Record, is_checkpoint_file
+from .probe import PLAN_VARIABLE, Plan
+
+REDIRECT_LIBRARY = "liblockstep_redirect.so"
+SILENT_S = 300  # without a step, a file access or any output
+STOP_WITHIN_S = 120  # after the stop signal; a first Slurm job has as long
+COMPILER_CACHES = ("TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR")  # dlopen() is not redirected
+DEFAULTS = {
+    "OMPI_MCA_rmaps_base_oversubscribe": "1",
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
+    "OMPI_ALLOW_RUN_AS_ROOT": "1",
+    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
+    "PYTHONDONTWRITEBYTECODE": "1",
+    "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
+}
+
+
+@dataclass(frozen=True)
+class Request:
+    """The command line of `lockstep check`, from cli/check_script.cpp."""
+
+    program: str
+    python: str
+    settings: list[str]
+    ranks: int  # 0: chosen by the check
+    steps: int  # before the stop
+    checkpoints: str
+    on_restart: str
+    suggestion: str  # for --on-restart
+    command: list[str]
+
+
+@dataclass
+class Launch:
+    """What one start of the script has done."""
+
+    code: int
+    outcome: Record  # outcome.json
+    output: list[str]
+    journals: list[Journal]  # by rank
+    timeout: str  # why it was killed, if it was
+
+    @property
+    def steps(self) -> int:
+        return min(len(each.steps) for each in self.journals)
+
+    @property
+    def failed(self) -> bool:
+        return bool(self.timeout) or self.outcome.get("status") not in ("done", "stopped")
+
+    def event(self, name: str) -> object:
+        return next((each.events[name] for each in self.journals if name in each.events), None)
+
+    def accesses(self, *kinds: str) -> list[Access]:
+        return [access for each in self.journals for access in each.accesses if access.kind in kinds]
+
+    def saves(self) -> list[Access]:
+        """Checkpoint files that were written after a step."""
+        return [each for each in self.accesses(WRITE) if each.step > 0 and is_checkpoint_file(each.path)]
+
+
+class Trials:
+    """The temporary directory of the check, with the current trial in it."""
+
+    def __init__(self, request: Request, directory: Path, ranks: int) -> None:
+        self.request = request
+        self.directory = directory
+        self.ranks = ranks
+        self.trial = directory / "trial"
+        self.hidden: set[Path] = set()  # the user's files that the script does not see
+        library = (find_library() or Path("lib/none")).with_name(REDIRECT_LIBRARY)
+        if not library.exists():
+            raise LockstepError(f"'{library}' is missing", "build or install Lockstep again")
+        (directory / REDIRECT_LIBRARY).symlink_to(library)  # LD_PRELOAD cannot have blanks
+
+    def expand(self, argument: str) -> str:
+        return argument.replace("{tmp}", str(self.trial / "out"))
+
+    def layer(self, name: str, path: Path) -> Path:
+        return self.trial / name / path.relative_to("/")
+
+    def begin(self) -> None:
+        """Discards all that earlier launches have written."""
+        shutil.rmtree(self.trial, ignore_errors=True)
+        for name in "upper", "hidden", "tmp", "out":
+            (self.trial / name).mkdir(parents=True)
+        for path in self.hidden:
+            if self.hidden.isdisjoint(path.parents):
+                for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
+                    self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
+                self.layer("hidden", path).touch()
+
+    def _command(self, plan: Plan, steps: int, checkpoints: str, restarts: int) -> list[str]:
+        request = self.request
+        preloaded = [str(self.directory / REDIRECT_LIBRARY), os.environ.get("LD_PRELOAD", "")]
+        variables = {
+            "LD_PRELOAD": ":".join(filter(None, preloaded)),
+            "LOCKSTEP_ERROR_FILE": self.directory / "error.json",
+            "SLURM_RESTART_COUNT": restarts,
+            DIRECTORY_VARIABLE: self.directory,
+            PLAN_VARIABLE: json.dumps(plan),
+        }
+        options = [f"--python={request.python}", f"--run-dir={self.trial}/run"]
+        options += [f"--set={each}" for each in request.settings]
+        options += [f"--steps={steps}"] if steps else []
+        options += [f"--checkpoints={checkpoints}"] if checkpoints else []
+        options += [f"--on-restart={request.on_restart}"] if request.on_restart else []
+        launcher = ["mpirun", "-n", str(self.ranks), "--bind-to", "none"] if self.ranks > 1 else []
+        rank = ["env", *(f"{name}={value}" for name, value in variables.items()), request.program, "run"]
+        return [*launcher, *rank, *map(self.expand, [*options, "--", *request.command])]
+
+    def _environment(self) -> dict[str, str]:
+        """Without the allocation: the ranks must stay on this node, and the script must not requeue the user's job."""
+        kept = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
+        kept.pop("LOCKSTEP_STOP_FILE", None)
+        caches = {name: str(self.directory / "cache" / name) for name in COMPILER_CACHES}
+        return {**DEFAULTS, **kept, **caches, "TMPDIR": str(self.trial / "tmp"), "WANDB_MODE": "disabled"}
+
+    def launch(self, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
+        """`steps` ends the script early. `checkpoints` replaces the directory of the request."""
+        journals = [Journal(self.directory / f"journal-{rank}") for rank in range(self.ranks)]
+        results = [self.directory / "error.json", self.trial / "run/outcome.json"]
+        for stale in (*(each.path for each in journals), results[0]):
+            stale.unlink(missing_ok=True)
+        log = self.directory / "output.log"
+        with open(log, "wb") as output:
+            process = subprocess.Popen(
+                self._command(plan, steps, checkpoints or self.request.checkpoints, restarts),
+                env=self._environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            )
+        try:
+            timeout = _wait(process, journals, log)
+        finally:
+            _end(process)
+        outcome = next(filter(None, map(_read_json, results)), {})
+        lines = log.read_text(errors="replace").splitlines()
+        return Launch(process.returncode, outcome, lines, [each.update() for each in journals], timeout)
+
+
+def _read_json(path: Path) -> Record:
+    with contextlib.suppress(OSError, ValueError):
+        return dict(json.loads(path.read_text()))
+    return {}
+
+
+def _wait(process: subprocess.Popen[bytes], journals: list[Journal], log: Path) -> str:
+    """Returns the reason if it gives up."""
+    progress = -1
+    progressed = unsignalled = time.monotonic()
+    while process.poll() is None:
+        time.sleep(0.05)
+        now = time.monotonic()
+        if progress != (progress := log.stat().st_size + sum(each.update().position for each in journals)):
+            progressed = now
+        if not any("signal_at" in each.events for each in journals):
+            unsignalled = now
+        if now - unsignalled > STOP_WITHIN_S:
+            return f"the script has not ended within {STOP_WITHIN_S} s of the stop signal"
+        if now - progressed > SILENT_S:
+            return f"the script has made no progress for {SILENT_S} s"
+    return ""
+
+
+def _end(process: subprocess.Popen[bytes]) -> None:
+    """Kills the session, because the ranks have process groups of their own and may have left children."""
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if os.getsid(int(name)) == process.pid:
+                os.kill(int(name), signal.SIGKILL)
+    process.wait()
+
+
+def default_ranks() -> int:
+    """Two ranks show faults that one cannot, but they cannot share a GPU."""
+    one_gpu = torch.cuda.device_count() == 1
+    return 1 if one_gpu or shutil.which("mpirun") is None else 2

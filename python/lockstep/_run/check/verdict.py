@@ -1,0 +1,271 @@
+"""`lockstep check -- train.py ARGS`, from start to end.
+
+The script is stopped and restarted as in a Slurm job, and then runs twice without interruption. The stop comes first,
+because it shows which existing checkpoints must be hidden, and how long the uninterrupted runs must be.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import statistics
+import tempfile
+from pathlib import Path
+
+from ..._base.library import CONFIG, LockstepError
+from ..._base.messages import listing
+from ..run_directory import STOPPED
+from . import existing
+from .comparison import PARTS, SHARDED, Comparison, Difference, first_irreproducible, is_sharded, resumed_step
+from .journal import READ_OWN, is_checkpoint_file
+from .probe import Plan
+from .report import Report, shown
+from .trial import Launch, Request, Trials, default_ranks
+
+AWAIT_SAVE_S = 15.0  # of training, for a periodic checkpoint
+COMPARE_S = 2.0  # of training after the restart, within these numbers of steps:
+FEWEST_COMPARED, MOST_COMPARED = 3, 20
+MOST_ATTEMPTS = 5  # of a first start
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+REMOTE_OUTPUT = re.compile(r"(?:^| )(\S*(?:out|save|ckpt|checkpoint|root|log)[\w.-]*)[ =]((?!file:)\w+://\S+)")
+
+
+def check_script(options: str, command: list[str]) -> int:
+    """Returns the exit code."""
+    request = Request(**json.loads(options), command=command)
+    if remote := REMOTE_OUTPUT.search(" ".join(["--checkpoints", request.checkpoints, *command])):
+        hint = f"for the check, pass a local directory instead, as in {remote[1]} {{tmp}}/out"
+        raise LockstepError(f"the output to {remote[2]} cannot be redirected", hint)
+    if request.ranks > 1 and shutil.which("mpirun") is None:
+        raise LockstepError(f"--ranks {request.ranks} needs mpirun", "add it to PATH, or pass --ranks 1")
+    try:
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.default_int_handler)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+        with _temporary_directory() as directory:
+            trials = Trials(request, Path(directory).resolve(), request.ranks or default_ranks())
+            return Verdict(request, trials).run()
+    except KeyboardInterrupt:
+        return STOPPED
+
+
+def _temporary_directory() -> tempfile.TemporaryDirectory[str]:
+    parent = os.environ.get("TMPDIR") or "/tmp"
+    try:
+        return tempfile.TemporaryDirectory(prefix="lockstep-check-", dir=parent)
+    except OSError as error:
+        hint = "set TMPDIR to a writable directory with free space"
+        raise LockstepError(f"cannot create a directory in '{parent}': {error.strerror}", hint) from None
+
+
+def _last_save(launch: Launch) -> int:
+    return max((each.step for each in launch.saves()), default=0)
+
+
+class Verdict:
+    """Runs the trials, and prints one line per item."""
+
+    def __init__(self, request: Request, trials: Trials) -> None:
+        self.request = request
+        self.trials = trials
+        self.report = Report()
+        self.line = self.report.line
+        trials.hidden = existing.named_checkpoints(request)
+
+    def run(self) -> int:
+        if (stopped := self.check_stop()) is not None:
+            self.check_restart(stopped)
+        return self.report.verdict()
+
+    def first_start(self, plan: Plan) -> Launch:
+        """Repeats the launch until it is that of a new job, and long enough for the signal."""
+        trials = self.trials
+        for _ in range(MOST_ATTEMPTS):
+            trials.begin()
+            launch = trials.launch(plan)
+            if used := existing.used_checkpoints(launch, self.request) - trials.hidden:
+                trials.hidden |= used
+            elif launch.event("distributed") is False and trials.ranks > 1 and not self.request.ranks:
+                trials.ranks = 1
+            elif not launch.failed and 2 <= launch.steps < plan.signal_at + 1 and launch.outcome["status"] == "done":
+                plan = Plan(signal_at=launch.steps // 2)
+            else:
+                return launch
+        hint = "pass the directory in which the script saves with --checkpoints"
+        raise LockstepError("the script keeps finding existing checkpoints", hint)
+
+    def check_stop(self) -> Launch | None:
+        """Returns the launch whose files are now in the trial, if it has left a checkpoint."""
+        launch = self.first_start(Plan(signal_at=self.request.steps))
+        ranks = self.trials.ranks
+        self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
+        if hidden := sorted(map(shown, self.trials.hidden)):
+            self.line("files", "", f"the script does not see the existing {listing(hidden)}")
+        if not self.has_trained(launch):
+            return None
+        signalled = launch.event("signal_at")
+        if launch.outcome["status"] == "done" or self.has_ignored_signal(launch):
+            text = f"the script ignores the stop signal in step {signalled}, and trains to its end"
+            self.line("warning", "stop", text, str(launch.event("how_to_save")))
+        elif (saved := _last_save(launch)) == launch.steps:
+            files = shown(self.checkpoint_directory(launch))
+            self.line("ok", "stop", f"on a signal in step {signalled}, it saves step {saved} in '{files}' and exits")
+            return launch
+        else:
+            text = "the script does not save on the stop signal, so each stop loses the steps since its last checkpoint"
+            self.line("warning", "stop", text, str(launch.event("how_to_save")))
+            if saved > 0:
+                return launch
+        return self.await_periodic_checkpoint()
+
+    def has_ignored_signal(self, launch: Launch) -> bool:
+        """A handler that only sets a flag looks like a stop to `lockstep run`, even if the script then completes."""
+        signalled = launch.event("signal_at")
+        if not isinstance(signalled, int) or launch.steps <= signalled + 1:
+            return False
+        self.trials.begin()
+        ignored = self.trials.launch(Plan(), steps=launch.steps + 1).steps == launch.steps
+        if not ignored:
+            self.first_start(Plan(signal_at=signalled))
+        return ignored
+
+    def has_trained(self, launch: Launch) -> bool:
+        if launch.failed and launch.event("signal_at"):
+            hint = "all ranks must take part in saving sharded state, and exit afterwards" if launch.timeout else ""
+            self.report.error("stop", launch, hint)
+        elif launch.failed:
+            hint = "the check runs on this machine: pass arguments that fit it, or --ranks 1"
+            if self.trials.hidden:
+                hint = "a first start must work without these files; move a resume argument to --on-restart"
+            self.report.error("training", launch, hint)
+        elif not launch.event("signal_at"):
+            self.report.error_code = CONFIG
+            hint = "it needs at least 2 steps of a torch.optim optimizer; if it has found the output of an earlier "
+            hint += "run, pass that directory with --checkpoints"
+            self.line("FAILED", "training", f"the script has ended after {launch.steps} step(s)", hint)
+        else:
+            return True
+        self.line("skipped", "resume", "it needs a script that trains and stops")
+        return False
+
+    def await_periodic_checkpoint(self) -> Launch | None:
+        launch = self.first_start(Plan(await_save_s=AWAIT_SAVE_S))
+        if launch.failed:
+            self.report.error("training", launch)
+        elif _last_save(launch) > 0 and launch.event("signal_at"):
+            return launch
+        else:
+            text = f"the script has saved no checkpoint to resume from in {launch.steps} steps"
+            hint = "if it saves less often, pass it a shorter interval for the check, such as 10 steps"
+            self.line("FAILED", "resume", text, hint)
+        return None
+
+    def checkpoint_directory(self, launch: Launch) -> Path:
+        saves = [each.path for each in launch.saves() if each.step == _last_save(launch)]
+        kept = [each for each in saves if not each.is_relative_to(self.trials.trial / "tmp")] or saves
+        return Path(os.path.commonpath([existing.checkpoint_of(each).parent for each in kept]))
+
+    def check_restart(self, stopped: Launch) -> None:
+        times = [each["time"] for each in stopped.journals[0].steps]
+        step_s = statistics.median([later - earlier for earlier, later in zip(times, times[1:])] or [COMPARE_S])
+        compared = min(max(int(COMPARE_S / step_s), FEWEST_COMPARED), MOST_COMPARED)
+        directory = self.request.checkpoints or str(self.checkpoint_directory(stopped))
+        restart = self.trials.launch(Plan(), steps=compared, checkpoints=directory, restarts=1)
+        if (resumed := self.check_resume(stopped, restart)) is None:
+            return
+        straight = []
+        for _ in range(2):
+            self.trials.begin()
+            straight.append(self.trials.launch(Plan(), steps=resumed + compared))
+            if straight[-1].failed:
+                return self.report.error("training", straight[-1])
+        for warning in dict.fromkeys(each for each in straight[0].output if each.startswith("lockstep: warning: ")):
+            self.line("warning", "", warning.removeprefix("lockstep: warning: "))
+        self.compare(Comparison(stopped, restart, straight, resumed))
+
+    def check_resume(self, stopped: Launch, restart: Launch) -> int | None:
+        """Returns the step after which the restart continues, if it does."""
+        if restart.failed:
+            self.report.error("restart", restart, "the script must be able to load the checkpoint that it has saved")
+            savers = [each for each in stopped.journals if each.last_save > 0]
+            if savers == stopped.journals[:1] and is_sharded(stopped):
+                self.line("FAILED", "sharded state", "the ranks hold different state, but only rank 0 saves", SHARDED)
+            return None
+        if restart.steps == 0:
+            hint = "save the number of completed steps, and mark a run as finished only after its last one"
+            self.line("FAILED", "resume", "the restart ends without a step", hint)
+            return None
+        loads = any(each.step == 0 and is_checkpoint_file(each.path) for each in restart.accesses(READ_OWN))
+        resumed = resumed_step(stopped, restart)
+        if not resumed and not (loads and restart.event("restored")):
+            self.line("FAILED", "resume", "the restart begins at step 0 again", self.how_to_resume(restart))
+            return None
+        if not resumed:
+            text = "the restart loads a checkpoint, but its weights are not those of any step before the stop"
+            self.line("FAILED", "weights", text, PARTS[0][2])
+            return None
+        lost = f"; {stopped.steps - resumed} step(s) are repeated" if resumed < stopped.steps else ""
+        periodic = "periodic " if _last_save(stopped) < stopped.steps else ""
+        text = f"the restart loads the {periodic}checkpoint of step {resumed}{lost}"
+        if resumed < _last_save(stopped):
+            hint = f"load the newest checkpoint, that of step {_last_save(stopped)}"
+            self.line("warning", "resume", text, hint)
+        else:
+            self.line("ok", "resume", text)
+        return resumed
+
+    def how_to_resume(self, restart: Launch) -> str:
+        if any("no complete checkpoint" in each for each in restart.output):
+            return "--on-restart has found no complete checkpoint; pass the right directory with --checkpoints"
+        if self.request.on_restart:
+            return f"check that the script loads its weights when it is given {self.request.on_restart}"
+        if self.request.suggestion:
+            return f"add --on-restart {shlex.quote(self.request.suggestion)}"
+        return "load the newest checkpoint, or pass the script's argument as in --on-restart '--resume {checkpoint}'"
+
+    def compare(self, comparison: Comparison) -> None:
+        irreproducible = first_irreproducible(*comparison.straight)
+        if irreproducible:
+            text = f"the script is not deterministic: two uninterrupted runs differ in {irreproducible}"
+            hint = "for an exact comparison, seed all generators, and call torch.use_deterministic_algorithms(True)"
+            self.line("skipped", "repeat", text, hint)
+        else:
+            self.line("ok", "repeat", f"two uninterrupted runs are equal for {comparison.straight[0].steps} steps")
+        differences = comparison.differences() or _different_length(comparison)
+        for difference in differences:
+            self.report.difference(difference)
+        if not differences:
+            self.line("ok", "continue", _agreement(comparison, exact=not irreproducible))
+        steps = comparison.stopped.journals[0].steps
+        if steps[0]["scheduler"] and steps[0]["scheduler"] == steps[-1]["scheduler"] and not differences:
+            self.line("skipped", "scheduler", "it has not changed before the stop; stop later with --steps")
+        if comparison.stopped.event("idle_scaler"):
+            self.line("skipped", "gradient scaler", "it is disabled in this run")
+        saves = {each.step for each in comparison.straight[0].saves()}
+        stop = comparison.stopped.steps
+        if stop == comparison.stopped.event("signal_at") and stop in saves and stop - 1 not in saves:
+            self.line("skipped", "stop", f"step {stop} also has a periodic checkpoint; try --steps {stop + 1}")
+
+
+def _different_length(comparison: Comparison) -> list[Difference]:
+    one, other = (each.steps for each in comparison.straight)
+    total = comparison.resumed + comparison.restart.steps
+    if one != other or total == one:
+        return []
+    text = f"the restart {'continues to' if total > one else 'ends after'} step {total}, but an uninterrupted run "
+    text += f"{'ends after' if total > one else 'reaches'} step {one}"
+    return [Difference("step counter", text, "save and restore the number of completed steps and epochs")]
+
+
+def _agreement(comparison: Comparison, exact: bool) -> str:
+    if comparison.rounding_at:
+        return f"the state is restored; from step {comparison.rounding_at} on, all-reduces round differently"
+    if exact:
+        return f"the weights equal those of an uninterrupted run, bit for bit, up to step {comparison.last}"
+    record = comparison.restart.journals[0].steps[0]
+    parts = [topic for key, topic, _ in PARTS if record[key] and key not in ("rate", "copies")]
+    return f"the state after the restart equals that at the stop ({', '.join(parts)})"

@@ -1,0 +1,174 @@
+"""`lockstep check -- train.py`: it names each planted fault, accepts correct scripts, and changes no file."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import textwrap
+
+import fork_server
+import pytest
+import torch
+from conftest import PROGRAM, ROOT, launch
+from scripted import SCRIPTS
+
+LIBRARY = PROGRAM.parent / "lib/liblockstep_redirect.so"
+FAULTS = {
+    "optimizer": "optimizer state: it is empty before step 8",
+    "scheduler": "scheduler: before step 8, StepLR.last_epoch is 0 instead of 7",
+    "data": "next batch: step 8 gets the batch of step 1",
+    "random": "random state: that of torch is not restored at step 8",
+    "noise": "random state: that of torch is not restored at step 8, and the next batch depends on it",
+    "scaler": "gradient scaler: before step 8, scale is 4 instead of 16",
+    "sharded": "sharded state: only rank 0 gets its shard of the optimizer state back",
+    "other": "other state: step 8 gives other weights",
+}
+
+
+@pytest.fixture(scope="module")
+def preloaded_python():
+    """As `warm_python`, but a fork cannot preload a library, so this server starts with it."""
+    code = "import fork_server, sys, torch._dynamo, torch.distributed.optim\n"
+    code += "with fork_server.running('fork') as python: print(python, flush=True); sys.stdin.read()"
+    options = dict(cwd=os.path.dirname(fork_server.__file__), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    with subprocess.Popen([sys.executable, "-c", code], env={**os.environ, "LD_PRELOAD": LIBRARY}, **options) as server:
+        yield server.stdout.readline().strip()
+
+
+def contents(directory):
+    return {each: each.is_file() and (each.read_bytes(), each.stat().st_mtime_ns) for each in directory.rglob("*")}
+
+
+@pytest.fixture
+def check(tmp_path, tmp_path_factory, preloaded_python):
+    """Returns the lines by their levels. No check may change a file, or leave one behind."""
+    shutil.copy(SCRIPTS / "resumable.py", tmp_path / "train.py")
+    temporary = tmp_path_factory.mktemp("t")
+
+    def run(*arguments, status=0, python=preloaded_python):
+        before = contents(tmp_path)
+        command = [PROGRAM, "check", "--python", python, *arguments]
+        log = launch(command, tmp_path, status=status, env={"TMPDIR": str(temporary)})
+        assert contents(tmp_path) == before
+        assert not list(temporary.glob("lockstep-check-*"))
+        levels = {"log": log, "ok": [], "warning": [], "FAILED": [], "skipped": [], "files": []}
+        for level, text in re.findall(r"^(\w+) +(.*)", log, re.MULTILINE):
+            levels.setdefault(level, []).append(text)
+        return levels
+
+    return run
+
+
+def needs_scaler(case):
+    if case == "scaler" and not hasattr(torch.amp, "GradScaler"):
+        pytest.skip("this PyTorch has no gradient scaler for CPUs")
+
+
+@pytest.mark.parametrize("case", FAULTS)
+def test_planted_fault_is_named(check, case):
+    needs_scaler(case)
+    lines = check("--", "train.py", case, "--fault", status=1)
+    assert len(lines["FAILED"]) == 1 and lines["FAILED"][0].startswith(FAULTS[case]), lines["log"]
+    assert "hint: " in lines["log"] and lines["verdict"] == ["1 problem(s)"]
+
+
+@pytest.mark.parametrize("case", FAULTS)
+def test_correct_form_raises_no_alarm(check, case):
+    needs_scaler(case)
+    lines = check("--", "train.py", case)
+    assert [each.partition(":")[0] for each in lines["ok"]] == ["stop", "resume", "repeat", "continue"], lines["log"]
+    assert "bit for bit" in lines["ok"][-1] and lines["verdict"] == ["no problem found"]
+
+
+@pytest.mark.parametrize("path", ["relative", "absolute", "file", "named"])
+def test_existing_checkpoint_is_neither_changed_nor_resumed(check, scripts, tmp_path, path):
+    out = {"relative": ["--out", "out"], "absolute": ["--out", tmp_path / "out"]}.get(path, [])
+    scripts.run("--steps", "60" if path == "relative" else "31", "train.py", "optimizer", "--save-every", "30")
+    if path == "relative":  # a finished run
+        state = torch.load(tmp_path / "out/last-0.pt")
+        torch.save({**state, "step": 10**6}, tmp_path / "out/last-0.pt")
+    lines = check("--ranks=1", *["--checkpoints=out"] * (path == "named"), "--", "train.py", "optimizer", *out)
+    assert lines["files"] == ["the script does not see the existing 'out/last-0.pt'"]
+    assert "resume: the restart loads the checkpoint of step 7" in lines["ok"]
+
+
+def test_periodic_checkpoint_is_tested_if_the_signal_saves_nothing(check):
+    lines = check("--", "train.py", "optimizer", "--save-every", "12", status=1)
+    assert len(lines["warning"]) == 1 and "does not save on the stop signal" in lines["warning"][0]
+    assert "resume: the restart loads the periodic checkpoint of step 12; 1 step(s) are repeated" in lines["ok"]
+    assert "bit for bit" in lines["ok"][-1] and not lines["FAILED"]
+
+
+def test_script_that_needs_an_argument_resumes_only_with_on_restart(check):
+    script = "--ranks=1", "--", "train.py", "optimizer", "--resume", "never"
+    assert check(*script, status=1)["FAILED"] == ["resume: the restart begins at step 0 again"]
+    assert check("--on-restart", "--resume {checkpoint}", *script)["verdict"] == ["no problem found"]
+
+
+def test_script_that_is_not_deterministic_is_not_blamed_but_still_verified(check):
+    lines = check("--", "train.py", "optimizer", "--unseeded")
+    assert "the script is not deterministic" in lines["skipped"][0]
+    assert "equals that at the stop (weights, optimizer state, scheduler)" in lines["ok"][-1]
+    for case in "optimizer", "scheduler":
+        assert check("--", "train.py", case, "--unseeded", "--fault", status=1)["FAILED"] == [FAULTS[case]]
+
+
+@pytest.mark.parametrize("example", ["ddp", "fsdp2", "trainer"])
+def test_example_passes(check, example):
+    pytest.importorskip({"ddp": "torch", "fsdp2": "torch.distributed.tensor", "trainer": "transformers"}[example])
+    assert "bit for bit" in check("--", ROOT / f"examples/scripts/{example}.py")["ok"][-1]
+
+
+def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check, tmp_path, warm_python):
+    assert "invalid choice" in check("--ranks=1", "--", "train.py", "wrong", status=2)["log"]
+    assert "--out {tmp}/out" in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
+    assert "cannot be redirected" in check("--ranks=1", "--", "train.py", "data", status=2, python=warm_python)["log"]
+
+
+def test_system_call_that_bypasses_the_redirection_is_denied(check, tmp_path):
+    (tmp_path / "kept").write_text("the user's")
+    code = """
+        import ctypes, os, platform
+        libc = ctypes.CDLL(None, use_errno=True)
+        if libc.syscall(444, 0, 0, 1) < 2 or platform.machine() != "x86_64":
+            raise OSError("no Landlock")
+        if libc.syscall(87, b"kept") < 0:  # unlink
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        """
+    (tmp_path / "raw.py").write_text(textwrap.dedent(code))
+    log = check("--ranks=1", "--", "raw.py", "argument", status=2)["log"]
+    if "no Landlock" in log.splitlines()[1]:
+        pytest.skip("this kernel has no Landlock")
+    assert "Permission denied" in log and "--out {tmp}/out" in log
+
+
+CHANGES = """
+    set -e
+    echo new >a/new; echo more >>a/kept; echo other >link/replaced; rm a/removed; mv a/moved a/b/moved
+    mv c d; rm -r e; mkdir e; echo again >e/second; ln -s b a/latest; ln a/b/moved a/hard; chmod 600 a/hard
+    cp -r a/latest/ copy; (cd copy; echo up >../a/up; mv "$(mktemp XXXXXX)" made); sed -i s/old/edited/ a/b/deep
+    rmdir a 2>&1 || mkdir a 2>&1 || cat a/removed 2>&1 || true
+    "$0" -c 'if True:
+        import os, pathlib, shutil, sqlite3
+        shutil.copytree("a", "tree", symlinks=True); shutil.rmtree("f"); os.replace("a/new", "a/kept2")
+        sqlite3.connect("a/base.db").execute("create table t (x)").connection.commit()
+        print(pathlib.Path("a/latest/moved").resolve().relative_to(os.getcwd()))'
+    find . -printf '%p %y %m %l\\n' | sort; grep -rI '' . | sort
+"""
+
+
+def test_redirected_programs_see_what_they_would_see_without_it(tmp_path):
+    for root in tmp_path / "real", tmp_path / "view":
+        for name in "a/kept a/kept2 a/replaced a/removed a/moved a/b/deep c/x/y e/first f/g/h".split():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_text("old\n")
+        (root / "link").symlink_to("a")
+    for layer in "upper", "hidden":
+        (tmp_path / "work/trial" / layer).mkdir(parents=True)
+    before = contents(tmp_path / "view")
+    view = {"LD_PRELOAD": str(LIBRARY), "LOCKSTEP_CHECK_DIRECTORY": str(tmp_path / "work")}
+    command = ["sh", "-c", CHANGES, sys.executable]
+    assert launch(command, tmp_path / "view", env=view) == launch(command, tmp_path / "real")
+    assert contents(tmp_path / "view") == before
+    assert not (tmp_path / "real/c").exists()

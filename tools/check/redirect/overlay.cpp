@@ -1,0 +1,270 @@
+#include "tools/check/redirect/overlay.h"
+
+#include <fcntl.h>
+#include <sys/sendfile.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+
+namespace lockstep::check {
+namespace {
+
+constexpr int kMostLinks = 40;             // as in Linux
+constexpr off_t kLargestCopy = 1LL << 30;  // a dataset that is opened for writing could fill the disk
+
+char work[PATH_MAX], upper[PATH_MAX + 16], hidden[PATH_MAX + 16], journal[PATH_MAX];
+
+bool failure(int code) {
+  errno = code;
+  return false;
+}
+
+bool status_of(const char* path, struct stat& status) {
+  return ::syscall(SYS_newfstatat, AT_FDCWD, path, &status, AT_SYMLINK_NOFOLLOW) == 0;
+}
+
+int open_file(const char* path, int flags, mode_t mode = 0600) {
+  return static_cast<int>(::syscall(SYS_openat, AT_FDCWD, path, flags | O_CLOEXEC, mode));
+}
+
+bool read_link(const char* link, Path& target) {
+  const long size = ::syscall(SYS_readlinkat, AT_FDCWD, link, target.text, PATH_MAX);
+  if (size >= 0) target.truncate(static_cast<std::size_t>(size));
+  return size >= 0;
+}
+
+bool starts_with(const char* text, const char* start) {
+  return std::strncmp(text, start, std::strlen(start)) == 0;
+}
+
+bool is_within(const char* path, const char* directory) {
+  return starts_with(path, directory) && std::strchr("/", path[std::strlen(directory)]) != nullptr;
+}
+
+/// /dev/shm can hold a user's files, but NCCL needs its own there to be in memory.
+bool is_system_path(const char* path) {
+  if (is_within(path, "/dev/shm")) return starts_with(path, "/dev/shm/nccl");
+  return starts_with(path, "/dev/") || is_within(path, "/proc") || is_within(path, "/sys");
+}
+
+Path parent_of(const Path& path) {
+  Path parent(path.text);
+  if (const char* const slash = std::strrchr(parent.text, '/'))
+    parent.truncate(static_cast<std::size_t>(slash - parent.text));
+  return parent;
+}
+
+/// A name in the trial's directory that no other thread uses.
+Path scratch_path() {
+  static int count = 0;
+  char name[64];
+  std::snprintf(name, sizeof name, "/trial/scratch-%ld-%d", ::syscall(SYS_gettid),
+                __atomic_add_fetch(&count, 1, __ATOMIC_RELAXED));
+  return Path(work, name);
+}
+
+bool make_directories(const Path& path) {
+  const auto make = [&] { return ::syscall(SYS_mkdirat, AT_FDCWD, path.text, 0777) == 0 || errno == EEXIST; };
+  return make() || (errno == ENOENT && path.size > 0 && make_directories(parent_of(path)) && make());
+}
+
+/// python/lockstep/_run/check/journal.py explains the kinds.
+void record(const char* kind, const Path& path) {
+  const char* const suffix = std::strrchr(path.text, '.');
+  const bool is_code = suffix != nullptr && (std::strcmp(suffix, ".py") == 0 || starts_with(suffix, ".pyc"));
+  if (journal[0] == '\0' || is_code || is_system_path(path.text)) return;
+  const int file = open_file(journal, O_WRONLY | O_APPEND | O_CREAT);
+  if (file < 0) return;
+  const Path entry(kind, path.text);
+  ::syscall(SYS_write, file, entry.text, entry.size + 1);
+  ::close(file);
+}
+
+bool absolute_path(int directory, const char* name, Path& path) {
+  if (name[0] != '/' && directory == AT_FDCWD) {
+    if (::syscall(SYS_getcwd, path.text, PATH_MAX) < 0) return false;
+    path.size = std::strlen(path.text);
+  } else if (name[0] != '/') {
+    char link[32];
+    std::snprintf(link, sizeof link, "/proc/self/fd/%d", directory);
+    if (!read_link(link, path)) return failure(EBADF);
+  }
+  path = Path(path.text, name[0] == '/' ? "" : "/", name);
+  return path.size < PATH_MAX || failure(ENAMETOOLONG);
+}
+
+/// Looks up `place.path`, given the result for its parent. `has_markers`: WORK/trial/hidden has the parent.
+bool look_up(Place& place, bool& has_markers) {
+  place.direct = is_within(place.path.text, work);
+  if (place.direct) {
+    place.in_upper = place.in_lower = false;
+    if (!status_of(place.path.text, place.status)) place.status.st_mode = 0;
+    return true;
+  }
+  struct stat marker {};
+  has_markers = has_markers && status_of(Path(hidden, place.path.text).text, marker);
+  const bool visible = place.in_lower && !(has_markers && S_ISREG(marker.st_mode));
+  place.status.st_mode = 0;
+  place.in_lower = visible && status_of(place.path.text, place.status);
+  if (visible && !place.in_lower && errno != ENOENT && errno != ENOTDIR) return false;
+  place.in_upper = place.in_upper && status_of(upper_path(place.path).text, place.status);
+  return true;
+}
+
+enum class Walk { done, failed, again };
+
+/// Walks from the root. At a symbolic link or "..", it rewrites `pending` and asks for another walk.
+Walk walk(Path& pending, bool follow, Place& place) {
+  place.path.truncate(0);
+  place.direct = false;
+  place.in_upper = place.in_lower = true;
+  place.status.st_mode = S_IFDIR;
+  bool has_markers = true;
+  const char* rest = pending.text + (is_within(pending.text, upper) ? std::strlen(upper) : 0);
+  while (*(rest += std::strspn(rest, "/")) != '\0') {
+    if (!S_ISDIR(place.status.st_mode)) {
+      errno = place.status.st_mode == 0 ? ENOENT : ENOTDIR;
+      return Walk::failed;
+    }
+    const char* const name = rest;
+    const std::size_t size = std::strcspn(name, "/");
+    rest += size;
+    if (size == 1 && name[0] == '.') continue;
+    if (size == 2 && starts_with(name, "..")) {
+      pending = Path(parent_of(place.path).text, rest);
+      return Walk::again;
+    }
+    place.path.append("/", 1);
+    place.path.append(name, size);
+    if (is_system_path(place.path.text)) {
+      place.path.append(rest, std::strlen(rest));
+      place.direct = true;
+      place.in_upper = place.in_lower = false;
+      return Walk::done;
+    }
+    if (!look_up(place, has_markers)) return Walk::failed;
+    if (S_ISLNK(place.status.st_mode) && (follow || *rest != '\0')) {
+      Path target;
+      if (!read_link((place.in_upper ? upper_path(place.path) : place.path).text, target))
+        return Walk::failed;
+      const Path start = target.text[0] == '/' ? Path() : Path(parent_of(place.path).text, "/");
+      pending = Path(start.text, target.text, rest);
+      return Walk::again;
+    }
+  }
+  if (place.path.size == 0) place.path.append("/", 1);
+  return Walk::done;
+}
+
+/// Another rank may do the same at once, so the copy appears complete or not at all.
+bool copy_up(const Place& place, const Path& real) {
+  if (S_ISDIR(place.status.st_mode)) return make_directories(real);
+  if (Path target; S_ISLNK(place.status.st_mode))
+    return read_link(place.path.text, target) &&
+           ::syscall(SYS_symlinkat, target.text, AT_FDCWD, real.text) == 0;
+  if (place.status.st_size > kLargestCopy) {
+    record("X", place.path);
+    return failure(EROFS);
+  }
+  const Path copy = scratch_path();
+  const int from = open_file(place.path.text, O_RDONLY);
+  if (from < 0) return false;
+  const int to = open_file(copy.text, O_WRONLY | O_CREAT | O_EXCL, place.status.st_mode & 0777);
+  ssize_t sent = to < 0 ? -1 : 1;
+  while (sent > 0) sent = ::sendfile(to, from, nullptr, kLargestCopy);
+  const bool copied = sent == 0 && (::syscall(SYS_linkat, AT_FDCWD, copy.text, AT_FDCWD, real.text, 0) == 0 ||
+                                    errno == EEXIST);
+  const int error = errno;
+  ::close(from);
+  if (to >= 0) ::close(to);
+  ::syscall(SYS_unlinkat, AT_FDCWD, copy.text, 0);
+  return copied || failure(error);
+}
+
+/// A change that the user is not allowed to make fails in the view too.
+bool may_change(const Place& place) {
+  if (place.in_upper) return true;
+  const Path checked = place.in_lower ? place.path : Path(parent_of(place.path).text, "/");
+  return ::syscall(SYS_faccessat, AT_FDCWD, checked.text, W_OK) == 0 || errno == ENOENT || errno == ENOTDIR;
+}
+
+}  // namespace
+
+Path::Path(const char* first, const char* second, const char* third) {
+  append(first, std::strlen(first));
+  append(second, std::strlen(second));
+  append(third, std::strlen(third));
+}
+
+void Path::append(const char* more, std::size_t count) {
+  if (count > PATH_MAX - size) count = PATH_MAX - size;
+  std::memcpy(text + size, more, count);
+  truncate(size + count);
+}
+
+void start_overlay() {
+  const char* const directory = std::getenv("LOCKSTEP_CHECK_DIRECTORY");
+  const char* const file = std::getenv("LOCKSTEP_CHECK_JOURNAL");
+  if (directory == nullptr) return;
+  std::snprintf(upper, sizeof upper, "%s/trial/upper", directory);
+  std::snprintf(hidden, sizeof hidden, "%s/trial/hidden", directory);
+  std::snprintf(journal, sizeof journal, "%s", file != nullptr ? file : "");
+  std::snprintf(work, sizeof work, "%s", directory);
+}
+
+bool has_overlay() { return work[0] != '\0'; }
+
+Path upper_path(const Path& path) { return Path(upper, path.text); }
+
+bool resolve(int directory, const char* name, bool follow, Place& place) {
+  Path pending;
+  if (!absolute_path(directory, name, pending)) return false;
+  for (int walks = 0; walks < 4 * kMostLinks; ++walks)  // ".." takes one too
+    if (const Walk result = walk(pending, follow, place); result != Walk::again) return result == Walk::done;
+  return failure(ELOOP);
+}
+
+bool prepare(const Place& place, Use use, Path& real) {
+  const mode_t mode = place.status.st_mode;
+  if (use == Use::inspect || use == Use::read) {
+    if (!place.direct && !place.exists()) return failure(ENOENT);
+    if (use == Use::read && S_ISREG(mode)) record(place.direct || place.in_upper ? "r" : "R", place.path);
+    real = place.in_upper && !(place.in_lower && S_ISDIR(mode)) ? upper_path(place.path) : place.path;
+    return true;
+  }
+  if (use == Use::create && place.exists()) return failure(EEXIST);
+  if (use != Use::create) record("W", place.path);
+  if (place.direct || S_ISFIFO(mode) || S_ISCHR(mode) || S_ISSOCK(mode)) {
+    real = place.path;
+    return true;
+  }
+  real = upper_path(place.path);
+  if (place.in_upper) return true;
+  if (!may_change(place) || !make_directories(parent_of(real))) return false;
+  return !place.in_lower || (use == Use::replace && !S_ISDIR(mode)) || copy_up(place, real);
+}
+
+bool hide(const Place& place) {
+  if (!place.in_lower) return true;
+  const Path marker(hidden, place.path.text);
+  // Only directories in both layers are filtered when they are listed.
+  if (!make_directories(parent_of(upper_path(place.path))) || !make_directories(parent_of(marker)))
+    return false;
+  if (struct stat status{}; status_of(marker.text, status) && S_ISDIR(status.st_mode))  // of its entries
+    ::syscall(SYS_renameat2, AT_FDCWD, marker.text, AT_FDCWD, scratch_path().text, 0);
+  const int file = open_file(marker.text, O_WRONLY | O_CREAT);
+  return file >= 0 && ::close(file) == 0;
+}
+
+bool shows_lower_entry(const Path& directory, const char* name) {
+  const Path entry(directory.text, "/", name);
+  struct stat status {};
+  if (status_of(upper_path(entry).text, status)) return false;
+  return !status_of(Path(hidden, entry.text).text, status) || !S_ISREG(status.st_mode);
+}
+
+}  // namespace lockstep::check
