@@ -289,6 +289,12 @@ LOCKSTEP_REPLACE(int, setxattr, Name name, Name key, const void* value, size_t s
 LOCKSTEP_REPLACE(int, lsetxattr, Name name, Name key, const void* value, size_t size, int flags) {
   return call_on(SYS_lsetxattr, Use::modify, kLink, name, key, value, size, flags);
 }
+LOCKSTEP_REPLACE(int, removexattr, Name name, Name key) {
+  return call_on(SYS_removexattr, Use::modify, 0, name, key);
+}
+LOCKSTEP_REPLACE(int, lremovexattr, Name name, Name key) {
+  return call_on(SYS_lremovexattr, Use::modify, kLink, name, key);
+}
 LOCKSTEP_ALIAS(truncate64, truncate);
 
 }  // namespace lockstep::check

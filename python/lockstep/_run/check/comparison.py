@@ -210,18 +210,18 @@ class Comparison:
         expected = _record(self.straight[0], rank, step)
         previous = _record(self.straight[0], rank, step - 1).get("random_after", {})
         actual = _start(self._actual(rank, step), count)["random"]
-        return [
-            name
-            for name, state in expected.get("random_after", {}).items()
-            if previous.get(name, state) != state
-            if self._reproducible(rank, step, lambda record: _start(record, count)["random"].get(name))
-            not in (None, actual.get(name))
-        ]
+        used = [name for name, state in expected.get("random_after", {}).items() if previous.get(name, state) != state]
+
+        def differs(name: str) -> bool:
+            state = self._reproducible(rank, step, lambda record: _start(record, count)["random"].get(name))
+            return state not in (None, actual.get(name))
+
+        return list(filter(differs, used))
 
     def _draws_batches(self, rank: int, names: list[str]) -> bool:
-        """Whether one of the generators advances between each update and the next forward pass."""
-        steps = self.straight[0].journals[rank].steps
-        gaps = [(one["random_after"], _start(two, len(two["passes"]))["random"]) for one, two in zip(steps, steps[1:])]
+        """Whether one of the generators advances between the forward passes of any two consecutive steps."""
+        passes = [each["passes"] for each in self.straight[0].journals[rank].steps if each["passes"]]
+        gaps = [(one[-1]["random_after"], two[0]["random"]) for one, two in zip(passes, passes[1:])]
         return any(all(end.get(name) != start.get(name) for end, start in gaps) for name in names)
 
     def _inputs_of(self, rank: int, step: int) -> list[Difference]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import atexit
 import collections
 import functools
+import gc
 import json
 import os
 import random
@@ -81,6 +82,7 @@ class Probe:
             self._watch_restore(module, name, module.__name__.replace("torch.random", "torch"))
         self._watch_restore(Optimizer, "load_state_dict", "optimizer")
         atexit.register(self._record_end)
+        gc.freeze()  # State then searches only the objects of the script
 
     def _event(self, **fields: object) -> None:
         journal.append(self.journal.path, journal.EVENT, fields)
@@ -100,7 +102,8 @@ class Probe:
     def _watch_forward_passes(self) -> None:
         """Global hooks do not get keyword arguments."""
         call = nn.Module.__call__
-        record_pass = uncompiled(lambda module, inputs: self._record_pass(module, inputs))  # it sets attributes
+        record_pass = uncompiled(lambda module, inputs: self._record_pass(module, inputs))  # it takes no method
+        end_pass = uncompiled(lambda: self._end_pass())
 
         @functools.wraps(call)
         def record_and_call(module: nn.Module, /, *arguments: Any, **options: Any) -> Any:
@@ -111,8 +114,9 @@ class Probe:
                 return call(module, *arguments, **options)
             finally:
                 self.in_forward = False
+                end_pass()
 
-        setattr(nn.Module, "__call__", record_and_call)
+        nn.Module.__call__ = record_and_call
 
     def _record_pass(self, module: nn.Module, inputs: object) -> bool:
         """Returns whether this is a training pass of a model, and not of a transform, a loss or an evaluation."""
@@ -126,6 +130,10 @@ class Probe:
         if data:  # without any, it is a later part of the model, or a recomputation
             self.passes.append(dict(batch=combined(data), random=random_state(), buffers=buffers(module)))
         return True
+
+    def _end_pass(self) -> None:
+        if self.passes:
+            self.passes[-1]["random_after"] = random_state()
 
     def before_step(self, completed: int) -> None:
         if self.state is None:

@@ -208,9 +208,8 @@ class Verdict:
             text = "the restart loads a checkpoint, but its weights are not those of any step before the stop"
             self.line("FAILED", "weights", text, PARTS[0][2])
             return None
-        lost = f"; {stopped.steps - resumed} step(s) are repeated" if resumed < stopped.steps else ""
         periodic = "periodic " if _last_save(stopped) < stopped.steps else ""
-        text = f"the restart loads the {periodic}checkpoint of step {resumed}{lost}"
+        text = f"the restart loads the {periodic}checkpoint of step {resumed}"
         if resumed < _last_save(stopped):
             hint = f"load the newest checkpoint, that of step {_last_save(stopped)}"
             self.line("warning", "resume", text, hint)
