@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from ..script import OWN_EXIT
 from .comparison import Difference
 from .journal import REFUSED
 from .trial import Launch
@@ -13,6 +14,7 @@ WRONG = 1  # the exit code for a result that would be wrong although nothing fai
 INDENT = " " * 10
 TRACEBACK_LINES = 6
 DENIED = re.compile(r"Permission denied|Read-only file system|Invalid cross-device link")
+LAUNCHER = re.compile(r"MPI_ABORT|Primary job|mpirun |prterun |Abort\(|=+$")  # its report follows the script's output
 PASS_TMP = "if the check could not redirect this output, pass its path to the script below {tmp}, as in --out {tmp}/out"
 
 
@@ -39,9 +41,9 @@ class Report:
         """For a launch that has failed. `hint` applies unless the error suggests a better one."""
         self.error_code = self.error_code or (WRONG if launch.timeout else launch.outcome.get("exit_code", launch.code))
         summary, *details = str(launch.timeout or launch.outcome.get("reason") or "").splitlines() or [""]
-        if not details and "hint" not in launch.outcome or "the script exited" in summary:
+        if launch.timeout or not summary or OWN_EXIT in summary:
             details = [each for each in launch.output if each.strip(" -") and not each.startswith("lockstep: ")]
-            details = details[: next((i for i, each in enumerate(details) if "MPI_ABORT" in each), None)]
+            details = details[: next((i for i, each in enumerate(details) if LAUNCHER.match(each)), None)]
         text = "\n".join([summary or f"the process ended with exit code {launch.code}", *details[-TRACEBACK_LINES:]])
         if refused := launch.accesses(REFUSED):
             text = f"the script opens '{shown(refused[0].path)}' for writing, which is too large to copy\n{text}"
