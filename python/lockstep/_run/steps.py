@@ -7,6 +7,8 @@ first to step, until another one steps twice in a row without it.
 from __future__ import annotations
 
 import os
+import sys
+import traceback
 from collections.abc import Callable
 
 import torch
@@ -19,6 +21,12 @@ from .._base.torch_private import uncompiled
 def _is_capturing() -> bool:
     """The replays of a CUDA graph call no hooks, and its capture is not a step."""
     return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
+
+
+def _is_creating_state() -> bool:
+    """get_state_dict() and set_state_dict() make an optimizer create its state with a step that changes no weight."""
+    modules = (frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(sys._getframe()))
+    return "torch.distributed.checkpoint.state_dict" in modules
 
 
 class Steps:
@@ -35,7 +43,9 @@ class Steps:
         """Both get the number of completed steps."""
 
         def before_step(optimizer: Optimizer, *_: object) -> None:
-            if os.getpid() == self.process and not _is_capturing() and self._leads(optimizer) and not self.stepping:
+            if os.getpid() != self.process or _is_capturing() or _is_creating_state():
+                return
+            if self._leads(optimizer) and not self.stepping:
                 self.stepping = True
                 before(self.count, optimizer)
 
