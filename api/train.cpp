@@ -21,6 +21,7 @@
 #include "trainer/external/external_workload.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/signals.h"
+#include "trainer/run/stop_file.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
 
@@ -113,7 +114,10 @@ class TrainingCall {
 
  private:
   void train(comm::World& world, const lockstep_train_options& options) {
-    if (options.handle_signals != 0) signals_.emplace();
+    if (options.handle_signals != 0) {
+      signals_.emplace();
+      stop_file_.emplace(world.rank());
+    }
     check_train_options(options);
     Config config = training_config(options);
     job_.emplace(job_options(options, config, world.rank()));
@@ -129,7 +133,7 @@ class TrainingCall {
   trainer::JobOptions job_options(const lockstep_train_options& options, const Config& config, int rank) {
     const auto stop_reason = [this]() -> std::string {
       if (stop_) return "should_stop()";
-      return signals_ ? signals_->name() : "";
+      return signals_ ? stop_file_->or_signal(*signals_) : "";
     };
     const auto after_step = [this, options](std::int64_t steps) {
       if (!stop_ && options.should_stop != nullptr) stop_ = options.should_stop(options.self, steps) != 0;
@@ -169,6 +173,7 @@ class TrainingCall {
   int threads_ = library_threads();
   std::atomic<bool> stop_{false};
   std::optional<trainer::SignalWatch> signals_;
+  std::optional<trainer::StopFile> stop_file_;
   std::optional<trainer::TrainingJob> job_;
   trainer::Outcome outcome_;
 };

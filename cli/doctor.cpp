@@ -1,5 +1,6 @@
 // lockstep doctor [RECIPE | --for-script] [--run-dir DIR] [--scratch DIR] [--json FILE] [--time-limit S]
 #include <chrono>
+#include <csignal>
 #include <cstdio>
 #include <cstdlib>
 #include <cxxopts.hpp>
@@ -18,6 +19,7 @@
 #include "tools/doctor/report.h"
 #include "tools/doctor/time_limit.h"
 #include "trainer/builtin/config_schema.h"
+#include "trainer/run/stop_file.h"
 
 namespace lockstep::cli {
 
@@ -149,6 +151,12 @@ std::string node_name(const comm::World& world) {
   end_job(report.finish());
 }
 
+/// The ranks of a `lockstep slurm` job start with the stop signals ignored. A check has nothing to save.
+void let_stop_signals_end_the_check() {
+  if (environment_variable(trainer::kStopFileVariable) == nullptr) return;
+  for (const int number : {SIGTERM, SIGUSR1, SIGUSR2}) std::signal(number, SIG_DFL);
+}
+
 /// What only a process that has not started MPI yet can know.
 struct Beginning {
   doctor::Signals signals = doctor::own_signals();
@@ -201,6 +209,7 @@ int examine(comm::World& world, const Config& config, const cxxopts::ParseResult
 }
 
 int run_doctor(Context& context) {
+  let_stop_signals_end_the_check();
   const Beginning beginning;
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);

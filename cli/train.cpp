@@ -17,6 +17,7 @@
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/resume.h"
 #include "trainer/run/signals.h"
+#include "trainer/run/stop_file.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
 #include "trainer/setup/parts.h"
@@ -101,12 +102,13 @@ int run_train(Context& context) {
   // First of all, for a batch system may ask while the job starts; and to the end of the process, whose exit
   // code a late signal would change.
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
+  static const trainer::StopFile& stop_file = *new trainer::StopFile(context.rank());
   const auto words = parse_words(train_usage(), context);
   if (!words) return 0;
   Config config = load_config(*words, short_run(*words));
   trainer::TrainingOptions options{.run_directory = "",
                                    .resume = words->count("resume") > 0,
-                                   .asked_to_stop = [] { return signals.name(); },
+                                   .asked_to_stop = [] { return stop_file.or_signal(signals); },
                                    .save_urgently = true};
   if (options.resume && path_word(*words, "run-dir").empty())
     throw Error(Fault::config, "--resume needs a run directory", "pass it with --run-dir");

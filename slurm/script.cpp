@@ -9,18 +9,18 @@
 namespace lockstep::slurm {
 namespace {
 
-constexpr auto kSignals = R"bash(launcher=''
-trap 'warned=1; [ -z "$launcher" ] || kill -USR1 "$launcher"' USR1 USR2 # time limit is near: checkpoint and stop
-trap 'terminated=1' TERM # cancelled, preempted or timed out: Slurm signals the ranks directly
+constexpr auto kSignals = R"bash(trap 'warned=1' USR1 USR2 # the time limit is near
+trap 'terminated=1' TERM INT HUP # cancelled, preempted or timed out
 export SLURM_EXPORT_ENV=ALL PATH # the ranks inherit this script's environment, even after sbatch --export=NONE
 export SLURM_OVERLAP=1 # a job step with a dead node holds its cores and GPUs for minutes
+export SLURM_OOM_KILL_STEP=0 # if a rank runs out of memory, the others must live on to save a checkpoint
 
 )bash";
 
 constexpr auto kTemplateDefaults =
     R"bash(# Runtime of the templates slurm/*.sbatch, which set program, recipe, run, settings, doctor, warned and terminated.
 # They may also set node_counts, mpirun, mpi and srun_options.
-trap - ERR; set +eufC +o pipefail; shopt -u nullglob failglob; IFS=$' \t\n' # undo what the setup may have changed
+trap - ERR; set +eufmC +o pipefail; shopt -u nullglob failglob; IFS=$' \t\n' # undo what the setup may have changed
 cpus=${SLURM_CPUS_PER_TASK:-1}
 [ -n "${node_counts+set}" ] || node_counts=("$SLURM_JOB_NUM_NODES") # to train on, largest first; further nodes are spares
 )bash";

@@ -21,6 +21,8 @@ lockstep_library(
           doctor/process.cpp
           doctor/registry.cpp
           doctor/report.cpp
+          doctor/resources.cpp
+          doctor/slurm_settings.cpp
           doctor/speed.cpp
           doctor/step.cpp
           doctor/time_left.cpp

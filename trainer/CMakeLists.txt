@@ -97,6 +97,7 @@ lockstep_library(
           run/run_context.cpp
           run/run_facts.cpp
           run/signals.cpp
+          run/stop_file.cpp
           run/state_kinds.cpp
           run/step_engine.cpp
           run/step_observers.cpp

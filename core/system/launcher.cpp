@@ -132,6 +132,7 @@ std::optional<SlurmJob> read_slurm_job(const Variables& variable) {
   if (job.id.empty()) return std::nullopt;
   job.restarts = environment_number(variable, {"SLURM_RESTART_COUNT"}).value_or(0);
   job.end = environment_number<std::int64_t>(variable, {"SLURM_JOB_END_TIME"});
+  job.task_process = environment_number(variable, {"SLURM_TASK_PID"}).value_or(0);
   return job;
 }
 

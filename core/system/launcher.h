@@ -43,6 +43,7 @@ struct SlurmJob {
   std::string cluster = {};
   int restarts = 0;                      ///< how often the job was requeued
   std::optional<std::int64_t> end = {};  ///< time limit as a Unix time; not exported by older Slurm versions
+  std::int64_t task_process = 0;         ///< the ID of the process that Slurm started, and that it signals
 };
 /// Empty outside a job.
 [[nodiscard]] std::optional<SlurmJob> read_slurm_job(const Variables& variable = environment_variable);

@@ -30,7 +30,7 @@ requeue() {
   mapfile -t unfit < <(without "${flaky[*]}" "${unfit[@]}")
   if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit' && (
     trap '' TERM
-    scontrol requeue "$job" || exit
+    scontrol requeue "$job" || { say "Slurm did not requeue the job; to continue it, run: lockstep slurm --run-dir $(printf %q "$run") --submit" && exit 1; }
     ((${#unfit[@]} > 0)) || exit 0
     excluded=$(job_field ExcNodeList) # can be changed only while the job is pending
     scontrol update JobId="$job" ExcNodeList="${excluded:+$excluded,}$(commas "${unfit[@]}")" || true

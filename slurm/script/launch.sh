@@ -6,11 +6,42 @@
 outcome_time() { stat -c '%i %y' - 2>/dev/null <"$run/.outcome"; } # opens the file, because NFS caches attributes
 outcome() { [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^$1=//p" "$run/.outcome"; } # empty until this launch has written it
 
-# Wraps each rank and records the first non-zero exit code, which a launcher that tolerates failures does not report.
-# It hides a clean stop (75), after which Open MPI would hang. SIGPIPE from the socket of a dead peer must not kill a rank.
+# Wraps each rank; $0 is the exit file. It records the first non-zero exit code, which a launcher that tolerates failures does not report,
+# and hides a clean stop (75), after which Open MPI would hang. SIGPIPE from the socket of a dead peer must not kill a rank.
+# With proctrack/cgroup, Slurm signals only this shell. It forwards each signal and also writes it to the stop file, which rank 0 polls.
+# Until the rank has installed its handlers it ignores these signals, and so does a container runtime that would die of them.
+# A background command would ignore SIGINT and lose its standard input. That needs a descriptor which the launcher does not use (PMI_FD).
 # shellcheck disable=SC2016
-rank=(sh -c 'trap : INT HUP TERM USR1 USR2; trap "" PIPE
-  "$@" && exit; code=$?; (set -C; echo $code >"$0") 2>/dev/null; [ $code = 75 ] || exit $code')
+rank=(sh -c 'export LOCKSTEP_STOP_FILE="$0.stop"
+  forward() { kill -s $1 $!; [ -s "$0.stop" ] || echo $1 >>"$0.stop"; interrupted=1; }
+  for signal in INT HUP TERM USR1 USR2; do trap "forward $signal 2>/dev/null" $signal; done
+  trap "" PIPE
+  ! env --default-signal=INT true 2>/dev/null || set -- env --default-signal=INT,QUIT sh -c "exec \"\$@\"" sh "$@"
+  start() { trap "" TERM USR1 USR2; exec "$@"; }
+  input=0; for fd in 3 4 5 6 7 8 9; do [ -e /dev/fd/$fd ] || [ ! -e /dev/fd/0 ] || input=$fd; done
+  if [ $input = 0 ]; then start "$@" & else eval "{ start \"\$@\" <&$input $input<&- & } $input<&0"; fi
+  while interrupted=; wait $!; code=$?; [ -n "$interrupted" ] && [ $code -gt 128 ]; do :; done
+  [ $code != 0 ] || exit 0
+  (set -C; echo $code >"$0") 2>/dev/null
+  [ $code != 75 ] || exit 0
+  group=$(cat /proc/self/cgroup | sed -En "s,^([0-9]+:memory|0:):(/.*/step_),\2,p")
+  if cat "/sys/fs/cgroup$group/memory.events" "/sys/fs/cgroup/memory$group/memory.oom_control" 2>/dev/null | grep -q "^oom_kill [1-9]"; then
+    [ -z "$group" ] || echo "lockstep: the job exceeded its memory limit on $(uname -n): raise --mem, or use fewer data loader workers" >&2
+  fi
+  exit $code')
+
+# Passes a stop request on to the ranks. Only a change of the stop file counts, so it is touched until ranks that are still starting see it.
+request_stop() {
+  if [ -s "$stop_file" ]; then
+    touch -- "$stop_file"
+  elif [ -n "$terminated" ]; then
+    echo TERM >>"$stop_file" # a launcher would kill the ranks on this signal
+  elif [ -n "$warned" ]; then
+    echo USR1 >>"$stop_file"
+  fi
+  # Also as a signal, in case the file system is full or slow.
+  [ -z "$warned" ] || [ -n "${signalled:-}" ] || { signalled=1 && kill -USR1 "$launcher"; }
+} 2>/dev/null
 
 kill_tree() { # spares the helper process of srun, which then cancels the job step
   local child children=''
@@ -32,7 +63,7 @@ watch_launch() {
   local status tokens seconds=0 ending=0 rescue=0 next_probe=8
   while kill -0 "$launcher" 2>/dev/null; do
     sleep 1
-    if [ -n "$warned" ] && ((++warned % 10 == 0)); then kill -USR1 "$launcher"; fi # resend: the launcher may miss it during startup
+    request_stop
     tokens=("$run"/.rescue-*) # exists while a rank may still save a checkpoint; the listing also refreshes the NFS cache
     status=$(outcome status)
     if [ -e "$exit_file" ] || [ "${status:-running}" != running ]; then
@@ -53,9 +84,12 @@ watch_launch() {
 
 # Runs `lockstep ARGUMENT...` on the active nodes, and sets `code`.
 run_ranks() {
-  exit_file=$run/.exit-$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}-$LOCKSTEP_RELAUNCH old_outcome=$(outcome_time) lost=()
+  exit_file=$(realpath -ms -- "$run")/.exit-$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}-$LOCKSTEP_RELAUNCH
+  stop_file=$exit_file.stop old_outcome=$(outcome_time) lost=()
+  : >"$stop_file" # NFS would cache that it does not exist
   prepare_launch
-  "${launch[@]}" "${rank[@]}" "$exit_file" "${program[@]}" "$@" &
+  # setsid: `scancel --full` signals the process group of this script, and srun kills the ranks on SIGTERM.
+  setsid "${launch[@]}" "${rank[@]}" "$exit_file" "${program[@]}" "$@" &
   launcher=$!
   watch_launch
   {

@@ -23,6 +23,20 @@ if(Python3_FOUND)
   set_tests_properties(cluster.slurm cluster.slurm_cores cluster.slurm_elastic cluster.slurm_scripts cluster.slurm_study
                        PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 RUN_SERIAL TRUE)
 endif()
+# Stop requests under the settings in which sites differ.
+if(Python3_FOUND)
+  set(sites python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_sites.py $<TARGET_FILE:lockstep>)
+  add_test(NAME cluster.slurm_sites COMMAND ${slurm} -- ${sites} --scripts)
+  add_test(NAME cluster.slurm_sites_strict
+           COMMAND ${slurm} --gpus 2 --partition GraceTime=0 --set KillWait=8 --set JobRequeue=0 --set MpiDefault=pmix --set KillOnBadExit=1
+                   --set WaitTime=1 --set SelectTypeParameters=CR_Core_Memory --set DefMemPerCPU=900 -- ${sites} --groups settings,preemption)
+  add_test(NAME cluster.slurm_sites_linuxproc
+           COMMAND ${slurm} --partition PreemptMode=CANCEL --set ProctrackType=proctrack/linuxproc --set MpiDefault=pmi2 -- ${sites} --groups preemption)
+  add_test(NAME cluster.slurm_sites_cores COMMAND ${slurm} --nodes 1 --cores true --set TaskPlugin=task/cgroup,task/affinity
+                                                  -- python3 ${rows} --groups cores)
+  set_tests_properties(cluster.slurm_sites cluster.slurm_sites_cores cluster.slurm_sites_strict cluster.slurm_sites_linuxproc
+                       PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 RUN_SERIAL TRUE)
+endif()
 # A slow link, unreadable data, a full disk and a wrong interface on emulated hosts, found by `lockstep doctor`.
 add_test(NAME cluster.doctor COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/doctor_test.sh ${slow_link} $<TARGET_FILE:lockstep>)
 set_tests_properties(cluster.doctor PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 240 PROCESSORS 2)

@@ -2,11 +2,14 @@
 # slurm.sh: a real Slurm (munge, slurmctld, one slurmd a node) on this machine, for jobs as people submit them. The nodes are the hosts of
 # slow_link.sh: each has its own name, address and /dev/shm. Needs root (or the right to make namespaces), Slurm, munge and Open MPI.
 #
-#   slurm.sh [--nodes N] [--cores N] [--gpus N] [--default-timers] [--check] -- COMMAND...
+#   slurm.sh [--nodes N] [--cores N] [--gpus N] [--set KEY=VALUE]... [--partition KEY=VALUE]... [--default-timers] [--check] -- COMMAND...
 #
 #   --nodes N   how many nodes, n1 to nN (3)
 #   --cores N   cores that Slurm believes a node to have (64); `true`: those of this machine, and Slurm binds tasks to them
 #   --gpus N    GPUs that Slurm believes a node to have (0)
+#   --set KEY=VALUE         a setting of slurm.conf, such as KillWait=5. ProctrackType is proctrack/cgroup, as at most sites, if this
+#                           machine has cgroup v1, and otherwise proctrack/linuxproc. TaskPlugin=task/cgroup needs `--cores true`
+#   --partition KEY=VALUE   a setting of the partition `debug`, such as GraceTime=0
 #   --default-timers   keep Slurm's timeouts, such as 300 s until a silent node is down; otherwise they are shortened
 #   --check     only say whether this machine allows it: exit code 0 or 77, the reason on standard error
 #
@@ -20,11 +23,12 @@
 #   tests/cluster/slurm.sh -- user 'srun --mpi=pmix -N 2 hostname'
 #
 # Partition `debug` is everybody's; jobs of `urgent` preempt those of `debug`, which have 20 seconds of grace and are requeued. When
-# COMMAND ends or this script is killed, nothing is left.
+# COMMAND ends or this script is killed, no process is left.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 nodes=3 cores=64 gpus=0 short_timers=1 check=
+settings=() partition=()
 
 fail() { echo "slurm.sh: $1" >&2; exit "${2:-2}"; }
 
@@ -34,6 +38,8 @@ parse() {
       --nodes) nodes=${2:?} ;;
       --cores) cores=${2:?} ;;
       --gpus) gpus=${2:?} ;;
+      --set) settings+=("${2:?}") ;;
+      --partition) partition+=("${2:?}") ;;
       --default-timers) short_timers=; shift; continue ;;
       --check) check=1; shift; continue ;;
       --) shift; command=("$@"); return ;;
@@ -49,13 +55,48 @@ require() {
   for tool in munged slurmctld slurmd srun setpriv; do
     command -v "$tool" >/dev/null || fail "'$tool' is not installed (slurm-wlm, munge, util-linux)" 77
   done
+  [[ ${settings[*]} != */cgroup* ]] || has_cgroups || fail "the cgroup plugins need writable cgroup v1 hierarchies here" 77
   "$here/slow_link.sh" --check
 }
 
+# Slurm gets a subtree of our own cgroup as its root. Memory is never constrained. Its plugin for cgroup v2 would need systemd.
+own_cgroup() { echo "/sys/fs/cgroup/$1$(sed -n "s/^[0-9]*:$1://p" /proc/self/cgroup)"; }
+has_cgroups() { [ -w "$(own_cgroup freezer)/tasks" ] && [ -w "$(own_cgroup cpuset)/tasks" ]; }
+
+make_cgroups() {
+  local controller group
+  mkdir "$SLURM_LAB/cgroup"
+  for controller in freezer cpuset; do
+    group=$(own_cgroup $controller)/slurm-${SLURM_LAB##*.}
+    mkdir "$group"
+    ln -s "$group" "$SLURM_LAB/cgroup/$controller"
+  done
+  cat "$group/../cpuset.cpus" >"$group/cpuset.cpus"
+  cat "$group/../cpuset.mems" >"$group/cpuset.mems"
+  printf '%s\n' CgroupPlugin=cgroup/v1 "CgroupMountpoint=$SLURM_LAB/cgroup" ConstrainCores=yes >"$SLURM_LAB/cgroup.conf"
+}
+
+remove_cgroups() {
+  local link group
+  for link in "$SLURM_LAB"/cgroup/*; do
+    group=$(readlink "$link") || continue
+    for _ in {1..25}; do
+      find "$group" -name freezer.state -exec sh -c 'echo THAWED >"$0"' {} ';' || true
+      find "$group" -name cgroup.procs -exec cat {} + | grep -vx 0 | xargs -r kill -KILL || true
+      ! find "$group" -depth -type d -delete || break
+      sleep 0.2
+    done
+  done 2>/dev/null
+}
+
+# Of several KEY=VALUE lines with the same key, prints the last. Nodes and partitions are not such lines.
+last_values() { tac | awk -F= '/^(NodeName|PartitionName)=/ || !seen[tolower($1)]++' | tac; }
+
 # cred_expire: a requeued job waits until its credential has expired.
 write_settings() {
-  local binding=none i
-  [ "$cores" != true ] || { cores=$(nproc) binding=affinity; }
+  local binding=none tracking=linuxproc i
+  ! has_cgroups || tracking=cgroup
+  [ "$cores" != true ] || { cores=$(env -u OMP_NUM_THREADS nproc) binding=affinity; }
   cat <<CONF
 ClusterName=test
 SlurmctldHost=login(10.77.0.254)
@@ -72,7 +113,7 @@ SlurmdPidFile=$SLURM_LAB/slurmd.%n.pid
 SlurmctldLogFile=$SLURM_LAB/log/slurmctld
 SlurmdLogFile=$SLURM_LAB/log/slurmd.%n
 SlurmdParameters=config_overrides
-ProctrackType=proctrack/linuxproc
+ProctrackType=proctrack/$tracking
 TaskPlugin=task/$binding
 MailProg=/bin/true
 MpiDefault=none
@@ -92,10 +133,12 @@ CONF
     done >"$SLURM_LAB/gres.conf"
   fi
   for ((i = 1; i <= nodes; i++)); do
-    echo "NodeName=n$i NodeAddr=10.77.0.$i CPUs=$cores CoresPerSocket=$cores ThreadsPerCore=1 Weight=$i"
+    echo "NodeName=n$i NodeAddr=10.77.0.$i CPUs=$cores CoresPerSocket=$cores ThreadsPerCore=1 RealMemory=64000 Weight=$i"
   done
-  echo "PartitionName=debug Nodes=ALL Default=YES MaxTime=60 DefaultTime=5 PriorityTier=1 GraceTime=20"
+  echo "PartitionName=debug $(printf '%s\n' Nodes=ALL Default=YES MaxTime=60 DefaultTime=5 PriorityTier=1 GraceTime=20 "${partition[@]}" |
+    last_values | xargs)"
   echo "PartitionName=urgent Nodes=ALL MaxTime=60 DefaultTime=5 PriorityTier=10"
+  printf '%s\n' "${settings[@]}"
 }
 
 # What COMMAND finds in its PATH; `on NODE COMMAND` comes from slow_link.sh.
@@ -162,7 +205,8 @@ start_slurm() {
   for ((i = 1; i <= nodes; i++)); do mkdir -p "$SLURM_LAB/spool.n$i" "$SLURM_LAB/tmp.n$i"; chmod 1777 "$SLURM_LAB/tmp.n$i"; done
   chmod 755 "$SLURM_LAB"
   chown 65534:65534 "$SLURM_LAB/home"
-  write_settings >"$SLURM_CONF"
+  write_settings | last_values >"$SLURM_CONF"
+  ! has_cgroups || make_cgroups
   write_tools
   (umask 077; head -c 1024 /dev/urandom >"$SLURM_LAB/munge.key")
   munged -F --key-file="$SLURM_LAB/munge.key" --socket="$SLURM_LAB/munge.sock" --pid-file="$SLURM_LAB/munged.pid" \
@@ -177,7 +221,7 @@ inside() {
   SLURM_LAB=$(mktemp -d)
   export SLURM_LAB
   # What still runs may write there meanwhile; it ends with the process namespace.
-  trap 'for _ in 1 2 3 4 5; do ! rm -rf "$SLURM_LAB" 2>/dev/null || break; sleep 0.2; done' EXIT
+  trap 'remove_cgroups; for _ in 1 2 3 4 5; do ! rm -rf "$SLURM_LAB" 2>/dev/null || break; sleep 0.2; done' EXIT
   start_slurm
   export PATH=$SLURM_LAB/bin:$PATH
   local code=0

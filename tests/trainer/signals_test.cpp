@@ -6,8 +6,13 @@
 
 #include <chrono>
 #include <csignal>
+#include <cstdlib>
+#include <fstream>
 #include <thread>
 #include <utility>
+
+#include "tests/support/scratch_directory.h"
+#include "trainer/run/stop_file.h"
 
 namespace lockstep::trainer::signals_test {
 namespace {
@@ -22,6 +27,24 @@ TEST(SignalWatch, tells_the_signal_by_its_name) {
     std::raise(number);
     EXPECT_EQ(watch.name(), name);
   }
+}
+
+TEST(StopFile, only_a_change_is_a_request_and_only_rank_0_reads_it) {
+  const ScratchDirectory scratch;
+  const std::string path = scratch.path() + "/stop";
+  std::ofstream(path) << "TERM\n";
+  ::setenv(kStopFileVariable, path.c_str(), 1);
+  const SignalWatch signals;
+  const StopFile first(0), second(1);
+  ::unsetenv(kStopFileVariable);
+  std::this_thread::sleep_for(std::chrono::milliseconds(700));
+  EXPECT_EQ(first.or_signal(signals), "");
+  std::ofstream(path, std::ios::app) << "USR1\n";
+  for (int i = 0; i < 1000 && first.or_signal(signals).empty(); ++i)
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  EXPECT_EQ(first.or_signal(signals), "SIGTERM");
+  std::this_thread::sleep_for(std::chrono::milliseconds(100));
+  EXPECT_EQ(second.or_signal(signals), "");
 }
 
 TEST(SignalWatch, every_pair_of_signals_is_borne_and_the_first_is_named) {

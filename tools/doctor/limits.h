@@ -33,6 +33,8 @@ inline constexpr double kStepErrorF32 = 1e-3;
 inline constexpr double kStepErrorMixed = 0.05;
 
 // Space.
+/// Host memory for a rank that loads PyTorch or CUDA. Many sites grant less per core by default.
+inline constexpr std::int64_t kMemoryPerRank = std::int64_t{2} << 30;
 /// Per rank: Open MPI's segments in /dev/shm, 4 MiB each, plus shared gradient buffers.
 inline constexpr std::int64_t kSharedMemoryPerRank = 16 << 20;
 /// A few checkpoints of a model of 50 million parameters.
@@ -45,5 +47,8 @@ inline constexpr double kStart_s = 60;
 inline constexpr double kSaves = 10;
 /// Assumed save time if none was measured yet.
 inline constexpr double kUnknownSave_s = 10;
+/// Required KillWait: a periodic save may be in progress, and the request has to reach the end of a step.
+inline constexpr double kStopSaves = 2;
+inline constexpr double kStopDelay_s = 5;
 
 }  // namespace lockstep::doctor

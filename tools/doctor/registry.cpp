@@ -6,6 +6,8 @@
 #include "tools/doctor/interfaces.h"
 #include "tools/doctor/links.h"
 #include "tools/doctor/process.h"
+#include "tools/doctor/resources.h"
+#include "tools/doctor/slurm_settings.h"
 #include "tools/doctor/speed.h"
 #include "tools/doctor/step.h"
 #include "tools/doctor/time_left.h"
@@ -18,6 +20,8 @@ std::span<const Check> checks() {
       {"cores", check_cores},
       {"signals", check_signals},
       {"time left", check_time},
+      {"slurm", check_slurm},
+      {"memory", check_memory},
       {"gpus", check_gpus},
       {"recipe", check_recipe},
       {"data", check_data},
@@ -26,6 +30,7 @@ std::span<const Check> checks() {
       {"/dev/shm", check_shared_memory},
       {"run folder", check_run_directory},
       {"scratch", check_scratch},
+      {"home", check_home},
       {"speed", check_speed},
       {"loader", check_loader},
       {"step", check_step},             // after the timed checks, because it keeps running if it is late

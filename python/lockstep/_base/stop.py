@@ -2,17 +2,51 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
+import time
 from collections.abc import Callable
 
 from .job import current
 from .library import LockstepError
 
 SIGNALS = (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+STOP_FILE_VARIABLE = "LOCKSTEP_STOP_FILE"
+POLL_EVERY_S = 0.5
+
+
+class StopFile:
+    """A stop request that needs no signal. trainer/run/stop_file.h describes it; only rank 0 reads the file."""
+
+    def __init__(self, rank: int) -> None:
+        self.path = os.environ.get(STOP_FILE_VARIABLE, "") if rank == 0 else ""
+        self.path = self.path and os.path.abspath(self.path)
+        self.at_start = self._read()
+        self.next_poll = 0.0
+        self.requested = 0
+
+    def _read(self) -> tuple[int, bytes] | None:
+        """The modification time and the first line. Opening the file revalidates the cache of NFS."""
+        try:
+            with open(self.path, "rb") as file:
+                return os.fstat(file.fileno()).st_mtime_ns, file.readline(16).strip()
+        except OSError:
+            return None
+
+    def poll(self) -> int:
+        """The signal that the request stands for, or 0."""
+        if self.path and not self.requested and time.monotonic() >= self.next_poll:
+            self.next_poll = time.monotonic() + POLL_EVERY_S
+            now = self._read()
+            if now is not None and now != self.at_start:
+                self.requested = {b"TERM": signal.SIGTERM, b"USR2": signal.SIGUSR2}.get(now[1], signal.SIGUSR1)
+        return self.requested
+
 
 supervisor: Callable[[], bool] | None = None  # under `lockstep run`
 _received: list[int] | None = None
+_stop_file: StopFile | None = None
 
 
 def _listen() -> list[int]:
@@ -30,27 +64,34 @@ def _listen() -> list[int]:
     return received
 
 
+def _is_requested(rank: int) -> bool:
+    """Whether this rank has a request. The first call starts listening."""
+    global _received, _stop_file
+    if _received is None or _stop_file is None:
+        _received = _listen()
+        _stop_file = StopFile(rank)
+    return bool(_received) or (rank == 0 and _stop_file.poll() > 0)
+
+
 def should_stop() -> bool:
     """Collective. Whether any rank has received SIGTERM, SIGUSR1 or SIGUSR2; the same on all ranks.
 
-    Without `lockstep run`, it handles these signals from its first call on, and communicates through lockstep.init()
-    or torch.distributed.
+    A change of the file $LOCKSTEP_STOP_FILE counts as such a signal. Without `lockstep run`, it watches for both from
+    its first call on, and communicates through lockstep.init() or torch.distributed.
     """
-    global _received
     if supervisor is not None:
         return supervisor()
     job = current()
     if job is not None and not job.context:
         raise LockstepError("should_stop() is only for your own training loop", "`lockstep train` stops by itself")
-    if _received is None:
-        _received = _listen()
     if job is not None:
-        return any(job.gather_integers(bool(_received), "should_stop()"))
+        return any(job.gather_integers(_is_requested(job.place.rank), "should_stop()"))
     if (torch := sys.modules.get("torch")) is None or not torch.distributed.is_initialized():
-        return bool(_received)
+        return _is_requested(0)
     from .torch_private import group_device_types
 
+    requested = _is_requested(torch.distributed.get_rank())
     devices = group_device_types(torch.distributed.group.WORLD)
-    flag = torch.tensor(len(_received), device="cpu" if "cpu" in devices else devices[0])
+    flag = torch.tensor(int(requested), device="cpu" if "cpu" in devices else devices[0])
     torch.distributed.all_reduce(flag)
     return bool(flag)

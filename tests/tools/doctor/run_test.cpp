@@ -30,7 +30,7 @@ TEST_F(Doctor, a_healthy_machine_gives_no_alarm) {
     EXPECT_EQ(alarms(file("found.json")), Names{}) << ran.output;
     const Json found = json_of(file("found.json"));
     EXPECT_EQ(ran.code, found["exit_code"]) << ran.output;
-    EXPECT_EQ(found["checks"].size(), 16U);
+    EXPECT_EQ(found["checks"].size(), 19U);
     for (const Json& check : found["checks"]) EXPECT_PRED2(holds, ran.output, std::string(check["value"]));
   }
 }
@@ -53,6 +53,14 @@ TEST_F(Doctor, a_blocked_warning_signal_is_a_note) {
   const auto ran = shell("env --block-signal=USR1 $L doctor");
   EXPECT_NE(ran.output.find("note  signals"), std::string::npos) << ran.output;
   EXPECT_NE(ran.output.find("SIGUSR1 blocked"), std::string::npos) << ran.output;
+}
+
+TEST_F(Doctor, a_home_that_cannot_be_written_is_a_note) {
+  EXPECT_PRED2(holds, shell("HOME= XDG_CACHE_HOME= $L doctor").output, "note  home");
+  EXPECT_PRED2(
+      holds,
+      shell("HOME= XDG_STATE_HOME=" + file("a") + " XDG_CACHE_HOME=" + file("b") + " $L doctor").output,
+      "ok    home");
 }
 
 TEST_F(Doctor, data_that_cannot_be_read_is_bad) {

@@ -1,0 +1,156 @@
+#!/usr/bin/env python3
+"""slurm_sites.py LOCKSTEP: every way of stopping a job costs no step, whatever the site's settings.
+
+The jobs save only when they are stopped. CMakeLists.txt runs this with several settings of slurm.sh:
+
+    tests/cluster/slurm.sh --partition GraceTime=0 -- python3 tests/cluster/slurm_sites.py build/release/lockstep
+"""
+
+import argparse
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from slurm_rows import HOME, LAB, MINE, PATIENCE_S, Job, Row, judge, prepare, submit, until, user
+
+SLOW = "--set debug.step_ms=500 --set checkpoint.every_minutes=10"
+# It neither replaces itself with the command nor passes signals on.
+APPTAINER = """#!/bin/bash
+shift 5
+"$@"
+exit $?
+"""
+SCRIPT = """import signal, sys, time
+from pathlib import Path
+import torch, torch.distributed as dist
+
+dist.init_process_group("gloo")
+weight = torch.zeros(1, requires_grad=True)
+optimizer = torch.optim.SGD([weight], lr=1)
+stops = []
+signal.signal(signal.SIGTERM, lambda *_: stops.append(1))
+step = 0
+while not stops:
+    dist.barrier()
+    time.sleep(0.5)
+    optimizer.step()
+    step += 1
+    Path(sys.argv[1], "done.log").write_text(str(step))
+Path(sys.argv[1], f"saved-{dist.get_rank()}.pt").write_text(str(step))
+"""
+
+Event = Callable[[Job], object]
+Check = Callable[[Event, str], str]
+
+
+def scancel(options: str) -> Event:
+    return lambda job: user(f"scancel {options} {job.number}", root=True)
+
+
+def preemption(jobs: int) -> Event:
+    together = threading.Barrier(jobs)
+
+    def event(job: Job) -> None:
+        if together.wait(2 * PATIENCE_S) == 0:
+            user("sbatch --partition urgent --nodes 3 --exclusive --output /dev/null --wrap 'sleep 1'")
+
+    return event
+
+
+def stop(job: Job, event: Event) -> float:
+    """Returns how long the ranks took. Waiting for the end of the grace time would take 20 s."""
+    event(job)
+    begun = time.monotonic()
+    until("a clean stop", lambda: "exited with code 75" in job.log(), 18)
+    return time.monotonic() - begun
+
+
+def trains(event: Event, launcher: str, options: str = "", requeued: bool = True) -> str:
+    job = submit(launcher, f"{SLOW} {options}")
+    job.at_work()
+    took = stop(job, event)
+    done = job.steps()
+    assert job.saved() == done, f"step {done} was done, step {job.saved()} is saved"
+    return f"saved step {done} after {took:.0f} s" + ("; " + job.goes_on(done) if requeued else "")
+
+
+def runs_script(lockstep: Path, event: Event, launcher: str, options: str = "") -> str:
+    """The job is root's, whose Python may be private."""
+    out = HOME / f"script-{threading.get_ident()}-{time.monotonic_ns()}"
+    out.mkdir()
+    options += f" --nodes 2 --launcher {launcher} -J q --checkpoints {out} --submit --parsable"
+    job = Job(user(f"{lockstep} slurm {options} -- script.py {out}", root=True).strip())
+    MINE.jobs.append(job)
+    until("the first steps", (out / "done.log").exists, 2 * PATIENCE_S)
+    took = stop(job, event)
+    done, *saved = (path.read_text() for path in sorted(out.iterdir()))
+    assert saved == [done] * 2, f"step {done} was done, the ranks saved {saved}"
+    until("the requeue", lambda: job.show("Restarts") == "1")
+    return f"saved step {done} after {took:.0f} s"
+
+
+def not_requeued(launcher: str) -> str:
+    said = trains(scancel("--signal=USR1"), launcher, "--no-requeue --doctor", requeued=False)
+    job = MINE.jobs[-1]
+    until("the end", lambda: job.show("ExitCode") == "75:0")
+    assert "the job has Requeue=0" in job.log(), "lockstep doctor did not report it"
+    assert f"lockstep slurm --run-dir runs/q-{job.number} --submit" in job.log(), "the log has no remedy"
+    return said
+
+
+def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
+    script = partial(runs_script, lockstep)
+    container = f"--apptainer {HOME}/q.yaml --setup 'PATH={HOME}/bin:$PATH'"
+    read_only = f"--set allreduce.name=auto --set allreduce.auto.cache=true --setup 'export HOME={LAB}/log'"
+    usr1 = scancel("--signal=USR1")
+    preempt = preemption(5 if with_scripts else 3)
+    found = [
+        Row("signals", f"scancel {options}", partial(trains, scancel(options)))
+        for options in ("--signal=USR1", "--signal=TERM", "--signal=INT", "--full --signal=TERM", "--batch --signal=TERM")
+    ]
+    found += [
+        Row("signals", "scancel", partial(trains, scancel(""), requeued=False)),
+        Row("signals", "one node: mpirun starts no job step", partial(trains, usr1, options="--nodes 1"), ("mpirun",)),
+        Row("signals", "a container that swallows signals", partial(trains, usr1, options=container)),
+        Row("settings", "--export=NONE", partial(trains, usr1, options="--export=NONE")),
+        Row("settings", "a read-only home", partial(trains, usr1, options=read_only), ("srun",)),
+        Row("settings", "a job that must not be requeued", not_requeued, ("srun",)),
+        Row("preemption", "preemption", partial(trains, preempt)),
+        Row("preemption", "preemption in that container", partial(trains, preempt, options=container), ("srun",)),
+    ]
+    if with_scripts:
+        found.append(Row("preemption", "script with a SIGTERM handler: preemption", partial(script, preempt)))
+        found.append(Row("signals", "script with a SIGTERM handler: scancel --signal=USR1", partial(script, usr1)))
+    return found
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("lockstep", type=Path)
+    parser.add_argument("--groups", default="signals,settings,preemption")
+    parser.add_argument("--only", default="", help="rows whose name has this text; not for preemption")
+    parser.add_argument("--scripts", action="store_true", help="also PyTorch scripts")
+    arguments = parser.parse_args()
+    prepare(str(arguments.lockstep))
+    (HOME / "script.py").write_text(SCRIPT)
+    (HOME / "bin").mkdir()
+    (HOME / "bin/lockstep").symlink_to("../lockstep")
+    (HOME / "bin/apptainer").write_text(APPTAINER)
+    (HOME / "bin/apptainer").chmod(0o755)
+    every = rows(arguments.lockstep.resolve(), arguments.scripts)
+    right = []
+    for group in arguments.groups.split(","):
+        until("the end of all jobs", lambda: not user("squeue --noheader"))
+        chosen = [row for row in every if row.group == group and arguments.only in row.expected]
+        with ThreadPoolExecutor(5) as pool:
+            right += pool.map(lambda pair: judge(*pair), [(row, each) for row in chosen for each in row.launchers])
+    print(f"{sum(right)} of {len(right)} are right")
+    return 0 if right and all(right) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
