@@ -78,6 +78,9 @@ int run_check(Context& context) {
     detach_from_launcher();
     check_script(*words, {separator + 1, all.end()});
   }
+  if (words->count("config") > 0 && is_training_script((*words)["config"].as<std::string>()))
+    throw Error(Fault::config, "'" + (*words)["config"].as<std::string>() + "' is a script, not a recipe",
+                "put the script and its arguments after `--`");
   reject_script_check_options(*words);
   const Config config = load_config(*words);
   if (words->count("trial") > 0) {

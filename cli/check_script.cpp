@@ -1,9 +1,11 @@
 #include "cli/check_script.h"
 
+#include <fstream>
 #include <nlohmann/json.hpp>
 
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "core/system/input_file.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
 #include "tools/script/script_command.h"
@@ -27,6 +29,20 @@ void reject_script_check_options(const cxxopts::ParseResult& words) {
     if (words.count(option) > 0)
       throw Error(Fault::config, "--" + option + " applies only to a script",
                   "put the script and its arguments after `--`");
+}
+
+bool is_training_script(const std::string& file) {
+  if (!file.ends_with(".py")) return false;
+  std::ifstream lines = open_if_regular(file);
+  bool trains = false;
+  for (std::string line; read_line(lines, line);) {
+    const auto has = [&](const char* text) { return line.find(text) != std::string::npos; };
+    const bool imports =
+        line.starts_with("from ") && line.find("model", line.find(" import ")) != std::string::npos;
+    if (line.starts_with("def model(") || imports) return false;
+    trains = trains || has("init_process_group(") || has(".backward(") || has(".fit(") || has("Trainer(");
+  }
+  return trains;
 }
 
 void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script) {

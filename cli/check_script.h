@@ -12,6 +12,9 @@ void add_script_check_options(cxxopts::Options& options);
 /// Throws Fault::config if `words` have an option that applies only to a script.
 void reject_script_check_options(const cxxopts::ParseResult& words);
 
+/// Whether `file` has a training loop and no function model(). Importing it as a recipe would run it.
+[[nodiscard]] bool is_training_script(const std::string& file);
+
 /// `script` is what follows `--`. Throws Fault::config.
 [[noreturn]] void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script);
 

@@ -120,7 +120,55 @@ def test_example_passes(check, example):
     assert "bit for bit" in check("--", ROOT / f"examples/scripts/{example}.py")["ok"][-1]
 
 
+HANDLER = """
+    import os, signal, sys, torch
+    stop, every, total = [], int(sys.argv[1]), int(sys.argv[2])
+    signal.signal(signal.SIGTERM, lambda *_: stop.append(True))
+    torch.manual_seed(0)
+    model = torch.nn.Linear(4, 4)
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    step = 0
+    if os.path.exists("model.pt"):
+        weights, step = torch.load("model.pt")
+        model.load_state_dict(weights)
+    while step < total and not (stop and step % every == 0):
+        optimizer.zero_grad()
+        model(torch.full((4,), step / 100)).square().sum().backward()
+        optimizer.step()
+        step += 1
+    torch.save((model.state_dict(), step), "model.pt")
+    """
+
+
+@pytest.mark.parametrize(
+    ("every", "total", "status", "expected"),
+    [
+        (1, 30, 0, "it saves step 7 in '.'"),
+        (10, 30, 0, "it saves step 10 in '.'"),
+        (1, 6, 0, "it saves step 3 in '.'"),
+        (1, 7, 1, "stop it earlier with --steps 3"),
+        (99, 30, 1, "ignores the stop signal"),
+    ],
+)
+def test_script_that_has_a_handler_and_one_process(check, tmp_path, every, total, status, expected):
+    (tmp_path / "handler.py").write_text(textwrap.dedent(HANDLER))
+    log = check("--", "handler.py", every, total, status=status)["log"]
+    assert "on 1 rank\n" in log and expected in log
+
+
+def test_script_that_saves_only_the_dtensors_of_rank_0_is_told_so(check, tmp_path):
+    pytest.importorskip("torch.distributed.tensor")
+    code = (ROOT / "examples/scripts/fsdp2.py").read_text()
+    shards = "[each.to_local() for each in model.parameters()]"
+    code = code.replace("save(state_of(model, optimizer), checkpoint_id=args.out / f\"step-{step}\")", "pass")
+    code = code.replace('print(f"step {step}: loss {loss.item():.5f}")', f"torch.save({shards}, 'last.pt')")
+    load = f"[a.data.copy_(b) for a, b in zip({shards}, torch.load('last.pt'))] if os.path.exists('last.pt') else []"
+    (tmp_path / "fsdp.py").write_text(code.replace("resume(args.out, model, optimizer)", f"7 * bool({load})"))
+    assert check("--", "fsdp.py", status=1)["FAILED"][0].startswith("sharded state: only rank 0 gets its shard")
+
+
 def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check, tmp_path, warm_python):
+    assert "is a script, not a recipe" in check("train.py", status=2)["log"]
     assert "invalid choice" in check("--ranks=1", "--", "train.py", "wrong", status=2)["log"]
     assert "--out {tmp}/out" in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
     assert "cannot be redirected" in check("--ranks=1", "--", "train.py", "data", status=2, python=warm_python)["log"]

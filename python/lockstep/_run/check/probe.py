@@ -102,8 +102,8 @@ class Probe:
     def _watch_forward_passes(self) -> None:
         """Global hooks do not get keyword arguments."""
         call = nn.Module.__call__
-        record_pass = uncompiled(lambda module, inputs: self._record_pass(module, inputs))  # it takes no method
-        end_pass = uncompiled(lambda: self._end_pass())
+        record_pass = uncompiled(functools.partial(self._record_pass))  # it sets attributes, which a method refuses
+        end_pass = uncompiled(functools.partial(self._end_pass))
 
         @functools.wraps(call)
         def record_and_call(module: nn.Module, /, *arguments: Any, **options: Any) -> Any:
@@ -116,7 +116,7 @@ class Probe:
                 self.in_forward = False
                 end_pass()
 
-        nn.Module.__call__ = record_and_call
+        nn.Module.__call__ = record_and_call  # type: ignore[method-assign]
 
     def _record_pass(self, module: nn.Module, inputs: object) -> bool:
         """Returns whether this is a training pass of a model, and not of a transform, a loss or an evaluation."""

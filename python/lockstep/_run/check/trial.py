@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -110,6 +111,15 @@ class Trials:
                 for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
                     self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
                 self.layer("hidden", path).touch()
+
+    @contextlib.contextmanager
+    def aside(self) -> Iterator[None]:
+        """Begins another trial, and then returns to the current one."""
+        kept = self.trial.rename(self.directory / "kept")
+        self.begin()
+        yield
+        shutil.rmtree(self.trial)
+        kept.rename(self.trial)
 
     def _command(self, plan: Plan, steps: int, checkpoints: str, restarts: int) -> list[str]:
         request = self.request

@@ -77,7 +77,12 @@ class Verdict:
         trials.hidden = existing.named_checkpoints(request)
 
     def run(self) -> int:
-        if (stopped := self.check_stop()) is not None:
+        launch = self.first_start(Plan(signal_at=self.request.steps))
+        ranks = self.trials.ranks
+        self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
+        if hidden := sorted(map(shown, self.trials.hidden)):
+            self.line("files", "", f"the script does not see the existing {listing(hidden)}")
+        if self.has_trained(launch) and (stopped := self.check_stop(launch)) is not None:
             self.check_restart(stopped)
         return self.report.verdict()
 
@@ -98,15 +103,8 @@ class Verdict:
         hint = "pass the directory in which the script saves with --checkpoints"
         raise LockstepError("the script keeps finding existing checkpoints", hint)
 
-    def check_stop(self) -> Launch | None:
+    def check_stop(self, launch: Launch) -> Launch | None:
         """Returns the launch whose files are now in the trial, if it has left a checkpoint."""
-        launch = self.first_start(Plan(signal_at=self.request.steps))
-        ranks = self.trials.ranks
-        self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
-        if hidden := sorted(map(shown, self.trials.hidden)):
-            self.line("files", "", f"the script does not see the existing {listing(hidden)}")
-        if not self.has_trained(launch):
-            return None
         signalled = launch.event("signal_at")
         if launch.outcome["status"] == "done" or self.has_ignored_signal(launch):
             text = f"the script ignores the stop signal in step {signalled}, and trains to its end"
@@ -127,11 +125,12 @@ class Verdict:
         signalled = launch.event("signal_at")
         if not isinstance(signalled, int) or launch.steps <= signalled + 1:
             return False
-        self.trials.begin()
-        ignored = self.trials.launch(Plan(), steps=launch.steps + 1).steps == launch.steps
-        if not ignored:
-            self.first_start(Plan(signal_at=signalled))
-        return ignored
+        return self.is_complete(launch)
+
+    def is_complete(self, launch: Launch) -> bool:
+        """Whether an uninterrupted run has no more steps."""
+        with self.trials.aside():
+            return self.trials.launch(Plan(), steps=launch.steps + 1).steps == launch.steps
 
     def has_trained(self, launch: Launch) -> bool:
         if launch.failed and launch.event("signal_at"):
@@ -161,7 +160,7 @@ class Verdict:
         else:
             text = f"the script has saved no checkpoint to resume from in {launch.steps} steps"
             hint = "if it saves less often, pass it a shorter interval for the check, such as 10 steps"
-            self.line("FAILED", "resume", text, hint)
+            self.line("skipped" if launch.event("signal_at") else "FAILED", "resume", text, hint)
         return None
 
     def checkpoint_directory(self, launch: Launch) -> Path:
@@ -194,6 +193,10 @@ class Verdict:
             savers = [each for each in stopped.journals if each.last_save > 0]
             if savers == stopped.journals[:1] and is_sharded(stopped):
                 self.line("FAILED", "sharded state", "the ranks hold different state, but only rank 0 saves", SHARDED)
+            return None
+        if restart.steps == 0 and self.is_complete(stopped):
+            hint = f"stop it earlier with --steps {max(stopped.steps // 2, 1)}, or let it train for longer"
+            self.line("warning", "resume", f"it is not tested, because step {stopped.steps} is the last one", hint)
             return None
         if restart.steps == 0:
             hint = "save the number of completed steps, and mark a run as finished only after its last one"
