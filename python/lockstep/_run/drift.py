@@ -148,15 +148,17 @@ class Drift:
 
     def poll(self, store: Store) -> None:
         """On a supervising thread. Publishes this rank's samples, or compares them once the first rank's are there."""
-        for _ in range(len(self.samples)):
-            sample = self.samples.popleft()
-            key = f"weights/{sample.first_rank}/{sample.key}"
+        samples = [self.samples.popleft() for _ in range(len(self.samples))]
+        keys = [f"weights/{each.first_rank}/{each.key}" for each in samples]
+        others = [key for key, sample in zip(keys, samples) if sample.first_rank != self.rank]
+        found = {key: peek(store, key) for key in reversed(others)}  # in this order, no earlier step is missed
+        for key, sample in zip(keys, samples):
             if sample.first_rank == self.rank:
                 store.set(key, json.dumps([sample.layout, sample.values]))
                 self.published.append(key)
                 if len(self.published) > 64:
                     store.delete_key(self.published.popleft())
-            elif (theirs := peek(store, key)) is None:
+            elif (theirs := found[key]) is None:
                 self.samples.append(sample)
             elif self.enabled and (problem := self._compare(sample, *theirs)):
                 if store.add("drift reported", 1) == 1:
