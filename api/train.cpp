@@ -19,9 +19,9 @@
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/external/abi.h"
 #include "trainer/external/external_workload.h"
+#include "trainer/files/stop_file.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/signals.h"
-#include "trainer/run/stop_file.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
 
@@ -133,7 +133,7 @@ class TrainingCall {
   trainer::JobOptions job_options(const lockstep_train_options& options, const Config& config, int rank) {
     const auto stop_reason = [this]() -> std::string {
       if (stop_) return "should_stop()";
-      return signals_ ? stop_file_->or_signal(*signals_) : "";
+      return signals_ ? stop_file_->or_signal(signals_->name()) : "";
     };
     const auto after_step = [this, options](std::int64_t steps) {
       if (!stop_ && options.should_stop != nullptr) stop_ = options.should_stop(options.self, steps) != 0;

@@ -19,7 +19,7 @@
 #include "tools/doctor/report.h"
 #include "tools/doctor/time_limit.h"
 #include "trainer/builtin/config_schema.h"
-#include "trainer/run/stop_file.h"
+#include "trainer/files/stop_file.h"
 
 namespace lockstep::cli {
 

@@ -14,10 +14,10 @@
 #include "tools/forecast/load.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/builtin/saved_schema.h"
+#include "trainer/files/stop_file.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/resume.h"
 #include "trainer/run/signals.h"
-#include "trainer/run/stop_file.h"
 #include "trainer/run/time_limit.h"
 #include "trainer/run/training_job.h"
 #include "trainer/setup/parts.h"
@@ -108,7 +108,7 @@ int run_train(Context& context) {
   Config config = load_config(*words, short_run(*words));
   trainer::TrainingOptions options{.run_directory = "",
                                    .resume = words->count("resume") > 0,
-                                   .asked_to_stop = [] { return stop_file.or_signal(signals); },
+                                   .asked_to_stop = [] { return stop_file.or_signal(signals.name()); },
                                    .save_urgently = true};
   if (options.resume && path_word(*words, "run-dir").empty())
     throw Error(Fault::config, "--resume needs a run directory", "pass it with --run-dir");

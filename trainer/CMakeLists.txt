@@ -42,6 +42,7 @@ lockstep_library(
           files/rescue_token.cpp
           files/run_lock.cpp
           files/scratch_files.cpp
+          files/stop_file.cpp
           inference/coco_detections.cpp
           inference/detection_file.cpp
           inference/evaluation_run.cpp
@@ -97,7 +98,6 @@ lockstep_library(
           run/run_context.cpp
           run/run_facts.cpp
           run/signals.cpp
-          run/stop_file.cpp
           run/state_kinds.cpp
           run/step_engine.cpp
           run/step_observers.cpp

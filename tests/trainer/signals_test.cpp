@@ -12,7 +12,7 @@
 #include <utility>
 
 #include "tests/support/scratch_directory.h"
-#include "trainer/run/stop_file.h"
+#include "trainer/files/stop_file.h"
 
 namespace lockstep::trainer::signals_test {
 namespace {
@@ -38,13 +38,13 @@ TEST(StopFile, only_a_change_is_a_request_and_only_rank_0_reads_it) {
   const StopFile first(0), second(1);
   ::unsetenv(kStopFileVariable);
   std::this_thread::sleep_for(std::chrono::milliseconds(700));
-  EXPECT_EQ(first.or_signal(signals), "");
+  EXPECT_EQ(first.or_signal(signals.name()), "");
   std::ofstream(path, std::ios::app) << "USR1\n";
-  for (int i = 0; i < 1000 && first.or_signal(signals).empty(); ++i)
+  for (int i = 0; i < 1000 && first.or_signal(signals.name()).empty(); ++i)
     std::this_thread::sleep_for(std::chrono::milliseconds(20));
-  EXPECT_EQ(first.or_signal(signals), "SIGTERM");
+  EXPECT_EQ(first.or_signal(signals.name()), "SIGTERM");
   std::this_thread::sleep_for(std::chrono::milliseconds(100));
-  EXPECT_EQ(second.or_signal(signals), "");
+  EXPECT_EQ(second.or_signal(signals.name()), "");
 }
 
 TEST(SignalWatch, every_pair_of_signals_is_borne_and_the_first_is_named) {

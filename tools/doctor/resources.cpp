@@ -7,6 +7,7 @@
 #include <fstream>
 
 #include "core/device/memory.h"
+#include "core/system/input_file.h"
 #include "trainer/external/torch_model.h"
 #include "trainer/setup/placement.h"
 
@@ -32,13 +33,14 @@ bool can_write_home(const char* variable, const char* in_home) {
 
 std::int64_t cgroup_memory_limit(const std::string& root) {
   std::int64_t lowest = kNoMemoryLimit;
-  std::ifstream groups(root + "/proc/self/cgroup");
+  std::ifstream groups = open_if_regular(root + "/proc/self/cgroup");
   for (std::string line; std::getline(groups, line);) {
     const bool v2 = line.starts_with("0::/");
     if (!v2 && line.find(":memory:/") == std::string::npos) continue;
     const std::string mount = root + (v2 ? "/sys/fs/cgroup" : "/sys/fs/cgroup/memory");
     for (std::filesystem::path group = line.substr(line.find('/'));; group = group.parent_path()) {
-      std::ifstream file(mount + group.string() + (v2 ? "/memory.max" : "/memory.limit_in_bytes"));
+      std::ifstream file =
+          open_if_regular(mount + group.string() + (v2 ? "/memory.max" : "/memory.limit_in_bytes"));
       if (std::int64_t limit = 0; file >> limit && limit < lowest) lowest = limit;
       if (!group.has_relative_path()) break;
     }

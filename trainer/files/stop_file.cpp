@@ -1,4 +1,4 @@
-#include "trainer/run/stop_file.h"
+#include "trainer/files/stop_file.h"
 
 #include <fcntl.h>
 #include <sys/stat.h>
@@ -51,9 +51,8 @@ StopFile::StopFile(int rank) {
   });
 }
 
-std::string StopFile::or_signal(const SignalWatch& signals) const {
-  const std::string name = signals.name();
-  return name.empty() ? requested_.load() : name;
+std::string StopFile::or_signal(const std::string& received) const {
+  return received.empty() ? requested_.load() : received;
 }
 
 }  // namespace lockstep::trainer

@@ -10,7 +10,6 @@
 #include <string>
 
 #include "core/system/watchdog.h"
-#include "trainer/run/signals.h"
 
 namespace lockstep::trainer {
 
@@ -20,9 +19,9 @@ class StopFile {
  public:
   /// Polls on its own thread, so that a slow file system delays no step.
   explicit StopFile(int rank);
-  /// "SIGUSR1": the first signal of `signals`, or else the one that was requested here. Empty if there is
-  /// neither. Thread-safe.
-  [[nodiscard]] std::string or_signal(const SignalWatch& signals) const;
+  /// `received`, the name of a signal such as "SIGUSR1". If that is empty, the signal that was requested
+  /// here, if any. Thread-safe.
+  [[nodiscard]] std::string or_signal(const std::string& received) const;
 
  private:
   std::atomic<const char*> requested_{""};

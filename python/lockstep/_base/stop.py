@@ -17,7 +17,7 @@ POLL_EVERY_S = 0.5
 
 
 class StopFile:
-    """A stop request that needs no signal. trainer/run/stop_file.h describes it; only rank 0 reads the file."""
+    """A stop request that needs no signal. trainer/files/stop_file.h describes it; only rank 0 reads the file."""
 
     def __init__(self, rank: int) -> None:
         self.path = os.environ.get(STOP_FILE_VARIABLE, "") if rank == 0 else ""

@@ -107,7 +107,7 @@ class Probe:
         self.loss = self._backward()
         watched = [each for each in watched if not isinstance(each, Counter) or type(each.value) in (int, float)]
         created = self.objects.new_numbers(created=True)
-        self._check_rules(self.others + created)
+        self._check_rules([*self.others, *created])
         self.initialises = flags != self._flags() or not all(same(start[each], each.get()) for each in self.weights)
         weights = snapshot(self.weights) if self.initialises else start
         watched += created
