@@ -135,6 +135,23 @@ CASES = {
         ranks=2,
         warm=True,
     ),
+    "shortened_timeout": Case(
+        GROUP
+        + textwrap.dedent("""
+        other = dist.new_group()
+        if hasattr(dist, "set_timeout"):
+            dist.set_timeout(timedelta(seconds=0.2), other)
+        if rank == 0 and hasattr(dist, "set_timeout"):
+            try:
+                dist.all_reduce(torch.ones(1), group=other)
+            except RuntimeError:
+                print("<timed out>")
+        dist.barrier()
+        print("<end>")
+        """),
+        ranks=2,
+        warm=True,
+    ),
     "collective_timeout": Case(
         GROUP
         + textwrap.dedent("""

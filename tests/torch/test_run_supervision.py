@@ -36,6 +36,11 @@ def test_exception_gives_one_traceback_with_its_rank(scripts, backend):
     assert ended(scripts) == ("failed", 2) and "a bad batch" in scripts.read("outcome.json")["error"]
 
 
+def test_exception_on_the_rank_that_serves_the_store_is_not_followed_by_stack_traces(scripts):
+    scripts.write(DDP_SCRIPT, "time.sleep(0.5)", "assert rank == 1, 'a bad batch'", "time.sleep(60)")
+    assert "a bad batch" in scripts.run(ranks=2, status=2) and "TCPStore" not in scripts.log
+
+
 def test_exception_on_all_ranks_is_reported_once(scripts):
     scripts.write("def broken(:")
     assert scripts.run(ranks=3, status=2).count("lockstep: script error") == 1

@@ -29,7 +29,7 @@ GLOO_COLLECTIVES = (
     "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather gather_single scatter "
     "reduce_scatter alltoall"
 ).split()
-GLOO_METHODS = "send recv recv_anysource set_timeout get_error abort shutdown split merge".split()
+GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
 
 
 class Work(dist.Work):
@@ -95,6 +95,7 @@ class LockstepBackend(torch_private.Backend):
         self.gloo = gloo
         self.group = group
         self.worker = Worker(groups)
+        self.timeout_s = 0.0  # from set_timeout()
 
     def getBackendName(self) -> str:
         return "lockstep"
@@ -107,9 +108,13 @@ class LockstepBackend(torch_private.Backend):
     def supports_splitting(self) -> bool:
         return bool(self.gloo.supports_splitting)
 
+    def set_timeout(self, timeout: timedelta) -> None:
+        self.gloo.set_timeout(timeout)
+        self.timeout_s = timeout.total_seconds()
+
     def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
         self.collectives += 1
-        work = Work(max(options.timeout.total_seconds(), 0))
+        work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
         self.worker.submit(task, outputs, work.source, getattr(options, "asyncOp", True) or work.timeout_s > 0)
         return work
 

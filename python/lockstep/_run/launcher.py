@@ -63,6 +63,7 @@ class Launcher:
             self.store = rendezvous.prepare(options, self.groups, self.directory)
         except Exception as raised:
             self.directory.abort(as_error(raised, COMMUNICATION))
+        self.directory.announce_end = self.store.announce_end
         self.restart = Restart(options, self.groups, self.directory)
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
@@ -165,7 +166,7 @@ class Launcher:
         while self.ranks > 1:
             last = self.all_ended.wait(interval_s)
             with self.store.connection() as store:
-                if store is not None:
+                if store is not None and not self.store.is_ending(store):
                     self.hangs.poll(store, self.ended.is_set())
                     self.drift.poll(store)
             if last:

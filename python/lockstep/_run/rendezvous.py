@@ -43,10 +43,14 @@ class Rendezvous:
         self.port = port
         self.server = server
         self.clients = threading.local()
+        self.closed = False
 
     @contextlib.contextmanager
     def connection(self) -> Iterator[Store | None]:
         """Ignores the store's errors: if rank 0 is lost, MPI reports that."""
+        if self.closed:
+            yield None
+            return
         if getattr(self.clients, "store", None) is None:
             self.clients.store = None
             with contextlib.suppress(RuntimeError, OSError):
@@ -56,6 +60,18 @@ class Rendezvous:
             yield self.clients.store
         except RuntimeError:
             self.clients.store = None
+
+    def announce_end(self) -> None:
+        """Before this process exits. PyTorch prints a C++ stack trace on each rank that then uses its server."""
+        if self.server is not None:
+            with self.connection() as store:
+                if store is not None:
+                    store.add("ending", 1)
+
+    def is_ending(self, store: Store) -> bool:
+        """Once it is, there are no further connections."""
+        self.closed = store.add("ending", 0) > 0
+        return self.closed
 
 
 def peek(store: Store, key: str) -> Any:

@@ -82,6 +82,7 @@ class RunDirectory:
         self.rank = groups.world.place.rank
         self.step = 0
         self.report_loss: Callable[[], None] = lambda: None  # of steps, after a stop
+        self.announce_end: Callable[[], None] = lambda: None  # to the other ranks, before an abort
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
@@ -158,6 +159,7 @@ class RunDirectory:
                 failed_host=socket.gethostname() if error.status == UNFIT else self.groups.lost_host(),
             )
             self.print(f"{reason}{error}")
+            self.announce_end()
             _write_error_file(error, reason + error.message)
         else:
             with contextlib.suppress(OSError):
@@ -176,6 +178,8 @@ class RunDirectory:
             self.record(status="stopped", exit_code=STOPPED, reason=reason)
             self.print(f"stopped by {reason} after {self.step} steps")
             self.report_loss()
+            self.announce_end()
+            time.sleep(LET_OTHERS_CLEAN_UP_S)
         else:
             self.report_loss()
             time.sleep(LET_REPORTER_ABORT_S)
