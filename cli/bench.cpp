@@ -11,6 +11,7 @@
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/ranks_option.h"
 #include "comm/bench/bench_allreduce.h"
 #include "comm/named.h"
 #include "core/config/setting_value.h"
@@ -48,16 +49,16 @@ std::int64_t bytes_of(const std::string& text) {
               "give a number of bytes, optionally with the suffix K, M or G");
 }
 
-cxxopts::Options allreduce_usage() {
+cxxopts::Options allreduce_usage(const Context& context) {
   cxxopts::Options options(
       "lockstep bench allreduce",
       "Benchmarks and verifies all-reduce algorithms, with the output columns of nccl-tests.\n"
-      "Run it under mpirun.\n");
+      "Run it with -n, mpirun or srun.\n");
+  add_bench_counts(options, context, "timed iterations per size", "10");
   options.add_options()                                                                                    //
       ("b,min", "minimum message size in bytes", cxxopts::value<std::string>()->default_value("8"))        //
       ("e,max", "maximum message size in bytes", cxxopts::value<std::string>()->default_value("32M"))      //
       ("f,factor", "multiplication factor between sizes", cxxopts::value<int>()->default_value("4"))       //
-      ("n,iterations", "timed iterations per size", cxxopts::value<int>()->default_value("10"))            //
       ("w,warmup", "warm-up iterations per size", cxxopts::value<int>()->default_value("2"))               //
       ("d,type", "data type: f32, f64, bf16 or i32", cxxopts::value<std::string>()->default_value("f32"))  //
       ("schedule", "all-reduce algorithms to run, e.g. ring,double_tree:segment=4096",
@@ -116,7 +117,7 @@ std::vector<comm::BenchSchedule> wanted_schedules(const comm::World& world, cons
 }
 
 int bench_allreduce(Context& context) {
-  const auto words = parse_bench(allreduce_usage(), context);
+  const auto words = parse_bench(allreduce_usage(context), context);
   if (!words) return 0;
   const cxxopts::ParseResult& given = *words;
   comm::AllreduceBench bench;
@@ -130,6 +131,7 @@ int bench_allreduce(Context& context) {
     std::printf("%s", comm::cost_table(parts_given(given, "schedule")).c_str());
     return 0;
   }
+  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
   comm::World& world = context.world();
   bench.lent_memory = given.count("own-memory") == 0;
   bench.device = device_called(given["device"].as<std::string>(), world);
@@ -230,7 +232,8 @@ int bench_links(Context& context) {
   cxxopts::Options options(
       "lockstep bench network",
       "Measures latency and bandwidth within and between nodes, on the device and transport of a config.\n"
-      "Run it under mpirun. `lockstep scale` uses it to calibrate its forecast.\n");
+      "Run it with -n, mpirun or srun. `lockstep scale` uses it to calibrate its forecast.\n");
+  add_ranks_option(options);
   options.positional_help("CONFIG.yaml").show_positional_help();
   options.add_options()                                                                               //
       ("config", "config that defines the device and transport", cxxopts::value<std::string>())       //
@@ -241,6 +244,7 @@ int bench_links(Context& context) {
   options.parse_positional({"config"});
   const auto words = parse_bench(options, context);
   if (!words) return 0;
+  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
   const Config config = load_config(*words);
   const bench::NetworkTimes times = bench::bench_network(config, context.world(config));
   if (context.rank() != 0) return 0;
@@ -269,12 +273,22 @@ void print_benches() {
   }
   std::printf(
       "\nRun `lockstep bench NAME --help` for options. Examples:\n"
-      "  mpirun -n 4 lockstep bench allreduce --max 64M\n"
+      "  lockstep bench allreduce -n 4 --max 64M\n"
       "  mpirun -n 2 lockstep bench compress --gradients gpt\n"
       "  lockstep bench step quickstart\n");
 }
 
+/// Turns `bench -n 4 NAME` into `bench NAME --ranks 4`.
+void move_name_before_ranks(const Context& context) {
+  static std::string long_name = "--ranks";
+  char** const argv = context.argv();
+  if (context.argc() < 4 || (argv[1] != std::string_view("-n") && argv[1] != long_name)) return;
+  argv[1] = long_name.data();
+  std::rotate(argv + 1, argv + 3, argv + 4);
+}
+
 int run_bench(Context& context) {
+  move_name_before_ranks(context);
   const std::string name = context.argc() > 1 ? context.argv()[1] : "--help";
   if (name == "--help" || name == "-h") {
     print_benches();
@@ -302,6 +316,17 @@ Device device_called(const std::string& name, const comm::World& world) {
   if (name == "cpu") return {};
   if (name == "cuda") return {DeviceKind::cuda, world.local_rank()};
   throw unknown_name("device", name, {"cpu", "cuda"});
+}
+
+void add_bench_counts(cxxopts::Options& options, const Context& context, const std::string& iterations_help,
+                      const std::string& default_iterations) {
+  const auto is_ranks = [](std::string_view word) { return word.starts_with("--ranks"); };
+  const bool has_ranks =
+      has_outer_launcher() || std::any_of(context.argv(), context.argv() + context.argc(), is_ranks);
+  add_ranks_option(options, !has_ranks);
+  options.add_options()(has_ranks ? "n,iterations" : "iterations",
+                        iterations_help + "; also -n under mpirun or srun, or with --ranks",
+                        cxxopts::value<int>()->default_value(default_iterations));
 }
 
 std::optional<cxxopts::ParseResult> parse_bench(cxxopts::Options options, const Context& context) {

@@ -6,6 +6,7 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/input_file.h"
+#include "tools/ranks/launch_command.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
 #include "tools/script/script_command.h"
@@ -57,6 +58,7 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
   static_cast<void>(script::restart_arguments(words["on-restart"].as<std::string>()));
   // The fields of Request in python/lockstep/_run/check/trial.py.
   const nlohmann::json request{{"program", program_path().string()},
+                               {"mpirun", ranks::prepare_mpirun(comm::mpi_library())},
                                {"python", path_word(words, "python")},
                                {"settings", overrides_of(words)},
                                {"ranks", words.count("ranks") > 0 ? words["ranks"].as<int>() : 0},

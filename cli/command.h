@@ -19,10 +19,12 @@ namespace lockstep::cli {
 /// What a command is given: the words after its name, and MPI when it asks for it.
 class Context {
  public:
-  Context(int argc, char** argv) : argc_(argc), argv_(argv) {}
+  Context(int argc, char** argv) : argc_(argc), argv_(argv), arguments_(argv, argv + argc) {}
   /// argv[0] is "lockstep <command>".
   [[nodiscard]] int argc() const noexcept { return argc_; }
   [[nodiscard]] char** argv() const noexcept { return argv_; }
+  /// All arguments from the command's name on, whatever shift() has taken.
+  [[nodiscard]] const std::vector<std::string>& arguments() const noexcept { return arguments_; }
   /// Takes the first word away: what follows belongs to a command of the command.
   void shift() {
     --argc_;
@@ -48,6 +50,7 @@ class Context {
  private:
   int argc_;
   char** argv_;
+  std::vector<std::string> arguments_;
   std::unique_ptr<comm::World> world_;
   std::string run_directory_;
 };

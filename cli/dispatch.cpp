@@ -26,6 +26,7 @@
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
 #include "core/system/output.h"
+#include "tools/ranks/wrapper.h"
 #include "trainer/report/run_files.h"
 #include "trainer/run/outcome_file.h"
 
@@ -53,11 +54,16 @@ namespace {
 const Command* const kCommands[] = {&kTrain, &kRun,   &kCheck, &kEval,     &kPredict, &kGenerate, &kExport,
                                     &kData,  &kBench, &kScale, &kForecast, &kReport,  &kSlurm,    &kDoctor};
 
+int run_wrapper(Context& context) {
+  return ranks::wrap_rank(ranks::decode_order({context.argv() + 1, context.argv() + context.argc()}));
+}
+
 void print_overview() {
   std::printf(
       "lockstep %s: data-parallel training over MPI\n\n"
       "usage: lockstep COMMAND ...               one process\n"
-      "       mpirun -n 4 lockstep COMMAND ...   four ranks\n\n"
+      "       lockstep COMMAND -n 4 ...          four ranks, for train, run and bench\n"
+      "       mpirun -n 4 lockstep COMMAND ...   the same with your own mpirun or srun\n\n"
       "commands:\n",
       LOCKSTEP_VERSION);
   for (const Command* command : kCommands) {
@@ -68,7 +74,7 @@ void print_overview() {
   std::printf(
       "\nbundled recipes: %s\n\n"
       "Run `lockstep COMMAND --help` for options and `lockstep --version` for build details.\n"
-      "To get started, run `lockstep train quickstart`.\n",
+      "To get started, run `lockstep train quickstart -n 2`.\n",
       recipes.c_str());
 }
 
@@ -199,6 +205,10 @@ int dispatch(int argc, char** argv) {
   if (name == "--version") {
     std::printf("%s", version_text().c_str());
     return 0;
+  }
+  if (name == ranks::kWrapperCommand) {
+    Context context(argc - 1, argv + 1);
+    return run({name, "", run_wrapper}, context);
   }
   std::vector<std::string> names;
   for (const Command* command : kCommands) {

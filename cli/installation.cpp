@@ -1,13 +1,12 @@
 #include "cli/installation.h"
 
-#include <unistd.h>
-
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
 #include <vector>
 
 #include "core/system/path_text.h"
+#include "core/system/subprocess.h"
 #include "trainer/external/python.h"
 #include "trainer/run/signals.h"
 #include "trainer/setup/placement.h"
@@ -47,11 +46,9 @@ void exec_python(const PythonCommand& command) {
                 "install with `cmake --install`, the .deb or pip instead of copying the executable");
   std::vector<std::string> words{command.python, package / "lockstep/_launch.py", program_path()};
   words.insert(words.end(), command.arguments.begin(), command.arguments.end());
-  std::vector<char*> arguments(words.size() + 1);
-  for (std::size_t i = 0; i < words.size(); ++i) arguments[i] = words[i].data();
   if (command.on_cpu) ::setenv("GLIBC_TUNABLES", kMallocTunables, 0);
   trainer::hand_over_signals();
-  ::execvp(command.python.c_str(), arguments.data());
+  replace_process(words);
   throw Error(Fault::config, "cannot run '" + command.python + "': " + std::strerror(errno),
               "install Python and PyTorch (python3 -m pip install torch), or set " + command.setting +
                   " to an interpreter that has PyTorch");

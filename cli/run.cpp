@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cstdio>
 #include <cstdlib>
 #include <cxxopts.hpp>
 #include <filesystem>
@@ -14,8 +15,10 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks_option.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
+#include "tools/script/run_arguments.h"
 #include "tools/script/script_command.h"
 #include "trainer/run/signals.h"
 
@@ -24,10 +27,12 @@ namespace lockstep::cli {
 namespace {
 
 cxxopts::Options script_run_usage() {
-  cxxopts::Options options("lockstep run",
-                           "Runs a script that was written for torchrun, in one process or under mpirun / "
-                           "srun.\nSee docs/guides/scripts.md.\n");
+  cxxopts::Options options(
+      "lockstep run",
+      "Runs a script that was written for torchrun, in one process, on -n ranks or under mpirun / srun.\n"
+      "See docs/guides/scripts.md.\n");
   options.custom_help("[OPTION...] SCRIPT.py | -m MODULE [ARGUMENT...]");
+  add_ranks_option(options);
   options.add_options()  //
       ("s,set", "a setting of allreduce.*, compress.*, exchange.*, transport.* or run.deadline_s",
        cxxopts::value<std::vector<std::string>>())  //
@@ -42,20 +47,35 @@ cxxopts::Options script_run_usage() {
        cxxopts::value<std::string>()->default_value("lockstep"))                              //
       ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"))  //
       ("h,help", "show this help");
+  // Only for the help: split_run_arguments() has taken them.
+  options.add_options("torchrun")                                                         //
+      ("nproc-per-node", "like -n, but on one node", cxxopts::value<std::string>(), "N")  //
+      ("standalone", "accepted, like torchrun's other options for one node");
   return options;
 }
 
-/// The index of the script, of -m or of `--`. The options after it belong to the script.
-int end_of_run_options(const Context& context) {
-  constexpr std::array<std::string_view, 8> kWithValue{
-      "-s", "--set", "--run-dir", "--checkpoints", "--on-restart", "--steps", "--cpu-backend", "--python"};
-  int index = 1;
-  while (index < context.argc()) {
-    const std::string_view word = context.argv()[index];
-    if (!word.starts_with('-') || word == "-m" || word == "--module" || word == "--") break;
-    index += std::ranges::find(kWithValue, word) == kWithValue.end() ? 1 : 2;
-  }
-  return std::min(index, context.argc());
+std::optional<cxxopts::ParseResult> parse_run_options(std::vector<std::string> options) {
+  options.insert(options.begin(), "run");
+  std::vector<char*> argv;
+  argv.reserve(options.size());
+  for (std::string& word : options) argv.push_back(word.data());
+  return parse_words(script_run_usage(), Context(static_cast<int>(argv.size()), argv.data()));
+}
+
+/// Kubeflow passes torchrun its options as variables. Ignoring them would train independent copies.
+std::vector<std::string> with_torchrun_variables(std::vector<std::string> arguments) {
+  if (read_launch().launcher != Launcher::none) return arguments;
+  for (const auto& [name, option] :
+       {std::pair{"PET_NPROC_PER_NODE", "--nproc-per-node"}, {"PET_NNODES", "--nnodes"}})
+    if (const char* const value = environment_variable(name))
+      arguments.insert(arguments.begin(), {option, value});
+  return arguments;
+}
+
+std::optional<ranks::RankRequest> script_ranks(const cxxopts::ParseResult& words,
+                                               const script::RunArguments& arguments) {
+  if (words.count("ranks") > 0 || !arguments.nproc_per_node) return requested_ranks(words);
+  return ranks::RankRequest{.count = *arguments.nproc_per_node, .one_node = true};
 }
 
 /// Looks for the drivers' device files. Asking PyTorch would initialise CUDA before the script has had a
@@ -115,13 +135,17 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
 
 int run_script(Context& context) {
   const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
-  int end = end_of_run_options(context);
-  const auto words = parse_words(script_run_usage(), Context(end, context.argv()));
+  const script::RunArguments given = script::split_run_arguments(
+      with_torchrun_variables({context.argv() + 1, context.argv() + context.argc()}));
+  const auto words = parse_run_options(given.options);
   if (!words) return 0;
-  if (end < context.argc() && std::string_view(context.argv()[end]) == "--") ++end;
-  const script::ScriptCommand command({context.argv() + end, context.argv() + context.argc()});
+  const script::ScriptCommand command(given.command);
   command.require_file();
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
+  if (const auto code = start_ranks(context, script_ranks(*words, given), StopSignals::handled)) return *code;
+  if (context.rank() == 0)
+    for (const std::string& warning : given.warnings)
+      std::fprintf(stderr, "lockstep: warning: %s\n", warning.c_str());
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   undo_default_binding();
   context.begin_run(path_word(*words, "run-dir"));

@@ -1,4 +1,4 @@
-// lockstep train CONFIG.yaml [--set key=value]... [--run-dir DIR] [--resume] [--dry-run]
+// lockstep train CONFIG.yaml [-n N] [--set key=value]... [--run-dir DIR] [--resume] [--dry-run]
 #include <chrono>
 #include <cstdio>
 #include <cxxopts.hpp>
@@ -9,6 +9,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/config/config_text.h"
 #include "tools/forecast/load.h"
@@ -30,9 +31,10 @@ namespace {
 cxxopts::Options train_usage() {
   cxxopts::Options options(
       "lockstep train",
-      "Trains the model defined by a config file, in one process or under mpirun / srun.\n"
+      "Trains the model defined by a config file, in one process, on -n ranks or under mpirun / srun.\n"
       "See docs/reference/settings.md for all settings.\n");
   options.positional_help("CONFIG.yaml | MODEL.py").show_positional_help();
+  add_ranks_option(options);
   options.add_options()  //
       ("config",
        "config file, Python file with a PyTorch model, or name of a bundled recipe, e.g. quickstart; "
@@ -102,9 +104,10 @@ int run_train(Context& context) {
   // First of all, for a batch system may ask while the job starts; and to the end of the process, whose exit
   // code a late signal would change.
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
-  static const trainer::StopFile& stop_file = *new trainer::StopFile(context.rank());
   const auto words = parse_words(train_usage(), context);
   if (!words) return 0;
+  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::handled)) return *code;
+  static const trainer::StopFile& stop_file = *new trainer::StopFile(context.rank());
   Config config = load_config(*words, short_run(*words));
   trainer::TrainingOptions options{.run_directory = "",
                                    .resume = words->count("resume") > 0,
@@ -145,6 +148,6 @@ int run_train(Context& context) {
 
 }  // namespace
 
-const Command kTrain{"train", "train a model, in one process or under mpirun / srun", run_train};
+const Command kTrain{"train", "train a model, on one rank or several", run_train};
 
 }  // namespace lockstep::cli

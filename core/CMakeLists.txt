@@ -27,6 +27,7 @@ lockstep_library(
           system/subprocess.cpp
           system/threads.cpp
           system/watchdog.cpp
+          system/wrapped_rank.cpp
   HOT dtype.cpp
       hash.cpp
       json_text.cpp

@@ -22,7 +22,7 @@ std::vector<std::string> supported_types(const MpiSite& site) {
 }
 
 /// The launcher in the library's own prefix. Debian installs several MPIs there, with a suffix each.
-std::string own_mpirun(const MpiSite& site) {
+std::string mpirun_path(const MpiSite& site) {
   namespace fs = std::filesystem;
   const char* const specific = is_library(site, "Open MPI") ? "mpirun.openmpi" : "mpiexec.hydra";
   std::error_code unknown;
@@ -34,14 +34,24 @@ std::string own_mpirun(const MpiSite& site) {
   return "mpirun";
 }
 
+JobLauncher mpirun_of(const MpiSite& site) {
+  return {.kind = is_library(site, "Open MPI") ? JobLauncher::Kind::open_mpi : JobLauncher::Kind::hydra,
+          .mpirun = mpirun_path(site)};
+}
+
+std::string loaded_library_file() {
+  Dl_info symbol{};
+  return dladdr(dlsym(RTLD_DEFAULT, "PMPI_Init"), &symbol) != 0 ? symbol.dli_fname : "";
+}
+
 }  // namespace
 
+JobLauncher own_mpirun(const std::string& library) { return mpirun_of({library, loaded_library_file()}); }
+
 MpiSite inspect_mpi_site(const std::string& library) {
-  Dl_info symbol{};
-  const bool found = dladdr(dlsym(RTLD_DEFAULT, "PMPI_Init"), &symbol) != 0;
   const char* const type = std::getenv("SLURM_MPI_TYPE");
   return {.library = library,
-          .library_file = found ? symbol.dli_fname : "",
+          .library_file = loaded_library_file(),
           .links_pmix = dlsym(RTLD_DEFAULT, "PMIx_Init") != nullptr,
           .has_intel_pmi = std::getenv("I_MPI_PMI_LIBRARY") != nullptr,
           .default_type = type != nullptr ? type : "",
@@ -59,8 +69,7 @@ JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher, co
     const std::string& best = offered != supported.end() ? *offered : supported.front();
     return {.mpi = requested.empty() ? best : requested, .mpi_is_set = mpi != "auto"};
   }
-  return {.kind = is_library(site, "Open MPI") ? JobLauncher::Kind::open_mpi : JobLauncher::Kind::hydra,
-          .mpirun = own_mpirun(site)};
+  return mpirun_of(site);
 }
 
 }  // namespace lockstep::slurm

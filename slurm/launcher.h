@@ -28,6 +28,9 @@ struct MpiSite {
 /// Inspects this process and runs `srun --mpi=list`. `library` is comm::mpi_library().
 [[nodiscard]] MpiSite inspect_mpi_site(const std::string& library);
 
+/// The mpirun of the MPI library in this process. Does not ask Slurm.
+[[nodiscard]] JobLauncher own_mpirun(const std::string& library);
+
 /// `launcher` and `mpi` are the settings of those names; either may be "auto".
 [[nodiscard]] JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher,
                                           const std::string& mpi);

@@ -40,6 +40,14 @@ lockstep_library(
           jobs/checks.cpp
           jobs/submission.cpp
           jobs/times.cpp
+          ranks/allocation.cpp
+          ranks/job_status.cpp
+          ranks/launch_command.cpp
+          ranks/launcher_process.cpp
+          ranks/messages.cpp
+          ranks/signal_queue.cpp
+          ranks/supervisor.cpp
+          ranks/wrapper.cpp
           report/bar_chart.cpp
           report/chart.cpp
           report/comparison.cpp
@@ -82,6 +90,7 @@ lockstep_library(
           scaling/traces.cpp
           script/loop_settings.cpp
           script/restart_advice.cpp
+          script/run_arguments.cpp
           script/script_command.cpp
   LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)

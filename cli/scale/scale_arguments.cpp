@@ -13,6 +13,7 @@
 #include "core/excerpt.h"
 #include "slurm/launcher.h"
 #include "slurm/sweep.h"
+#include "tools/ranks/launch_command.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::cli {
@@ -61,7 +62,10 @@ scaling::RankLauncher starter_of(const cxxopts::ParseResult& words) {
   if (launcher != "mpirun" && launcher != "srun")
     throw unknown_name("launcher", launcher, {"mpirun", "srun"});
   scaling::RankLauncher starter{.program = launcher, .command = {program_path()}};
-  if (launcher == "mpirun") starter.options = {"--bind-to", "none"};
+  if (launcher == "mpirun") {
+    starter.program = ranks::prepare_mpirun(comm::mpi_library());
+    starter.options = {"--bind-to", "none"};
+  }
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) starter.options.push_back(word);
   if (launcher == "srun") complete_srun(starter);
@@ -178,7 +182,7 @@ scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& 
                          .minutes = words["minutes"].as<double>()};
   if (rounds.folder.empty()) rounds.folder = "runs/" + slurm::folder_name(name) + "-scaling";
   rounds.local_only =
-      rounds.launcher.program == "mpirun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
+      rounds.launcher.program != "srun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
   rounds.seeds = words["seeds"].as<int>();
   if (rounds.seeds < 1)
     throw Error(Fault::config, "--seeds must be at least 1", "use --timing-only for no training");

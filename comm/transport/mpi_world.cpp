@@ -32,6 +32,7 @@
 #include "core/system/launcher.h"
 #include "core/system/log.h"
 #include "core/system/watchdog.h"
+#include "core/system/wrapped_rank.h"
 
 namespace lockstep::comm {
 
@@ -315,7 +316,7 @@ void abort_job(int exit_code) {
     } else {
       if (MpiWatch* watch = watch_of_process) watch->stop(true);
       drain_output();
-      MPI_Abort(MPI_COMM_WORLD, exit_code);
+      if (!announce_abort()) MPI_Abort(MPI_COMM_WORLD, exit_code);
     }
   }
   std::_Exit(exit_code);

@@ -37,9 +37,27 @@ std::optional<GpuListing> list_gpus() {
   std::istringstream lines(answer->text);
   for (std::string line; std::getline(lines, line);) {
     if (line.starts_with("GPU ") || line.starts_with("  MIG ")) ++listing.count;
+    if (line.starts_with("GPU ")) ++listing.physical;
     listing.failed |= line.starts_with("Unable to determine");
   }
   return listing;
+}
+
+int visible_gpus() {
+  if (gpus_are_hidden()) return 0;
+  const int present = list_gpus().value_or(GpuListing{}).physical;
+  const char* const mask = std::getenv("CUDA_VISIBLE_DEVICES");
+  if (mask == nullptr) return present;
+  int count = 0;
+  std::istringstream entries(mask);
+  for (std::string entry; count < present && std::getline(entries, entry, ','); ++count) {
+    int index = -1;
+    std::istringstream(entry) >> index;
+    const bool is_index = entry.find_first_not_of("0123456789 ") == std::string::npos && index >= 0;
+    // CUDA ignores the list from its first invalid entry on.
+    if (is_index ? index >= present : !entry.starts_with("GPU-") && !entry.starts_with("MIG-")) break;
+  }
+  return count;
 }
 
 bool has_available_gpu() {

@@ -14,10 +14,14 @@ namespace lockstep {
 
 struct GpuListing {
   int count = 0;        ///< GPUs and MIG instances that responded
+  int physical = 0;     ///< the GPUs among them
   bool failed = false;  ///< nvidia-smi reported an error, such as a lost GPU or an unloaded driver
 };
 /// Runs `nvidia-smi -L`, which may block for seconds. Returns nothing if it is not installed or hangs.
 [[nodiscard]] std::optional<GpuListing> list_gpus();
+
+/// The GPUs that CUDA would give this process, according to list_gpus() and CUDA_VISIBLE_DEVICES.
+[[nodiscard]] int visible_gpus();
 
 /// Whether the host has a GPU that is neither hidden nor withheld by Slurm. May call list_gpus().
 [[nodiscard]] bool has_available_gpu();

@@ -16,12 +16,21 @@ namespace {
 
 constexpr int kCannotRun = 127;  // as in a shell
 
+std::vector<char*> pointers_to(std::vector<std::string>& arguments) {
+  std::vector<char*> argv(arguments.size() + 1, nullptr);
+  for (std::size_t i = 0; i < arguments.size(); ++i) argv[i] = arguments[i].data();
+  return argv;
+}
+
 }  // namespace
+
+void replace_process(std::vector<std::string> arguments) {
+  ::execvp(arguments.at(0).c_str(), pointers_to(arguments).data());
+}
 
 Subprocess::Subprocess(std::vector<std::string> arguments, const Options& options)
     : own_group_(options.own_group) {
-  std::vector<char*> argv(arguments.size() + 1, nullptr);
-  for (std::size_t i = 0; i < arguments.size(); ++i) argv[i] = arguments[i].data();
+  const std::vector<char*> argv = pointers_to(arguments);
   posix_spawn_file_actions_t files;
   posix_spawn_file_actions_init(&files);
   for (const auto [child, parent] : options.redirects) {

@@ -10,6 +10,9 @@
 
 namespace lockstep {
 
+/// Executes `arguments[0]`, looked up in PATH, in this process. Returns only if that fails, with errno set.
+void replace_process(std::vector<std::string> arguments);
+
 /// The destructor neither kills the child nor waits for it, so a child may outlive this process.
 class Subprocess {
  public:

@@ -22,6 +22,7 @@
 #include "trainer/report/run_files.h"
 #include "trainer/run/resume.h"
 #include "trainer/setup/input_paths.h"
+#include "trainer/setup/placement.h"
 #include "trainer/weights/weight_file.h"
 
 namespace lockstep::jobs {
@@ -237,7 +238,7 @@ class JobChecker {
         (device == "cuda" || trainer::workload_of(config)->needs().builtin_kernels))
       reject(Fault::device, "this build of lockstep does not support device " + device,
              device == "cuda"
-                 ? "install the CUDA build with LOCKSTEP_CUDA=on (docs/guides/install.md), or train on CPUs"
+                 ? trainer::missing_gpu_hint()
                  : "choose another device, or submit with a build that has it (docs/guides/install.md)");
     check_idle_gpus();
     if (device == "cuda")

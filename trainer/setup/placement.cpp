@@ -40,13 +40,6 @@ bool may_use_gpu(const Config& config) {
   return named == "auto" || named == "cuda";
 }
 
-std::string missing_gpu_hint() {
-  return is_built(DeviceKind::cuda)
-             ? "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu"
-             : "install the CUDA build with `LOCKSTEP_CUDA=on ./quickstart.sh` or `LOCKSTEP_CUDA=on pip "
-               "install .` (docs/guides/install.md), or set device: cpu";
-}
-
 /// The device of local rank `rank` of `ranks`.
 Device place(const Config& config, int rank, int ranks, const std::string& host) {
   if (const auto fault = gpu_hardware_fault(config, host)) throw Error(*fault);
@@ -85,6 +78,16 @@ void refuse_sharing(const std::string& host, const std::string& identity, bool a
 }
 
 }  // namespace
+
+std::string missing_gpu_hint() {
+  if (is_built(DeviceKind::cuda)) return "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu";
+  // Unlike pip, this command also installs the compiler and libraries, which a user of the wheel lacks.
+  return "to get the CUDA build, run `LOCKSTEP_CUDA=on ./quickstart.sh` in a checkout or source distribution "
+         "of "
+         "Lockstep; it installs what it needs. Scripts under `lockstep run` use GPUs without it. To train on "
+         "CPUs, "
+         "set device: cpu";
+}
 
 bool wants_gpu(const Config& config) {
   const std::string named = config.part_name("device");

@@ -12,6 +12,9 @@
 
 namespace lockstep::trainer {
 
+/// What to do about a GPU that this build cannot use.
+[[nodiscard]] std::string missing_gpu_hint();
+
 /// Whether the config leads to a GPU: `device` names it, or is `auto` and a GPU is visible or was allocated
 /// by Slurm. For what comes before device_of(); everything after asks the device.
 [[nodiscard]] bool wants_gpu(const Config& config);

@@ -28,10 +28,6 @@ SILENT_S = 300  # without a step, a file access or any output
 STOP_WITHIN_S = 120  # after the stop signal; a first Slurm job has as long
 COMPILER_CACHES = ("TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR")  # dlopen() is not redirected
 DEFAULTS = {
-    "OMPI_MCA_rmaps_base_oversubscribe": "1",
-    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
-    "OMPI_ALLOW_RUN_AS_ROOT": "1",
-    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
     "PYTHONDONTWRITEBYTECODE": "1",
     "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
 }
@@ -42,6 +38,7 @@ class Request:
     """The command line of `lockstep check`, from cli/check_script.cpp."""
 
     program: str
+    mpirun: str  # of the MPI library
     python: str
     settings: list[str]
     ranks: int  # 0: chosen by the check
@@ -136,7 +133,7 @@ class Trials:
         options += [f"--steps={steps}"] if steps else []
         options += [f"--checkpoints={checkpoints}"] if checkpoints else []
         options += [f"--on-restart={request.on_restart}"] if request.on_restart else []
-        launcher = ["mpirun", "-n", str(self.ranks), "--bind-to", "none"] if self.ranks > 1 else []
+        launcher = [request.mpirun, "-n", str(self.ranks), "--bind-to", "none"] if self.ranks > 1 else []
         rank = ["env", *(f"{name}={value}" for name, value in variables.items()), request.program, "run"]
         return [*launcher, *rank, *map(self.expand, [*options, "--", *request.command])]
 
@@ -205,7 +202,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
-def default_ranks() -> int:
+def default_ranks(request: Request) -> int:
     """Two ranks show faults that one cannot, but they cannot share a GPU."""
     one_gpu = torch.cuda.device_count() == 1
-    return 1 if one_gpu or shutil.which("mpirun") is None else 2
+    return 1 if one_gpu or shutil.which(request.mpirun) is None else 2

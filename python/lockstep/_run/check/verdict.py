@@ -40,14 +40,14 @@ def check_script(options: str, command: list[str]) -> int:
     if remote := REMOTE_OUTPUT.search(" ".join(["--checkpoints", request.checkpoints, *command])):
         hint = f"for the check, pass a local directory instead, as in {remote[1]} {{tmp}}/out"
         raise LockstepError(f"the output to {remote[2]} cannot be redirected", hint)
-    if request.ranks > 1 and shutil.which("mpirun") is None:
+    if request.ranks > 1 and shutil.which(request.mpirun) is None:
         raise LockstepError(f"--ranks {request.ranks} needs mpirun", "add it to PATH, or pass --ranks 1")
     try:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.default_int_handler)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
         with _temporary_directory() as directory:
-            trials = Trials(request, Path(directory).resolve(), request.ranks or default_ranks())
+            trials = Trials(request, Path(directory).resolve(), request.ranks or default_ranks(request))
             return Verdict(request, trials).run()
     except KeyboardInterrupt:
         return STOPPED

@@ -1,0 +1,30 @@
+// The option -n, with which a command starts its own ranks.
+#pragma once
+
+#include <cxxopts.hpp>
+#include <optional>
+
+#include "cli/command.h"
+#include "tools/ranks/launch_command.h"
+
+namespace lockstep::cli {
+
+/// Whether the user's own mpirun or srun has started this process. A shell of `srun --pty` does not count.
+[[nodiscard]] bool has_outer_launcher();
+
+/// Adds -n and --ranks, or only the latter.
+void add_ranks_option(cxxopts::Options& options, bool with_short_name = true);
+
+/// Empty without that option.
+[[nodiscard]] std::optional<ranks::RankRequest> requested_ranks(const cxxopts::ParseResult& words);
+
+enum class StopSignals : bool { fatal, handled };
+
+/// Runs the whole command line on the requested ranks, and returns their exit code. Returns nothing if this
+/// process is to do the work: it is one of those ranks, or the only one. Call it before any thread starts.
+/// Throws Fault::config if a launcher has already started several ranks.
+[[nodiscard]] std::optional<int> start_ranks(const Context& context,
+                                             const std::optional<ranks::RankRequest>& request,
+                                             StopSignals signals);
+
+}  // namespace lockstep::cli

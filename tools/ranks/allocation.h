@@ -1,0 +1,30 @@
+// The Slurm allocation around this process, as far as starting ranks in it needs.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "core/system/launcher.h"
+
+namespace lockstep::ranks {
+
+struct Allocation {
+  std::string job;
+  std::vector<int> cpus;       ///< that tasks can have, by node
+  int cpus_per_task = 0;       ///< 0: the job has not asked for a number
+  bool gpus_per_task = false;  ///< the job has tied its GPUs to its tasks
+  std::string node = {};       ///< on which this process runs; empty on a login node
+  int step_tasks = 0;          ///< of the job step in which this process runs; 0 outside steps
+};
+
+/// Empty outside a job.
+[[nodiscard]] std::optional<Allocation> read_allocation(const Variables& variable = environment_variable);
+
+/// The number of GPUs in each group of nodes that `scontrol --details show job` prints.
+[[nodiscard]] std::vector<int> gpus_of_node_groups(const std::string& job_details);
+
+/// Asks Slurm, because no variable has the number on a login node. Throws Fault::config if the nodes differ.
+[[nodiscard]] int gpus_per_node(const Allocation& allocation);
+
+}  // namespace lockstep::ranks

@@ -1,0 +1,12 @@
+// The parent process of each rank under `-n`. See supervisor.h.
+#pragma once
+
+#include "tools/ranks/messages.h"
+
+namespace lockstep::ranks {
+
+/// Runs the rank, passes signals on to it, and reports its start and end. Returns the exit code for the
+/// launcher. The rank is killed if this process or an attached supervisor ends.
+[[nodiscard]] int wrap_rank(const RankOrder& order);
+
+}  // namespace lockstep::ranks
