@@ -3,6 +3,7 @@
 
     step      the step time of ResNet-18 on one host
     link      the time to a target loss on two emulated hosts with a slow link (needs root)
+    start     the time from the command to the end of the script's first step
     overhead  the cost of supervision per step, with Gloo under both launchers
 
 This file is also the script, which knows nothing of Lockstep.
@@ -28,6 +29,14 @@ BATCH, TARGET_LOSS, MOST_STEPS = 8, 0.3, 400
 COMPRESSORS = ("int8", "powersgd")
 
 
+def report(result: dict[str, float]) -> None:
+    import torch.distributed as dist
+
+    if dist.get_rank() == 0:
+        print("result", json.dumps(result))
+    dist.destroy_process_group()
+
+
 def train(kind: str) -> None:
     import torch
     import torch.distributed as dist
@@ -35,7 +44,7 @@ def train(kind: str) -> None:
 
     dist.init_process_group("gloo")
     torch.manual_seed(0)
-    if kind == "overhead":  # sleeps instead of computing, which keeps the noise far below 1 %
+    if kind in ("overhead", "start"):  # sleeps instead of computing, which keeps the noise far below 1 %
         net: nn.Module = nn.Sequential(nn.Flatten(), nn.Linear(3 * 32 * 32, 10))
     else:
         import torchvision
@@ -46,12 +55,17 @@ def train(kind: str) -> None:
     optimizer = torch.optim.SGD(model.parameters(), lr=0.003, momentum=0.9)
     torch.manual_seed(1 + dist.get_rank())
     times, losses, cpu_s = [time.perf_counter()], [], time.process_time()
-    for _ in range({"step": 25, "overhead": 200, "link": MOST_STEPS}[kind]):
+    for _ in range({"start": 1, "step": 25, "overhead": 200, "link": MOST_STEPS}[kind]):
         labels = torch.randint(10, (BATCH,))
         loss = nn.functional.cross_entropy(model(patterns[labels] + 2 * torch.randn(BATCH, 3, 32, 32)), labels)
         optimizer.zero_grad()
         torch.autograd.backward(loss)
         optimizer.step()
+        if kind == "start":
+            started_s = time.time() - float(os.environ["COMMAND_TIME"])
+            dist.barrier()
+            report({"seconds": started_s})
+            return
         if kind == "overhead":
             time.sleep(0.048)
         if kind == "link":
@@ -63,14 +77,12 @@ def train(kind: str) -> None:
     steps = [1e3 * (end - start) for start, end in zip(times[5:], times[6:])]
     result = {"median_ms": statistics.median(steps), "mean_ms": statistics.mean(steps), "steps": len(times) - 1}
     result |= {"seconds": times[-1] - times[0], "cpu_ms": 1e3 * (time.process_time() - cpu_s) / (len(times) - 1)}
-    if dist.get_rank() == 0:
-        print("result", json.dumps(result))
-    dist.destroy_process_group()
+    report(result)
 
 
 def commands(kind: str, program: str, mbit: int) -> dict[str, list[str]]:
     def ours(*options: str) -> list[str]:
-        return [*MPIRUN, program, "run", "--python", sys.executable, *options, SCRIPT]
+        return [program, "run", "-n", "2", "--python", sys.executable, *options, SCRIPT]
 
     local = [*TORCHRUN, "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2", SCRIPT]
     if kind != "link":
@@ -85,7 +97,7 @@ def commands(kind: str, program: str, mbit: int) -> dict[str, list[str]]:
 
 def measure(command: list[str], kind: str) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as directory:
-        environment = {**os.environ, "OMP_NUM_THREADS": "1"}
+        environment = {**os.environ, "OMP_NUM_THREADS": "1", "COMMAND_TIME": str(time.time())}
         done = subprocess.run(
             [*command, "script-" + kind], cwd=directory, env=environment, text=True, capture_output=True
         )
@@ -100,11 +112,11 @@ def measure(command: list[str], kind: str) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=os.path.abspath)
-    parser.add_argument("kind", choices=["step", "link", "overhead"])
+    parser.add_argument("kind", choices=["start", "step", "link", "overhead"])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--mbit", type=int, default=1000)
     args = parser.parse_args()
-    figure = {"step": "median_ms", "link": "seconds", "overhead": "mean_ms"}[args.kind]
+    figure = {"start": "seconds", "step": "median_ms", "link": "seconds", "overhead": "mean_ms"}[args.kind]
     rounds = []
     for _ in range(args.rounds):
         rounds.append(
