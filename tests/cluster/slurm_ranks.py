@@ -12,7 +12,7 @@ from pathlib import Path
 from slurm_rows import HOME, prepare, user
 
 # Stands in for Python: prints the node, the CPUs and the GPUs of a rank, and the size of its input.
-SHOW = '#!/bin/sh\necho "rank $(uname -n) ${SLURM_CPUS_PER_TASK:--} ${CUDA_VISIBLE_DEVICES:--} $(wc -c)"\n'
+SHOW = '#!/bin/sh\necho "rank $(uname -n) ${SLURM_CPUS_PER_TASK:--} ${SLURM_GPUS_ON_NODE:--} $(wc -c)"\n'
 RUN = "$L run --python ./show.sh"
 TRAIN = "$L train q.yaml --set device=cpu --set debug.step_ms=100"
 # Sends a signal to the command once it trains.
@@ -38,22 +38,22 @@ def stop(name: str, kill: str) -> str:
 # Name, allocation, command, and the sorted lines of SHOW.
 LAYOUTS = [
     ("the job's own tasks", batch("-N2 --ntasks-per-node=1 -c3"), "-n 2", ["n1 3 - 0", "n2 3 - 0"]),
-    ("a job for torchrun", batch("-n1 -c8 --gres=gpu:2"), "--nproc-per-node=gpu", ["n1 4 0,1 0"] * 2),
-    ("GPUs per task", batch("-n1 -c8 --gpus-per-task=2"), "-n gpu", ["n1 4 0,1 0"] * 2),
+    ("a job for torchrun", batch("-n1 -c8 --gres=gpu:2"), "--nproc-per-node=gpu", ["n1 4 2 0"] * 2),
+    ("GPUs per task", batch("-n1 -c8 --gpus-per-task=2"), "-n gpu", ["n1 4 2 0"] * 2),
     ("one of two nodes", batch("-N2 --ntasks-per-node=1 -c4"), "--nproc-per-node=2", ["n1 2 - 0"] * 2),
     ("more ranks than CPUs", batch("-n1"), "-n 3", ["n1 - - 0"] * 3),
     ("no exported variables", batch("-n2 --export=NONE"), "-n 2", ["n1 1 - 0"] * 2),
-    ("GPUs from a login node", salloc("-N2 -c2 --gres=gpu:2"), "-n gpu", ["n1 1 0,1 0", "n1 1 0,1 3", *["n2 1 0,1 0"] * 2]),
+    ("GPUs from a login node", salloc("-N2 -c2 --gres=gpu:2"), "-n gpu", ["n1 1 2 0", "n1 1 2 3", *["n2 1 2 0"] * 2]),
     ("an odd number", salloc("-N2 --ntasks-per-node=2"), "-n 3", ["n1 1 - 0", "n1 1 - 3", "n2 1 - 0"]),
-    ("in a step of one task", salloc("-n1 -c4 --gres=gpu:2", "srun"), "-n 2", ["n1 2 0,1 0", "n1 2 0,1 3"]),
+    ("in a step of one task", salloc("-n1 -c4 --gres=gpu:2", "srun"), "-n 2", ["n1 2 2 0", "n1 2 2 3"]),
 ]
 TWO_NODES = "-N2 --ntasks-per-node=1"
 ON_TERMINAL = 'script -qec "srun -N2 --ntasks-per-node=1 --pty ./job.sh" /dev/null'
 # Name, allocation, commands, and patterns of their output.
 OUTCOMES = [
-    ("trains", batch(TWO_NODES), f"{TRAIN} -n 2 --steps 3; echo code=$?", ["2 ranks", "code=0"]),
-    ("trains in a step", salloc("-n1 -c2", "srun"), f"{TRAIN} -n 2 --steps 3; echo code=$?", ["2 ranks", "code=0"]),
-    ("trains in srun --pty", ON_TERMINAL, f'[ $SLURM_PROCID = 0 ] || exit 0\n{TRAIN} -n 2 --steps 3; echo code=$?', ["2 ranks", "code=0"]),
+    ("trains", batch(TWO_NODES), f"{TRAIN} -n 2 --steps 3; echo code=$?", ["ranks +2 ", "code=0"]),
+    ("trains in a step", salloc("-n1 -c2", "srun"), f"{TRAIN} -n 2 --steps 3; echo code=$?", ["ranks +2 ", "code=0"]),
+    ("trains in srun --pty", ON_TERMINAL, f'[ $SLURM_PROCID = 0 ] || exit 0\n{TRAIN} -n 2 --steps 3; echo code=$?', ["ranks +2 ", "code=0"]),
     ("an error", batch(TWO_NODES), "$L train none.yaml -n 2; echo code=$?", ["config error", "code=2"]),
     ("SIGINT", batch(TWO_NODES), stop("int", "kill -INT $!"), ["code=75", "SIGINT", "latest"]),
     ("SIGTERM", salloc(TWO_NODES), stop("term", "kill -TERM $!"), ["code=75", "SIGTERM", "latest"]),

@@ -21,11 +21,14 @@ namespace {
 /// More than this on one machine is a typing error that would exhaust its memory.
 constexpr int kMostRanksPerCore = 64;
 
+/// As for execvp(). A job with --export=NONE has no PATH.
+constexpr const char* kDefaultPath = "/usr/bin:/bin";
+
 int own_cores() { return std::max(1, comm::count(comm::own_processors())); }
 
 bool is_in_path(const std::string& program) {
   const char* const path = environment_variable("PATH");
-  std::istringstream directories(path != nullptr ? path : "");
+  std::istringstream directories(path != nullptr ? path : kDefaultPath);
   for (std::string directory; std::getline(directories, directory, ':');)
     if (::access((directory += "/" + program).c_str(), X_OK) == 0) return true;
   return false;
@@ -130,7 +133,7 @@ LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocatio
   if (each > 0)
     words.push_back("--cpus-per-task=" + std::to_string(each));
   else
-    words.insert(words.end(), {"--overcommit", "--cpu-bind=none"});
+    words.emplace_back("--overcommit");
   // Every rank must see all GPUs of its node.
   if (allocation.gpus_per_task && gpus > 0) words.push_back("--gpus-per-node=" + std::to_string(gpus));
   if (allocation.step_tasks > 0) words.emplace_back("--overlap");
@@ -147,7 +150,8 @@ LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocatio
 LaunchCommand mpirun_command(int ranks, const slurm::JobLauncher& mpirun) {
   LaunchCommand command{.ranks = ranks, .words = {mpirun.mpirun, "-n", std::to_string(ranks)}};
   // Each library ignores the variables of the others.
-  std::map<std::string, std::string> defaults{{"OMPI_ALLOW_RUN_AS_ROOT", "1"},
+  std::map<std::string, std::string> defaults{{"PATH", kDefaultPath},
+                                              {"OMPI_ALLOW_RUN_AS_ROOT", "1"},
                                               {"OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1"},
                                               {"OMPI_MCA_rmaps_base_oversubscribe", "1"},
                                               {"PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"}};
