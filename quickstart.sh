@@ -31,20 +31,14 @@ fi
 ranks="two ranks"
 [ $count -eq 2 ] || ranks="one rank (there is one GPU)"
 if command -v mpirun >/dev/null; then
-  launch="mpirun -n $count --bind-to none"
-  $launch lockstep train configs/quickstart.yaml --run-dir "$run" "${device[@]}"
+  lockstep train configs/quickstart.yaml -n $count --run-dir "$run" "${device[@]}"
 else # as on Cray systems, where ranks start only in a job
-  launch="srun -n $count" ranks="one rank (there is no mpirun)"
+  ranks="one rank (there is no mpirun)"
   lockstep train configs/quickstart.yaml --run-dir "$run" "${device[@]}"
 fi
 
 # Comparing all-reduce algorithms takes two ranks.
-if [ $count -eq 1 ]; then launch=${launch/-n 1/-n 2} device=(--set device=cpu); fi
-
-# The user's shell does not have this script's environment.
-as_root=""
-[ "$(id -u)" -ne 0 ] || as_root="
-  export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1   # let Open MPI run as root"
+if [ $count -eq 1 ]; then device=(--set device=cpu); fi
 
 cat <<END
 
@@ -53,10 +47,10 @@ Built Lockstep and trained a model on $ranks in $SECONDS s. The results are in $
   metrics.jsonl   one line per logged step
   checkpoints/    resume with --resume, evaluate with 'lockstep eval'
 
-Try next:$as_root
+Try next:
   export PATH=$(printf %q "$PWD")/build/release:\$PATH
   lockstep train quickstart --dry-run${device[*]:+ ${device[*]}}   # FLOPs, memory and traffic per step
-  $launch lockstep train quickstart --set allreduce.name=ring${device[*]:+ ${device[*]}}   # another all-reduce algorithm
-  $launch lockstep bench allreduce   # compare the algorithms
+  lockstep train quickstart -n 2 --set allreduce.name=ring${device[*]:+ ${device[*]}}   # another all-reduce algorithm
+  lockstep bench allreduce -n 2   # compare the algorithms
   ./test.sh   # run the tests
 END

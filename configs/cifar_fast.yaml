@@ -2,7 +2,7 @@
 # initialisation, alternating flips and six-view test-time augmentation. Trained with Muon.
 #   curl https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz | tar xz
 #   build/release/lockstep data import cifar --train "cifar-10-batches-bin/data_batch_*.bin" --test cifar-10-batches-bin/test_batch.bin --output build/data/cifar10.h5
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/cifar_fast.yaml
+#   build/release/lockstep train configs/cifar_fast.yaml -n 2
 # Expected with 20,000 training images: about 91 % accuracy on 4,000 held-out images, in 7 minutes on two cores (AMD EPYC with AVX2)
 # or a second on an H200 (docs/benchmarks/training.md). Published with all 50,000 images: 94 % test accuracy.
 # On a GPU: --set device=cuda --set train.precision=bf16

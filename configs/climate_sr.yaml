@@ -1,6 +1,6 @@
 # 4x super-resolution of 2 m temperature fields with a U-Net that corrects bilinear interpolation. Ensemble member 3 is held out.
 #   build/release/lockstep data import hdf5 --input trefht.h5 --tensors "[field=/trefht]" --sample-axes 2 --held-back "[3]" --output build/data/climate.h5
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/climate_sr.yaml
+#   build/release/lockstep train configs/climate_sr.yaml -n 2
 # Expected: area-weighted RMSE of 0.22 K on the held-out member (bilinear interpolation: 1.69 K); at most 7 minutes on two cores.
 model: {name: unet, unet: {channels: 32, levels: 2, batch_norm: false}}
 loss: mse

@@ -3,7 +3,7 @@
 # and y [N, 4]. The benchmark's target is a mean absolute error of 0.124; this recipe has not been trained on its data, and the
 # batch size and learning rate are starting points.
 # soft_cap 1.2 is the final 1.2 tanh, with its argument divided by 1.2.
-#   mpirun -n 4 --bind-to none build/release/lockstep train configs/cosmoflow.yaml
+#   build/release/lockstep train configs/cosmoflow.yaml -n 4
 model:
   name: layers
   layers:

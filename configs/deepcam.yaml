@@ -1,7 +1,7 @@
 # Segmentation of tropical cyclones and atmospheric rivers with a U-Net, on data in the layout of DeepCAM (MLPerf HPC): one file per
 # sample, with climate/data [768, 1152, 16] and climate/labels_0 [768, 1152]. The benchmark's own model is DeepLabv3+. This recipe has
 # not been trained on its data; the batch size and learning rate are starting points.
-#   mpirun -n 4 --bind-to none build/release/lockstep train configs/deepcam.yaml
+#   build/release/lockstep train configs/deepcam.yaml -n 4
 model: {name: unet, unet: {channels: 32, levels: 4}}
 # The weights are DeepCAM's: class frequency^-0.125.
 loss: {name: softmax_cross_entropy, softmax_cross_entropy: {class_weights: [1.002, 2.613, 1.717]}}

@@ -1,7 +1,7 @@
 # Fashion-MNIST with a small convolutional network.
 #   git clone --depth 1 https://github.com/zalandoresearch/fashion-mnist
 #   build/release/lockstep data import idx --input fashion-mnist/data/fashion --output build/data/fashion.h5
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/fashion_cnn.yaml
+#   build/release/lockstep train configs/fashion_cnn.yaml -n 2
 # Expected: 92.6 to 93.0 % test accuracy; 2 minutes on two cores. GPU times: docs/benchmarks/training.md.
 model: cnn
 data: {files: [build/data/fashion.h5], flip: true}

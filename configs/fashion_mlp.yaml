@@ -1,7 +1,7 @@
 # Fashion-MNIST with a multi-layer perceptron (256-128-100): the smallest recipe that uses real data.
 #   git clone --depth 1 https://github.com/zalandoresearch/fashion-mnist
 #   build/release/lockstep data import idx --input fashion-mnist/data/fashion --output build/data/fashion.h5
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/fashion_mlp.yaml
+#   build/release/lockstep train configs/fashion_mlp.yaml -n 2
 # Expected: 89.5 % test accuracy; a minute on two cores. Published for this architecture: 88.3 %.
 model: mlp
 data: {files: [build/data/fashion.h5]}

@@ -1,7 +1,7 @@
 # A faster-converging variant of shakespeare_char_gpt, with rotary embeddings, QK normalisation, squared ReLU and Muon.
 #   curl -O https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/input.txt
 #   build/release/lockstep data import text --input input.txt --output build/data/shakespeare.h5
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/gpt_fast.yaml --run-dir runs/fast
+#   build/release/lockstep train configs/gpt_fast.yaml -n 2 --run-dir runs/fast
 #   build/release/lockstep generate runs/fast --prompt "ROMEO:"
 # Expected: validation loss of 1.57 nats per character (shakespeare_char_gpt: 1.77 after the same number of steps).
 model:

@@ -3,7 +3,7 @@
 # them to its users on request.
 # All events count equally here: the weights per event are not used. This recipe has not been trained on that data, and the batch
 # size and learning rate are starting points.
-#   mpirun -n 4 --bind-to none build/release/lockstep train configs/hep_cnn.yaml
+#   build/release/lockstep train configs/hep_cnn.yaml -n 4
 model:
   name: layers
   layers:

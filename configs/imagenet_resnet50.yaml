@@ -1,7 +1,7 @@
 # ResNet-50 on ImageNet-1k with the large-batch method of Goyal et al. (2017): warm-up and linear learning-rate scaling.
 # DIR contains train/ and val/ of ILSVRC2012 (https://image-net.org, registration required), each with one subdirectory per class.
 #   build/release/lockstep data import images --input DIR --size 256 --output build/data/imagenet.h5
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/imagenet_resnet50.yaml
+#   build/release/lockstep train configs/imagenet_resnet50.yaml -n 2
 # 25,557,032 parameters: needs GPUs or a large cluster. --dry-run prints the cost; docs/benchmarks/training.md has the throughput on H200s.
 model: {name: resnet, resnet: {depth: 50, zero_last_gamma: true}}
 loss: {name: softmax_cross_entropy, softmax_cross_entropy: {label_smoothing: 0.1}}

@@ -1,5 +1,5 @@
 # Classifies extreme-weather patterns (calm, cyclone, front, atmospheric river). The first run generates the built-in synthetic dataset.
-#   mpirun -n 2 --bind-to none build/release/lockstep train configs/quickstart.yaml
+#   build/release/lockstep train configs/quickstart.yaml -n 2
 # Expected: 92 to 98 % test accuracy; 14 s to a minute on two cores.
 model: cnn
 data:

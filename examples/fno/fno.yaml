@@ -1,5 +1,5 @@
 # 4x super-resolution: the input is the field itself, average-pooled and interpolated back to its grid.
-# mpirun -n 2 --bind-to none lockstep train fno.yaml
+# lockstep train fno.yaml -n 2
 model:
   name: torch
   torch: {file: net.py, args: {width: 16, modes: 12, layers: 3}}

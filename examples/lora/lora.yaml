@@ -1,4 +1,4 @@
-# mpirun -n 2 --bind-to none lockstep train lora.yaml
+# lockstep train lora.yaml -n 2
 model:
   name: torch
   torch: {file: net.py, args: {rank: 8}}

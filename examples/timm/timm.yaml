@@ -1,4 +1,4 @@
-# mpirun -n 2 --bind-to none lockstep train timm.yaml
+# lockstep train timm.yaml -n 2
 model:
   name: torch
   torch: {file: net.py, workers: 2, args: {pretrained: true, img_size: 224}}
