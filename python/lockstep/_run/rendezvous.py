@@ -32,6 +32,8 @@ STORE_TIMEOUT = timedelta(seconds=30)
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 TRACE_SIZE = "TORCH_FR_BUFFER_SIZE"
 OLD_TRACE_SIZE = "TORCH_NCCL_TRACE_BUFFER_SIZE"
+# Builds without libuv need this. From 2.16 on, it is ignored with a warning.
+CLIENT_OPTIONS: dict[str, Any] = {"use_libuv": False} if torch.__version__ < "2.16.0.dev0" else {}
 LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")  # and these releases would log an error for the attempt
 
 
@@ -54,7 +56,7 @@ class Rendezvous:
         if getattr(self.clients, "store", None) is None:
             self.clients.store = None
             with contextlib.suppress(RuntimeError, OSError):
-                client = TCPStore(self.address, self.port, timeout=STORE_TIMEOUT, use_libuv=False)  # for any build
+                client = TCPStore(self.address, self.port, timeout=STORE_TIMEOUT, **CLIENT_OPTIONS)
                 self.clients.store = PrefixStore("lockstep", client)
         try:
             yield self.clients.store
