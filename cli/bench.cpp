@@ -11,7 +11,7 @@
 #include "cli/bench_compress.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
-#include "cli/ranks_option.h"
+#include "cli/ranks/ranks_option.h"
 #include "comm/bench/bench_allreduce.h"
 #include "comm/named.h"
 #include "core/config/setting_value.h"

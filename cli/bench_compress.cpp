@@ -6,7 +6,7 @@
 
 #include "cli/bench_compress.h"
 #include "cli/config_file.h"
-#include "cli/ranks_option.h"
+#include "cli/ranks/ranks_option.h"
 
 namespace lockstep::cli {
 

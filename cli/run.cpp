@@ -15,7 +15,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
-#include "cli/ranks_option.h"
+#include "cli/ranks/ranks_option.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
 #include "tools/script/run_arguments.h"

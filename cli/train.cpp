@@ -9,7 +9,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
-#include "cli/ranks_option.h"
+#include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/config/config_text.h"
 #include "tools/forecast/load.h"

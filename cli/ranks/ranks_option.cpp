@@ -1,4 +1,4 @@
-#include "cli/ranks_option.h"
+#include "cli/ranks/ranks_option.h"
 
 #include <unistd.h>
 
