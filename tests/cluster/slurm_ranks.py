@@ -48,12 +48,14 @@ LAYOUTS = [
     ("in a step of one task", salloc("-n1 -c4 --gres=gpu:2", "srun"), "-n 2", ["n1 2 2 0", "n1 2 2 3"]),
 ]
 TWO_NODES = "-N2 --ntasks-per-node=1"
+THREE_STEPS = f"{TRAIN} -n 2 --steps 3; echo code=$?"
+TRAINED = ["ranks +2 ", "code=0"]
 ON_TERMINAL = 'script -qec "srun -N2 --ntasks-per-node=1 --pty ./job.sh" /dev/null'
 # Name, allocation, commands, and patterns of their output.
 OUTCOMES = [
-    ("trains", batch(TWO_NODES), f"{TRAIN} -n 2 --steps 3; echo code=$?", ["ranks +2 ", "code=0"]),
-    ("trains in a step", salloc("-n1 -c2", "srun"), f"{TRAIN} -n 2 --steps 3; echo code=$?", ["ranks +2 ", "code=0"]),
-    ("trains in srun --pty", ON_TERMINAL, f'[ $SLURM_PROCID = 0 ] || exit 0\n{TRAIN} -n 2 --steps 3; echo code=$?', ["ranks +2 ", "code=0"]),
+    ("trains", batch(TWO_NODES), THREE_STEPS, TRAINED),
+    ("trains in a step", salloc("-n1 -c2", "srun"), THREE_STEPS, TRAINED),
+    ("trains in srun --pty", ON_TERMINAL, f"[ $SLURM_PROCID = 0 ] || exit 0\n{THREE_STEPS}", TRAINED),
     ("an error", batch(TWO_NODES), "$L train none.yaml -n 2; echo code=$?", ["config error", "code=2"]),
     ("SIGINT", batch(TWO_NODES), stop("int", "kill -INT $!"), ["code=75", "SIGINT", "latest"]),
     ("SIGTERM", salloc(TWO_NODES), stop("term", "kill -TERM $!"), ["code=75", "SIGTERM", "latest"]),

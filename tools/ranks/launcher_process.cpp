@@ -27,7 +27,7 @@ void become_launcher(const LaunchCommand& launch, const std::vector<std::string>
                      int error) {
   ::setsid();
   if (launch.is_srun) ::prctl(PR_SET_PDEATHSIG, SIGTERM);  // its wrappers are not attached
-  if (!launch.is_srun) ::dup2(::open("/dev/null", O_RDONLY | O_CLOEXEC), STDIN_FILENO);
+  if (!launch.is_srun) ::dup2(::open("/dev/null", O_RDWR | O_CLOEXEC), STDIN_FILENO);
   ::dup2(output, STDOUT_FILENO);
   ::dup2(error, STDERR_FILENO);
   change_environment(launch.of_launcher);

@@ -27,7 +27,7 @@ namespace {
                               pid_t wrapper) {
   ::setpgid(0, 0);
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
-  if (rank != 0) ::dup2(::open("/dev/null", O_RDONLY | O_CLOEXEC), STDIN_FILENO);  // Hydra's would never end
+  if (rank != 0) ::dup2(::open("/dev/null", O_RDWR | O_CLOEXEC), STDIN_FILENO);  // Hydra's would never end
   if (attachment) {
     const auto [input, output, error] = attachment->streams;
     // Any rank may open a debugger on the terminal, but several must not split a file among them.

@@ -129,9 +129,8 @@ class OneProgram(unittest.TestCase):
     def test_streams_arguments_and_cores_are_those_of_the_command(self):
         script = 'echo "$rank $(wc -c) $(nproc) $(printf "<%s>" "${@:6}")"; [ -t 1 ] || echo "error $rank" >&2'
         core = min(os.sched_getaffinity(0))
-        done = self.run_program(
-            *self.ranks(script), ":", "", "--mca", "'a b'", input="x" * 3_000_000, preexec_fn=lambda: os.sched_setaffinity(0, {core})
-        )
+        command = [*self.ranks(script), ":", "", "--mca", "'a b'"]
+        done = self.run_program(*command, input="x" * 3_000_000, preexec_fn=lambda: os.sched_setaffinity(0, {core}))
         arguments = "<:><><--mca><'a b'>"
         self.assertEqual(sorted(done.stdout.splitlines()), [f"0 3000000 1 {arguments}", f"1 0 1 {arguments}"])
         self.assertEqual(sorted(done.stderr.splitlines()), ["error 0", "error 1"])
@@ -144,9 +143,8 @@ class OneProgram(unittest.TestCase):
         cores = len(os.sched_getaffinity(0))
         Path("bin").mkdir()  # a PATH without ssh and mpirun
         arguments = self.ranks("/usr/bin/nproc", "-n", str(cores + 1))
-        done = self.run_program(*arguments, env={"PATH": os.path.abspath("bin"), **{
-            name: value for name, value in os.environ.items() if name in ("HOME", "LD_LIBRARY_PATH", "LOCKSTEP_LIBMPI")
-        }})
+        kept = {name: os.environ[name] for name in os.environ.keys() & {"HOME", "LD_LIBRARY_PATH", "LOCKSTEP_LIBMPI"}}
+        done = self.run_program(*arguments, env={"PATH": os.path.abspath("bin"), **kept})
         self.assertEqual(done.stdout.split(), [str(cores)] * (cores + 1))
 
     def test_a_failure_ends_the_others_with_its_exit_code(self):
@@ -177,7 +175,8 @@ class OneProgram(unittest.TestCase):
             done = self.run_program("run", option, "2", "train.py", env=launched, code=2)
             self.assertIn("srun has already started 2", done.stderr)
         self.assertIn("lockstep slurm --nodes", self.run_program("run", "--nnodes=2", "train.py", code=2).stderr)
-        self.assertIn("--nnodes=2", self.run_program("run", "train.py", env={"PET_NNODES": "2", **os.environ}, code=2).stderr)
+        kubeflow = {**os.environ, "PET_NNODES": "2"}
+        self.assertIn("--nnodes=2", self.run_program("run", "train.py", env=kubeflow, code=2).stderr)
 
     def test_an_error_of_all_ranks_is_printed_once(self):
         done = self.run_program("train", "missing.yaml", "-n", "2", code=2)
@@ -212,7 +211,7 @@ class OneProgram(unittest.TestCase):
         terminal.type("\x03")
         self.assertEqual(terminal.expect(r"code=(\d+)")[1], "75")
         self.assertNotRegex(terminal.text, BANNER)
-        self.assertEqual(os.readlink("run/checkpoints/latest").rpartition("-")[2].lstrip("0"), str(self.outcome()["step"]))
+        self.assertEqual(os.readlink("run/checkpoints/latest"), f"step-{self.outcome()['step']}")
 
     def test_second_ctrl_c_ends_at_once(self):
         self.write_recipe()
