@@ -75,3 +75,10 @@ def test_script_that_cannot_be_local_sgd_is_warned_at_once(scripts, start):
     scripts.run(ranks=2)
     early = (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
     assert "warning: each of the 2 ranks trains alone" in early
+
+
+@pytest.mark.basic
+def test_supervision_causes_no_python_warning(lockstep, tmp_path):
+    """With the real interpreter, because the fork server has pytest's warning filters."""
+    (tmp_path / "train.py").write_text(DDP_SCRIPT + "for _ in range(6): step()\ntime.sleep(0.5)")
+    assert "Warning" not in lockstep("run", "train.py", ranks=2)
