@@ -156,6 +156,14 @@ def test_script_that_has_a_handler_and_one_process(check, tmp_path, every, total
     assert "on 1 rank\n" in log and expected in log
 
 
+def test_pretrained_weights_stay_visible_if_the_optimizer_reloads_its_empty_state(check, tmp_path):
+    (tmp_path / "base").mkdir()
+    torch.save(torch.nn.Linear(4, 4).state_dict(), tmp_path / "base/model.bin")
+    start = "model.load_state_dict(torch.load('base/model.bin')); optimizer.load_state_dict(optimizer.state_dict())"
+    (tmp_path / "tune.py").write_text(textwrap.dedent(HANDLER).replace("\nstep = 0", f"\n{start}\nstep = 0"))
+    assert not check("--ranks=1", "--", "tune.py", 1, 30)["files"]
+
+
 def test_script_that_saves_only_the_dtensors_of_rank_0_is_told_so(check, tmp_path):
     pytest.importorskip("torch.distributed.tensor")
     code = (ROOT / "examples/scripts/fsdp2.py").read_text()

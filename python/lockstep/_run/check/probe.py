@@ -80,22 +80,25 @@ class Probe:
             setters.append((sys.modules["numpy"].random, "set_state"))
         for module, name in setters:
             self._watch_restore(module, name, module.__name__.replace("torch.random", "torch"))
-        self._watch_restore(Optimizer, "load_state_dict", "optimizer")
+        # Accelerate loads an optimizer's own, empty state to move it to the device.
+        self._watch_restore(Optimizer, "load_state_dict", "optimizer", lambda optimizer, *_: bool(optimizer.state))
         atexit.register(self._record_end)
         gc.freeze()  # State then searches only the objects of the script
 
     def _event(self, **fields: object) -> None:
         journal.append(self.journal.path, journal.EVENT, fields)
 
-    def _watch_restore(self, owner: object, name: str, part: str) -> None:
+    def _watch_restore(self, owner: object, name: str, part: str, counts: Callable[..., bool] = lambda *_: True) -> None:
+        """`counts` gets the positional arguments after the call."""
         original = getattr(owner, name)
 
         @functools.wraps(original)
         def restore(*arguments: Any, **options: Any) -> Any:
-            if not self.in_forward and not self.began and os.getpid() == self.process:
+            result = original(*arguments, **options)
+            if not self.in_forward and not self.began and os.getpid() == self.process and counts(*arguments):
                 self.restored.add(part)
                 self._event(restored=sorted(self.restored))
-            return original(*arguments, **options)
+            return result
 
         setattr(owner, name, restore)
 
