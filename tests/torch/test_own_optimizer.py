@@ -171,6 +171,18 @@ def test_plateau_scheduler_follows_the_evaluations_across_a_resume(project):
     assert rates(project) == pytest.approx([0.1] * 6 + [0.05] * 4 + [0.025] * 2)
 
 
+@pytest.mark.parametrize("interval, steps", [("step", 2), ("epoch", 14)])
+def test_scheduler_steps_with_its_interval_and_frequency(project, interval, steps):
+    project.write(f"""
+        def optimizer(model):
+            made = torch.optim.SGD(model.parameters(), 0.1)
+            halving = torch.optim.lr_scheduler.ExponentialLR(made, 0.5)
+            return dict(optimizer=made, lr_scheduler=dict(scheduler=halving, interval="{interval}", frequency=2))
+    """)
+    project.train("run.log_every=1")
+    assert rates(project) == pytest.approx([0.1 / 2 ** (step // steps) for step in range(STEPS)])
+
+
 def test_config_scales_the_rates_and_a_longer_run_follows_the_new_schedule(project):
     project.write("""
         def optimizer(model, task):

@@ -10,6 +10,7 @@
 
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
+#include "trainer/run/early_stopping.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::trainer::target_test {
@@ -141,6 +142,15 @@ TEST_F(UntilTarget, parts_of_the_time_are_all_of_it) {
   const SpentTime spent = run("{loss: 100}", 2).end.target->spent;
   for (const double part : {spent.start, spent.steps, spent.evaluation, spent.saving}) EXPECT_GT(part, 0);
   EXPECT_GE(spent.data, 0);
+}
+
+TEST_F(UntilTarget, time_includes_that_of_earlier_starts) {
+  Progress at;
+  at.spent.steps = 1000;
+  const EarlyStopping stopping(tiny_config(scratch_.path(), "images", {"train.until.loss=1"}), at,
+                               EarlyStopping::Clock::now());
+  stopping.after_step(at, 0, 0);
+  EXPECT_GE(at.spent.steps, 1000);
 }
 
 TEST_F(UntilTarget, resumed_run_knows_that_it_was_reached_and_goes_on_to_another) {

@@ -60,6 +60,22 @@ TEST(SharedTopK, all_ranks_send_the_leaders_indices) {
   EXPECT_EQ(result.sum, expected);
 }
 
+// ScaleCom (Chen et al., 2020): m' = (1 - filter) m + filter (m + gradient - sent).
+TEST(SharedTopK, residual_is_low_pass_filtered) {
+  const Gradient gradient = [](int, std::int64_t) {
+    Values values(1024, 1.0f);
+    values[0] = 100;
+    return values;
+  };
+  const Result result = run({.compressor = "shared_topk",
+                             .settings = {{"density", "0.0009765625"}, {"filter", "0.25"}},
+                             .steps = 3},
+                            1, gradient);
+  Values expected(1024, 0.75f);
+  expected[0] = 0;
+  EXPECT_EQ(result.residual(0, Lab{}.shape), expected);
+}
+
 TEST(RandomK, without_feedback_is_right_in_the_mean) {
   Values mean(1024, 0.0f);
   constexpr int kDraws = 400;

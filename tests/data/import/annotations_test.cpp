@@ -168,6 +168,12 @@ TEST_F(BoxImport, yolo_layouts_and_rows_give_the_same_box) {
             "train: [4 12 12 24 nut]");
 }
 
+TEST_F(BoxImport, yolo_class_without_a_name_is_rejected) {
+  put({{"images/a.png", ""}, {"labels/a.txt", "2 0.45 0.4 0.3 0.4"}, {"classes.txt", "bolt\nnut"}});
+  const std::string message = refused("images", settings()).what();
+  EXPECT_NE(message.find("the class is 2, but the classes are 0 to 1"), std::string::npos) << message;
+}
+
 TEST_F(BoxImport, voc_counts_from_one_and_ignores_parts) {
   const std::string part =
       "<difficult>1</difficult><part><name>hand</name><bndbox><xmin>1</xmin></bndbox></part>";

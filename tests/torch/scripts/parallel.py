@@ -64,6 +64,7 @@ def movements():
     gathered, scattered, flags = torch.empty(3 * size), torch.empty(2), torch.tensor([rank == 1, True])
     dist.all_gather_into_tensor(gathered, mine)
     dist.reduce_scatter_tensor(scattered, whole)
+    dist.reduce_scatter_tensor(averaged := torch.empty(2), whole * size, dist.ReduceOp.AVG)
     dist.broadcast(flags, 1)
     exchanged = torch.empty(size * rank, 2)  # rank r gets r rows from everyone
     dist.all_to_all_single(exchanged, torch.randn(sum(range(size)), 2), [rank] * size, list(range(size)))
@@ -76,7 +77,7 @@ def movements():
         dist.all_reduce(mine, group=pair)
     dist.monitored_barrier()
     dist.barrier()
-    return gathered, scattered, whole, flags, exchanged, list(map(len, objects)), passed, mine
+    return gathered, scattered, averaged, whole, flags, exchanged, list(map(len, objects)), passed, mine
 
 
 def ddp():
