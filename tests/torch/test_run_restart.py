@@ -169,6 +169,11 @@ LOSSES = {
 }
 
 
+def test_advice_ignores_a_framework_that_is_only_imported(scripts):
+    scripts.write(STOPPED_SCRIPT, "sys.modules['lightning.pytorch'] = sys; build(0); train('')")
+    assert "lockstep.should_stop()" in scripts.run(status=75)
+
+
 @pytest.mark.parametrize("saves", LOSSES)
 def test_a_stop_reports_the_lost_steps(scripts, saves):
     script, warning = LOSSES[saves]

@@ -13,7 +13,7 @@ from .groups import Groups
 from .options import Options
 from .repeats import Repeats
 from .run_directory import RunDirectory
-from .saves import Saves, how_to_save
+from .saves import Saves
 
 
 class Restart:
@@ -80,4 +80,5 @@ class Restart:
             return
         steps = "1 step is" if lost == 1 else f"{lost} steps are"
         when = "in this start" if lost == len(self.saves.step_ends) else "when it was stopped"
-        self.directory.note(f"warning: {steps} lost, because the script saved no checkpoint {when}; {how_to_save()}")
+        cause = f"the script saved no checkpoint {when}"
+        self.directory.note(f"warning: {steps} lost, because {cause}; {self.saves.advice}")

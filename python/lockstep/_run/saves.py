@@ -10,6 +10,7 @@ import functools
 import os
 import sys
 import time
+import traceback
 from array import array
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,9 +31,11 @@ def now() -> float:
 
 
 def how_to_save() -> str:
-    if "transformers.trainer" in sys.modules:
+    """Call it during a step. A framework counts only if it runs the step, since Fabric also imports Lightning."""
+    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(sys._getframe())}
+    if "transformers.trainer" in callers:
         return "set enable_jit_checkpoint=True in TrainingArguments (transformers 5)"
-    if "lightning.pytorch" in sys.modules or "pytorch_lightning" in sys.modules:
+    if callers & {"lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer"}:
         return "set save_on_exception=True in ModelCheckpoint"
     return "save when lockstep.should_stop() returns True"
 
@@ -52,6 +55,7 @@ class Saves:
         self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
         self.step_ends = array("d")
         self.step = 0  # of the last call of torch.save()
+        self.advice = ""  # how to save on a stop; known after the first step
 
     def install(self) -> None:
         save = torch.save
@@ -65,6 +69,7 @@ class Saves:
         vars(torch)["save"] = vars(torch.serialization)["save"] = save_and_record  # pickle requires both
 
     def after_step(self) -> None:
+        self.advice = self.advice or how_to_save()
         self.step_ends.append(now())
 
     def checkpoints(self, since: float) -> Iterator[Checkpoint]:

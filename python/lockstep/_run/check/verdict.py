@@ -189,7 +189,10 @@ class Verdict:
     def check_resume(self, stopped: Launch, restart: Launch) -> int | None:
         """Returns the step after which the restart continues, if it does."""
         if restart.failed:
-            self.report.error("restart", restart, "the script must be able to load the checkpoint that it has saved")
+            hint = "the script must be able to load the checkpoint that it has saved"
+            if any("Weights only load failed" in each for each in restart.output):
+                hint = "for checkpoints that you trust, export TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1, in the job too"
+            self.report.error("restart", restart, hint)
             savers = [each for each in stopped.journals if each.last_save > 0]
             if savers == stopped.journals[:1] and is_sharded(stopped):
                 self.line("FAILED", "sharded state", "the ranks hold different state, but only rank 0 saves", SHARDED)
