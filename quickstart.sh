@@ -51,6 +51,6 @@ Try next:
   export PATH=$(printf %q "$PWD")/build/release:\$PATH
   lockstep train quickstart --dry-run${device[*]:+ ${device[*]}}   # FLOPs, memory and traffic per step
   lockstep train quickstart -n 2 --set allreduce.name=ring${device[*]:+ ${device[*]}}   # another all-reduce algorithm
-  lockstep bench allreduce -n 2   # compare the algorithms
+  lockstep bench -n 2 allreduce   # compare the algorithms
   ./test.sh   # run the tests
 END

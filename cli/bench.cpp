@@ -49,16 +49,17 @@ std::int64_t bytes_of(const std::string& text) {
               "give a number of bytes, optionally with the suffix K, M or G");
 }
 
-cxxopts::Options allreduce_usage(const Context& context) {
+cxxopts::Options allreduce_usage() {
   cxxopts::Options options(
       "lockstep bench allreduce",
       "Benchmarks and verifies all-reduce algorithms, with the output columns of nccl-tests.\n"
-      "Run it with -n, mpirun or srun.\n");
-  add_bench_counts(options, context, "timed iterations per size", "10");
+      "Run it with --ranks, mpirun or srun.\n");
+  add_ranks_option(options, false);
   options.add_options()                                                                                    //
       ("b,min", "minimum message size in bytes", cxxopts::value<std::string>()->default_value("8"))        //
       ("e,max", "maximum message size in bytes", cxxopts::value<std::string>()->default_value("32M"))      //
       ("f,factor", "multiplication factor between sizes", cxxopts::value<int>()->default_value("4"))       //
+      ("n,iterations", "timed iterations per size", cxxopts::value<int>()->default_value("10"))            //
       ("w,warmup", "warm-up iterations per size", cxxopts::value<int>()->default_value("2"))               //
       ("d,type", "data type: f32, f64, bf16 or i32", cxxopts::value<std::string>()->default_value("f32"))  //
       ("schedule", "all-reduce algorithms to run, e.g. ring,double_tree:segment=4096",
@@ -117,7 +118,7 @@ std::vector<comm::BenchSchedule> wanted_schedules(const comm::World& world, cons
 }
 
 int bench_allreduce(Context& context) {
-  const auto words = parse_bench(allreduce_usage(context), context);
+  const auto words = parse_bench(allreduce_usage(), context);
   if (!words) return 0;
   const cxxopts::ParseResult& given = *words;
   comm::AllreduceBench bench;
@@ -273,8 +274,8 @@ void print_benches() {
   }
   std::printf(
       "\nRun `lockstep bench NAME --help` for options. Examples:\n"
-      "  lockstep bench allreduce -n 4 --max 64M\n"
-      "  mpirun -n 2 lockstep bench compress --gradients gpt\n"
+      "  lockstep bench -n 4 allreduce --max 64M\n"
+      "  lockstep bench -n 2 compress --gradients gpt\n"
       "  lockstep bench step quickstart\n");
 }
 
@@ -318,20 +319,12 @@ Device device_called(const std::string& name, const comm::World& world) {
   throw unknown_name("device", name, {"cpu", "cuda"});
 }
 
-void add_bench_counts(cxxopts::Options& options, const Context& context, const std::string& iterations_help,
-                      const std::string& default_iterations) {
-  const auto is_ranks = [](std::string_view word) { return word.starts_with("--ranks"); };
-  const bool has_ranks =
-      has_outer_launcher() || std::any_of(context.argv(), context.argv() + context.argc(), is_ranks);
-  add_ranks_option(options, !has_ranks);
-  options.add_options()(has_ranks ? "n,iterations" : "iterations",
-                        iterations_help + "; also -n under mpirun or srun, or with --ranks",
-                        cxxopts::value<int>()->default_value(default_iterations));
-}
-
 std::optional<cxxopts::ParseResult> parse_bench(cxxopts::Options options, const Context& context) {
   auto words = parse_words(std::move(options), context);
   if (!words || context.rank() != 0) return words;
+  const bool alone = words->count("ranks") == 0 && !has_outer_launcher();
+  if (alone && words->count("iterations") > 0 && (*words)["iterations"].as<int>() > 1)
+    std::fputs("note: this runs on one rank; `lockstep bench -n N NAME` starts N ranks\n", stderr);
   const std::string file = path_word(*words, "json");
   if (file.empty()) return words;
   data::check_extension(file, "JSON", {".json", ".txt", ".yaml"});

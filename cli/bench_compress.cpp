@@ -12,12 +12,12 @@ namespace lockstep::cli {
 
 namespace {
 
-cxxopts::Options compress_usage(const Context& context) {
+cxxopts::Options compress_usage() {
   cxxopts::Options options(
       "lockstep bench compress",
       "Benchmarks gradient compression: each codec against a memory copy, and each compressor's\n"
-      "gradient exchange against the uncompressed all-reduce. Run it with -n, mpirun or srun.\n");
-  add_bench_counts(options, context, "timed iterations", "5");
+      "gradient exchange against the uncompressed all-reduce. Run it with --ranks, mpirun or srun.\n");
+  add_ranks_option(options, false);
   options.add_options()  //
       ("gradients", "gradient shapes: vgg16, gpt, or the element count of a single matrix, e.g. 16M",
        cxxopts::value<std::string>()->default_value("vgg16"))  //
@@ -28,8 +28,9 @@ cxxopts::Options compress_usage(const Context& context) {
       ("device", "device of the gradients: cpu or cuda",
        cxxopts::value<std::string>()->default_value("cpu"))  //
       ("transport", "transport: auto, mpi or nccl, with optional settings, e.g. mpi:gpu_messages=staged",
-       cxxopts::value<std::string>()->default_value("auto"))                         //
-      ("w,warmup", "warm-up iterations", cxxopts::value<int>()->default_value("1"))  //
+       cxxopts::value<std::string>()->default_value("auto"))                           //
+      ("n,iterations", "timed iterations", cxxopts::value<int>()->default_value("5"))  //
+      ("w,warmup", "warm-up iterations", cxxopts::value<int>()->default_value("1"))    //
       ("values", "number of elements in the codec benchmark; 0 skips it",
        cxxopts::value<std::int64_t>()->default_value("4194304"))                                     //
       ("rounds", "timing rounds in the codec benchmark", cxxopts::value<int>()->default_value("9"))  //
@@ -43,7 +44,7 @@ cxxopts::Options compress_usage(const Context& context) {
 }  // namespace
 
 int bench_compress(Context& context) {
-  const auto words = parse_bench(compress_usage(context), context);
+  const auto words = parse_bench(compress_usage(), context);
   if (!words) return 0;
   if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
   const cxxopts::ParseResult& given = *words;

@@ -17,11 +17,6 @@ int bench_compress(Context& context);
 /// "cpu", or "cuda": ranks of a node take its GPUs in turn. Throws Fault::config for another name.
 [[nodiscard]] Device device_called(const std::string& name, const comm::World& world);
 
-/// Adds --ranks and --iterations. As in nccl-tests, -n is short for --iterations if the number of ranks is
-/// given otherwise: by the user's launcher or by --ranks.
-void add_bench_counts(cxxopts::Options& options, const Context& context, const std::string& iterations_help,
-                      const std::string& default_iterations);
-
 /// The words of a measurement. Throws as parse_words(), and when the file of --json cannot be written, which
 /// is better known before the measurement than after it.
 [[nodiscard]] std::optional<cxxopts::ParseResult> parse_bench(cxxopts::Options options,

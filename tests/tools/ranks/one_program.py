@@ -184,9 +184,11 @@ class OneProgram(unittest.TestCase):
 
     def test_bench_takes_ranks_and_still_iterations(self):
         small = ["--max", "8", "--schedule", "ring", "--json", "b.json"]
-        for words in ["allreduce", "-n", "2"], ["-n", "2", "allreduce", "-n", "3"]:
+        for words in ["allreduce", "--ranks", "2"], ["-n", "2", "allreduce", "-n", "3"]:
             self.run_program("bench", *words, *small)
             self.assertEqual(json.loads(Path("b.json").read_text())["ranks"], 2)
+        self.assertIn("this runs on one rank", self.run_program("bench", "allreduce", "-n", "2", *small).stderr)
+        self.assertEqual(json.loads(Path("b.json").read_text())["ranks"], 1)
 
     def test_any_rank_reads_and_writes_the_terminal(self):
         script = '[ $rank = 0 ] || { [ -t 1 ] && [ -t 2 ] && read -rp "name? " name && echo "hello $name"; }'
