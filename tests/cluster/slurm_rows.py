@@ -244,6 +244,8 @@ def resubmitted(launcher: str) -> str:
     second = Job(user(f"{slurm} --run-dir {run} --set train.steps=6").strip())
     MINE.jobs.append(second)
     until("the second job", lambda: "exited with code 0" in second.log())
+    # While a job is completing, NumNodes counts only the nodes that have not finished.
+    until("the end of both", lambda: first.show("JobState") == second.show("JobState") == "COMPLETED")
     for job in (first, second):
         granted = [job.show(key) for key in ("NumNodes", "Partition", "TimeLimit")]
         assert granted == ["2", "debug", "00:30:00"], f"job {job.number} got {granted}"
