@@ -25,7 +25,7 @@ namespace {
 /// In the child. The rank leads a process group, which stands for a terminal's foreground group.
 [[noreturn]] void become_rank(const RankOrder& order, const std::optional<Attachment>& attachment, int rank,
                               pid_t wrapper) {
-  ::setpgid(0, 0);
+  ::setsid();  // as under torchrun: on a busy machine, Linux divides the CPU time among sessions
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   if (rank != 0) ::dup2(::open("/dev/null", O_RDWR | O_CLOEXEC), STDIN_FILENO);  // Hydra's would never end
   if (attachment) {
@@ -54,7 +54,6 @@ class RankWrapper {
       throw Error(Fault::device, std::string("cannot start a rank: ") + std::strerror(errno),
                   "start fewer ranks, or raise `ulimit -u`");
     if (child_ == 0) become_rank(order, attachment_, rank_, wrapper);
-    ::setpgid(child_, child_);
     if (attachment_)
       for (const int stream : attachment_->streams) ::close(stream);
   }
@@ -99,7 +98,7 @@ class RankWrapper {
   void forward(int number) const {
     const bool to_group =
         number == SIGINT || number == SIGQUIT || number == SIGSTOP || number == SIGCONT || number == SIGKILL;
-    ::kill(to_group ? -child_ : child_, number);
+    if (!to_group || ::kill(-child_, number) != 0) ::kill(child_, number);  // it may have no group yet
   }
 
   void report(RankReport::Kind kind, int value) const {
