@@ -19,6 +19,7 @@ option(LOCKSTEP_WERROR "Treat warnings as errors" OFF)
 option(LOCKSTEP_COVERAGE "Instrument for gcov" OFF)
 option(LOCKSTEP_TIDY "Run clang-tidy during compilation" OFF)
 set(LOCKSTEP_SANITIZE "" CACHE STRING "Sanitizer: empty, address (with undefined) or thread")
+set(LOCKSTEP_WHEEL_MPI "" CACHE PATH "For packaging/wheel/build.sh: the directory with one MPI prefix per ABI")
 
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cmake")
 include(LockstepCompile)       # warnings, sanitizers
@@ -39,7 +40,10 @@ add_subdirectory(slurm)
 add_subdirectory(trainer)
 add_subdirectory(tools)
 add_subdirectory(cli)
-add_subdirectory(api)
+if(NOT LOCKSTEP_WHEEL_MPI)
+  add_subdirectory(api)
+endif()
+add_subdirectory(packaging/wheel)
 include(LockstepInstall)  # what is installed and packaged
 
 if(LOCKSTEP_TESTS)

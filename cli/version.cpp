@@ -3,7 +3,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "comm/device_transport.h"
-#include "comm/worlds.h"
+#include "comm/transport/library_choice.h"
 #include "core/cpu_dispatch.h"
 #include "core/device/backends.h"
 #include "data/hdf5/hdf5_file.h"
@@ -25,7 +25,7 @@ std::string compiler() {
 
 std::vector<std::pair<std::string, std::string>> components() {
   std::vector<std::pair<std::string, std::string>> all{
-      {"MPI", comm::mpi_library()},
+      {"MPI", comm::describe_mpi_library()},
       {"HDF5", data::hdf5_version()},
       {"oneDNN", models::onednn_version()},
       {"CPU", fmt::format("{}{}", vector_set_name(), has_wide_vectors() ? "" : ", no Winograd convolution")},

@@ -29,7 +29,11 @@ lockstep_require(PkgConfig)
 find_package(OpenMP COMPONENTS CXX)  # optional: sets how many threads a library call may use
 
 set(MPI_CXX_SKIP_MPICXX ON)
-lockstep_require(MPI 3.1 COMPONENTS C CXX)
+if(LOCKSTEP_WHEEL_MPI)
+  add_library(MPI::MPI_CXX INTERFACE IMPORTED) # empty: packaging/wheel compiles the sources that include mpi.h
+else()
+  lockstep_require(MPI 3.1 COMPONENTS C CXX)
+endif()
 lockstep_require(HDF5 COMPONENTS C)
 if(LOCKSTEP_CONDA_PREFIX AND EXISTS "${LOCKSTEP_CONDA_PREFIX}/include/iconv.h")
   set(Iconv_IS_BUILT_IN FALSE) # GNU libiconv's header hides the C library's

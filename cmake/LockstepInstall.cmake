@@ -26,8 +26,15 @@ foreach(name mpirun hydra_pmi_proxy prted)
   endif()
 endforeach()
 
-# Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
-set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
+if(TARGET lockstep_shared) # the binary wheel has one library per MPI ABI instead
+  # Libraries outside of the system's folders, as modules of a cluster provide them, are found again.
+  set_target_properties(lockstep lockstep_shared PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
+  # The library is in lib/ on every system, because the Python package looks for it there (python/lockstep/_base/library.py).
+  install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_SKIP)
+  if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
+    install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
+  endif()
+endif()
 # The CUDA libraries that cmake/cuda.sh installed are copied, because the source tree may not outlive the installation. As dependencies of
 # the wheel, NCCL and cuDNN would overwrite those of a PyTorch for another CUDA version.
 if(LOCKSTEP_OWN_LIBRARIES)
@@ -50,18 +57,13 @@ install(TARGETS lockstep RUNTIME DESTINATION bin)
 install(DIRECTORY "${recipes_folder}" DESTINATION share/lockstep)
 install(FILES "${PROJECT_SOURCE_DIR}/LICENSE" DESTINATION share/doc/lockstep RENAME copyright)
 
-# The library is in lib/ on every system, because the Python package looks for it there (python/lockstep/_base/library.py).
-install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_SKIP)
-if(NOT SKBUILD) # a wheel would store the symbolic link as a second copy
-  install(TARGETS lockstep_shared LIBRARY DESTINATION lib NAMELINK_ONLY)
-endif()
 install(TARGETS lockstep_redirect LIBRARY DESTINATION lib)
 install(DIRECTORY "${PROJECT_SOURCE_DIR}/include/lockstep" DESTINATION include)
 
 # A Python from outside the conda environment would load the system's older versions of these first (python/lockstep/_base/library.py).
 set(preload_list "${PROJECT_BINARY_DIR}/lib/lockstep-preload.txt")
 file(REMOVE "${preload_list}")
-if(LOCKSTEP_CONDA_PREFIX)
+if(LOCKSTEP_CONDA_PREFIX AND NOT LOCKSTEP_WHEEL_MPI)
   foreach(name gcc_s stdc++ crypto ssl)
     file(GLOB libraries "${LOCKSTEP_CONDA_PREFIX}/lib/lib${name}.so.[0-9]")
     foreach(library IN LISTS libraries)

@@ -35,6 +35,7 @@ lockstep_library(
           mailbox.cpp
           message/message_codec.cpp
           transport/backends.cpp
+          transport/library_choice.cpp
           transport/mpi_baselines.cpp
           transport/mpi_isolated.cpp
           transport/mpi_mailbox.cpp

@@ -8,16 +8,20 @@ on:
         description: A script in .ci/stage. The default is the checks for every change.
         type: string
         default: ""
+      release:
+        description: Run packaging/release.sh instead, and upload its files as the artifact `dist`.
+        type: boolean
+        default: false
 
 jobs:
   run:
-    name: ${{ inputs.stage || 'every change' }}
+    name: ${{ inputs.release && 'release' || inputs.stage || 'every change' }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.stage == '' && 60 || 300 }}
+    timeout-minutes: ${{ inputs.stage == '' && !inputs.release && 60 || 300 }}
     container:
       image: debian:12
       # The emulated hosts and Slurm nodes need namespaces. --init reaps the ranks that tests kill.
-      options: --init --shm-size=2g ${{ contains(fromJSON('["chaos", "conda", "slurm"]'), inputs.stage) && '--privileged' || '' }}
+      options: --init --shm-size=2g ${{ (inputs.release || contains(fromJSON('["chaos", "conda", "slurm", "wheel"]'), inputs.stage)) && '--privileged' || '' }}
     env:
       STAGE: ${{ inputs.stage }}
       LOCKSTEP_CI_BASE: ${{ github.event.pull_request.base.sha }}
@@ -31,12 +35,20 @@ jobs:
         with:
           fetch-depth: 0 # the linters compare with the first release
           persist-credentials: false
-      - if: contains(fromJSON('["conda", "cuda", "lint", "torch"]'), inputs.stage)
+      - if: inputs.release || contains(fromJSON('["conda", "cuda", "lint", "torch", "wheel"]'), inputs.stage)
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: .ci/run ${STAGE:+"$STAGE"}
+      - if: ${{ !inputs.release }}
+        run: .ci/run ${STAGE:+"$STAGE"}
+      - if: inputs.release
+        run: packaging/release.sh "$GITHUB_REF_NAME"
+      - if: inputs.release
+        uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: build/dist
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

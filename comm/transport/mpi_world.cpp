@@ -22,6 +22,7 @@
 #include "comm/diagnosis/peer_loss.h"
 #include "comm/mailbox.h"
 #include "comm/transport/isolated_world.h"
+#include "comm/transport/library_choice.h"
 #include "comm/transport/mpi_job.h"
 #include "comm/transport/mpi_options.h"
 #include "comm/transport/processors.h"
@@ -129,6 +130,7 @@ class MpiWorld final : public World, public FaultHandler {
     job_->cuda_aware = cuda_aware();
     job_->watch.guard(job_->topology, options_.stack_traces);
     if (ranks == MPI_COMM_WORLD) watch_of_process = &job_->watch;
+    if (ranks == MPI_COMM_WORLD && rank_ == 0) warn_of_fallback(job_->topology.nodes());
   }
   MpiWorld(const MpiWorld&) = delete;
   MpiWorld& operator=(const MpiWorld&) = delete;

@@ -8,6 +8,7 @@
 #include <cstddef>
 #include <string>
 
+#include "comm/transport/library_choice.h"
 #include "trainer/external/torch_model.h"
 #include "trainer/setup/placement.h"
 
@@ -172,6 +173,16 @@ Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places
 }
 
 Finding check_ranks(Job& job) { return assess_ranks(job.launch, job.places); }
+
+Finding check_mpi_library(Job& job) {
+  Finding found{.value = comm::describe_mpi_library()};
+  const auto choice = comm::library_choice();
+  if (!choice || !choice->is_fallback || job.places.nodes.nodes() == 1) return found;
+  found.state = State::note;
+  found.limit = "the site's library on several nodes";
+  found.cure = comm::kFallbackHint;
+  return found;
+}
 
 Finding check_cores(Job& job) {
   const bool gpu = trainer::wants_gpu(job.config);

@@ -1,4 +1,4 @@
-// Checks the launch: number of ranks, core binding and signal delivery.
+// Checks the launch: number of ranks, MPI library, core binding and signal delivery.
 #pragma once
 
 #include <vector>
@@ -27,6 +27,7 @@ struct Cores {
 [[nodiscard]] Finding assess_signals(const std::vector<Answer<Signals>>& signals, const Places& places);
 
 [[nodiscard]] Finding check_ranks(Job& job);
+[[nodiscard]] Finding check_mpi_library(Job& job);
 [[nodiscard]] Finding check_cores(Job& job);
 [[nodiscard]] Finding check_signals(Job& job);
 

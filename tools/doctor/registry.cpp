@@ -17,6 +17,7 @@ namespace lockstep::doctor {
 std::span<const Check> checks() {
   static constexpr Check kChecks[] = {
       {"ranks", check_ranks},
+      {"mpi", check_mpi_library},
       {"cores", check_cores},
       {"signals", check_signals},
       {"time left", check_time},

@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 
 LIBRARY = "lib/liblockstep.so.1"
+LOADER = "lib/lockstep/liblockstep_loader.so"  # of the binary wheel, which has one library per MPI ABI
 CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, UNFIT = 2, 3, 4, 5, 6, 77  # include/lockstep/status.h
 
 
@@ -30,7 +31,7 @@ class ArgumentError(LockstepError, ValueError):
 
 
 def find_library() -> Path | None:
-    candidates = (parent / LIBRARY for parent in Path(os.path.abspath(__file__)).parents)
+    candidates = (parent / name for parent in Path(os.path.abspath(__file__)).parents for name in (LIBRARY, LOADER))
     return next(filter(Path.exists, candidates), None)
 
 
@@ -50,6 +51,17 @@ def preload_runtime() -> None:
 preload_runtime()
 
 
+def load_mpi(loader: Path) -> str:
+    """Lets the loader choose and load an MPI library, and returns the path of the liblockstep for its ABI."""
+    load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load  # global: see packaging/wheel/loader.cpp
+    load.restype = ctypes.c_char_p
+    problem, hint = ctypes.c_char_p(), ctypes.c_char_p()
+    path = load(ctypes.byref(problem), ctypes.byref(hint))
+    if path is None:
+        raise LockstepError(os.fsdecode(problem.value or b""), os.fsdecode(hint.value or b""))
+    return os.fsdecode(path)
+
+
 @functools.lru_cache(maxsize=None)
 def library() -> ctypes.CDLL:
     """Loads it with RTLD_LOCAL, so that its HDF5 and oneDNN do not clash with those of Python packages."""
@@ -58,7 +70,7 @@ def library() -> ctypes.CDLL:
         hint = "install Lockstep with pip, or add share/lockstep/python of its prefix or build directory to PYTHONPATH"
         raise LockstepError(f"there is no {LIBRARY} in any parent directory of '{Path(__file__).parent}'", hint)
     try:
-        loaded = ctypes.CDLL(str(path))
+        loaded = ctypes.CDLL(load_mpi(path) if path.match(LOADER) else str(path))
     except OSError as error:
         hint = (
             "with a conda build, import lockstep before other packages; otherwise "

@@ -1,0 +1,63 @@
+"""Collects the licences of the third-party code in the binary wheel from its conda packages."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from pathlib import Path
+from typing import Any
+
+HEADER_ONLY = ("cxxopts", "nlohmann_json")
+INTRODUCTION = """\
+This wheel contains the following software. Each directory here has the licence of one package.
+
+The libraries in lib/lockstep are conda-forge's builds of these versions, whose recipes name their source code. Only
+their file names, symbol names and search paths were changed. libgomp and libstdc++ are part of GCC, whose source code
+is at https://gcc.gnu.org/releases.html. This software is based in part on the work of the Independent JPEG Group.
+
+"""
+
+Package = dict[str, Any]  # a record in conda-meta
+
+
+def licence_files(package: Package, conda: Path, packages: dict[str, Package]) -> list[Path]:
+    def texts(owner: Package) -> Path:
+        return Path(owner["extracted_package_dir"], "info/licenses")
+
+    files = [file for file in texts(package).rglob("*") if file.is_file()]
+    files += [conda / name for name in package["files"] if name.startswith("share/licenses/")]
+    if not files:
+        sys.exit(f"the package {package['name']} has no licence file: remove build/manylinux, and build again")
+    if "GCC-exception" in package["license"]:  # these packages have only the text of the exception
+        files.append(texts(packages["binutils_impl_linux-64"]) / "COPYING3")
+    return files
+
+
+def write_stb_notice(conda: Path, directory: Path) -> str:
+    """Its header starts with the version and ends with the licence. Returns its line of the index."""
+    header = (conda / "include/stb/stb_image.h").read_text(encoding="utf-8")
+    (directory / "stb").mkdir()
+    (directory / "stb/LICENSE").write_text(header[header.rindex("This software is available under") :].rstrip("*/\n"))
+    version = header.split()[3].lstrip("v")
+    return f"stb\t{version}\tMIT OR Unlicense\t\n"
+
+
+def write_notices(libraries: list[Path], conda: Path, directory: Path) -> None:
+    """The index has one line per package: its name, version, licence and libraries."""
+    records = (json.loads(file.read_text(encoding="utf-8")) for file in conda.glob("conda-meta/*.json"))
+    packages: dict[str, Package] = {record["name"]: record for record in records}
+    owners = {conda / file: name for name, package in packages.items() for file in package["files"]}
+    contents: dict[str, list[str]] = {name: [] for name in HEADER_ONLY}
+    for library in libraries:
+        contents.setdefault(owners[library.resolve()], []).append(library.name)
+
+    index = INTRODUCTION
+    for name, sonames in sorted(contents.items()):
+        package = packages[name]
+        (directory / name).mkdir(parents=True)
+        for file in licence_files(package, conda, packages):
+            shutil.copyfile(file, directory / name / file.name)
+        index += f"{name}\t{package['version']}\t{package['license']}\t{' '.join(sonames)}\n"
+    index += write_stb_notice(conda, directory)
+    (directory / "README.txt").write_text(index, encoding="utf-8")
