@@ -2,11 +2,12 @@
 # shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
 daemon() { PATH=$(dirname "$(command -v "$mpirun")"):$PATH command -v "$1" || echo "$1"; }
-# `recovery`: if a rank or node fails, the others must live on to save a checkpoint.
+# `recovery`: if a rank or node fails, the others must live on to save a checkpoint. Open MPI 5 tolerates only signals by default,
+# and the wrapper of a killed rank exits with a code.
 if [[ $("$mpirun" --version) == *') '[1-4].* ]]; then
   recovery=(--enable-recovery) agent="OMPI_MCA_orte_launch_agent=${shield[*]} $(daemon orted)"
 else
-  recovery=(--runtime-options recoverable) agent="PRTE_MCA_prte_launch_agent=${shield[*]} $(daemon prted)"
+  recovery=(--runtime-options "recoverable,error-nonzero-status=false") agent="PRTE_MCA_prte_launch_agent=${shield[*]} $(daemon prted)"
 fi
 
 # Sets `launch` to the command that starts $ranks ranks on the `active` nodes.

@@ -117,7 +117,7 @@ TEST_F(BatchScript, each_mpirun_gets_its_own_options) {
   EXPECT_TRUE(has("words", "--enable-recovery --host n1:1,n2:1 "));
   EXPECT_TRUE(has("log", "orted"));
   EXPECT_EQ(run(job, "CODE=3 VERSION=5.0.1", "echo $PRTE_MCA_prte_launch_agent"), 3);
-  EXPECT_TRUE(has("words", "--runtime-options recoverable"));
+  EXPECT_TRUE(has("words", "--runtime-options recoverable,error-nonzero-status=false"));
   EXPECT_TRUE(has("log", "prted"));
   job.launcher.kind = JobLauncher::Kind::hydra;
   EXPECT_EQ(run(job, "CODE=3"), 3);
