@@ -34,7 +34,7 @@ echo '.SH COMMANDS'
 for name in $("$program" --help | names 'commands:'); do
   command "$name"
   case $name in
-    bench) for own in $("$program" bench --help | names lockstep); do command bench "$own"; done ;;
+    bench) for own in $("$program" bench --help | sed '/Examples:/,$d' | names lockstep); do command bench "$own"; done ;;
     data)
       for verb in import generate; do
         for own in $("$program" data --help | names "lockstep data $verb"); do command data "$verb" "$own"; done
