@@ -53,6 +53,8 @@ std::string load_libraries() {
   const std::filesystem::path directory = own_directory();
   static const MpiLibrary mpi = choose_mpi_library(directory.parent_path().parent_path());
   lockstep_private_library_choice = {mpi.file.c_str(), mpi.reason.c_str(), mpi.is_fallback};
+  // In pip's Open MPI, this component prints an error for each shared-memory window.
+  if (mpi.is_from_pip) ::setenv("OMPI_MCA_osc", "^ucx", 0);
   // Global, because the soname differs within the MPICH family, and so that mpi4py uses the same library.
   void* const libmpi = open_library(mpi.file, RTLD_GLOBAL, kChoiceHint);
   const std::string file = directory / abi_of(libmpi, mpi.file) / "liblockstep.so.1";

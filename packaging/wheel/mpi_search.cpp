@@ -74,7 +74,9 @@ bool is_64_bit_library(const fs::path& file) {
 
 /// Whether pip has installed this library.
 bool is_from_pip(const Candidate& candidate) {
-  const fs::path directory = fs::weakly_canonical(candidate.file).parent_path();
+  std::error_code missing;
+  const fs::path directory = fs::canonical(candidate.file, missing).parent_path();
+  if (missing) return false;
   const std::string package = candidate.family == Family::open_mpi ? "openmpi" : "mpich";
   std::string pattern;
   for (const char letter : directory.string())
@@ -173,7 +175,9 @@ Candidates search_all(const fs::path& prefix) {
   search_system(system);
   for (const Candidate& library : system) {
     const fs::path parent = library.file.parent_path().parent_path();
-    if (fs::exists(parent / "bin/mpiexec") || fs::exists(parent.parent_path() / "bin/mpiexec"))
+    std::error_code unknown;
+    if (fs::exists(parent / "bin/mpiexec", unknown) ||
+        fs::exists(parent.parent_path() / "bin/mpiexec", unknown))
       installed.push_back(library);
   }
   std::ranges::stable_partition(installed,
@@ -201,7 +205,7 @@ LoadFailure nothing_found(Family required) {
 MpiLibrary choose_mpi_library(const fs::path& prefix) {
   if (const auto file = loaded_library()) return {*file, "already loaded"};
   if (const std::string file = variable("LOCKSTEP_LIBMPI"); !file.empty())
-    return {file, "set by LOCKSTEP_LIBMPI"};
+    return {file, "set by LOCKSTEP_LIBMPI", is_from_pip({file, family_by_name(kLibraries, file), ""})};
 
   Candidates all;
   const Family required = required_family();
@@ -210,7 +214,8 @@ MpiLibrary choose_mpi_library(const fs::path& prefix) {
   const auto chosen = std::ranges::find_if(
       all, [&](const Candidate& each) { return required == Family::unknown || each.family == required; });
   if (chosen == all.end()) throw nothing_found(required);
-  return {chosen->file, chosen->reason, is_from_pip(*chosen)};
+  const bool from_pip = is_from_pip(*chosen);
+  return {chosen->file, chosen->reason, from_pip, from_pip};
 }
 
 }  // namespace lockstep::wheel

@@ -9,8 +9,9 @@ namespace lockstep::wheel {
 
 struct MpiLibrary {
   std::string file;
-  std::string reason;        ///< "found through LD_LIBRARY_PATH"
-  bool is_fallback = false;  ///< it comes from a pip package, and the user did not ask for it
+  std::string reason;  ///< "found through LD_LIBRARY_PATH"
+  bool is_from_pip = false;
+  bool is_fallback = false;  ///< it comes from pip, and the user did not ask for it
 };
 
 struct LoadFailure {

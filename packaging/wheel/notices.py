@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -26,7 +27,7 @@ def licence_files(package: Package, conda: Path, packages: dict[str, Package]) -
         return Path(owner["extracted_package_dir"], "info/licenses")
 
     files = [file for file in texts(package).rglob("*") if file.is_file()]
-    files += [conda / name for name in package["files"] if name.startswith("share/licenses/")]
+    files += [conda / name for name in package["files"] if re.match(r"share/(licenses/|doc/.*/LICEN[CS]E)", name)]
     if not files:
         sys.exit(f"the package {package['name']} has no licence file: remove build/manylinux, and build again")
     if "GCC-exception" in package["license"]:  # these packages have only the text of the exception

@@ -24,6 +24,7 @@ for mpi in openmpi mpich; do
   mkdir "$work/$mpi"
   for name in mpirun mpiexec; do ln -s "$(command -v $name.$mpi)" "$work/$mpi/$name"; done
 done
+ln -s "$(command -v hydra_pmi_proxy)" "$work/mpich"
 ln -s venv/bin "$work/pip"
 export PATH=$work/venv/bin:$PATH LOCKSTEP_WHEEL=$wheel LOCKSTEP_PROGRAM=$work/venv/bin/lockstep
 

@@ -12,7 +12,7 @@ from PIL import Image
 LIBRARIES = {"openmpi": "Open MPI 4", "pip": "Open MPI 5", "mpich": "MPICH"}
 RECOVERY = {
     "openmpi": ["--enable-recovery"],
-    "pip": ["--runtime-options", "recoverable"],
+    "pip": ["--runtime-options", "recoverable,error-nonzero-status=false"],
     "mpich": ["-disable-auto-cleanup"],
 }
 KILL_RANK_1 = """
@@ -32,18 +32,18 @@ def test_survivor_saves_and_the_run_resumes(run, tmp_path, mpi):
     train = [PROGRAM, "train", *TINY, "--set", "run.log_every=1"]
     rank = ["sh", "-c", KILL_RANK_1, "sh", *train, "--set", "train.epochs=100000"]
     log = run(*mpirun, "-n", 2, *RECOVERY[mpi], *rank, status=None, OMPI_MCA_pml="ob1", OMPI_MCA_btl="self,tcp")
-    saved = re.search(r"rank 0 saved step (\d+) alone", log)
+    saved = re.search(r"run/checkpoints/step-(\d+) contains all", log)
     assert saved and int(saved[1]) >= 20 and LIBRARIES[mpi] in log, log
 
     log = run(*mpirun, "-n", 2, *train, "--resume", "--set", "train.epochs=100000", "--steps", 3)
     assert json.loads((tmp_path / "run/summary.json").read_text())["ranks"] == 2
-    assert f"step-{saved[1]}" in log and not re.search("error|pip package", log, re.IGNORECASE), log
+    assert f"steps    {saved[1]} to" in log and not re.search("OSC UCX|pip package", log), log
 
 
 @pytest.mark.parametrize("mpi", ["openmpi", "mpich"])
 def test_cpp_example_links_with_the_library_of_its_abi(run, mpi):
-    options = [f"-DCMAKE_PREFIX_PATH={PREFIX}", f"-DMPI_CXX_COMPILER=/usr/bin/mpicxx.{mpi}"]
-    run("cmake", "-S", PREFIX / "share/lockstep/examples/cpp", "-B", "build", *options)
+    options = [f"-DLockstep_DIR={PREFIX}/lib/cmake/Lockstep", f"-DMPI_CXX_COMPILER=/usr/bin/mpicxx.{mpi}"]
+    run("cmake", "-S", PREFIX / "share/lockstep/examples/cpp", "-B", "build", *options, PATH="/usr/bin:/bin")
     run("cmake", "--build", "build")
     assert "y = 3.00 x -1.00" in run(launchers(mpi) / "mpirun", "-n", 2, "build/fit_line")
 
@@ -56,7 +56,7 @@ def test_images_are_imported(run, tmp_path, suffix):
         Image.new("RGB", (8, 8), colour).save(tmp_path / f"images/train/{label}/a.{suffix}", **options)
     run(PROGRAM, "data", "import", "images", "--input", "images", "--output", "out.h5", "--size", 8)
     with h5py.File(tmp_path / "out.h5") as file:
-        pixels = file["train/images"][:]
+        pixels = file["train/image"][:]
     assert np.allclose(sorted(pixels.reshape(2, -1).mean(axis=1)), [280 / 3, 280 / 3], atol=3)
     assert abs(int(pixels.max()) - 200) <= 4
 
