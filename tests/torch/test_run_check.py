@@ -30,10 +30,11 @@ FAULTS = {
 def preloaded_python():
     """As `warm_python`, but a fork cannot preload a library, so this server starts with it."""
     code = "import fork_server, sys, torch._dynamo, torch.distributed.optim\n"
-    code += "with fork_server.running('fork') as python: print(python, flush=True); sys.stdin.read()"
+    code += "with fork_server.running('fork') as python: print(python, flush=True); sys.stdin.readline()"
     options = dict(cwd=os.path.dirname(fork_server.__file__), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     with subprocess.Popen([sys.executable, "-c", code], env={**os.environ, "LD_PRELOAD": LIBRARY}, **options) as server:
         yield server.stdout.readline().strip()
+        server.stdin.write("\n")  # closing the pipe is not enough, because a later fork server has inherited it
 
 
 def contents(directory):
