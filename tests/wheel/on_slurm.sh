@@ -4,7 +4,7 @@
 set -euo pipefail
 work=$1
 cd "$SLURM_LAB/home"
-recipe="quickstart --set model.name=mlp --set rate.peak=0.001 --steps 5"
+recipe="quickstart --set model.name=mlp --set rate.peak=0.001 --set train.epochs=1 --set batch.global=512"
 warning="uses the MPI library of a pip package"
 
 fail() { cat "$2" && echo "on_slurm.sh: $1" >&2 && exit 1; }
