@@ -2,8 +2,10 @@
 // only at files and the environment, because an MPI library cannot be unloaded safely.
 #pragma once
 
+#include <exception>
 #include <filesystem>
 #include <string>
+#include <utility>
 
 namespace lockstep::wheel {
 
@@ -14,7 +16,11 @@ struct MpiLibrary {
   bool is_fallback = false;  ///< it comes from pip, and the user did not ask for it
 };
 
-struct LoadFailure {
+struct LoadFailure : std::exception {
+  LoadFailure() = default;
+  LoadFailure(std::string its_problem, std::string its_hint)
+      : problem(std::move(its_problem)), hint(std::move(its_hint)) {}
+
   std::string problem;
   std::string hint;
 };

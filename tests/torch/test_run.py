@@ -180,7 +180,7 @@ def test_store_starts_if_its_default_server_refuses_a_socket(scripts):
         """
         from lockstep._run import rendezvous
         def refuse(*arguments, use_libuv=True, real=rendezvous.TCPStore, **options):
-            if use_libuv:
+            if use_libuv and "master_listen_fd" in options:
                 raise NotImplementedError("as in PyTorch 2.4 to 2.7")
             return real(*arguments, use_libuv=False, **options)
         rendezvous.TCPStore = refuse
@@ -231,7 +231,7 @@ def test_one_step_is_counted_for_several_and_nested_optimizers(scripts):
         (["torchrun", "train.py"], "'torchrun' is not a script"),
         (["--set", "rate.peak=1", "train.py"], "does not apply to your own training loop"),
         (["--set", "compress.name=powersdg", "train.py"], "powersgd"),
-        (["--nproc-per-node=2", "train.py"], "has no option '--nproc-per-node'"),
+        (["--processes=2", "train.py"], "has no option '--processes'"),
         (["--steps", "0", "train.py"], "at least 1"),
         (["--run-dir", "train.py/run", "train.py"], "train.py/run"),
     ],

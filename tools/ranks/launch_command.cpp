@@ -30,7 +30,7 @@ bool is_in_path(const std::string& program) {
   const char* const path = environment_variable("PATH");
   std::istringstream directories(path != nullptr ? path : kDefaultPath);
   for (std::string directory; std::getline(directories, directory, ':');)
-    if (::access((directory += "/" + program).c_str(), X_OK) == 0) return true;
+    if (::access(directory.append("/").append(program).c_str(), X_OK) == 0) return true;
   return false;
 }
 
