@@ -275,7 +275,7 @@ void print_benches() {
   std::printf(
       "\nRun `lockstep bench NAME --help` for options. Examples:\n"
       "  lockstep bench -n 4 allreduce --max 64M\n"
-      "  lockstep bench -n 2 compress --gradients gpt\n"
+      "  mpirun -n 2 lockstep bench compress --gradients gpt\n"
       "  lockstep bench step quickstart\n");
 }
 
