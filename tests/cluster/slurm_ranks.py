@@ -77,7 +77,7 @@ def main() -> int:
     os.chmod(HOME / "show.sh", 0o755)
     wrong = 0
 
-    def judge(name: str, right: bool, output: str) -> None:
+    def record(name: str, right: bool, output: str) -> None:
         nonlocal wrong
         wrong += not right
         print(f"right: {name}" if right else f"WRONG: {name}\n{output}", flush=True)
@@ -85,11 +85,11 @@ def main() -> int:
     for name, allocation, option, expected in LAYOUTS:
         if only in name:
             output = output_of(allocation, f"{RUN} {option} q.yaml")
-            judge(name, sorted(output.splitlines()) == ["rank " + each for each in expected], output)
+            record(name, sorted(output.splitlines()) == ["rank " + each for each in expected], output)
     for name, allocation, commands, patterns in OUTCOMES:
         if only in name:
             output = output_of(allocation, commands)
-            judge(name, all(re.search(each, output) for each in patterns), output)
+            record(name, all(re.search(each, output) for each in patterns), output)
     return 1 if wrong else 0
 
 
