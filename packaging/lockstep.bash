@@ -24,7 +24,7 @@ _lockstep() {
     case "${current:0:1} ${command[*]}" in
       "- data info"*) ;;
       -*) words=$("$program" "${command[@]}" --help 2>/dev/null | grep -oE -- '(^|[ ,])--[a-z][a-z-]*' | tr -d ' ,' | awk '!seen[$0]++') ;;
-      *" bench") words=$("$program" bench --help 2>/dev/null | _lockstep_names lockstep) ;;
+      *" bench") words=$("$program" bench --help 2>/dev/null | _lockstep_names "lockstep bench NAME") ;;
       *" data") words="import generate info" ;;
       *" data import" | *" data generate") words=$("$program" data --help 2>/dev/null | _lockstep_names "lockstep data $second") ;;
       *) # The first word of a command that takes a recipe.
