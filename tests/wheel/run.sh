@@ -32,7 +32,7 @@ try_own() { python3 -m pytest -p no:cacheprovider tests/wheel; }
 
 try_basic() {
   # Python does not recognise its environment through the link `pip`.
-  for mpi in openmpi pip mpich; do PATH=$work/$mpi:$PATH "$work/venv/bin/python3" -m pytest -p no:cacheprovider tests/torch -m basic; done
+  for mpi in openmpi pip mpich; do PATH=$(realpath "$work/$mpi"):$PATH python3 -m pytest -p no:cacheprovider tests/torch -m basic; done
 }
 
 try_slurm() { tests/cluster/slurm.sh --nodes 2 -- "$PWD/tests/wheel/on_slurm.sh" "$work"; }
