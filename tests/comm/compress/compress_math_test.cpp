@@ -302,5 +302,15 @@ TEST(Trials, the_fastest_wins_when_it_wins_enough) {
   EXPECT_NE(judge_trials({{"none", 1.0, 100}, {"int8", 0.4, 25}}).why.find("0.40"), std::string::npos);
 }
 
+TEST(Trials, the_cost_of_a_compressor_has_its_ratio_on_that_many_ranks) {
+  const CompressorCost int8 = compressor_cost("int8", 8);
+  EXPECT_GT(int8.seconds_per_value, 0);
+  EXPECT_NEAR(int8.ratio, 4 * 256 / 258.0, 1e-3);
+  EXPECT_EQ(compressor_cost("none", 8).ratio, 1);
+  EXPECT_EQ(compressor_cost("bf16", 1).ratio, 2);
+  EXPECT_GT(compressor_cost("topk", 2).ratio, 3 * compressor_cost("topk", 8).ratio);
+  EXPECT_DOUBLE_EQ((CompressorCost{1e-9, 4}.exchange_s(1000000, 0.1)), 0.026);
+}
+
 }  // namespace
 }  // namespace lockstep::comm::compress::compress_math_test
