@@ -82,6 +82,7 @@ lockstep_library(
           report/run_directory.cpp
           report/run_files.cpp
           report/run_log.cpp
+          report/run_status.cpp
           report/sinks.cpp
           report/step_statistics.cpp
           report/stragglers.cpp

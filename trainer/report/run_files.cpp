@@ -44,6 +44,7 @@ void list_fields(JsonFields& field, RunSummary& self) {
   LOCKSTEP_FIELDS(status, steps, samples);
   list_fields(field, self.facts);  // not nested
   LOCKSTEP_FIELDS(final_train_loss, eval, best, samples_per_s, mean_samples_per_s, step_ms, exposed_comm_ms);
+  LOCKSTEP_FIELDS(phases_ms, verdict);
   field("latecomers", self.stragglers);
   LOCKSTEP_FIELDS(wire_bytes_per_step, wire_bytes_total);
   field("wire_bytes_nominal", self.facts.nominal_bytes);

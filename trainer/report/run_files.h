@@ -7,7 +7,6 @@
 
 #include <cstdint>
 #include <functional>
-#include <limits>
 #include <map>
 #include <optional>
 #include <string>
@@ -16,10 +15,9 @@
 #include "core/error.h"
 #include "trainer/report/json_fields.h"
 #include "trainer/report/run_log.h"
+#include "trainer/report/run_status.h"
 
 namespace lockstep::trainer {
-
-inline constexpr double kNotRecorded = std::numeric_limits<double>::quiet_NaN();
 
 /// summary.json, written when a run is done or stopped.
 struct RunSummary {
@@ -51,6 +49,8 @@ struct RunSummary {
   std::optional<Best> best;
   double samples_per_s = kNotRecorded, mean_samples_per_s = kNotRecorded, exposed_comm_ms = kNotRecorded;
   StepTime step_ms;
+  StepPhases phases_ms;  ///< the mean over the ranks and the steps of the last launch
+  Verdict verdict;
   std::vector<Straggler> stragglers;
   std::int64_t wire_bytes_per_step = -1, wire_bytes_total = -1, restarts = 0, lost_steps = 0;
   double seconds = kNotRecorded, goodput = kNotRecorded, energy_j = kNotRecorded;

@@ -1,0 +1,55 @@
+#include "trainer/report/run_status.h"
+
+#include <cmath>
+
+#include "core/system/output.h"
+#include "trainer/report/json_fields.h"
+
+namespace lockstep::trainer {
+
+void LossHistory::add(std::int64_t step, double loss) {
+  if (!std::isfinite(loss) || (!points_.empty() && step < points_.back().first + spacing_)) return;
+  points_.emplace_back(step, loss);
+  if (points_.size() <= kMostPoints) return;
+  for (std::size_t i = 0; 2 * i < points_.size(); ++i) points_[i] = points_[2 * i];
+  points_.resize(kMostPoints / 2 + 1);
+  spacing_ = (points_.back().first - points_.front().first) / (std::ssize(points_) - 1);
+}
+
+void list_fields(JsonFields& field, StepPhases& self) {
+  LOCKSTEP_FIELDS(data, forward, backward, wait, optimizer, other);
+}
+
+void list_fields(JsonFields& field, Verdict& self) { LOCKSTEP_FIELDS(cause, rank, host, gain, text, remedy); }
+
+static void list_fields(JsonFields& field, GpuStatus& self) { LOCKSTEP_FIELDS(utilisation, throttled); }
+
+static void list_fields(JsonFields& field, RankStatus& self) {
+  LOCKSTEP_FIELDS(rank, host, phases_ms, caused_ms, gpu);
+}
+
+static void list_fields(JsonFields& field, LiveStatus::Checkpoint& self) {
+  LOCKSTEP_FIELDS(step, path, time_s);
+}
+
+void list_fields(JsonFields& field, LiveStatus& self) {
+  LOCKSTEP_FIELDS(version, updated_s, step, total_steps, samples_per_s, step_ms, loss, loss_history);
+  LOCKSTEP_FIELDS(phases_ms, exposed_comm_ms, wire_bytes_per_step, evaluation_s, checkpoint_s);
+  LOCKSTEP_FIELDS(ranks, verdict, checkpoint, deadline_s);
+}
+
+bool write_status(const std::string& directory, const LiveStatus& status) {
+  const std::string text =
+      JsonFields::write(status).dump(-1, ' ', false, JsonFields::Json::error_handler_t::replace);
+  return !replace_file(directory + "/status.json", text + "\n");
+}
+
+std::optional<LiveStatus> read_status(const std::string& directory) {
+  const JsonFields::Json json = read_json_file(directory + "/status.json");
+  if (!json.is_object() || json.empty()) return std::nullopt;
+  LiveStatus status;
+  JsonFields::read(json, status);
+  return status;
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,99 @@
+// status.json: the state of a run now, which rank 0 replaces every few seconds and `lockstep watch` reads
+// (docs/reference/run-files.md). Its size depends on the number of ranks, but not on the number of steps.
+//
+// An unknown number is NaN in these structs and null in the file.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+namespace lockstep::trainer {
+
+class JsonFields;
+
+inline constexpr double kNotRecorded = std::numeric_limits<double>::quiet_NaN();
+
+/// The division of a step, in milliseconds. The known phases add up to the step time: `other` includes the
+/// time of those that are unknown.
+struct StepPhases {
+  double data = kNotRecorded, forward = kNotRecorded, backward = kNotRecorded;
+  double wait = kNotRecorded;  ///< for other ranks, including exposed communication
+  double optimizer = kNotRecorded, other = kNotRecorded;
+};
+
+/// What limits the speed of a run.
+struct Verdict {
+  std::string cause = "unknown";  ///< "healthy", or one of the causes in docs/guides/performance.md
+  std::optional<int> rank;        ///< if one rank causes it
+  std::string host;               ///< if one rank or host causes it
+  double gain = kNotRecorded;     ///< the fraction of the run time that removing the cause would save
+  std::string text, remedy;
+};
+
+struct GpuStatus {
+  double utilisation = kNotRecorded;   ///< from 0 to 1
+  std::vector<std::string> throttled;  ///< the reasons: "power", "thermal", "hardware"
+};
+
+struct RankStatus {
+  int rank = 0;
+  std::string host;
+  StepPhases phases_ms;
+  double caused_ms = kNotRecorded;  ///< how much longer a step takes because of this rank
+  std::optional<GpuStatus> gpu;
+};
+
+/// The losses of evenly spaced steps, from the first one on.
+class LossHistory {
+ public:
+  using Point = std::pair<std::int64_t, double>;  ///< step and loss
+  static constexpr std::size_t kMostPoints = 128;
+
+  /// Steps must increase. A loss that is not finite is left out.
+  void add(std::int64_t step, double loss);
+  [[nodiscard]] const std::vector<Point>& points() const noexcept { return points_; }
+
+ private:
+  std::vector<Point> points_;
+  std::int64_t spacing_ = 1;
+};
+
+struct LiveStatus {
+  struct Checkpoint {
+    std::int64_t step = -1;
+    std::string path;              ///< may be empty
+    double time_s = kNotRecorded;  ///< Unix time
+  };
+
+  int version = 1;
+  double updated_s = kNotRecorded;  ///< Unix time
+  std::int64_t step = 0;            ///< completed steps
+  std::optional<std::int64_t> total_steps;
+  /// Of recent steps, without evaluations and checkpoints, as are `phases_ms` and `ranks`.
+  double samples_per_s = kNotRecorded, step_ms = kNotRecorded;
+  std::optional<double> loss;
+  std::vector<LossHistory::Point> loss_history;
+  StepPhases phases_ms;  ///< the mean over the ranks
+  double exposed_comm_ms = kNotRecorded, wire_bytes_per_step = kNotRecorded;
+  double evaluation_s = kNotRecorded, checkpoint_s = kNotRecorded;  ///< totals of this launch
+  std::vector<RankStatus> ranks;
+  Verdict verdict;
+  std::optional<Checkpoint> checkpoint;  ///< the newest
+  double deadline_s = kNotRecorded;      ///< Unix time at which the time limit ends the job
+};
+
+void list_fields(JsonFields& field, StepPhases& self);
+void list_fields(JsonFields& field, Verdict& self);
+void list_fields(JsonFields& field, LiveStatus& self);
+
+/// Atomically replaces the run's status.json. Returns false if it cannot, and then leaves the old file.
+bool write_status(const std::string& directory, const LiveStatus& status);
+/// Empty if the run has no readable status.json. A missing or damaged field keeps its default.
+[[nodiscard]] std::optional<LiveStatus> read_status(const std::string& directory);
+
+}  // namespace lockstep::trainer
