@@ -1,5 +1,5 @@
 // What `lockstep run` needs besides the public API (python/lockstep/_run/): the lock and the outcome of its
-// run directory, which are those of `lockstep train`, and the heartbeat.
+// run directory, which are those of `lockstep train`, its TensorBoard sink, and the heartbeat.
 #include <cstdio>
 #include <filesystem>
 #include <nlohmann/json.hpp>
@@ -9,6 +9,7 @@
 #include "comm/transport/rank_loss.h"
 #include "comm/worlds.h"
 #include "trainer/files/run_lock.h"
+#include "trainer/report/sinks.h"
 #include "trainer/run/outcome_file.h"
 
 /// For rank 0. Creates or continues the run directory, and locks it until the process ends. `path` stays
@@ -54,6 +55,26 @@ extern "C" int lockstep_private_end_run(const char* directory, const char* field
                                   .launch = recorded.launch,
                                   .failed_host = given.value("failed_host", "")},
                                  {.step = given.value("step", std::int64_t{0})});
+  });
+}
+
+/// `lines` is a JSON array of lines of metrics.jsonl, whose steps follow the run's `earlier_steps`. The first
+/// call opens the event file.
+extern "C" int lockstep_private_tensorboard(const char* directory, std::int64_t earlier_steps,
+                                            const char* lines) {
+  using namespace lockstep;
+  return api::guarded([&] {
+    static const std::unique_ptr<trainer::RunLog> kSink = [&] {
+      auto sink = trainer::sinks().create("tensorboard", {}, {.directory = directory});
+      sink->start({.first_step = earlier_steps});
+      return sink;
+    }();
+    for (const auto& line : nlohmann::json::parse(lines)) {
+      trainer::NamedValues values;
+      for (const auto& [name, value] : line.items())
+        if (value.is_number()) values.emplace_back(name, value.get<double>());
+      kSink->statistic(earlier_steps + line.value("step", std::int64_t{0}), "train", values);
+    }
   });
 }
 

@@ -54,7 +54,7 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
                 "put the script and all its arguments after `--`");
   command.require_file();
   if (words["steps"].as<int>() < 1) throw Error(Fault::config, "--steps must be at least 1", "omit it");
-  static_cast<void>(script::with_loop_settings(script::default_loop_config(), overrides_of(words)));
+  static_cast<void>(script::with_script_settings(script::default_loop_config(), overrides_of(words)));
   static_cast<void>(script::restart_arguments(words["on-restart"].as<std::string>()));
   // The fields of Request in python/lockstep/_run/check/trial.py.
   const nlohmann::json request{{"program", program_path().string()},

@@ -34,7 +34,7 @@ cxxopts::Options script_run_usage() {
   options.custom_help("[OPTION...] SCRIPT.py | -m MODULE [ARGUMENT...]");
   add_ranks_option(options);
   options.add_options()  //
-      ("s,set", "a setting of allreduce.*, compress.*, exchange.*, transport.* or run.deadline_s",
+      ("s,set", "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s or run.sinks",
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
        cxxopts::value<std::string>()->default_value(""))  //
@@ -108,7 +108,7 @@ void undo_default_binding() {
 
 /// The fields of Options in python/lockstep/_run/options.py.
 nlohmann::json script_run_options(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
-  const Config config = script::with_loop_settings(script::default_loop_config(), overrides_of(words));
+  const Config config = script::with_script_settings(script::default_loop_config(), overrides_of(words));
   const std::int64_t steps = words.count("steps") > 0 ? words["steps"].as<std::int64_t>() : 0;
   if (words.count("steps") > 0 && steps < 1)
     throw Error(Fault::config, "--steps must be at least 1", "omit it to run the whole script");
@@ -130,6 +130,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"checkpoints", path_word(words, "checkpoints")},
           {"on_restart", advice.adapted(on_restart)},
           {"suggestion", advice.suggestion()},
+          {"tensorboard", !config.section("run").texts("sinks").empty()},
           {"accelerator", may_have_accelerator()}};
 }
 

@@ -158,7 +158,7 @@ jobs::SlurmRequest read_script_request(const cxxopts::ParseResult& words,
   const std::vector<std::string> settings =
       script_run_settings(before.section("script").texts("settings"), words);
   typed.push_back("script.settings=" + yaml_list(settings));
-  const Config config = script::with_loop_settings(script_job_config(stored, typed), settings);
+  const Config config = script::with_script_settings(script_job_config(stored, typed), settings);
   const Options options = config.section("slurm");
   jobs::SlurmRequest request{script_job(config, run), options.text("launcher"), options.text("mpi"), {}, {}};
   request.runs.push_back({config, run});

@@ -143,8 +143,9 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
     monkeypatch.setattr(torch.cuda, "Event", Event)
     monkeypatch.setattr(torch.cuda, "current_stream", lambda device: None)
     groups = [{"params": [SimpleNamespace(device=torch.device("cuda", 0))], "lr": torch.ones((), device="meta")}]
-    world = SimpleNamespace(place=SimpleNamespace(rank=0, size=1))
-    log = step_log.StepLog(tmp_path, world, SimpleNamespace(name="train", steps=0))
+    world = SimpleNamespace(place=SimpleNamespace(rank=0, size=1), call=lambda *_: None)
+    options = SimpleNamespace(name="train", steps=0, tensorboard=False)
+    log = step_log.StepLog(tmp_path, world, options, step_log.Progress(None, 0, 0))
     for step in range(1, 6):
         log.record(step, SimpleNamespace(param_groups=groups))
     assert not waits and len((tmp_path / "metrics.jsonl").read_text().splitlines()) == 3

@@ -2,6 +2,7 @@
 
 import ast
 import importlib
+import inspect
 import re
 import sys
 from pathlib import Path
@@ -236,6 +237,27 @@ def test_grad_scaler_calls_back_before_it_decides(monkeypatch):
         scaler._per_optimizer_states = {id(optimizer): {"stage": None, "found_inf_per_device": {"cpu": torch.zeros(1)}}}
     scaler.step(optimizer)
     assert set(map(len, calls)) == {1} and weight.item() == 1  # the flag has made it skip the step
+
+
+def test_scale_of_a_grad_scaler():
+    if not hasattr(torch.amp, "GradScaler"):  # it cannot scale on the CPU
+        assert "self._scale =" in inspect.getsource(torch.cuda.amp.GradScaler)
+        return
+    scaler = torch.amp.GradScaler("cpu", init_scale=8)
+    assert scaler.scale(torch.ones(())) == private.grad_scale(scaler) == 8
+
+
+# DataLoader
+
+
+def test_loader_iterator():
+    loader = torch.utils.data.DataLoader(range(5), 3, num_workers=1, persistent_workers=True)
+    iterator = iter(loader)
+    epoch = private.batch_epoch(iterator)
+    assert iter(loader) is iterator and private.batch_epoch(iterator) not in (epoch, None)
+    assert isinstance(iterator, private.LoaderIterator)
+    assert getattr(iter(torch.utils.data.DataLoader(range(5), 3)), private.NEXT_INDICES)() == [0, 1, 2]
+    assert private.batch_epoch(iter(torch.utils.data.DataLoader(range(5), None))) is None
 
 
 # torch.compile

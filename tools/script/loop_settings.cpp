@@ -47,4 +47,16 @@ Config with_loop_settings(const Config& base, const std::vector<std::string>& ov
   return config;
 }
 
+Config with_script_settings(const Config& base, std::vector<std::string> overrides) {
+  const auto others = [](const std::string& setting) { return !setting.starts_with("run.sinks="); };
+  const auto sinks = std::ranges::stable_partition(overrides, others);
+  Config config =
+      with_loop_settings(base, {overrides.begin(), sinks.begin()}).with({sinks.begin(), sinks.end()});
+  for (const std::string& sink : config.section("run").texts("sinks"))
+    if (sink != "tensorboard")
+      throw Error(Fault::config, "sink '" + sink + "' does not apply to a script",
+                  "use run.sinks=tensorboard");
+  return config;
+}
+
 }  // namespace lockstep::script

@@ -13,5 +13,7 @@ namespace lockstep::script {
 
 /// `base` with "key=value" overrides. Throws Fault::config for settings that need Lockstep's trainer.
 [[nodiscard]] Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides);
+/// The same for a script under `lockstep run`, which also accepts run.sinks=tensorboard.
+[[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
 
 }  // namespace lockstep::script

@@ -17,7 +17,7 @@ from .library import COMMUNICATION, ArgumentError, LockstepError, check, library
 
 T = TypeVar("T")
 G = TypeVar("G", bound="Group")
-I32, U8, HOST = 5, 7, -1  # include/lockstep/collectives.h
+F64, I32, U8, HOST = 0, 5, 7, -1  # include/lockstep/collectives.h
 LOCAL_CALLS = ("comm_check", "comm_stream")  # all other functions of a lockstep_comm are collective
 ROUND = "the wait for an asynchronous collective"  # the tag of the barrier that starts a round
 

@@ -104,6 +104,20 @@ def watch_grad_scaler(optimizer_class: type, before_check: Callable[[Any, Tensor
     setattr(optimizer_class, name, property(read))
 
 
+grad_scale: Callable[[Any], "torch.Tensor | None"] = operator.attrgetter("_scale")  # of a GradScaler, on its device
+
+
+# DataLoader
+
+LoaderIterator = torch.utils.data.dataloader._BaseDataLoaderIter
+NEXT_INDICES = "_next_index"  # its method that reads the sampler
+
+
+def batch_epoch(iterator: Any) -> int | None:
+    """A number that changes when the iterator starts again. None unless the DataLoader forms the batches itself."""
+    return id(iterator._sampler_iter) if iterator._auto_collation else None
+
+
 # torch.compile
 
 COMPILED_PREFIX = "_orig_mod."  # what the wrapper adds to the names of parameters

@@ -27,6 +27,7 @@ from .drift import Drift
 from .groups import Groups
 from .hangs import Hangs
 from .options import Options
+from .progress import Progress
 from .restart import Restart
 from .run_directory import STOPPED, RunDirectory
 from .step_log import StepLog
@@ -67,8 +68,9 @@ class Launcher:
         self.restart = Restart(options, self.groups, self.directory)
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
+        self.progress = Progress(self.steps, options.steps, self.directory.rank)
         try:
-            self.log = StepLog(self.directory.path, self.groups.world, options)
+            self.log = StepLog(self.directory.path, self.groups.world, options, self.progress)
         except OSError as raised:
             self.directory.abort(as_error(raised, CONFIG))
 
@@ -93,6 +95,7 @@ class Launcher:
         served_by = backend.install(options, self.groups)
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
         self.steps.install(self.before_step, self.after_step)
+        self.progress.install()
         self.stop.install()
         if self.probe is not None:
             self.probe.install(self.directory.rank, lambda: bool(self.stop.requested))
@@ -155,6 +158,7 @@ class Launcher:
     def exchange_rounds(self) -> None:
         while (ended := self.stop.exchange(self.ended.is_set())) < self.ranks:
             self.hangs.some_ended = ended > 0
+            self.log.exchange(self.groups.control)
             self.directory.flush()
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)

@@ -19,6 +19,7 @@ class Options:
     checkpoints: str  # where the script saves; empty: the run directory
     on_restart: list[str]  # arguments to add if there is a checkpoint
     suggestion: str  # a value for --on-restart, if the script is recognised
+    tensorboard: bool
     accelerator: bool  # this node may have one
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 
@@ -26,6 +27,7 @@ class Options:
     def parse(text: str, command: list[str]) -> Options:
         fields = json.loads(text)
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
+        fields["settings"].pop("run.sinks", None)  # the others are passed on to the collectives
         return Options(**fields, command=command)
 
     @property

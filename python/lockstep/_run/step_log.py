@@ -22,7 +22,10 @@ from torch.optim import Optimizer
 from .._base.group import Group
 from .._base.torch_private import group_backend
 from .input_sizes import InputSizes
+from .loss import Scalar
 from .options import Options
+from .progress import Progress
+from .tensorboard import TensorBoard
 
 
 def _device(optimizer: Optimizer) -> torch.device:
@@ -54,23 +57,26 @@ def _backend(device: torch.device) -> str:
 class StepLog:
     """Times the steps of the script. It does nothing on the other ranks."""
 
-    def __init__(self, directory: str, world: Group, options: Options) -> None:
+    def __init__(self, directory: str, world: Group, options: Options, progress: Progress) -> None:
         """Collective, before the script starts."""
         self.directory = Path(directory)
         self.world = world
         self.options = options
+        self.progress = progress
         self.began = time.perf_counter()
         self.steps = 0
         self.times_ms = array("d")
         self.facts: dict[str, object] = {}
         self.inputs = InputSizes()
         # The end of a step is a host time in seconds, or a CUDA event.
-        self.pending: collections.deque[tuple[dict[str, object], Any]] = collections.deque()
+        self.pending: collections.deque[tuple[dict[str, object], Any, Scalar]] = collections.deque()
         self.last_end: tuple[object, Any] = (None, None)
+        self.board = TensorBoard(self.directory) if options.tensorboard and world.place.rank == 0 else None
         self.file = open(self.directory / "metrics.jsonl", "ab", buffering=0) if world.place.rank == 0 else None
 
     def record(self, step: int, optimizer: Optimizer) -> None:
         """On every rank, after each step. `step` counts from 1 in each launch."""
+        loss = self.progress.after_step(step)
         if self.file is None:
             return
         end: Any = time.perf_counter()
@@ -81,7 +87,7 @@ class StepLog:
         if device.type == "cuda":
             end = vars(torch.cuda)["Event"](enable_timing=True)
             end.record(torch.cuda.current_stream(device))
-        self.pending.append((line, (device, end)))
+        self.pending.append((line, (device, end), loss))
         self._write_finished()
         if step == 1:
             self.facts = dict(device=device.type, backend=_backend(device), threads=torch.get_num_threads())
@@ -90,7 +96,7 @@ class StepLog:
 
     def _write_finished(self, wait: bool = False) -> None:
         while self.pending and self.file is not None:
-            line, (device, end) = self.pending[0]
+            line, (device, end), loss = self.pending[0]
             if device.type == "cuda" and wait:
                 end.synchronize()
             elif device.type == "cuda" and not end.query():
@@ -100,15 +106,32 @@ class StepLog:
                 self.times_ms.append(start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start))
                 line["step_ms"] = self.times_ms[-1]
             self.last_end = self.pending.popleft()[1]
+            line.update(self.progress.loss_field(line["step"], loss))
+            self._write(line)
+
+    def _write(self, line: dict[str, object]) -> None:
+        if self.board is not None:
+            self.board.lines.append(line)
+        if self.file is not None:
             with contextlib.suppress(OSError):  # a full disk must not end the training
                 self.file.write(json.dumps(line).encode() + b"\n")
 
+    def exchange(self, group: Group, last: bool = False) -> None:
+        """Collective, in each round of supervision."""
+        if line := self.progress.exchange(group, last):
+            self._write(line)
+        if self.board is not None:
+            self.board.write()
+
     def close(self, status: str, fields: dict[str, object]) -> None:
         """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
+        self._write_finished(wait=True)
+        self.exchange(self.world, last=True)
+        progress = self.progress.summary(self.world, statistics.median(self.times_ms) if self.times_ms else None)
         if self.file is None:
             return
-        self._write_finished(wait=True)
         summary: dict[str, object] = {"status": status, "steps": self.steps, "ranks": self.world.place.size}
+        summary.update(progress)
         summary.update(self.facts, **fields, model=self.options.name, seconds=time.perf_counter() - self.began)
         if self.times_ms:
             p95 = sorted(self.times_ms)[math.ceil(0.95 * len(self.times_ms)) - 1]

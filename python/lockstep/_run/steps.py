@@ -18,7 +18,7 @@ from torch.optim.optimizer import register_optimizer_step_post_hook, register_op
 from .._base.torch_private import uncompiled
 
 
-def _is_capturing() -> bool:
+def is_capturing() -> bool:
     """The replays of a CUDA graph call no hooks, and its capture is not a step."""
     return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
 
@@ -43,7 +43,7 @@ class Steps:
         """Both get the number of completed steps."""
 
         def before_step(optimizer: Optimizer, *_: object) -> None:
-            if os.getpid() != self.process or _is_capturing() or _is_creating_state():
+            if os.getpid() != self.process or is_capturing() or _is_creating_state():
                 return
             if self._leads(optimizer) and not self.stepping:
                 self.stepping = True
