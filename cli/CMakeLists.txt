@@ -33,6 +33,7 @@ lockstep_library(
           train.cpp
           trained_model.cpp
           version.cpp
+          watch/watch.cpp
   LINKS lockstep::tools
   PRIVATE_LINKS cxxopts::cxxopts nlohmann_json::nlohmann_json)
 # A --set value may contain commas, so only repeated options make a list.

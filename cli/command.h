@@ -66,7 +66,7 @@ struct Command {
 };
 
 extern const Command kBench, kCheck, kData, kDoctor, kEval, kExport, kForecast, kGenerate, kPredict, kReport,
-    kRun, kScale, kSlurm, kTrain;
+    kRun, kScale, kSlurm, kTrain, kWatch;
 
 /// Runs a command line and returns its exit code. An error ends the process.
 int dispatch(int argc, char** argv);

@@ -51,8 +51,9 @@ bool Context::works_alone() const {
 
 namespace {
 
-const Command* const kCommands[] = {&kTrain, &kRun,   &kCheck, &kEval,     &kPredict, &kGenerate, &kExport,
-                                    &kData,  &kBench, &kScale, &kForecast, &kReport,  &kSlurm,    &kDoctor};
+const Command* const kCommands[] = {&kTrain,   &kRun,      &kWatch,  &kCheck, &kEval,
+                                    &kPredict, &kGenerate, &kExport, &kData,  &kBench,
+                                    &kScale,   &kForecast, &kReport, &kSlurm, &kDoctor};
 
 int run_wrapper(Context& context) {
   return ranks::wrap_rank(ranks::decode_order({context.argv() + 1, context.argv() + context.argc()}));

@@ -194,16 +194,16 @@ int run_forecast(Context& context) {
   if (options.given("mode"))
     mode = options.text("mode") == "weak" ? forecast::Scaling::weak : forecast::Scaling::strong;
   const ForecastSource source = forecast_source(*words, mode);
-  load_python_model(context, source.config);
+  if (!source.script_study) load_python_model(context, source.config);
   const bool measured = !source.measured.points.empty();
   const forecast::MachineOverrides overrides = machine_overrides(options, measured);
   const std::string named = options.text("schedule");
   forecast::ScheduleChoice choice{.all = !named.empty(), .configured = measured && named.empty()};
   if (choice.all && named != "all") choice.names = comm::split_parts(named);
   const forecast::GivenSamples samples{shape_called(options.text("sample")), options.integer("classes")};
-  forecast::StepLoad load = forecast::load_of(source.config, samples);
+  forecast::StepLoad load = source.load(source.config, samples);
   const forecast::Forecaster forecaster(
-      source.changes.empty() ? load : forecast::load_of(source.measured_config, samples), source.measured,
+      source.changes.empty() ? load : source.load(source.measured_config, samples), source.measured,
       overrides);
   load.batch = forecast_batch(source).value_or(load.batch);
   const forecast::Machine machine = forecaster.machine(load, source.scaling);

@@ -4,6 +4,7 @@
 #include <filesystem>
 
 #include "cli/config_file.h"
+#include "tools/forecast/script_load.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::cli {
@@ -25,9 +26,6 @@ void take_locations(SettingList& overrides, SettingList& measured) {
 ForecastSource study_source(const std::filesystem::path& file, SettingList overrides,
                             std::optional<Scaling> mode) {
   const scaling::Study study = scaling::load_study(file);
-  if (study.script)
-    throw Error(Fault::config, "the study in '" + file.string() + "' is of a script, which has no forecast",
-                "a forecast needs the traces of `lockstep train`; measure with `lockstep scale --nodes`");
   const forecast::Calibration calibration =
       forecast::read_calibration(std::filesystem::absolute(file).parent_path());
   const scaling::Curve* curve = nullptr;
@@ -52,15 +50,30 @@ ForecastSource study_source(const std::filesystem::path& file, SettingList overr
   take_locations(overrides, before);
   SettingList all = before;
   all.insert(all.end(), overrides.begin(), overrides.end());
-  return {.measured_config = Config::parse(study.config, file, before, trainer::config_schema()),
-          .config = Config::parse(study.config, file, all, trainer::config_schema()),
+  const auto config_with = [&](const SettingList& settings) {
+    return study.script ? forecast::script_config(study, settings)
+                        : Config::parse(study.config, file, settings, trainer::config_schema());
+  };
+  const bool needs_batch = mode.value_or(curve->mode) == Scaling::strong || curve->mode == Scaling::strong ||
+                           sets_key(all, "batch.global") || sets_key(all, "batch.per_rank");
+  if (needs_batch && !study.points.front().batch_is_known)
+    throw Error(Fault::config, "this forecast needs the script's batch size, which the study does not have",
+                "repeat its `lockstep scale` command with --set batch.global=N or batch.per_rank=N, which "
+                "launches nothing");
+  return {.measured_config = config_with(before),
+          .config = config_with(all),
           .measured = measured,
           .changes = overrides,
           .sweep = curve->settings,
-          .scaling = mode.value_or(curve->mode)};
+          .scaling = mode.value_or(curve->mode),
+          .script_study = study.script ? std::optional(study) : std::nullopt};
 }
 
 }  // namespace
+
+forecast::StepLoad ForecastSource::load(const Config& settings, const forecast::GivenSamples& samples) const {
+  return script_study ? forecast::script_load(*script_study, settings) : forecast::load_of(settings, samples);
+}
 
 ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<Scaling> mode) {
   const std::filesystem::path path = config_word(words);

@@ -18,6 +18,10 @@ struct ForecastSource {
   std::vector<std::string> changes = {};  ///< the overrides that were not measured
   std::vector<std::string> sweep = {};    ///< the settings of the measured curve
   forecast::Scaling scaling = forecast::Scaling::weak;
+  std::optional<scaling::Study> script_study = {};
+
+  /// For `config` or `measured_config`.
+  [[nodiscard]] forecast::StepLoad load(const Config& settings, const forecast::GivenSamples& samples) const;
 };
 
 /// `mode`: the one that was requested, if any. Of a study, takes the curve of that mode that shares the most

@@ -36,6 +36,7 @@ lockstep_library(
           forecast/report.cpp
           forecast/routes.cpp
           forecast/samples.cpp
+          forecast/script_load.cpp
           forecast/step_model.cpp
           jobs/checks.cpp
           jobs/submission.cpp
@@ -51,6 +52,8 @@ lockstep_library(
           report/bar_chart.cpp
           report/chart.cpp
           report/comparison.cpp
+          report/diagnosis_page.cpp
+          report/diagnosis_text.cpp
           report/escape.cpp
           report/evaluation_boxes.cpp
           report/evaluation_page.cpp
@@ -92,6 +95,11 @@ lockstep_library(
           script/restart_advice.cpp
           script/run_arguments.cpp
           script/script_command.cpp
+          watch/figures.cpp
+          watch/job_runs.cpp
+          watch/run_view.cpp
+          watch/screen.cpp
+          watch/terminal.cpp
   LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)
 

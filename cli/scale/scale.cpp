@@ -153,7 +153,11 @@ int scale_script(const ScaleRequest& request, const trainer::SignalWatch& signal
   scaling::Rounds rounds = rounds_of(request.words, study.recipe);
   place_on_nodes(request, rounds);
   launch_script(study, rounds);
-  return carry_out(request, rounds, {}, signals, study);
+  const scaling::ForecastRequest forecast = parse_forecast_request(request.words);
+  if (!forecast.ranks.empty() && !study.points.front().batch_is_known)
+    throw Error(Fault::config, "--forecast needs the script's batch size",
+                "state it with --set batch.per_rank=N or batch.global=N");
+  return carry_out(request, rounds, forecast, signals, study);
 }
 
 int run_scale(Context& context) {

@@ -131,15 +131,11 @@ void refuse_foreign_options(const ScaleRequest& request) {
                 "a study cannot have both the config '" + excerpt(words["config"].as<std::string>()) +
                     "' and the script '" + excerpt(request.script.front()) + "'",
                 "put the script and all its arguments after `--`");
-  constexpr const char* kNoForecast = "a forecast needs the traces of `lockstep train`; measure with --nodes";
-  constexpr const char* kNoTarget = "the study of a script measures only step times";
-  for (const auto& [option, hint] : {std::pair{"forecast", kNoForecast},
-                                     {"link", kNoForecast},
-                                     {"seeds", kNoTarget},
-                                     {"timing-only", kNoTarget}})
+  for (const std::string option : {"seeds", "timing-only"})
     if (words.count(option) > 0)
-      throw Error(Fault::config, fmt::format("--{} does not apply to a script", option), hint);
-  if (words.count("ranks-per-node") > 0 && request.jobs.nodes.empty())
+      throw Error(Fault::config, "--" + option + " does not apply to a script",
+                  "the study of a script measures only step times");
+  if (words.count("ranks-per-node") > 0 && request.jobs.nodes.empty() && words.count("forecast") == 0)
     throw Error(Fault::config, "--ranks-per-node needs node counts", "add them, e.g. --nodes 1,2,4");
 }
 

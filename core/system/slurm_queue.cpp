@@ -21,6 +21,14 @@ std::string_view word_after(std::string_view text, std::string_view line, std::s
   return text.substr(0, text.find(' '));
 }
 
+/// The rest of the line that begins with `key`.
+std::string line_after(std::string_view text, std::string_view key) {
+  const std::size_t at = text.find(key);
+  if (at == std::string_view::npos) return {};
+  text = text.substr(at + key.size());
+  return std::string(text.substr(0, text.find('\n')));
+}
+
 }  // namespace
 
 bool SlurmRecord::over() const {
@@ -33,6 +41,10 @@ bool SlurmRecord::over() const {
 
 SlurmRecord read_slurm_record(std::string_view text) {
   SlurmRecord record{std::string(word_after(text, "\n   JobState=", "JobState="))};
+  record.id = word_after(text, "JobId=", "JobId=");
+  record.reason = word_after(text, "\n   JobState=", " Reason=");
+  record.directory = line_after(text, "\n   WorkDir=");
+  record.log = line_after(text, "\n   StdOut=");
   const std::string_view end = word_after(text, "\n   StartTime=", " EndTime=");
   std::int64_t seconds = 0;
   const auto [rest, error] = std::from_chars(end.data(), end.data() + end.size(), seconds);

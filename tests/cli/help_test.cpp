@@ -25,6 +25,7 @@ const Page kPages[] = {
      {"CONFIG.yaml", "--ranks", "--mode", "--sweep", "--set", "--repeat", "--steps", "--minutes",
       "--launcher", "--launcher-options", "--output"}},
     {"report", {"RUN_DIR", "--output"}},
+    {"watch", {"RUN_DIR", "JOB_ID", "--once", "--interval", "--total-steps"}},
     {"forecast",
      {"CONFIG.yaml", "--set", "--compute-ms", "--ranks", "--link", "--measured", "--ranks-per-node",
       "--inside", "--fabric", "--schedule", "--mode", "--jitter", "--sample", "--classes", "--links",

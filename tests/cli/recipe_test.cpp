@@ -94,7 +94,7 @@ std::string offered(const std::string& words) {
 TEST(Completion, offers_commands_options_and_recipes) {
   EXPECT_EQ(offered("lockstep tr"), " train \n");
   for (const char* command :
-       {" train ", " eval ", " generate ", " data ", " bench ", " export ", " --version "})
+       {" train ", " eval ", " generate ", " data ", " bench ", " export ", " watch ", " --version "})
     EXPECT_PRED2(holds, offered("lockstep ''"), command);
   EXPECT_EQ(offered("lockstep train qui"), " quickstart \n");
   EXPECT_EQ(offered("lockstep bench step gpt"), " gpt2_124m gpt_fast \n");

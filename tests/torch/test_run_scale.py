@@ -33,16 +33,13 @@ def test_unchanged_script(scale, lockstep, tmp_path):
     assert (tmp_path / "launches").read_text() == "1 6 1\n3 6 1\n"
     one, three = rows(tmp_path)
     assert float(three["speedup"]) == pytest.approx(3 * float(one["step_ms"]) / float(three["step_ms"]), rel=1e-4)
-    assert [three[key] for key in ("mode", "nodes", "global_batch", "samples_per_s", "forward_ms")] == [
-        "weak",
-        "1",
-        "",
-        "",
-        "",
-    ]
+    assert [three[key] for key in ("mode", "nodes", "global_batch", "samples_per_s")] == ["weak", "1", "", ""]
     assert "input sizes agree" in said and "invalid" not in said and "alone" not in said
     assert "samples/s" not in lockstep("report", "study")
-    assert "is of a script" in lockstep("forecast", "study", "--ranks", "8", status=2)
+    lockstep("forecast", "study", "--ranks", "3,8", "--json", "forecast.json")
+    measured, larger = json.loads((tmp_path / "forecast.json").read_text())["rows"]
+    assert measured["step_ms"] >= 0.999 * float(three["step_ms"]) and larger["global_batch"] is None
+    assert "needs the script's batch size" in lockstep("forecast", "study", "--mode", "strong", status=2)
 
     said = scale("--ranks 1,3 --mode strong -- train.py --record launches")
     assert "The speed-ups are invalid" in said and "round 1/1" not in said
@@ -61,10 +58,11 @@ def test_divided_batch_is_strong_scaling(scale, tmp_path):
 
 def test_placeholders_and_sweep(scale, tmp_path):
     said = scale(
-        "--ranks 1,2 --set batch.global=10 --sweep compress.name=none,int8 "
+        "--ranks 1,2 --set batch.global=10 --sweep compress.name=none,int8 --forecast 4 "
         "-- train.py --batch-size {batch} --out {run_dir} --steps 20 --record launches"
     )
     assert (tmp_path / "launches").read_text() == "1 10 1\n2 5 1\n2 5 1\n"
+    assert "Forecast, not measured" in said and "calibrated the network" in said
     assert "ended after 20 of 30 steps" in said and "invalid" not in said
     last = rows(tmp_path)[-1]
     assert (last["mode"], last["settings"]) == ("strong", "compress.name=int8")
@@ -87,7 +85,7 @@ def test_ranks_that_train_alone(scale, tmp_path):
 @pytest.mark.parametrize(
     "arguments, message",
     [
-        ("--forecast 8 -- train.py", "--forecast does not apply"),
+        ("--forecast 8 -- train.py", "--forecast needs"),
         ("--mode both -- train.py", "--mode both must"),
         ("--set rate.peak=1 -- train.py", "'rate.peak=1' does not apply"),
         ("--sweep sync.name=bulk,local_sgd -- train.py", "'sync.name=bulk' does not apply"),
@@ -113,7 +111,7 @@ def test_report_of_a_continued_run(lockstep, warm_python, tmp_path):
     assert "optimizer steps 21" in said and "script train.py" in said and "median step time" in said
     page = (tmp_path / "run/report.html").read_text()
     assert "Step time" in page and "Learning rate" in page
-    assert not any(claim in said + page for claim in ("samples/s", "samples<", "raining loss"))
+    assert not any(claim in said + page for claim in ("samples/s", "samples<")) and "training loss" in said
     shutil.copytree(tmp_path / "run", tmp_path / "other")
     assert "step_ms of other equals" in lockstep("report", "run", "other", "--compare")
 

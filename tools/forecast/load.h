@@ -33,10 +33,11 @@ struct StepLoad {
 
   /// The synchronisation rule and the all-reduce algorithm depend on the number of ranks.
   std::shared_ptr<const Config> config;
-  SlotLayout layout;          ///< of the trainable parameters
-  double buffer_bytes = 0;    ///< of the running statistics
-  std::string compressor;     ///< empty: none
-  comm::MessagePlan message;  ///< of all parameters; zero under rules that all-reduce gradients only
+  SlotLayout layout;           ///< of the trainable parameters
+  double buffer_bytes = 0;     ///< of the running statistics
+  std::string compressor;      ///< empty: none
+  comm::MessagePlan message;   ///< of all parameters; zero under rules that all-reduce gradients only
+  bool batch_is_known = true;  ///< false: `batch` is only proportional to that of a script
 };
 
 /// The model's shapes follow from its samples. Throws Error as training would.

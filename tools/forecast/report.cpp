@@ -84,7 +84,7 @@ Json rows_json(const StepLoad& load, const std::vector<ForecastRow>& rows) {
                    {"speedup", row.speedup},
                    {"efficiency", row.efficiency},
                    {"nodes", row.nodes},
-                   {"global_batch", row.batch},
+                   {"global_batch", load.batch_is_known ? Json(row.batch) : Json()},
                    {"flops_per_s", sustained_flops(load, row)}});
     if (row.speedup_low > 0)
       all.back().update({{"speedup_low", row.speedup_low}, {"speedup_high", row.speedup_high}});
@@ -127,7 +127,7 @@ std::string forecast_table(const StepLoad& load, const Machine& machine, const F
     text += fmt::format("{:>7}  {:<26} {:>10.2f} {:>10.2f} {:>10.2f} {:>10.1f} {:>11.1f} {:>10}{}\n",
                         row.ranks, row.schedule.empty() ? "-" : row.schedule, row.step_s * 1e3,
                         row.compute_s * 1e3, row.exposed_s * 1e3, row.speedup, 100 * row.efficiency,
-                        with_si_prefix(sustained_flops(load, row)),
+                        load.flops_per_sample > 0 ? with_si_prefix(sustained_flops(load, row)) : "-",
                         ranges ? fmt::format("  {:.1f} to {:.1f}", row.speedup_low, row.speedup_high) : "");
   if (!forecast.links.empty()) text += links_table(forecast.links);
   text += checks_table(forecast.checks);

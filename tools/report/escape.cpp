@@ -26,9 +26,25 @@ std::size_t width(const std::string& text) {
       std::ranges::count_if(text, [](char c) { return (static_cast<unsigned char>(c) & 0xC0) != 0x80; }));
 }
 
+/// Replaces the controls outside ASCII: U+0080 to U+009F, and those that reverse the text that follows.
+std::string without_unicode_controls(std::string_view text) {
+  std::string all;
+  while (!text.empty()) {
+    const std::string_view two = text.substr(0, 2), three = text.substr(0, 3);
+    const bool is_c1 = two >= "\xC2\x80" && two <= "\xC2\x9F";
+    // NOLINTBEGIN(misc-misleading-bidirectional)
+    const bool sets_direction = (three >= "\xE2\x80\xAA" && three <= "\xE2\x80\xAE") ||
+                                (three >= "\xE2\x81\xA6" && three <= "\xE2\x81\xA9");
+    // NOLINTEND(misc-misleading-bidirectional)
+    all += is_c1 || sets_direction ? '?' : text.front();
+    text.remove_prefix(is_c1 ? 2 : sets_direction ? 3 : 1);
+  }
+  return all;
+}
+
 /// What controls a terminal does not reach it.
 std::string harmless(const std::string& text) {
-  std::string all = text;
+  std::string all = without_unicode_controls(text);
   std::ranges::replace_if(
       all, [](char c) { return static_cast<unsigned char>(c) < 0x20 || c == 0x7F; }, '?');
   return all;
@@ -95,7 +111,8 @@ bool is_latex_letter(unsigned char lead, unsigned char next) {
 }  // namespace
 
 std::string html_text(std::string_view text) {
-  return replaced(text, "&<>\"'", [](char c) { return "&#" + std::to_string(static_cast<int>(c)) + ";"; });
+  return replaced(without_unicode_controls(text), "&<>\"'",
+                  [](char c) { return "&#" + std::to_string(static_cast<int>(c)) + ";"; });
 }
 
 std::string markdown_cell(std::string_view text) {

@@ -3,12 +3,14 @@
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
+#include <algorithm>
 #include <cmath>
 #include <filesystem>
 #include <set>
 
 #include "core/error.h"
 #include "tools/report/script_record.h"
+#include "trainer/files/line_reader.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::report {
@@ -62,6 +64,8 @@ void read_lines(const std::string& directory, double batch, RunRecord& run) {
       run.evaluations.push_back(
           {way.at(line), line.eval[0].first, real(std::optional(line.eval[0].second)), line.mode});
     if (line.event == "noise_scale") run.noise.push_back({way.at(line), "", real(line.noise_scale)});
+    if (line.event == "throughput")
+      run.throughput.push_back({{.step = static_cast<double>(run.steps.size())}, "", line.samples_per_s});
     if (line.event == "note") run.notes.push_back(line.text);
   });
 }
@@ -127,7 +131,7 @@ void join_launches(std::vector<LoggedStep>& steps) {
 }
 
 /// From the step log, which covers all launches of the run, also those that were killed.
-void add_script_results(const ScriptRecord& script, RunRecord& run) {
+void add_script_results(const ScriptRecord& script, const RunSummary& summary, RunRecord& run) {
   run.of_script = true;
   for (const std::string& warning : script.warnings) run.notes.push_back("Warning: " + warning + ".");
   run.settings["script"] = fmt::format("{}", fmt::join(script.command, " "));
@@ -148,6 +152,12 @@ void add_script_results(const ScriptRecord& script, RunRecord& run) {
   add_known("device", script.device);
   add_known("backend", script.backend);
   add_known("optimizer steps", text(run.last_step));
+  if (!run.steps.empty()) run.training_loss = run.steps.back().loss;
+  add_known("final training loss", text(run.training_loss));
+  double speed = summary.mean_samples_per_s;
+  if (!(speed > 0) && !run.throughput.empty()) speed = run.throughput.back().value;
+  if (speed > 0) run.results[kSpeed] = speed;
+  add_known(kSpeed, text(speed));
   if (!warm.empty()) {
     add_known("median step time, ms", text(median(warm)));
     add_known("mean step time, ms", text(arithmetic_mean(warm).value));
@@ -156,7 +166,27 @@ void add_script_results(const ScriptRecord& script, RunRecord& run) {
   add_known("seconds to the last step", text(run.seconds));
 }
 
+void add_diagnosis(const std::string& directory, const RunSummary& summary, RunRecord& run) {
+  run.live = trainer::read_status(directory).value_or(trainer::LiveStatus());
+  if (std::isfinite(summary.phases_ms.other) && run.status == summary.status) {
+    run.live.phases_ms = summary.phases_ms;
+    run.live.verdict = summary.verdict;
+  }
+  if (run.live.checkpoint) add_fact("last checkpoint, step", text(run.live.checkpoint->step), run);
+  if (const std::int64_t restarts = restarts_of(directory); restarts > 0)
+    add_fact("restarts", text(restarts), run);
+}
+
 }  // namespace
+
+std::int64_t restarts_of(const std::string& directory) {
+  constexpr std::size_t kLaunchLogBytes = std::size_t{4} << 20;
+  const std::string launches = trainer::read_small_file(directory + "/launches.jsonl", kLaunchLogBytes);
+  std::int64_t restarts = std::ranges::count(launches, '\n') - 1;
+  if (const auto script = trainer::read_json_file(directory + "/script.json"); script.contains("restarts"))
+    trainer::JsonFields::read(script.at("restarts"), restarts);
+  return std::max<std::int64_t>(restarts, 0);
+}
 
 bool is_run_directory(const std::string& directory) {
   std::error_code unknown;
@@ -187,7 +217,8 @@ RunRecord read_run(const std::string& directory) {
   if (stored && !script) add_results(summary, run);
   run.settings = trainer::read_settings(directory);
   read_lines(directory, std::round(summary.samples_per_s * summary.step_ms.median / 1e3), run);
-  if (script) add_script_results(*script, run);
+  if (script) add_script_results(*script, summary, run);
+  add_diagnosis(directory, summary, run);
   run.last = read_evaluation(directory + "/evaluation.json");
   return run;
 }

@@ -9,6 +9,7 @@
 
 #include "tools/report/evaluation_record.h"
 #include "tools/report/statistics.h"
+#include "trainer/report/run_status.h"
 
 namespace lockstep::report {
 
@@ -36,7 +37,7 @@ struct LoggedEvaluation {
 };
 
 inline constexpr const char* kSpeed = "samples/s";
-/// Replaces it for scripts, whose batch size is unknown.
+/// Of scripts, whose batch size may be unknown.
 inline constexpr const char* kStepTime = "step_ms";
 
 struct RunRecord {
@@ -55,8 +56,14 @@ struct RunRecord {
   std::vector<LoggedEvaluation> noise;  ///< the gradient noise scale; the metric is empty
   EvaluationRecord last;                ///< details of the last evaluation
   std::vector<std::string> notes;
-  bool of_script = false;  ///< from `lockstep run`, which logs only step times and learning rates
+  bool of_script = false;                    ///< from `lockstep run`, which logs no epochs or evaluations
+  std::vector<LoggedEvaluation> throughput;  ///< of a script, in samples per second; the metric is empty
+  /// From status.json. Its phases and its verdict are those of the summary, if there is one.
+  trainer::LiveStatus live;
 };
+
+/// The launches after the first.
+[[nodiscard]] std::int64_t restarts_of(const std::string& directory);
 
 /// Whether training, or a Slurm job for it, has started in `directory`.
 [[nodiscard]] bool is_run_directory(const std::string& directory);

@@ -5,6 +5,7 @@
 #include <set>
 
 #include "tools/report/chart.h"
+#include "tools/report/diagnosis_page.h"
 #include "tools/report/evaluation_page.h"
 #include "tools/report/page.h"
 
@@ -129,6 +130,16 @@ std::string noise_figure(const std::vector<RunRecord>& runs, const Against& agai
                      "ones need more samples.");
 }
 
+std::string throughput_figure(const std::vector<RunRecord>& runs, const Against& against) {
+  LineChart chart{.title = "Throughput", .x_label = against.label, .y_label = kSpeed};
+  for (const RunRecord& run : runs) {
+    std::vector<LoggedStep> points;
+    for (const LoggedEvaluation& each : run.throughput) points.push_back({.at = each.at, .rate = each.value});
+    if (points.size() > 1) chart.lines.push_back(curve(run.name, points, &LoggedStep::rate, against));
+  }
+  return html_figure(svg(chart), "Of all ranks, including the time of evaluations and checkpoints.");
+}
+
 /// Against samples on the left, against time on the right. Runs may have different metrics.
 std::string figures_of(const std::vector<RunRecord>& runs) {
   std::set<std::string> metrics;
@@ -140,7 +151,8 @@ std::string figures_of(const std::vector<RunRecord>& runs) {
   if (runs.size() > 1 || runs.front().evaluations.size() > 1)  // else the table tells it
     for (const std::string& metric : metrics)
       figures += metric_figure(runs, metric, samples) + metric_figure(runs, metric, time);
-  return figures + time_figure(runs, samples) + rate_figure(runs, samples) + noise_figure(runs, samples);
+  return figures + time_figure(runs, samples) + throughput_figure(runs, samples) +
+         rate_figure(runs, samples) + noise_figure(runs, samples);
 }
 
 std::string settings_text_of(const RunRecord& run) {
@@ -200,6 +212,8 @@ std::string runs_page(const std::vector<RunRecord>& runs, const Comparison& comp
   body += html_table(results_table(runs));
   if (const Table differences = differences_table(runs); !differences.rows.empty())
     body += html_table(differences);
+  if (const std::string diagnosis = diagnosis_part(runs); !diagnosis.empty())
+    body += diagnosis + "<h2>Curves</h2>\n";
   body += "<div class=\"figures\">\n" + figures_of(runs) + "</div>\n";
   for (const RunRecord& run : runs) body += evaluation_part(run.last, runs.size() > 1 ? run.name : "");
   for (const RunRecord& run : runs) {

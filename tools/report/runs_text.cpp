@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "tools/report/diagnosis_page.h"
 #include "tools/report/escape.h"
 #include "tools/report/evaluation_boxes.h"
 
@@ -63,13 +64,13 @@ std::string step_times_and_notes(const RunRecord& run) {
 }
 
 std::string curves_of(const RunRecord& run) {
-  if (run.of_script) return step_times_and_notes(run);
   std::vector<double> losses, values;
   for (const LoggedStep& step : run.steps)
     if (std::isfinite(step.loss)) losses.push_back(step.loss);
   for (const LoggedEvaluation& each : run.evaluations)
     if (std::isfinite(each.value)) values.push_back(each.value);
   const std::string text = plotted("training loss", losses);
+  if (run.of_script) return text + step_times_and_notes(run);
   const std::string metric = run.evaluations.empty() ? "" : run.evaluations.back().metric;
   return text + plotted(metric.empty() ? std::string("evaluation metric") : "evaluation " + metric, values);
 }
@@ -81,7 +82,8 @@ std::string runs_text(const std::vector<RunRecord>& runs) {
   for (const RunRecord& run : runs) {
     Table table{.title = "Run " + run.name, .headers = {"", ""}};
     for (const auto& [name, value] : run.facts) table.rows.push_back({name, value});
-    text += terminal_table(table) + "\n" + curves_of(run) + "\n" + weakest_classes(run.last);
+    text += terminal_table(table) + "\n" + diagnosis_lines(run) + curves_of(run) + "\n" +
+            weakest_classes(run.last);
     if (const Table classes = precision_table(run.last); !classes.rows.empty())
       text += terminal_table(classes) + "\n";
   }

@@ -31,7 +31,7 @@ std::vector<std::string> logged_warnings(const std::string& directory) {
 
 // Static because argument-dependent lookup does not search anonymous namespaces.
 static void list_fields(trainer::JsonFields& field, ScriptRecord& self) {
-  LOCKSTEP_FIELDS(command, torch, device, backend, ranks, threads, input_elements);
+  LOCKSTEP_FIELDS(command, torch, device, backend, ranks, threads, input_elements, parameter_shapes);
 }
 
 std::optional<ScriptRecord> read_script_record(const std::string& directory) {

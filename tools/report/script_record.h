@@ -18,7 +18,8 @@ struct ScriptRecord {
   int threads = 0;                     ///< intra-op threads of rank 0
   bool alone = false;                  ///< several ranks made steps without communication
   std::vector<double> input_elements;  ///< of rank 0's model, in each of a few early steps
-  std::vector<std::string> warnings;   ///< that `lockstep run` printed on any rank, sorted
+  std::vector<std::vector<std::int64_t>> parameter_shapes;  ///< of its DDP models, with --steps
+  std::vector<std::string> warnings;  ///< that `lockstep run` printed on any rank, sorted
 };
 
 /// Empty unless a script has run in `directory`.

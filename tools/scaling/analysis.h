@@ -53,7 +53,7 @@ struct Row {
   const Curve* curve = nullptr;
   const Point* point = nullptr;
   bool reference = false;
-  bool of_script = false;  ///< only whole steps were timed
+  bool of_script = false;
   /// Ranks do not finish each step together (any synchronisation rule except `bulk`), so traces yield no wait
   /// times or efficiency factors.
   bool apart = false;

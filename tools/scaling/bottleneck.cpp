@@ -40,9 +40,10 @@ bool starved(const Row& first, const Row& row) {
 
 std::string slow_loader(const Row& row) {
   return fmt::format(
-      "slow data loading. Ranks wait for data for {}. Try more loader threads (data.threads=4), a larger "
-      "data.cache_mb, or a copy on each node's local disk (data.stage_in).",
-      part_text(row, late_samples_ms(row)));
+      "slow data loading. Ranks wait for data for {}. {}", part_text(row, late_samples_ms(row)),
+      row.of_script ? "Try more DataLoader workers (num_workers), or a copy on each node's local disk."
+                    : "Try more loader threads (data.threads=4), a larger data.cache_mb, or a copy on each "
+                      "node's local disk (data.stage_in).");
 }
 
 std::string uneven_samples(const Row& row) {
@@ -51,8 +52,9 @@ std::string uneven_samples(const Row& row) {
   return fmt::format(
       "uneven data loading. Some samples take longer to load than others, and all ranks wait for the rank "
       "that loads them: {}. Rank {} waits longest for data, {:.3g} ms per step. Store all samples in the "
-      "same format, or reshuffle them across ranks each epoch (data.sharding=global).",
-      part_text(row, row.waits.uneven_samples), late - ranks.begin(), late->samples_ms);
+      "same format, or reshuffle them across ranks each epoch ({}).",
+      part_text(row, row.waits.uneven_samples), late - ranks.begin(), late->samples_ms,
+      row.of_script ? "DistributedSampler.set_epoch()" : "data.sharding=global");
 }
 
 /// Whether ranks had to share cores with other programs.
@@ -77,8 +79,8 @@ std::string slow_rank(const Row& row) {
   if (late->last >= kMostly)
     return fmt::format(
         "a straggler. Rank {} is the slowest in {:.0f} % of the steps, and the others wait for it for up to "
-        "{}. Check its node with `lockstep doctor`, or give it fewer samples with batch.balance=true.",
-        late - ranks.begin(), 100 * late->last, cost);
+        "{}. Check its node with `lockstep doctor`, or give it fewer samples{}.",
+        late - ranks.begin(), 100 * late->last, cost, row.of_script ? "" : " with batch.balance=true");
   const std::string late_in_turn =
       "The slowest rank changes between steps, and the others wait for up to " + cost;
   if (crowded(row)) return other_programs(row, late_in_turn);
@@ -88,10 +90,11 @@ std::string slow_rank(const Row& row) {
 
 std::string small_batch(const Row& row, double cost) {
   return fmt::format(
-      "the batch is too small. With {:g} samples, each rank computes for {:.3g} ms per step and spends "
+      "the batch is too small. {} rank computes for {:.3g} ms per step and spends "
       "{:.3g} ms on fixed overhead (message latency, barriers and the optimizer step). Try a larger "
-      "batch.global, and scale the learning rate to match.",
-      samples_a_rank(row), work_ms(row), cost);
+      "{}, and scale the learning rate to match.",
+      row.point->batch_is_known ? fmt::format("With {:g} samples, each", samples_a_rank(row)) : "Each",
+      work_ms(row), cost, row.of_script ? "batch" : "batch.global");
 }
 
 std::string slow_sums(const Row& row) {
@@ -102,6 +105,11 @@ std::string slow_sums(const Row& row) {
             "communication slows computation";
   const double wire = row.point->launches.front().wire_bytes;
   if (wire > 0) text += fmt::format(". Rank 0 sends {:.3g} MB per step", wire / 1e6);
+  if (row.of_script)
+    return text +
+           ". Measure the network with `lockstep doctor`. Try larger batches, gradient accumulation under "
+           "no_sync(), or gradient compression (--sweep compress.name=none,bf16,int8), which can slow "
+           "convergence.";
   return text +
          ". Measure the network with `lockstep doctor`. Try larger batches, other all-reduce algorithms "
          "(--sweep allreduce.name=ring,halving_doubling), gradient compression (compress.name=int8) or less "
@@ -124,9 +132,12 @@ std::string slow_work(const Row& first, const Row& row) {
   if (crowded(row)) return other_programs(row, cost);
   if (samples_a_rank(row) < samples_a_rank(first))
     return fmt::format(
-        "slower computation. {}: either the smaller batch per rank ({:g} samples instead of {:g}) is less "
+        "slower computation. {}: either the smaller batch per rank{} is less "
         "efficient, or ranks compete for cores and memory. Add weak scaling to find out which (--mode both).",
-        cost, samples_a_rank(row), samples_a_rank(first));
+        cost,
+        row.point->batch_is_known
+            ? fmt::format(" ({:g} samples instead of {:g})", samples_a_rank(row), samples_a_rank(first))
+            : "");
   return "contention for cores, caches or memory bandwidth. " + cost +
          ". Try fewer ranks per node, or bind each rank to its own cores.";
 }
@@ -157,7 +168,9 @@ std::string overhead_text(const Row& first, const Row& row, Overhead cause, doub
 /// A diagnosis comes from means over the launches, which one disturbed launch can decide.
 std::string agreement_text(const Row& first, const Row& row, Overhead cause) {
   const std::vector<Launch>& launches = row.point->launches;
-  if (launches.size() == 1) return " This rests on the traces of a single launch.";
+  if (launches.size() == 1)
+    return row.of_script ? " This rests on a single launch."
+                         : " This rests on the traces of a single launch.";
   const auto agreeing = std::ranges::count_if(launches, [&](const Launch& launch) {
     return largest_overhead(first, row_of_launch(first, row, launch)).first == cause;
   });
@@ -172,7 +185,9 @@ std::string describe_bottleneck(const Row& first, const Row& row) {
                                         mode_name(row.curve->mode), settings_text(row.point->settings, ", "));
   if (!(row.traced_ms > 0))
     return "Cannot identify the bottleneck on " + where +
-           "the launches wrote no traces of synchronous steps.";
+           (row.of_script ? "the launches did not measure how long ranks wait, as with FSDP on GPUs or in an "
+                            "earlier release."
+                          : "the launches wrote no traces of synchronous steps.");
   const auto [cause, ms] = largest_overhead(first, row);
   return (cause == Overhead::none ? "No bottleneck on " : "Likely bottleneck on ") + where +
          overhead_text(first, row, cause, ms) + agreement_text(first, row, cause);

@@ -176,15 +176,15 @@ std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>
   add_outliers(study, advice);
   if (!study.separate_jobs && spans_invocations(study))
     advice.emplace_back("Use a new directory (--output) to measure all points in one invocation.");
-  if (study.script) {
-    advice.emplace_back(
-        "Only whole steps of a script are timed. To find its bottleneck, use torch.profiler, and measure the "
-        "network with `lockstep doctor`.");
-    return advice;
+  for (const Mode mode : {Mode::strong, Mode::weak}) {
+    const std::vector<const Row*> last = largest(rows, mode);
+    if (last.empty() || fastest_of(last).apart) continue;
+    const Row& row = fastest_of(last);
+    advice.push_back(describe_bottleneck(reference_of(rows, row), row));
+    if (const std::string& remedy = row.point->script.remedy; !remedy.empty())
+      advice.push_back(
+          fmt::format("Verdict of the last launch on {}: {}", ranks_text(row.point->ranks), remedy));
   }
-  for (const Mode mode : {Mode::strong, Mode::weak})
-    if (const std::vector<const Row*> last = largest(rows, mode); !last.empty() && !fastest_of(last).apart)
-      advice.push_back(describe_bottleneck(reference_of(rows, fastest_of(last)), fastest_of(last)));
   if (std::ranges::any_of(rows, &Row::apart))
     advice.emplace_back(
         "Efficiency factors and the likely bottleneck are reported only for sync.name=bulk: with other "

@@ -34,6 +34,9 @@ struct Span {
 /// step is excluded because its buffers are cold.
 void add_traces(const std::vector<std::vector<Span>>& ranks, Launch& launch);
 
+/// Adds the same timings from the diagnosis of a script, unless that could not measure the waiting.
+void add_diagnosis(const trainer::LiveStatus& status, Launch& launch);
+
 /// Reads the run in `directory`, whose first `timed` steps precede the traced and comparison steps. Throws
 /// Fault::internal if it logged no steps.
 [[nodiscard]] Launch read_launch_times(const std::string& directory, int ranks, int timed);

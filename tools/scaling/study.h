@@ -40,7 +40,7 @@ struct Waits {
   [[nodiscard]] double all() const { return communication + samples + uneven_samples + uneven_work; }
 };
 
-/// One rank in the traced steps.
+/// One rank in the traced steps. For a script, those are the timed steps.
 struct RankWork {
   double busy_ms = 0;     ///< compute time per step, excluding waits
   double samples_ms = 0;  ///< data wait
@@ -91,6 +91,10 @@ struct TargetRun {
 struct ScriptFindings {
   double fewest_inputs = 0, most_inputs = 0;  ///< elements that rank 0's model got in a step; 0: unknown
   bool alone = false;                         ///< the ranks did not communicate
+  std::vector<std::vector<std::int64_t>> shapes = {};  ///< of the trainable parameters of its DDP models
+  double gradient_bytes = 0;                           ///< that those all-reduce per step; 0: unknown
+  std::string remedy = {};                             ///< the verdict of the last launch, if it names one
+  friend bool operator==(const ScriptFindings&, const ScriptFindings&) = default;
 };
 
 /// How the ranks of a point synchronise, after a preset and defaults have been applied.

@@ -41,8 +41,10 @@ std::string csv_row(const Row& row, const std::string& disclosures) {
        {row.p95_ms, row.samples_per_s, factors.global(), factors.parallel(), factors.load_balance.value,
         factors.communication.value, factors.data_supply.value, factors.computation.value})
     cells.push_back(csv_number(value));
-  for (const double value : {phases.data, phases.forward, phases.backward, phases.update, phases.exposed,
-                             phases.other, phases.encoding, phases.communication})
+  for (const double value :
+       {phases.data, phases.forward, phases.backward, phases.update, phases.exposed, phases.other})
+    cells.push_back(row.of_script && !(row.traced_ms > 0) ? "" : csv_number(value));
+  for (const double value : {phases.encoding, phases.communication})
     cells.push_back(row.of_script ? "" : csv_number(value));
   for (const double value :
        {row.communication_ms.value, row.flops_per_s, row.training.steps, row.training.seconds,

@@ -146,6 +146,11 @@ static void list_fields(JsonFields& field, Placement& self) {
 
 static void list_fields(JsonFields& field, ScriptFindings& self) {
   LOCKSTEP_FIELDS(fewest_inputs, most_inputs, alone);
+  field.when(!self.shapes.empty(), "shapes", self.shapes);
+  field.when(self.gradient_bytes > 0, "gradient_bytes", self.gradient_bytes);
+  field.when(!self.remedy.empty(), "remedy", self.remedy);
+  for (const std::vector<std::int64_t>& shape : self.shapes)
+    field.check(std::ranges::all_of(shape, [](std::int64_t extent) { return extent > 0; }));
 }
 
 static void list_fields(JsonFields& field, ScriptStudy& self) {
@@ -166,7 +171,7 @@ static void list_fields(JsonFields& field, Point& self) {
   LOCKSTEP_FIELDS(nodes);
   list_fields(field, self.placement);  // not nested
   LOCKSTEP_FIELDS(algorithm, flops_per_sample, steps_per_epoch, failure, target_runs);
-  field.when(self.script.alone || self.script.most_inputs > 0, "script", self.script);
+  field.when(self.script != ScriptFindings(), "script", self.script);
   field.when(!self.sync.rule.empty(), "sync", self.sync);
   LOCKSTEP_REQUIRED_FIELDS(launches);
   field.check(self.ranks > 0 && self.batch > 0);

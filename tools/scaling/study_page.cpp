@@ -44,7 +44,7 @@ std::string study_page(const Study& study, const StudyReport& report) {
   body += "<section class=\"advice\"><h2>Diagnosis and advice (not for the proposal)</h2>\n" +
           report::html_list(report.advice);
   for (const Table& table : report.advice_tables) body += report::html_table(table);
-  if (!study.script) body += kFactorsExplained;
+  if (!study.script || !report.advice_tables.empty()) body += kFactorsExplained;
   body += report::html_details("all launches", launches_text(study));
   if (!study.script) body += report::html_details("all settings", study.config);
   return report::html_page(report.title, body + "</section>\n");

@@ -53,10 +53,10 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
         "A step is the time between two optimizer steps of the script on rank 0. The mean also includes "
         "occasional work, such as evaluation.");
   if (any([](const Row& row) { return row.point->ranks > 1 && row.traced_ms > 0; }))
-    method.emplace_back(
-        "Comm is the time per step that even the last rank waits for the all-reduce, from traces of later "
-        "steps on all ranks. It excludes communication that overlaps computation, and waiting for slower "
-        "ranks.");
+    method.emplace_back(fmt::format(
+        "Comm is the time per step that even the last rank waits for the all-reduce, from {} on all ranks. "
+        "It excludes communication that overlaps computation, and waiting for slower ranks.",
+        study.script ? "the mean times of the phases" : "traces of later steps"));
   if (any([](const Row& row) { return std::isfinite(row.flops_per_s); }))
     method.emplace_back(
         "Sustained FLOP/s is the model's FLOP count for the forward and backward pass of a sample, "

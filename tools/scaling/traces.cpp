@@ -1,7 +1,9 @@
 // Takes steps apart: what the compute track of each rank did, and why it stood still.
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
+#include "tools/report/diagnosis_text.h"
 #include "tools/scaling/run_times.h"
 
 namespace lockstep::scaling {
@@ -135,6 +137,29 @@ void add_traces(const std::vector<std::vector<Span>>& ranks, Launch& launch) {
       all.push_back(traced_step(ranks[rank], windows[rank][step]));
     add_step(all, 1 / static_cast<double>(steps), launch);
   }
+}
+
+void add_diagnosis(const trainer::LiveStatus& status, Launch& launch) {
+  std::vector<RankStep> ranks;
+  for (const trainer::RankStatus& rank : status.ranks) {
+    const trainer::StepPhases& ms = rank.phases_ms;
+    if (!(ms.wait >= 0 && report::total_ms(ms) > 0)) return;
+    const auto known = [](double value) { return std::fmax(value, 0); };
+    ranks.push_back({report::total_ms(ms),
+                     {.data = known(ms.data),
+                      .forward = known(ms.forward),
+                      .backward = known(ms.backward),
+                      .update = known(ms.optimizer),
+                      .exposed = ms.wait,
+                      .other = known(ms.other)}});
+  }
+  if (ranks.empty()) return;
+  launch.ranks.resize(ranks.size());
+  add_step(ranks, 1, launch);
+  // These are means over steps, in which even the slowest rank waits whenever another one is last.
+  const double in_turn = std::fmax(launch.waits.communication - status.exposed_comm_ms, 0);
+  launch.waits.communication -= in_turn;
+  launch.waits.uneven_work += in_turn;
 }
 
 }  // namespace lockstep::scaling

@@ -96,6 +96,8 @@ void list_fields(JsonFields& field, RunEvent& self) {
     field.when(!self.mode.empty(), "mode", self.mode);
   } else if (self.event == "checkpoint") {
     LOCKSTEP_FIELDS(path);
+  } else if (self.event == "throughput") {
+    LOCKSTEP_FIELDS(samples_per_step, samples_per_s);
   } else if (self.event == "note") {
     LOCKSTEP_FIELDS(text);
   } else {

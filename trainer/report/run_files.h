@@ -101,6 +101,8 @@ struct RunEvent {
   // RunLog::statistic(). Its values are written as fields of the line; a reader declares those that it needs.
   NamedValues values;
   std::optional<double> noise_scale;
+  // "throughput", of a script
+  double samples_per_step = kNotRecorded, samples_per_s = kNotRecorded;
   // "note"
   std::string text;
 };

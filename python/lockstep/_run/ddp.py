@@ -87,6 +87,12 @@ def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
     return hook
 
 
+def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list[list[int]]:
+    """Of the trainable parameters of the models that are still alive."""
+    alive = [model for reference in models if (model := reference()) is not None]
+    return [list(each.shape) for model in alive for each in model.parameters() if each.requires_grad and each.numel()]
+
+
 def _skipping_caller(warn: Callable[..., None]) -> Callable[..., None]:
     """A warnings.warn() whose `stacklevel` does not count the frame that calls this function."""
     hidden = id(sys._getframe(1))

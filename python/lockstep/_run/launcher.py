@@ -120,6 +120,8 @@ class Launcher:
             self.groups.own_loop = True
         self.drift.after_step(optimizer)
         compression.after_step(step)
+        if step == 1 and self.options.steps:  # for the forecast of a scaling study
+            self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)

@@ -73,6 +73,12 @@ def _write_error_file(error: LockstepError, reason: str) -> None:
         json.dump(_failure_fields(error, reason), file)
 
 
+def _earlier_launches(path: Path) -> int:
+    with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
+        return int(json.loads((path / "script.json").read_text()).get("restarts", 0)) + 1
+    return 0
+
+
 class RunDirectory:
     """Copies this rank's output to its log, and records how the job has ended."""
 
@@ -114,7 +120,8 @@ class RunDirectory:
             check(library().lockstep_private_open_run(*texts, byref(created)))
             path = Path(os.fsdecode(created.value or b"")).absolute()
             (path / "config.yaml").write_text(config)
-            (path / "script.json").write_text(json.dumps(facts, indent=2) + "\n")
+            restarts = _earlier_launches(path)
+            (path / "script.json").write_text(json.dumps({**facts, "restarts": restarts}, indent=2) + "\n")
             for stale in (*path.glob(".reporter-*"), *path.glob("summary.json")):
                 stale.unlink()
         except LockstepError as error:

@@ -5,6 +5,7 @@
 #include "tests/tools/scaling/made_study.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/launch/script_launch.h"
+#include "tools/scaling/run_times.h"
 #include "tools/scaling/study_report.h"
 
 namespace lockstep::scaling::script_study_test {
@@ -43,6 +44,28 @@ TEST(ScriptStudy, report_claims_only_what_was_measured) {
        {"samples/s", "FLOP", "breakdown", "| batch", "load balance", "invalid", "times the median"})
     EXPECT_FALSE(holds(text, claim)) << claim;
   EXPECT_TRUE(holds(study_text(study), R"("global_batch": null)"));
+}
+
+/// The advice on three ranks whose steps take 80 ms, of which all wait for `exposed_ms`.
+std::string advice_on(const trainer::StepPhases& others, const trainer::StepPhases& last, double exposed_ms) {
+  Study study = measured_script({600, 600});
+  add_diagnosis({.ranks = {{.phases_ms = {.forward = 20, .backward = 40, .wait = 0}}}},
+                study.points[0].launches[0]);
+  add_diagnosis({.exposed_comm_ms = exposed_ms,
+                 .ranks = {{.phases_ms = others}, {.phases_ms = others}, {.phases_ms = last}}},
+                study.points[1].launches[0]);
+  return study_report(read_study(study_text(study), "scaling.json")).advice.back();
+}
+
+TEST(ScriptStudy, phases_explain_the_loss) {
+  const trainer::StepPhases waiting{.forward = 20, .backward = 40, .wait = 20};
+  const std::string network = advice_on(waiting, waiting, 20);
+  EXPECT_TRUE(holds(network, "slow communication. The all-reduce wait is 20 ms of a 80 ms step")) << network;
+  EXPECT_FALSE(holds(network, "sync.name"));
+  EXPECT_TRUE(holds(advice_on(waiting, {.forward = 40, .backward = 40, .wait = 0}, 0), "straggler. Rank 2"));
+  EXPECT_TRUE(holds(advice_on(waiting, {.data = 20, .forward = 20, .backward = 40, .wait = 0}, 0),
+                    "Rank 2 waits longest for data"));
+  EXPECT_TRUE(holds(advice_on({.forward = 80}, {.forward = 80}, kUnknown), "Cannot identify"));
 }
 
 TEST(ScriptStudy, divided_batch_becomes_strong_scaling) {

@@ -35,6 +35,8 @@ class CalibrationLaunches {
     if (ranks < 2 || (!calibration_.networks.empty() && calibration_.networks.back().ranks >= ranks)) return;
     const std::string file = scratch_ + "/network.json";
     std::vector<std::string> arguments = rounds_.arguments;
+    if (study_.script)
+      arguments = with_settings({"", "quickstart", "--set", "device=cpu"}, study_.script->settings);
     arguments.front() = "network";
     arguments.insert(arguments.begin(), "bench");
     arguments.insert(arguments.end(), {"--json", file});
@@ -143,6 +145,7 @@ bool calibrate(const Rounds& rounds, const trainer::SignalWatch& signals, const 
   if (rounds.minutes <= 0 || study.curves.empty()) return true;
   CalibrationLaunches launches(rounds, signals, study);
   launches.measure_network(max_ranks);
+  if (study.script) return !launches.interrupted();  // its batch size cannot be varied
   const double deadline = now_s() + kRepeatWithin_s;
   for (int round = 0; round < std::min(rounds.repeat, kComputeRounds) && (round == 0 || now_s() < deadline);
        ++round)

@@ -39,6 +39,15 @@ void require_same_config(const std::string& folder, const std::string& before, c
                   kOtherDirectory);
 }
 
+/// The network benchmark uses MPI on the hosts, so it says little about NCCL. On one node, it is rarely
+/// needed.
+bool calibrates_script(const Study& study, const ForecastRequest& forecast) {
+  return std::ranges::any_of(study.points, [&](const Point& point) {
+    return !point.script.shapes.empty() && point.placement.gpus == 0 &&
+           (point.nodes > 1 || !forecast.ranks.empty());
+  });
+}
+
 /// Writes the report, tables and figures, and prints the results.
 void publish_report(const Study& study, const std::string& folder) {
   const StudyReport report = study_report(study);
@@ -136,7 +145,7 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const train
     static_cast<void>(write_report(study, study_report(study), rounds.folder));
   };
   attempt(write_interim_report);
-  if (running && largest > 0 && !study.script)
+  if (running && largest > 0 && (!study.script || calibrates_script(study, forecast)))
     attempt([&] { running = calibrate(rounds, signals, study, largest); });
   const bool measured = !rows_of(study).empty();
   if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });

@@ -5,6 +5,8 @@
 #include <algorithm>
 #include <map>
 
+#include "tools/forecast/script_load.h"
+
 namespace lockstep::scaling {
 
 namespace {
@@ -21,10 +23,12 @@ const std::vector<std::vector<std::string>> kAlternatives = {
 /// Continues one curve of the study.
 class CurveForecast {
  public:
-  CurveForecast(const ForecastRequest& request, const Curve& curve, const forecast::Measurements& measured)
+  CurveForecast(const ForecastRequest& request, const Study& study, const Curve& curve,
+                const forecast::Measurements& measured)
       : request_(request),
+        study_(study),
         curve_(curve),
-        load_(forecast::load_of(request.config_with(curve.settings))),
+        load_(load_with(curve.settings)),
         forecaster_(load_, measured, request.overrides) {
     load_.batch = forecast::scaled_batch(measured.points.front(), *load_.config, curve_.mode);
   }
@@ -43,6 +47,7 @@ class CurveForecast {
       }
     }
     std::vector<std::string> notes = forecast::batch_notes(load_, rows);
+    if (study_.script) notes.push_back("The script is simulated " + load_.note + ".");
     std::ranges::move(forecaster_.notes(rows), std::back_inserter(notes));
     for (const forecast::PointCheck& check : forecaster_.checks())
       outlook.checks.push_back(
@@ -53,6 +58,11 @@ class CurveForecast {
   }
 
  private:
+  [[nodiscard]] forecast::StepLoad load_with(const std::vector<std::string>& settings) const {
+    return study_.script ? forecast::script_load(study_, forecast::script_config(study_, settings))
+                         : forecast::load_of(request_.config_with(settings));
+  }
+
   [[nodiscard]] std::string machine_text() const {
     const forecast::Machine machine = forecaster_.machine(load_, curve_.mode);
     const std::string link = machine.across_costs.gap_s
@@ -88,9 +98,10 @@ class CurveForecast {
     const double before = samples_per_s(load_, last.ranks);
     std::vector<Alternative> found;
     for (const std::vector<std::string>& settings : kAlternatives) try {
+        if (study_.script && !settings.front().starts_with("compress.")) continue;
         std::vector<std::string> all = curve_.settings;
         all.insert(all.end(), settings.begin(), settings.end());
-        forecast::StepLoad load = forecast::load_of(request_.config_with(all));
+        forecast::StepLoad load = load_with(all);
         load.batch = load_.batch;
         if (load.conflicts.empty())
           found.push_back({curve_.mode, settings_text(settings), samples_per_s(load, last.ranks) / before});
@@ -108,6 +119,7 @@ class CurveForecast {
   }
 
   const ForecastRequest& request_;
+  const Study& study_;
   const Curve& curve_;
   forecast::StepLoad load_;
   forecast::Forecaster forecaster_;
@@ -148,7 +160,7 @@ StudyForecast outlook_of(const ForecastRequest& request, const Study& study, con
     if (outlook.machine.empty() && !curve->settings.empty())
       outlook.notes.push_back("The forecast uses the first configuration of the sweep, " +
                               settings_text(curve->settings) + ".");
-    notes[mode] = CurveForecast(request, *curve, measured).add_to(outlook);
+    notes[mode] = CurveForecast(request, study, *curve, measured).add_to(outlook);
   }
   add_mode_notes(notes, outlook.notes);
   return outlook;

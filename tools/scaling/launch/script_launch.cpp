@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <map>
 
+#include "tools/report/diagnosis_text.h"
 #include "tools/report/script_record.h"
 #include "tools/scaling/machine.h"
 #include "tools/scaling/run_times.h"
@@ -78,11 +79,27 @@ void describe_script_launch(const std::string& folder, Point& point, Study& stud
       study.add_note(note_start(point) + ": " + warning + ".");
   point.algorithm = record.backend;
   point.script.alone = point.script.alone || record.alone;
+  if (!record.parameter_shapes.empty()) point.script.shapes = record.parameter_shapes;
   for (const double inputs : record.input_elements) {
     ScriptFindings& found = point.script;
     found.fewest_inputs = found.fewest_inputs > 0 ? std::min(found.fewest_inputs, inputs) : inputs;
     found.most_inputs = std::max(found.most_inputs, inputs);
   }
+}
+
+void add_script_diagnosis(const std::string& folder, Point& point, Launch& launch) {
+  const trainer::LiveStatus status = trainer::read_status(folder).value_or(trainer::LiveStatus());
+  if (std::ssize(status.ranks) != point.ranks) return;
+  add_diagnosis(status, launch);
+  for (RankWork& rank : launch.ranks) rank.last = 0;
+  for (const auto& late : trainer::read_summary(folder).value_or(trainer::RunSummary()).stragglers)
+    if (late.rank >= 0 && late.rank < std::ssize(launch.ranks))
+      launch.ranks[static_cast<std::size_t>(late.rank)].last = late.last_in;
+  if (point.ranks > 1 && status.wire_bytes_per_step > 0)  // of a ring
+    point.script.gradient_bytes = status.wire_bytes_per_step * point.ranks / (2 * (point.ranks - 1));
+  const trainer::Verdict& verdict = status.verdict;
+  point.script.remedy =
+      verdict.gain > 0 && !verdict.remedy.empty() ? report::verdict_text(verdict) + " " + verdict.remedy : "";
 }
 
 }  // namespace
@@ -126,6 +143,7 @@ Launch read_script_launch(const std::string& folder, int wanted_steps, Point& po
         fmt::format("{}, the script ended after {} of {} steps.", note_start(point), made, wanted_steps));
   describe_script_launch(folder, point, study);
   Launch launch = launch_of_steps(steps);
+  add_script_diagnosis(folder, point, launch);
   launch.wire_bytes = -1;
   launch.mean_ms = 0;
   for (const RunEvent& step : std::span(steps).subspan(static_cast<std::size_t>(launch.left_out)))
