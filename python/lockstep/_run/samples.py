@@ -93,7 +93,7 @@ class Samples:
             return batch
 
         setattr(LoaderIterator, NEXT_INDICES, count_indices)
-        setattr(LoaderIterator, "__next__", uncompiled(count_batch))
+        LoaderIterator.__next__ = uncompiled(count_batch)  # type: ignore[method-assign]
 
     def _batches(self, iterator: Any) -> Batches:
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())
