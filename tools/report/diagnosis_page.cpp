@@ -109,7 +109,7 @@ std::string diagnosis_lines(const RunRecord& run) {
   }
   if (const std::string advice = advice_of(run.live.verdict); !advice.empty()) {
     for (const std::string& line : wrapped_lines(advice, kColumns)) text += terminal_table({line, {}, {}});
-    text += "\n";
+    text += '\n';
   }
   return text;
 }

@@ -93,7 +93,7 @@ class Samples:
             return batch
 
         setattr(LoaderIterator, NEXT_INDICES, count_indices)
-        LoaderIterator.__next__ = uncompiled(count_batch)  # type: ignore[method-assign]
+        LoaderIterator.__next__ = uncompiled(count_batch)  # type: ignore[assignment]
 
     def _batches(self, iterator: Any) -> Batches:
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())
