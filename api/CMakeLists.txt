@@ -5,6 +5,7 @@ lockstep_sources(
   PROFILE general
   SOURCES command.cpp
           context.cpp
+          script_monitor.cpp
           script_run.cpp
           status.cpp
           train.cpp

@@ -1,4 +1,4 @@
-// What the flight recorder and the accounting of latecomers cost: a training in which both are off in every
+// What the flight recorder costs: a training in which it is off in every
 // other stretch of steps, so that whatever else the machine does falls on both alike. The least disturbed
 // step of each stretch counts.
 //

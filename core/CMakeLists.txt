@@ -21,6 +21,7 @@ lockstep_library(
           system/hydra.cpp
           system/launcher.cpp
           system/log.cpp
+          system/nvml.cpp
           system/output.cpp
           system/path_text.cpp
           system/slurm_queue.cpp
@@ -50,7 +51,7 @@ lockstep_library(
       vector/cpu/cast.cpp
       vector/cpu/reduce.cpp
   LINKS Threads::Threads spdlog::spdlog
-  PRIVATE_LINKS lockstep_yaml nlohmann_json::nlohmann_json)
+  PRIVATE_LINKS lockstep_yaml nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})
 
 # The number of threads that libraries (oneDNN) use belongs to the calling thread, so streams set it through OpenMP.
 if(OpenMP_CXX_FOUND)

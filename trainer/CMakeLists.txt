@@ -85,7 +85,6 @@ lockstep_library(
           report/run_status.cpp
           report/sinks.cpp
           report/step_statistics.cpp
-          report/stragglers.cpp
           report/tensorboard.cpp
           run/async_steps.cpp
           run/checkpointer.cpp
@@ -199,6 +198,11 @@ lockstep_library(
       weights/torch_file.cpp
   LINKS lockstep::comm lockstep::data lockstep::models
   PRIVATE_LINKS nlohmann_json::nlohmann_json ZLIB::ZLIB lockstep_hdf5)
+lockstep_sources(
+  lockstep_trainer diagnosis
+  PROFILE general
+  SOURCES diagnosis/monitor.cpp diagnosis/rank_probe.cpp diagnosis/remedies.cpp diagnosis/totals.cpp diagnosis/verdict.cpp
+          run/diagnosis_observer.cpp)
 lockstep_sources(lockstep_trainer threaded PROFILE openmp SOURCES device/cpu/updater.cpp)
 
 # Step kernels and optimizers on CUDA.

@@ -13,6 +13,9 @@ inline constexpr std::int32_t kSkipNonfinite = 1;
 /// The loss scale was too large for f16: this step only.
 inline constexpr std::int32_t kSkipOverflow = 2;
 
+/// The phases of a step that its stream times. `none` is the time between them.
+enum class StepPhase : std::uint8_t { none, forward, backward, update };
+
 struct StepScalars {
   std::int64_t step = 0;     ///< optimizer updates done before this one
   float rate = 0;            ///< learning rate of this step
@@ -30,6 +33,8 @@ struct StepScalars {
   std::int64_t wait_ended_ns = 0;  ///< when it went on: between those of two steps lies the time of a step
   float waited_s = 0;              ///< how long it waited in this step
   std::int64_t idle_steps = 0;  ///< earlier steps that had no gradient to apply: bias correction omits them
+  std::int64_t phase_began_ns = 0;  ///< moved forward by each wait
+  float phase_s[4] = {};            ///< of this step, by StepPhase, without waits
 };
 
 }  // namespace lockstep

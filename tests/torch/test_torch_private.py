@@ -179,6 +179,28 @@ def test_saved_fields_of_autograd_nodes():
 # Modules and optimizers
 
 
+def test_callbacks_after_backward_run_in_order():
+    order, x = [], torch.ones(1, requires_grad=True)
+    x.register_hook(lambda _: order.append("node") or private.after_backward(lambda: order.append("second")))
+    (loss := x.sum()).register_hook(lambda _: private.after_backward(lambda: order.append("first")))
+    loss.backward()
+    assert order == ["node", "first", "second"]
+
+
+def test_keywords_in_a_global_hook():
+    found = []
+    with nn.modules.module.register_module_forward_pre_hook(lambda *_: found.append(private.keywords_of_hooked_call())):
+        nn.Identity()(input=3)
+    assert found == [{"input": 3}]
+
+
+def test_a_loader_and_its_iterators_are_identified():
+    first, second = (torch.utils.data.DataLoader(range(4)) for _ in range(2))
+    assert isinstance(iter(first), private.LoaderIterator)
+    assert private.loader_of(iter(first)) == private.loader_of(first) != private.loader_of(second)
+    assert private.loader_of(torch.utils.data.DataLoader(range(4), num_workers=1))[1] == 1
+
+
 def test_own_entries_of_a_module():
     module = nn.Linear(1, 1, bias=False)
     module.register_buffer("kept", None)
@@ -282,6 +304,15 @@ def test_uncompiled_function_is_not_traced():
     assert not graphs
 
 
+def test_state_of_the_compiler():
+    assert torch.compile(lambda x: x + private.is_compiling(), backend="eager")(torch.zeros(1)) == 1
+    assert not private.is_compiling() and not private.compiles_backward()
+    assert isinstance(torch.compile(nn.Identity(), backend="eager"), private.dynamo_wrapper_class())
+    if RECENT:
+        with torch._dynamo.compiled_autograd._enable(lambda graph: graph):
+            assert private.compiles_backward()
+
+
 def test_limits_of_recompilation():
     config = importlib.import_module("torch._dynamo.config")
     names = ["recompile_limit", "accumulated_recompile_limit"] if RECENT else ["cache_size_limit"]
@@ -323,6 +354,13 @@ def test_flight_recorder(monkeypatch):
     monkeypatch.setattr(torch._C._distributed_c10d, "_dump_nccl_trace", lambda: b"trace", raising=exists)
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
     assert private.nccl_trace() == b"trace"
+
+
+def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):
+    model, calls = nn.parallel.DistributedDataParallel(nn.BatchNorm1d(1)), []
+    monkeypatch.setattr(dist, private.BROADCAST_BUFFERS, lambda *arguments: calls.append(arguments))
+    model(torch.ones(2, 1))
+    assert len(calls) == 1
 
 
 def test_ddp(world):

@@ -32,6 +32,8 @@ struct StepKernels {
   /// Take the time before and after a wait for communication; on the device, so that recordings take it too.
   void (*begin_wait)(StepScalars* scalars, Stream& stream);
   void (*end_wait)(StepScalars* scalars, Stream& stream);
+  /// Likewise, between two phases.
+  void (*end_phase)(StepScalars* scalars, StepPhase ended, Stream& stream);
   /// Starts a round with this rank's vote, which is NaN after a failure. Null on CPUs.
   void (*vote)(Confirmation* confirmation, int ranks, const StepScalars* scalars, Stream& stream) = nullptr;
   /// *skip = kSkipFailed if the stream has failed or a vote is missing. Null on CPUs.

@@ -109,6 +109,7 @@ constexpr void open_step(StepScalars& scalars, const StepOpening& opening) {
   scalars.gradient_scale = opening.mean / scalars.loss_scale;
   scalars.clip_factor = 1;
   scalars.waited_s = 0;
+  for (float& seconds : scalars.phase_s) seconds = 0;
   scalars.asks = opening.asks;
   if (scalars.skip == kSkipOverflow) scalars.skip = kSkipNone;
 }
@@ -116,6 +117,13 @@ constexpr void open_step(StepScalars& scalars, const StepOpening& opening) {
 constexpr void add_wait(StepScalars& scalars, std::int64_t now_ns) {
   scalars.waited_s = scalars.waited_s + 1e-9f * static_cast<float>(now_ns - scalars.wait_began_ns);
   scalars.wait_ended_ns = now_ns;
+  scalars.phase_began_ns += now_ns - scalars.wait_began_ns;
+}
+
+constexpr void add_phase(StepScalars& scalars, StepPhase ended, std::int64_t now_ns) {
+  if (ended != StepPhase::none)
+    scalars.phase_s[static_cast<int>(ended)] += 1e-9f * static_cast<float>(now_ns - scalars.phase_began_ns);
+  scalars.phase_began_ns = now_ns;
 }
 
 constexpr bool is_finite(double x) { return x - x == 0; }  // NOLINT(misc-redundant-expression): inf, NaN

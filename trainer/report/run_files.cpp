@@ -16,10 +16,6 @@ static void list_fields(JsonFields& field, RunSummary::Best& self) {
 
 static void list_fields(JsonFields& field, RunSummary::StepTime& self) { LOCKSTEP_FIELDS(median, p95); }
 
-static void list_fields(JsonFields& field, RunSummary::Straggler& self) {
-  LOCKSTEP_FIELDS(rank, last_in, cost_ms);
-}
-
 static void list_fields(JsonFields& field, SpentTime& self) {
   field("start_s", self.start);
   field("data_s", self.data);

@@ -29,10 +29,6 @@ struct RunSummary {
   struct StepTime {
     double median = kNotRecorded, p95 = kNotRecorded;
   };
-  struct Straggler {
-    int rank = 0;
-    double last_in = 0, cost_ms = 0;
-  };
   struct Target {
     std::string until;
     bool reached = false;
@@ -51,7 +47,7 @@ struct RunSummary {
   StepTime step_ms;
   StepPhases phases_ms;  ///< the mean over the ranks and the steps of the last launch
   Verdict verdict;
-  std::vector<Straggler> stragglers;
+  std::vector<StragglerCost> stragglers;
   std::int64_t wire_bytes_per_step = -1, wire_bytes_total = -1, restarts = 0, lost_steps = 0;
   double seconds = kNotRecorded, goodput = kNotRecorded, energy_j = kNotRecorded;
   std::string parameter_hash, state_hash, checkpoint;

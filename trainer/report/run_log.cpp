@@ -134,9 +134,7 @@ class TerminalLog final : public RunLog {
     if (end.target) print("target   " + target_text(*end.target));
     if (!end.staleness.empty()) print("updates  " + staleness_text(end.staleness));
     if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
-    for (const StragglerCost& late : end.late.worst(1))
-      if (end.late.share(late) >= kPersistentStraggler)
-        print("slowest  " + straggler_text(late, "", end.late));
+    if (!end.diagnosis.verdict.text.empty()) print("verdict  " + verdict_line(end.diagnosis.verdict));
     print("hash     parameters " + hash_text(end.parameter_hash) +
           (end.state_hash == 0 ? "" : ", buffers " + hash_text(end.state_hash)));
     print("results  " + directory_ + "/summary.json, metrics.jsonl, " +
@@ -189,8 +187,9 @@ class TerminalLog final : public RunLog {
       summary.step_ms = {figures_.median_ms(), figures_.p95_ms()};
       summary.exposed_comm_ms = figures_.exposed_ms();
     }
-    for (const StragglerCost& each : end.late.worst(16))
-      summary.stragglers.push_back({each.rank, end.late.share(each), end.late.cost_ms(each)});
+    summary.phases_ms = end.diagnosis.phases_ms;
+    summary.verdict = end.diagnosis.verdict;
+    summary.stragglers = end.diagnosis.stragglers;
     summary.wire_bytes_per_step = static_cast<std::int64_t>(figures_.wire_bytes());
     summary.wire_bytes_total = end.wire_bytes;
     summary.seconds = seconds;

@@ -12,7 +12,7 @@
 
 #include "trainer/metric/evaluate.h"
 #include "trainer/report/progress.h"
-#include "trainer/report/stragglers.h"
+#include "trainer/report/run_status.h"
 #include "trainer/step/options.h"
 
 namespace lockstep::trainer {
@@ -73,7 +73,7 @@ struct RunEnd {
   std::uint64_t state_hash = 0;
   std::string checkpoint;       ///< newest, relative to the run directory; empty: none
   std::int64_t wire_bytes = 0;  ///< that rank 0 sent in all steps, also before the run was resumed
-  StragglerStatistics late = {};
+  RunDiagnosis diagnosis = {};  ///< on rank 0
   std::optional<TargetEnd> target = {};
   double energy_j = -1;  ///< of all devices that computed, since the job began to train; negative: unknown
   std::vector<std::int64_t> staleness = {};  ///< on rank 0: asynchronous updates by their staleness

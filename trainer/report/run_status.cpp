@@ -1,5 +1,7 @@
 #include "trainer/report/run_status.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <cmath>
 
 #include "core/system/output.h"
@@ -22,6 +24,8 @@ void list_fields(JsonFields& field, StepPhases& self) {
 
 void list_fields(JsonFields& field, Verdict& self) { LOCKSTEP_FIELDS(cause, rank, host, gain, text, remedy); }
 
+void list_fields(JsonFields& field, StragglerCost& self) { LOCKSTEP_FIELDS(rank, last_in, cost_ms); }
+
 static void list_fields(JsonFields& field, GpuStatus& self) { LOCKSTEP_FIELDS(utilisation, throttled); }
 
 static void list_fields(JsonFields& field, RankStatus& self) {
@@ -36,6 +40,12 @@ void list_fields(JsonFields& field, LiveStatus& self) {
   LOCKSTEP_FIELDS(version, updated_s, step, total_steps, samples_per_s, step_ms, loss, loss_history);
   LOCKSTEP_FIELDS(phases_ms, exposed_comm_ms, wire_bytes_per_step, evaluation_s, checkpoint_s);
   LOCKSTEP_FIELDS(ranks, verdict, checkpoint, deadline_s);
+}
+
+std::string verdict_line(const Verdict& verdict) {
+  std::string line = verdict.cause + ": " + verdict.text;
+  if (verdict.gain > 0) line += fmt::format(". Possible gain: {:.0f} % of the run time", 100 * verdict.gain);
+  return verdict.remedy.empty() ? line : line + ". Remedy: " + verdict.remedy;
 }
 
 bool write_status(const std::string& directory, const LiveStatus& status) {

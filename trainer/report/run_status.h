@@ -35,6 +35,22 @@ struct Verdict {
   std::string text, remedy;
 };
 
+/// The waiting that one rank has caused.
+struct StragglerCost {
+  int rank = 0;
+  double last_in = 0;  ///< the fraction of the steps in which the others waited for it
+  double cost_ms = 0;  ///< their mean wait per step
+};
+
+/// The diagnosis of all steps of a launch.
+struct RunDiagnosis {
+  static constexpr std::size_t kMostStragglers = 16;
+  StepPhases phases_ms;  ///< the mean over the ranks
+  double exposed_comm_ms = kNotRecorded;
+  Verdict verdict;
+  std::vector<StragglerCost> stragglers;  ///< by decreasing cost
+};
+
 struct GpuStatus {
   double utilisation = kNotRecorded;   ///< from 0 to 1
   std::vector<std::string> throttled;  ///< the reasons: "power", "thermal", "hardware"
@@ -44,7 +60,7 @@ struct RankStatus {
   int rank = 0;
   std::string host;
   StepPhases phases_ms;
-  double caused_ms = kNotRecorded;  ///< how much longer a step takes because of this rank
+  double caused_ms = kNotRecorded;  ///< the other ranks' mean wait for this one, per step
   std::optional<GpuStatus> gpu;
 };
 
@@ -89,7 +105,11 @@ struct LiveStatus {
 
 void list_fields(JsonFields& field, StepPhases& self);
 void list_fields(JsonFields& field, Verdict& self);
+void list_fields(JsonFields& field, StragglerCost& self);
 void list_fields(JsonFields& field, LiveStatus& self);
+
+/// "data: rank 1 on n2 waits ... Possible gain: 31 % of the run time. Remedy: ...".
+[[nodiscard]] std::string verdict_line(const Verdict& verdict);
 
 /// Atomically replaces the run's status.json. Returns false if it cannot, and then leaves the old file.
 bool write_status(const std::string& directory, const LiveStatus& status);

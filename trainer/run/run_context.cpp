@@ -1,4 +1,5 @@
 #include "trainer/run/run_context.h"
+#include "core/system/host_clock.h"
 
 #include <algorithm>
 #include <cstdlib>
@@ -291,6 +292,7 @@ bool RunContext::record_evaluation(const Evaluation& result) {
 }
 
 Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
+  const double began_s = now_s();
   const MovingAverage& ema = engine->ema();
   workload->set_step(progress.done);
   EvaluationOptions how = evaluation_of(*this);
@@ -301,6 +303,7 @@ Evaluation RunContext::evaluate(const std::function<bool()>& interrupted) {
   Evaluation result = trainer::evaluate(replica, values, workload->evaluation_data(), how, control, *compute);
   replica.refresh_working(replica.store().values(), *compute);
   if (!result.values.empty()) control.run_on_all([&] { apply_criterion(config, result); });
+  evaluated_s_ += now_s() - began_s;
   return result;
 }
 

@@ -46,6 +46,8 @@ class RunContext {
   }
   /// The time for which steps have waited for data since the previous call.
   [[nodiscard]] double take_data_wait_s();
+  /// The total time in evaluate().
+  [[nodiscard]] double evaluated_s() const noexcept { return evaluated_s_; }
   [[nodiscard]] BalanceOptions balance_options() const;
   /// Whether one rank may save its replica without the others. The same on every rank.
   [[nodiscard]] bool survivors_save() const;
@@ -100,7 +102,7 @@ class RunContext {
   bool nominal_bytes_ = false;  ///< see RunFacts
   /// From loading init.weights; none until it is known that no checkpoint replaces them.
   std::optional<std::vector<std::string>> weight_notes_;
-  double data_waited_s_ = 0;
+  double data_waited_s_ = 0, evaluated_s_ = 0;
 };
 
 }  // namespace lockstep::trainer

@@ -204,6 +204,12 @@ StepResult StepEngine::collect() {
   result.save = result.agreed && asks_to_save(scalars.asked);
   result.ended_s = 1e-9 * static_cast<double>(scalars.wait_ended_ns);
   result.exposed_comm_s = static_cast<double>(scalars.waited_s);
+  const auto phase_s = [&](StepPhase phase) {
+    return static_cast<double>(scalars.phase_s[static_cast<int>(phase)]);
+  };
+  result.forward_s = phase_s(StepPhase::forward);
+  result.backward_s = phase_s(StepPhase::backward);
+  result.update_s = phase_s(StepPhase::update);
   staging_.push_back(std::move(flight.record->scalars));
   return result;
 }

@@ -11,8 +11,8 @@
 #include "core/system/host_name.h"
 #include "trainer/report/exchange_cost.h"
 #include "trainer/report/noise_scale.h"
+#include "trainer/run/diagnosis_observer.h"
 #include "trainer/run/trace_window.h"
-#include "trainer/setup/balancing.h"
 #include "trainer/step/straggler.h"
 
 namespace lockstep::trainer {
@@ -64,26 +64,6 @@ class ExchangeCostObserver final : public StepObserver {
  private:
   RunContext& run_;
   ExchangeMeter meter_;
-};
-
-/// Reports a rank that the others keep waiting for.
-class StragglerObserver final : public StepObserver {
- public:
-  explicit StragglerObserver(RunContext& run)
-      : run_(run), detector_(balancing_advice(run.config, run.workload->traits(), run.engine->traits())) {}
-
-  void after_step(const StepResult& result, double seconds) override {
-    detector_.note({static_cast<float>(seconds), static_cast<float>(result.exposed_comm_s)}, result.agreed);
-  }
-  void between_steps() override { run_.note(detector_.compare(run_.control)); }
-  void finish(RunEnd& end) override {
-    between_steps();
-    end.late = detector_.so_far();
-  }
-
- private:
-  RunContext& run_;
-  StragglerDetector detector_;
 };
 
 /// Adds the delays of the section `debug`, for experiments with slow ranks.
@@ -142,15 +122,15 @@ class EnergyObserver final : public StepObserver {
 
 }  // namespace
 
-StepObservers make_step_observers(RunContext& run) {
+StepObservers make_step_observers(RunContext& run, const Checkpointer& checkpointer) {
   StepObservers observers;
   observers.push_back(make_trace_window(run));  // first, so that a trace includes the simulated delay
   observers.push_back(std::make_unique<SimulatedDelay>(run));
   observers.push_back(std::make_unique<EnergyObserver>(run));
+  observers.push_back(make_diagnosis_observer(run, checkpointer));
   // The following ones communicate between steps, which asynchronous ranks cannot do.
   if (run.engine->asynchronous() != nullptr) return observers;
   observers.push_back(std::make_unique<ExchangeCostObserver>(run));
-  observers.push_back(std::make_unique<StragglerObserver>(run));
   if (run.config.section("run").boolean("noise_scale"))
     observers.push_back(std::make_unique<NoiseScaleObserver>(run));
   return observers;

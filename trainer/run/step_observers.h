@@ -1,4 +1,4 @@
-// Side concerns of the training loop: tracing, energy, straggler detection and other per-step statistics.
+// Side concerns of the training loop: tracing, energy, the diagnosis and other per-step statistics.
 // They observe steps and never change the weights. step_observers.cpp has the list.
 #pragma once
 
@@ -6,6 +6,7 @@
 #include <memory>
 #include <vector>
 
+#include "trainer/run/checkpointer.h"
 #include "trainer/run/run_context.h"
 
 namespace lockstep::trainer {
@@ -21,15 +22,13 @@ class StepObserver {
   virtual void before_step(std::int64_t /*step*/, double /*load*/) {}
   /// After a step has completed. A step that all ranks skip together for NaN or Inf is left out.
   virtual void after_step(const StepResult& /*result*/, double /*seconds*/) {}
-  /// At a checkpoint or evaluation, where the ranks wait for each other anyway.
-  virtual void between_steps() {}
   /// Once, on all ranks, before `end` is written to summary.json.
   virtual void finish(RunEnd& /*end*/) {}
 };
 
 using StepObservers = std::vector<std::unique_ptr<StepObserver>>;
 
-/// Collective. `run` must have been started, and must outlive the observers.
-[[nodiscard]] StepObservers make_step_observers(RunContext& run);
+/// Collective. `run` must have been started, and both arguments must outlive the observers.
+[[nodiscard]] StepObservers make_step_observers(RunContext& run, const Checkpointer& checkpointer);
 
 }  // namespace lockstep::trainer

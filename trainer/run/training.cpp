@@ -128,7 +128,6 @@ class TrainingLoop {
     if (progress_.done == 0) return;
     average_replicas();
     check_replicas_agree(run_.replica.store(), progress_.done, run_.control);
-    for (const auto& observer : observers_) observer->between_steps();
     if (progress_.due(save_every_)) checkpointer_.save(SaveReason::scheduled);
     if (progress_.done < run_.plan.steps && progress_.due(run_.evaluate_every)) evaluate();
     engine_.restore_local();
@@ -142,7 +141,6 @@ class TrainingLoop {
     engine_.restore_local();
     timer_expired_ = false;
     last_periodic_save_ = progress_.done;
-    for (const auto& observer : observers_) observer->between_steps();
   }
 
   void evaluate() {
@@ -289,7 +287,7 @@ class TrainingLoop {
   EarlyStopping early_stopping_{run_.config, progress_, run_.options.began};
   EmaRefit ema_refit_{run_};
   NoSyncSteps no_sync_steps_{run_.config.section("debug")};
-  StepObservers observers_ = make_step_observers(run_);
+  StepObservers observers_ = make_step_observers(run_, checkpointer_);
   StepClock clock_;
 
   bool timer_expired_ = false;  ///< all ranks know that rank 0's checkpoint timer has expired

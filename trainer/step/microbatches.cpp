@@ -117,11 +117,16 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   const int index = static_cast<int>(j);
   const FlatSpan statistics = statistics_tree_ ? statistics_tree_->target(index) : agreement_.statistics();
   const models::Pass pass = pass_of(j, statistics);
+  const auto end_phase = [&](StepPhase ended) {
+    site_.kernels.end_phase(agreement_.scalars(), ended, site_.compute);
+  };
+  end_phase(StepPhase::none);
   if (is_last(j)) synchroniser.begin({.step = opening.step, .rate = opening.rate, .scale = opening.mean});
   if (!pass.accumulate) agreement_.begin_losses(statistics, j == 0);
   model.forward(pass, site_.compute);
   if (labels_ != nullptr && labels_->late()) weigh_after_forward(opening.step, j);
   add_losses(StepReduction::loss_in(statistics));
+  end_phase(StepPhase::forward);
   const auto statistics_ready = [&] {
     if (statistics_tree_) statistics_tree_->complete(index, statistics.count, site_.compute);
     if (is_last(j)) synchroniser.losses_ready();
@@ -145,7 +150,10 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
                    std::numeric_limits<float>::quiet_NaN(), site_.compute);
     statistics_ready();
   }
-  if (is_last(j)) synchroniser.update();
+  end_phase(StepPhase::backward);
+  if (!is_last(j)) return;
+  synchroniser.update();
+  end_phase(StepPhase::update);
 }
 
 void Microbatches::gradients_ready(std::int64_t j, int complete, Synchroniser& synchroniser) {

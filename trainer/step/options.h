@@ -74,7 +74,8 @@ struct StepResult {
   double ended_s = 0;           ///< device time at which its all-reduces completed
   std::int64_t wire_bytes = 0;  ///< training bytes sent by this rank since the previous step
   double exposed_comm_s = 0;    ///< the compute stream's wait for communication
-  std::vector<comm::BucketReport> compressed;  ///< buckets that contain compressed tensors
+  double forward_s = 0, backward_s = 0, update_s = 0;  ///< on the compute stream, without that wait
+  std::vector<comm::BucketReport> compressed;          ///< buckets that contain compressed tensors
 };
 
 /// Requests that a rank sends to all ranks in a step.

@@ -59,6 +59,11 @@ def saved_field(node: object, name: str) -> Any:
     return getattr(node, "_saved_" + name, None)
 
 
+def after_backward(callback: Callable[[], None]) -> None:
+    """During a backward pass. Runs `callback` after all its nodes, and before the callbacks that are queued later."""
+    torch.autograd.Variable._execution_engine.queue_callback(callback)
+
+
 # Modules and optimizers
 
 BatchNorm = nn.modules.batchnorm._BatchNorm  # the base class of all batch norm layers
@@ -71,6 +76,11 @@ own_modules: Callable[[nn.Module], Mapping[str, nn.Module | None]] = operator.at
 
 def is_persistent(module: nn.Module, buffer: str) -> bool:
     return buffer not in module._non_persistent_buffers_set
+
+
+def keywords_of_hooked_call() -> Mapping[str, Any]:
+    """For a global forward pre-hook, which gets only the positional arguments of the module's call."""
+    return sys._getframe(2).f_locals.get("kwargs") or {}
 
 
 def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
@@ -118,6 +128,12 @@ def batch_epoch(iterator: Any) -> int | None:
     return id(iterator._sampler_iter) if iterator._auto_collation else None
 
 
+def loader_of(source: Any) -> tuple[int, int]:
+    """A number that identifies a DataLoader, and its workers. `source` is the loader or one of its iterators."""
+    workers = source._num_workers if isinstance(source, LoaderIterator) else source.num_workers
+    return id(source._index_sampler), workers
+
+
 # torch.compile
 
 COMPILED_PREFIX = "_orig_mod."  # what the wrapper adds to the names of parameters
@@ -136,6 +152,19 @@ def uncompiled(function: F) -> F:
 
 def is_dynamo_imported() -> bool:
     return "torch._dynamo" in sys.modules
+
+
+is_compiling: Callable[[], bool] = getattr(torch.compiler, "is_compiling", None) or vars(torch._utils)["is_compiling"]
+
+
+def compiles_backward() -> bool:
+    """Whether compiled autograd would trace the hooks of a backward pass."""
+    return getattr(sys.modules.get("torch._dynamo.compiled_autograd"), "compiled_autograd_enabled", False)
+
+
+def dynamo_wrapper_class() -> Any:
+    """The class of torch.compile(module). None until Dynamo has been imported."""
+    return getattr(sys.modules.get("torch._dynamo"), "OptimizedModule", None)
 
 
 def compiled_wrapper_class() -> Any:
@@ -158,6 +187,7 @@ def allow_recompiles(more: int) -> None:
 # torch.distributed
 
 STORE_FACTORY = "_create_c10d_store"  # of the module torch.distributed.rendezvous
+BROADCAST_BUFFERS = "_broadcast_coalesced"  # of torch.distributed; DistributedDataParallel calls it before forward
 
 
 def _c10d(name: str) -> Any:

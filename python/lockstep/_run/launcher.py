@@ -23,6 +23,7 @@ from .._base.messages import as_error
 from .._base.patching import replaced
 from . import backend, compression, ddp, exits, rendezvous, script
 from .check.probe import Probe
+from .diagnosis.monitor import Monitor
 from .drift import Drift
 from .groups import Groups
 from .hangs import Hangs
@@ -69,6 +70,8 @@ class Launcher:
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         self.progress = Progress(self.steps, options.steps, self.directory.rank)
+        self.monitor = Monitor(self.groups, self.directory, self.drift.models, self.progress)
+        self.restart.saves.before_save = self.monitor.before_save
         try:
             self.log = StepLog(self.directory.path, self.groups.world, options, self.progress)
         except OSError as raised:
@@ -96,6 +99,7 @@ class Launcher:
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
         self.steps.install(self.before_step, self.after_step)
         self.progress.install()
+        self.monitor.phases.install()
         self.stop.install()
         if self.probe is not None:
             self.probe.install(self.directory.rank, lambda: bool(self.stop.requested))
@@ -109,9 +113,11 @@ class Launcher:
         self.restart.before_step(optimizer)
         if self.probe is not None:
             self.probe.before_step(completed)
+        self.monitor.before_step()
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
+        self.monitor.after_step(step, optimizer)
         if self.probe is not None:
             self.probe.after_step()
         self.restart.saves.after_step()
@@ -161,6 +167,7 @@ class Launcher:
         while (ended := self.stop.exchange(self.ended.is_set())) < self.ranks:
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
+            self.monitor.exchange()
             self.directory.flush()
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
@@ -194,7 +201,8 @@ class Launcher:
         code = STOPPED if reason else 0
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
-        self.log.close(status, self.restart.after_stop() if reason else {})
+        fields = self.restart.after_stop() if reason else {}
+        self.log.close(status, {**fields, **self.monitor.finish()})
         if self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)
         self.groups.close(code)

@@ -12,7 +12,7 @@ import sys
 import time
 import traceback
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from .checkpoints import Checkpoint, complete_checkpoints
 from .options import Options
 
 GUESSED_ENTRIES = 2000  # to search in a directory that the user has not named, which may hold a dataset
+MOST_STEP_ENDS = 1 << 16  # then every other one of the older half is dropped
 FILE_CLOCK = 5  # Linux's CLOCK_REALTIME_COARSE. A file can be older than a time.time() from before it was written.
 
 
@@ -53,7 +54,10 @@ class Saves:
         """Without --checkpoints, `root` is the run directory, and the script may well save elsewhere."""
         self.places = [(root, float("inf")), *((each, GUESSED_ENTRIES) for each in _guesses(options.command))]
         self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
-        self.step_ends = array("d")
+        self.steps = 0
+        self.step_ends = array("d")  # of the first step, of all recent ones, and of some in between
+        self.ended_steps = array("q")  # their numbers
+        self.before_save: Callable[[object], None] = lambda destination: None
         self.step = 0  # of the last call of torch.save()
         self.advice = ""  # how to save on a stop; known after the first step
 
@@ -62,15 +66,21 @@ class Saves:
 
         @functools.wraps(save)
         def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
+            if torch.is_storage(obj):  # as in pickling a tensor
+                return save(obj, *arguments, **keywords)
+            self.before_save(arguments[0] if arguments else keywords.get("f"))
             save(obj, *arguments, **keywords)
-            if not torch.is_storage(obj):  # as in pickling a tensor
-                self.step = len(self.step_ends)
+            self.step = self.steps
 
         vars(torch)["save"] = vars(torch.serialization)["save"] = save_and_record  # pickle requires both
 
     def after_step(self) -> None:
         self.advice = self.advice or how_to_save()
+        self.steps += 1
         self.step_ends.append(now())
+        self.ended_steps.append(self.steps)
+        if len(self.step_ends) > MOST_STEP_ENDS:
+            del self.step_ends[1 : MOST_STEP_ENDS // 2 : 2], self.ended_steps[1 : MOST_STEP_ENDS // 2 : 2]
 
     def checkpoints(self, since: float) -> Iterator[Checkpoint]:
         for directory, limit in self.checkpoint_places:
@@ -78,9 +88,11 @@ class Saves:
 
     def lost_steps(self, saved_step: int) -> int:
         """`saved_step` is the last one after which any rank has called torch.save()."""
-        steps = len(self.step_ends)
+        steps = self.steps
         if saved_step < steps:
-            for checkpoint in self.checkpoints(since=self.step_ends[saved_step] - 1):
+            next_end = self.step_ends[bisect.bisect(self.ended_steps, saved_step + 1) - 1]
+            for checkpoint in self.checkpoints(since=next_end - 1):
                 rounded = checkpoint.modified.is_integer()  # Lustre stores whole seconds
-                saved_step = max(saved_step, bisect.bisect(self.step_ends, checkpoint.modified + rounded))
+                if earlier := bisect.bisect(self.step_ends, checkpoint.modified + rounded):
+                    saved_step = max(saved_step, self.ended_steps[earlier - 1])
         return max(steps - saved_step, 0)

@@ -9,6 +9,7 @@ import collections
 import contextlib
 import json
 import math
+import random
 import statistics
 import time
 from array import array
@@ -27,8 +28,10 @@ from .options import Options
 from .progress import Progress
 from .tensorboard import TensorBoard
 
+MOST_TIMES = 1 << 14  # a longer run keeps a uniform sample of its step times
 
-def _device(optimizer: Optimizer) -> torch.device:
+
+def device_of(optimizer: Optimizer) -> torch.device:
     first = next((each for group in optimizer.param_groups for each in group["params"]), None)
     return first.device if first is not None else torch.device("cpu")
 
@@ -66,6 +69,7 @@ class StepLog:
         self.began = time.perf_counter()
         self.steps = 0
         self.times_ms = array("d")
+        self.sampler = random.Random(0)  # not the script's generator
         self.facts: dict[str, object] = {}
         self.inputs = InputSizes()
         # The end of a step is a host time in seconds, or a CUDA event.
@@ -83,7 +87,7 @@ class StepLog:
         rate = learning_rate(optimizer)
         line: dict[str, object] = dict(event="step", step=step, rate=rate, elapsed_s=end - self.began)
         self.steps = step
-        device = _device(optimizer)
+        device = device_of(optimizer)
         if device.type == "cuda":
             end = vars(torch.cuda)["Event"](enable_timing=True)
             end.record(torch.cuda.current_stream(device))
@@ -103,8 +107,8 @@ class StepLog:
                 return
             last_device, start = self.last_end
             if device == last_device:  # the first step includes the start-up, so it has no time
-                self.times_ms.append(start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start))
-                line["step_ms"] = self.times_ms[-1]
+                line["step_ms"] = step_ms = start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start)
+                self._keep(step_ms)
             self.last_end = self.pending.popleft()[1]
             line.update(self.progress.loss_field(line["step"], loss))
             self._write(line)
@@ -122,6 +126,12 @@ class StepLog:
             self._write(line)
         if self.board is not None:
             self.board.write()
+
+    def _keep(self, step_ms: float) -> None:
+        if len(self.times_ms) < MOST_TIMES:
+            self.times_ms.append(step_ms)
+        elif (index := self.sampler.randrange(self.steps)) < MOST_TIMES:
+            self.times_ms[index] = step_ms
 
     def close(self, status: str, fields: dict[str, object]) -> None:
         """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""

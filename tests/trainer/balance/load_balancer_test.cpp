@@ -155,21 +155,5 @@ TEST(LoadBalancer, starts_from_a_saved_split_if_that_fits) {
   EXPECT_EQ(deal({.saved = {20, 8}}, slow_until_40).shares[0].own, Numbers{7});
 }
 
-TEST(BalancingAdvice, is_given_also_if_ranks_wait_only_once_per_period) {
-  comm::run_ranks_as_threads(2, [](comm::World& world) {
-    comm::Control control(
-        comm::make_collectives(world.transport(60), comm::schedules().create("recursive_doubling", {})));
-    for (const bool local : {false, true}) {
-      StragglerDetector detector("advice");
-      for (int step = 0; step <= 64; ++step) {
-        detector.note({1, step % 8 == 0 && world.rank() == 0 ? 0.8f : 0}, !local || step % 8 == 0);
-        if (step != 16) continue;
-        EXPECT_EQ(detector.compare(control), "");  // two periods prove nothing
-      }
-      EXPECT_EQ(detector.compare(control).ends_with("(10 % of the step time); advice"), local);
-    }
-  });
-}
-
 }  // namespace
 }  // namespace lockstep::trainer::load_balancer_test

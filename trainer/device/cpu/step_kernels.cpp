@@ -56,6 +56,10 @@ void end_wait(StepScalars* scalars, Stream& stream) {
   stream.host([=] { add_wait(*scalars, now_ns()); });
 }
 
+void end_phase(StepScalars* scalars, StepPhase ended, Stream& stream) {
+  stream.host([=] { add_phase(*scalars, ended, now_ns()); });
+}
+
 void finish(StepScalars* scalars, const double* squares, const StepTail* tail,
             const Confirmation* /*confirmation*/, const StepRule& rule, Stream& stream) {
   stream.host([=] { finish_step(*scalars, std::sqrt(squares[0] + squares[1]), *tail, rule); });
@@ -124,6 +128,7 @@ const StepKernels cpu_step_kernels = {
     .poison = poison,
     .begin_wait = begin_wait,
     .end_wait = end_wait,
+    .end_phase = end_phase,
     .finish = finish,
     .update_state = update_state,
     .update_average = update_average,

@@ -43,6 +43,9 @@ __device__ __forceinline__ std::int64_t now_ns() {
 
 __global__ void begin_wait_kernel(StepScalars* scalars) { scalars->wait_began_ns = now_ns(); }
 __global__ void end_wait_kernel(StepScalars* scalars) { add_wait(*scalars, now_ns()); }
+__global__ void end_phase_kernel(StepScalars* scalars, StepPhase ended) {
+  add_phase(*scalars, ended, now_ns());
+}
 
 __global__ void vote_kernel(Confirmation* confirmation, int ranks, const StepScalars* scalars,
                             const volatile std::uint32_t* failed) {
@@ -157,6 +160,11 @@ void end_wait(StepScalars* scalars, Stream& stream) {
   check_launch("end_wait");
 }
 
+void end_phase(StepScalars* scalars, StepPhase ended, Stream& stream) {
+  end_phase_kernel<<<1, 1, 0, native(stream)>>>(scalars, ended);
+  check_launch("end_phase");
+}
+
 void vote(Confirmation* confirmation, int ranks, const StepScalars* scalars, Stream& stream) {
   vote_kernel<<<1, 1, 0, native(stream)>>>(confirmation, ranks, scalars, failure_flag(stream));
   check_launch("vote");
@@ -239,6 +247,7 @@ const StepKernels cuda_step_kernels = {
     .poison = poison,
     .begin_wait = begin_wait,
     .end_wait = end_wait,
+    .end_phase = end_phase,
     .vote = vote,
     .check_votes = check_votes,
     .finish = finish,

@@ -1,0 +1,108 @@
+// The diagnosis of a script, for python/lockstep/_run/diagnosis/monitor.py.
+#include <chrono>
+#include <cstdint>
+#include <memory>
+#include <span>
+#include <string>
+
+#include "api/call.h"
+#include "trainer/diagnosis/monitor.h"
+#include "trainer/report/json_fields.h"
+
+namespace lockstep::api {
+namespace {
+
+using Json = trainer::JsonFields::Json;
+
+class ScriptMonitor {
+ public:
+  ScriptMonitor(comm::World& world, const char* directory)
+      : directory_(directory), control_(world.transport(kNoDeadline_s)), monitor_(control_, world.host()) {}
+
+  Json update(std::span<const trainer::StepTimes> steps, const Json& request) {
+    for (const trainer::StepTimes& step : steps) monitor_.add(step);
+    monitor_.exchange(request.value("threads", 1), request.value("workers", 0), request.value("uuid", ""));
+    if (control_.rank() != 0) return Json::object();
+
+    const trainer::JobFacts facts = facts_in(request);
+    trainer::LiveStatus status = status_in(request);
+    monitor_.describe(status, facts);
+    if (const Json samples = request.at("status").value("samples_per_step", Json()); samples.is_number())
+      status.samples_per_s = 1e3 * samples.get<double>() / status.step_ms;
+    Json reply = request.value("last", false) ? conclude(status, facts)
+                                              : Json{{"line", monitor_.announce(status.verdict)}};
+    trainer::write_status(directory_, status);  // a full disk must not end the training
+    return reply;
+  }
+
+ private:
+  /// The supervisor reports a rank that does not answer.
+  static constexpr double kNoDeadline_s = 365.0 * 24 * 3600;
+
+  static trainer::JobFacts facts_in(const Json& request) {
+    return {.gpu = request.value("gpu", false),
+            .knows_data = request.at("knows_data"),
+            .knows_forward = request.at("knows_forward"),
+            .knows_backward = request.at("knows_backward"),
+            .knows_wait = request.at("knows_wait"),
+            .parameters = request.value("parameters", 0.0),
+            .tensors = request.value("tensors", 0.0),
+            .gradient_values = request.value("gradient_values", 0.0),
+            .reductions_per_step = request.value("reductions_per_step", 1)};
+  }
+
+  trainer::LiveStatus status_in(const Json& request) {
+    trainer::LiveStatus status;
+    trainer::JsonFields::read(request.at("status"), status);
+    status.updated_s =
+        std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
+    for (const auto& [step, loss] : status.loss_history) losses_.add(step, loss);  // the new ones
+    status.loss_history = losses_.points();
+    return status;
+  }
+
+  /// The fields of summary.json, and the line for the log.
+  Json conclude(trainer::LiveStatus& status, const trainer::JobFacts& facts) {
+    const trainer::RunDiagnosis diagnosis = monitor_.conclude(facts);
+    status.verdict = diagnosis.verdict;
+    return {{"phases_ms", trainer::JsonFields::write(diagnosis.phases_ms)},
+            {"exposed_comm_ms", diagnosis.exposed_comm_ms},
+            {"latecomers", trainer::JsonFields::write(diagnosis.stragglers)},
+            {"verdict", trainer::JsonFields::write(diagnosis.verdict)},
+            {"line", status.step > 0 ? trainer::verdict_line(diagnosis.verdict) : ""}};
+  }
+
+  std::string directory_;
+  comm::Control control_;
+  trainer::Monitor monitor_;
+  trainer::LossHistory losses_;
+};
+
+}  // namespace
+}  // namespace lockstep::api
+
+/// Collective.
+extern "C" int lockstep_private_open_monitor(const lockstep_context* context, const char* directory,
+                                             void** monitor) {
+  using namespace lockstep;
+  return api::guarded(
+      [&] { *monitor = std::make_unique<api::ScriptMonitor>(*context->world, directory).release(); });
+}
+
+/// Collective. `steps` holds `count` StepTimes. `request` and `reply` are JSON objects; the reply is valid
+/// until this thread's next call. A request with "last" frees the monitor.
+extern "C" int lockstep_private_update_monitor(void* monitor, const void* steps, std::int64_t count,
+                                               const char* request, const char** reply) {
+  using namespace lockstep;
+  static_assert(sizeof(trainer::StepTimes) == (trainer::kActivities + 2) * sizeof(float));
+  return api::guarded([&] {
+    thread_local std::string text;
+    const api::Json asked = api::Json::parse(request);
+    auto* const own = static_cast<api::ScriptMonitor*>(monitor);
+    text =
+        own->update({static_cast<const trainer::StepTimes*>(steps), static_cast<std::size_t>(count)}, asked)
+            .dump(-1, ' ', false, api::Json::error_handler_t::replace);
+    *reply = text.c_str();
+    if (asked.value("last", false)) const std::unique_ptr<api::ScriptMonitor> freed(own);
+  });
+}

@@ -1,0 +1,85 @@
+"""The time that the training thread spends on each activity in each step.
+
+On a GPU, the changes of activity are CUDA events. The time between two is then the GPU's: a slow DataLoader counts only
+while the GPU has run out of work. The events are read once the GPU has passed them, and never waited for.
+"""
+
+from __future__ import annotations
+
+import collections
+import os
+import threading
+from time import perf_counter
+from typing import Any
+
+import torch
+
+# As Activity in trainer/diagnosis/totals.h.
+ACTIVITIES = range(9)
+DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT = ACTIVITIES
+END_OF_STEP = -1
+MOST_MARKS = 256  # before they are read without the end of a step
+
+
+class Timeline:
+    """Only the training thread changes it, or a thread that it waits for. Any thread may take from `steps`."""
+
+    def __init__(self) -> None:
+        self.thread = 0  # that trains; 0 until start(), and in a forked process
+        self.activity = OTHER
+        self.seconds = [0.0 for _ in ACTIVITIES]  # of the first step that is not in `steps` yet
+        self.steps: collections.deque[list[float]] = collections.deque()  # each as a StepTimes
+        self.stream: Any = None  # of a GPU
+        self.last: Any = None  # a host time or an event
+        self.marks: collections.deque[tuple[int, Any]] = collections.deque()  # what has ended, and its event
+        os.register_at_fork(after_in_child=lambda: setattr(self, "thread", 0))
+
+    def start(self, device: torch.device) -> None:
+        self.thread = threading.get_ident()
+        self.stream = torch.cuda.current_stream(device) if device.type == "cuda" else None
+        self.last = perf_counter() if self.stream is None else self._event()
+
+    def switch(self, activity: int) -> int:
+        """Returns the activity that has ended."""
+        ended, self.activity = self.activity, activity
+        if self.stream is None:
+            now = perf_counter()
+            self.seconds[ended] += now - self.last
+            self.last = now
+        elif not torch.cuda.is_current_stream_capturing():
+            self.marks.append((ended, self._event()))
+            if len(self.marks) > MOST_MARKS and ended != GARBAGE and activity != GARBAGE:  # which may interrupt a read
+                self._read_marks()
+        return ended
+
+    def end_step(self, input_size: int) -> None:
+        self.switch(OTHER)
+        if self.stream is None:
+            self._finish(input_size)
+        else:
+            self.marks.append((END_OF_STEP, input_size))
+            self._read_marks()
+
+    def _event(self) -> Any:
+        event = vars(torch.cuda)["Event"](enable_timing=True)
+        event.record(self.stream)
+        return event
+
+    def _read_marks(self) -> None:
+        while self.marks:
+            ended, mark = self.marks[0]
+            if ended == END_OF_STEP:
+                self._finish(mark)
+            elif mark.query():
+                self.seconds[ended] += self.last.elapsed_time(mark) / 1e3
+                self.last = mark
+            else:
+                return
+            self.marks.popleft()
+
+    def _finish(self, input_size: int) -> None:
+        seconds, self.seconds = self.seconds, [0.0] * len(ACTIVITIES)
+        if seconds[CHECKPOINT]:  # scripts gather their state and create directories before they save
+            seconds[CHECKPOINT] += seconds[OTHER]
+            seconds[OTHER] = 0.0
+        self.steps.append([*seconds, input_size, 1.0])
