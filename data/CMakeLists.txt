@@ -18,6 +18,7 @@ lockstep_library(
           annotations/box_converter.cpp
           annotations/box_listing.cpp
           annotations/box_table.cpp
+          annotations/class_identity.cpp
           annotations/coco.cpp
           annotations/dataset_files.cpp
           annotations/find_annotations.cpp

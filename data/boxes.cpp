@@ -38,6 +38,27 @@ LabelledBox box_in_window(const LabelledBox& box, PlaneSize image, const Box& wi
   return {y(box.ymin), x(box.xmin), y(box.ymax), x(box.xmax), box.label};
 }
 
+LabelledBox box_from_window(const LabelledBox& box, PlaneSize image, const Box& window) {
+  const double down = static_cast<double>(image.height) / window.height;
+  const double across = static_cast<double>(image.width) / window.width;
+  const auto y = [&](float at) { return static_cast<float>((static_cast<double>(at) - window.top) * down); };
+  const auto x = [&](float at) {
+    return static_cast<float>((static_cast<double>(at) - window.left) * across);
+  };
+  return clipped_box({y(box.ymin), x(box.xmin), y(box.ymax), x(box.xmax), box.label}, image);
+}
+
+std::vector<LabelledBox> counted_boxes(std::vector<LabelledBox> boxes, const IgnoredBoxes& ignored) {
+  constexpr double kSameUpToRounding = 0.999;
+  for (const LabelledBox& difficult : ignored.difficult) {
+    const auto same = std::ranges::find_if(boxes, [&](const LabelledBox& box) {
+      return box.label == difficult.label && box_iou(box, difficult) > kSameUpToRounding;
+    });
+    if (same != boxes.end()) boxes.erase(same);
+  }
+  return boxes;
+}
+
 std::vector<LabelledBox> boxes_in(std::span<const float> target) {
   std::vector<LabelledBox> boxes;
   for (; target.size() >= kBoxRow; target = target.subspan(kBoxRow))

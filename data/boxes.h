@@ -23,6 +23,16 @@ struct LabelledBox {
   friend bool operator==(const LabelledBox&, const LabelledBox&) = default;
 };
 
+/// The annotations of one image that count neither for nor against a detector.
+struct IgnoredBoxes {
+  std::vector<LabelledBox> crowds = {};     ///< regions with many objects: COCO's iscrowd
+  std::vector<LabelledBox> difficult = {};  ///< Pascal VOC's flag
+};
+
+/// `boxes` without the difficult ones, which a target may include for training.
+[[nodiscard]] std::vector<LabelledBox> counted_boxes(std::vector<LabelledBox> boxes,
+                                                     const IgnoredBoxes& ignored);
+
 /// Intersection over union; 0 if the boxes do not overlap.
 [[nodiscard]] double box_iou(const LabelledBox& one, const LabelledBox& other);
 
@@ -31,6 +41,9 @@ struct LabelledBox {
 
 /// Maps a box from an image of size `image` to the larger one in which that image is the rectangle `window`.
 [[nodiscard]] LabelledBox box_in_window(const LabelledBox& box, PlaneSize image, const Box& window);
+
+/// The inverse, clipped to the image.
+[[nodiscard]] LabelledBox box_from_window(const LabelledBox& box, PlaneSize image, const Box& window);
 
 /// Whether the target of a sample has labels, which may still be no box at all.
 [[nodiscard]] inline bool has_box_labels(std::span<const float> target) {

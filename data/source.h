@@ -22,6 +22,7 @@
 namespace lockstep::data {
 
 struct Grid;
+struct IgnoredBoxes;
 
 /// Describes one tensor of a sample.
 struct Feature {
@@ -36,6 +37,8 @@ struct Feature {
   bool boxes = false;  ///< bounding boxes of `classes` classes: f32 [rows, 5], see data/boxes.h
   PlaneSize image =
       {};  ///< with boxes: the size of the input, to which predictions are clipped; may be empty
+  /// With boxes, in an evaluation split: by sample, in pixels of the input. Null if there are none.
+  std::shared_ptr<const std::vector<IgnoredBoxes>> ignored = {};
 };
 
 struct SourceSpec {

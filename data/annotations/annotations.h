@@ -1,6 +1,7 @@
 // The bounding boxes of a set of images, in one form for every annotation format.
 #pragma once
 
+#include <compare>
 #include <cstddef>
 #include <cstdint>
 #include <optional>
@@ -19,6 +20,8 @@ struct AnnotatedBox {
   std::int32_t category = 0;
   bool crowd = false;      ///< a region with many objects: COCO's iscrowd
   bool difficult = false;  ///< Pascal VOC's flag
+
+  friend auto operator<=>(const AnnotatedBox&, const AnnotatedBox&) = default;
 };
 
 struct AnnotatedImage {
@@ -28,6 +31,7 @@ struct AnnotatedImage {
   std::string split = {};                 ///< if the annotations state one
   PlaneSize stated = {};                  ///< the image size according to the annotations; 0: unknown
   std::vector<AnnotatedBox> boxes = {};
+  std::vector<AnnotatedBox> untrained = {};  ///< difficult boxes that only evaluation uses
 };
 
 struct Category {

@@ -71,22 +71,40 @@ void store_padded_text(const std::string& text, const TensorSpec& tensor, std::b
   std::ranges::copy(std::as_bytes(std::span(text)), into);
 }
 
+bool is_ignored_box(const AnnotatedBox& box) { return box.crowd || box.difficult; }
+
+/// Appends a row of the form of original_boxes.h.
+void append_marked_box(const LabelledBox& box, const AnnotatedBox& flags, std::vector<float>& rows) {
+  const float mark = flags.crowd ? kCrowdMark : flags.difficult ? kDifficultMark : 0;
+  rows.insert(rows.end(), {box.ymin, box.xmin, box.ymax, box.xmax, static_cast<float>(box.label), mark});
+}
+
+void store_padded_rows(std::vector<float> rows, const TensorSpec& tensor, std::byte* into) {
+  rows.resize(static_cast<std::size_t>(tensor.shape.count()), -1);
+  std::memcpy(into, rows.data(), tensor.bytes());
+}
+
 }  // namespace
 
 BoxConverter::BoxConverter(const BoxListing& boxes, const ImageListing& listing, const SquareFormat& form)
     : boxes_(boxes), form_(form), resized_(!boxes.relative && were_resized(boxes, listing)) {
-  std::int64_t rows = 1, id_bytes = 1, name_bytes = 1;
+  std::int64_t rows = 1, all_rows = 1, ignored_rows = 0, id_bytes = 1, name_bytes = 1;
   for (const AnnotatedImage& image : boxes.images) {
     rows = std::max<std::int64_t>(rows, std::ssize(image.boxes));
+    all_rows = std::max<std::int64_t>(all_rows, std::ssize(image.boxes) + std::ssize(image.untrained));
+    ignored_rows = std::max<std::int64_t>(
+        ignored_rows, std::ranges::count_if(image.boxes, is_ignored_box) + std::ssize(image.untrained));
     id_bytes = std::max<std::int64_t>(id_bytes, std::ssize(image.id));
     name_bytes = std::max<std::int64_t>(name_bytes, std::ssize(image.name));
   }
   const std::string original = std::string(kOriginalGroup) + "/";
   tensors_ = {{"boxes", Dtype::f32, Shape{rows, kBoxColumns}},
-              {original + "boxes", Dtype::f32, Shape{rows, kOriginalBoxColumns}},
+              {original + "boxes", Dtype::f32, Shape{all_rows, kOriginalBoxColumns}},
               {original + "size", Dtype::i32, Shape{2}},
               {original + "id", Dtype::u8, Shape{id_bytes}},
               {original + "file", Dtype::u8, Shape{name_bytes}}};
+  if (ignored_rows > 0)
+    tensors_.push_back({original + kIgnoredBoxes, Dtype::f32, Shape{ignored_rows, kOriginalBoxColumns}});
 }
 
 BoxConverter::Frame BoxConverter::frame_of(const AnnotatedImage& image, const ImageTraits& traits) const {
@@ -107,12 +125,12 @@ BoxConverter::Frame BoxConverter::frame_of(const AnnotatedImage& image, const Im
 }
 
 std::optional<LabelledBox> BoxConverter::convert(const AnnotatedBox& box, const Frame& frame,
-                                                 PlaneSize upright) const {
+                                                 PlaneSize upright, bool trained) const {
+  const auto count = [&](Count what) { counts_.at(what) += trained ? 1 : 0; };
   const auto dropped = [&](Count why) {
     count(why);
     return std::nullopt;
   };
-  if (box.crowd) return dropped(kCrowd);
   if (box.xmin == box.xmax || box.ymin == box.ymax) return dropped(kWithoutArea);
   // An extent as fractions of the image.
   using Extent = std::array<double, 2>;
@@ -156,25 +174,30 @@ void BoxConverter::load(const ListedImage& image, const ImageTraits& traits,
   const double height = boxes_.relative ? static_cast<double>(frame.size.height) : 1;
   const double width = boxes_.relative ? static_cast<double>(frame.size.width) : 1;
   std::vector<LabelledBox> kept;
-  std::vector<float> original;
-  for (const AnnotatedBox& each : annotated.boxes) {
-    const AnnotatedBox box{each.xmin * width,  each.ymin * height, each.xmax * width,
-                           each.ymax * height, each.category,      each.crowd};
-    for (const double value :
-         {box.ymin, box.xmin, box.ymax, box.xmax, 1.0 * box.category, box.crowd ? 1.0 : 0.0})
-      original.push_back(static_cast<float>(value));
-    if (const auto converted = convert(box, frame, size_when_upright(traits))) kept.push_back(*converted);
-  }
+  std::vector<float> original, ignored;
+  const auto add = [&](const AnnotatedBox& each, bool trained) {
+    const AnnotatedBox box{each.xmin * width, each.ymin * height, each.xmax * width, each.ymax * height,
+                           each.category};
+    append_marked_box({static_cast<float>(box.ymin), static_cast<float>(box.xmin),
+                       static_cast<float>(box.ymax), static_cast<float>(box.xmax), box.category},
+                      each, original);
+    if (each.crowd) count(kCrowd);
+    const auto converted = convert(box, frame, size_when_upright(traits), trained);
+    if (converted && trained) kept.push_back(*converted);
+    if (converted && is_ignored_box(each)) append_marked_box(*converted, each, ignored);
+  };
+  for (const AnnotatedBox& each : annotated.boxes) add(each, !each.crowd);
+  for (const AnnotatedBox& each : annotated.untrained) add(each, false);
   std::vector<float> target(static_cast<std::size_t>(tensors_[0].shape.count()));
   write_boxes(kept, target);
-  original.resize(static_cast<std::size_t>(tensors_[1].shape.count()), -1);
   const std::array size{static_cast<std::int32_t>(frame.size.height),
                         static_cast<std::int32_t>(frame.size.width)};
   std::memcpy(into[0], target.data(), tensors_[0].bytes());
-  std::memcpy(into[1], original.data(), tensors_[1].bytes());
+  store_padded_rows(std::move(original), tensors_[1], into[1]);
   std::memcpy(into[2], size.data(), tensors_[2].bytes());
   store_padded_text(annotated.id, tensors_[3], into[3]);
   store_padded_text(annotated.name, tensors_[4], into[4]);
+  if (tensors_.size() > 5) store_padded_rows(std::move(ignored), tensors_[5], into[5]);
 }
 
 void BoxConverter::require_usable_boxes() const {
@@ -191,7 +214,7 @@ void BoxConverter::require_usable_boxes() const {
 void BoxConverter::describe(SetWriter& writer, const ImageListing& listing) const {
   constexpr std::array<const char*, kCounts> kSentences{
       "box(es) are stored",
-      "crowd region(s) are not stored as boxes; only `eval --detections` with COCO results uses them",
+      "crowd region(s) are not trained on; evaluation ignores detections in them",
       "box(es) have no area and are dropped",
       "box(es) are outside their image and are dropped",
       "box(es) extend beyond their image and are clipped",

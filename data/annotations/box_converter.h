@@ -54,8 +54,9 @@ class BoxConverter {
     int orientation = 1;  ///< what remains to be applied to the boxes
   };
   [[nodiscard]] Frame frame_of(const AnnotatedImage& image, const ImageTraits& traits) const;
+  /// The notes count only boxes that are `trained` on.
   [[nodiscard]] std::optional<LabelledBox> convert(const AnnotatedBox& box, const Frame& frame,
-                                                   PlaneSize upright) const;
+                                                   PlaneSize upright, bool trained) const;
   void count(Count what) const { ++counts_.at(what); }
 
   const BoxListing& boxes_;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
+#include <iterator>
 #include <set>
 #include <tuple>
 #include <utility>
@@ -11,9 +12,9 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "data/annotations/class_identity.h"
 #include "data/annotations/dataset_files.h"
 #include "data/annotations/find_annotations.h"
-#include "data/text/label_text.h"
 
 namespace lockstep::data {
 namespace {
@@ -38,7 +39,9 @@ class BoxLister {
     match_images();
     add_unannotated_images();
     assign_splits();
+    find_repeated_boxes();
     convert_coordinates();
+    set_difficult_aside();
     label_images();
     return std::move(result_);
   }
@@ -69,17 +72,10 @@ class BoxLister {
   /// Classes are in the order of --class-names, or else of their ids.
   void name_classes() {
     std::vector<std::string> given = settings_.texts("class_names");
-    for (Annotations& set : found_.sets) {
-      for (Category& category : set.categories) {
-        const double index = annotation_number(category.id).value_or(-1);
-        const bool renamed = !given.empty() && (category.name.empty() || found_.format == kYoloFormat) &&
-                             std::ranges::find(given, category.id) == given.end();
-        if (renamed && index >= 0 && index < static_cast<double>(given.size()))
-          category.name = given[static_cast<std::size_t>(index)];
-        if (category.name.empty()) category.name = category.id;
-      }
-    }
-    std::vector<Category> all = merge_spellings(given);
+    for (const std::string& text : identify_classes(found_, given)) note(text);
+    std::vector<Category> all;
+    for (const Annotations& set : found_.sets)
+      all.insert(all.end(), set.categories.begin(), set.categories.end());
     const bool numeric = std::ranges::all_of(all, has_numeric_id);
     has_ids_ = found_.format == kCocoFormat || (numeric && found_.format != kYoloFormat);
     // The ids of the first file come first, because other files may number the classes differently.
@@ -103,32 +99,17 @@ class BoxLister {
     }
   }
 
-  /// Gives one spelling to names that look the same. Returns the categories of all files.
-  std::vector<Category> merge_spellings(std::vector<std::string>& given) {
-    LabelSpellings spellings;
-    for (const std::string& name : given) spellings.add(name);
-    for (const Annotations& set : found_.sets)
-      for (const Category& category : set.categories) spellings.add(category.name);
-    if (const std::string text = spellings.difference(); !text.empty()) note(text + "; they are one class");
-    for (std::string& name : given) name = spellings.preferred(name);
-    std::vector<Category> all;
-    for (Annotations& set : found_.sets) {
-      for (Category& category : set.categories) {
-        category.name = spellings.preferred(category.name);
-        all.push_back(category);
-      }
-    }
-    return all;
-  }
-
   void add_class(const std::string& name) {
     class_of_name_.try_emplace(name, static_cast<std::int32_t>(result_.listing.class_names.size()));
     result_.listing.class_names.push_back(name);
   }
 
   [[nodiscard]] std::int32_t class_of(const Annotations& set, std::int32_t category) const {
-    if (found_.format == kYoloFormat && !settings_.given("class_names")) return category;
-    return class_of_name_.at(set.categories[static_cast<std::size_t>(category)].name);
+    const auto index = static_cast<std::size_t>(category);
+    const std::vector<std::string>& names = result_.listing.class_names;
+    const std::string& name = set.categories[index].name;
+    const bool keeps_index = found_.format == kYoloFormat && index < names.size() && names[index] == name;
+    return keeps_index ? category : class_of_name_.at(name);
   }
 
   void match_images() {
@@ -230,6 +211,22 @@ class BoxLister {
     if (!split.images.empty()) result_.listing.splits.push_back(std::move(split));
   }
 
+  /// Ultralytics removes repeated rows, whereas pycocotools and the VOC development kit count them.
+  void find_repeated_boxes() {
+    const bool keeps = found_.format == kCocoFormat || found_.format == kVocFormat;
+    std::vector<std::string> names;
+    for (AnnotatedImage& image : result_.images) {
+      std::set<AnnotatedBox> seen;
+      std::vector<AnnotatedBox> distinct;
+      for (const AnnotatedBox& box : image.boxes)
+        if (seen.insert(box).second) distinct.push_back(box);
+      if (distinct.size() < image.boxes.size()) names.push_back(image.name);
+      if (!keeps) image.boxes = std::move(distinct);
+    }
+    note_images(names, keeps ? "have duplicate boxes, which count as separate objects in this format"
+                             : "have duplicate boxes, which are dropped");
+  }
+
   [[nodiscard]] std::string detect_coordinates() {
     if (found_.format == kYoloFormat) return "relative";
     bool small = true, fractional = false, from_one = found_.format == kVocFormat;
@@ -254,11 +251,8 @@ class BoxLister {
     const std::string coordinates = given == "auto" ? detect_coordinates() : given;
     result_.relative = coordinates == "relative";
     const double below = coordinates == "one_based" ? 1 : 0, above = coordinates == "inclusive" ? 1 : 0;
-    const bool skips = settings_.boolean("skip_difficult");
-    std::int64_t difficult = 0, inverted = 0, boxes = 0;
+    std::int64_t inverted = 0, boxes = 0;
     for (AnnotatedImage& image : result_.images) {
-      difficult += std::ranges::count_if(image.boxes, &AnnotatedBox::difficult);
-      if (skips) std::erase_if(image.boxes, [](const AnnotatedBox& box) { return box.difficult; });
       for (AnnotatedBox& box : image.boxes) {
         ++boxes;
         inverted += box.xmin > box.xmax || box.ymin > box.ymax ? 1 : 0;
@@ -268,12 +262,10 @@ class BoxLister {
                std::max(box.xmin, box.xmax) + above,
                std::max(box.ymin, box.ymax) + above,
                box.category,
-               box.crowd};
+               box.crowd,
+               box.difficult};
       }
     }
-    if (difficult > 0)
-      note(fmt::format("{} box(es) marked as difficult are {}", difficult,
-                       skips ? "dropped" : "kept; --skip-difficult drops them"));
     if (inverted > 1 && 4 * inverted > boxes)
       throw Error(Fault::data,
                   fmt::format("{} of {} boxes have a minimum greater than their maximum", inverted, boxes),
@@ -281,6 +273,21 @@ class BoxLister {
     if (inverted > 0)
       note(
           fmt::format("swapped the corners of {} box(es) with a minimum greater than the maximum", inverted));
+  }
+
+  void set_difficult_aside() {
+    const bool skips = settings_.boolean("skip_difficult");
+    std::int64_t difficult = 0;
+    for (AnnotatedImage& image : result_.images) {
+      difficult += std::ranges::count_if(image.boxes, &AnnotatedBox::difficult);
+      if (!skips) continue;
+      std::ranges::copy_if(image.boxes, std::back_inserter(image.untrained), &AnnotatedBox::difficult);
+      std::erase_if(image.boxes, [](const AnnotatedBox& box) { return box.difficult; });
+    }
+    if (difficult > 0)
+      note(fmt::format(
+          "{} box(es) marked as difficult are {}; evaluation ignores them either way", difficult,
+          skips ? "dropped from training" : "kept for training, unless you pass --skip-difficult"));
   }
 
   void label_images() {

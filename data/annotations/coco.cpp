@@ -51,7 +51,7 @@ std::optional<AnnotatedBox> coco_bbox(const CocoJson& record) {
   return AnnotatedBox{values[0], values[1], values[0] + values[2], values[1] + values[3]};
 }
 
-/// For exports of segmentations that omit the bbox.
+/// For exports of segmentations that omit the bbox, or fill it with zeros.
 std::optional<AnnotatedBox> coco_polygon_bounds(const CocoJson& record) {
   std::optional<AnnotatedBox> bounds;
   for (const CocoJson& polygon : coco_field(record, "segmentation")) {
@@ -122,7 +122,8 @@ class CocoReader {
 
   void add_annotation(const CocoJson& record) {
     auto box = coco_bbox(record);
-    if (!box) box = coco_polygon_bounds(record);
+    const bool has_area = box && box->xmin != box->xmax && box->ymin != box->ymax;
+    if (const auto bounds = has_area ? std::nullopt : coco_polygon_bounds(record)) box = bounds;
     if (!box) {
       ++boxless_;
       return;

@@ -36,6 +36,22 @@ void each_original_row(const Hdf5Array& array, std::int64_t samples, const Visit
   }
 }
 
+/// Returns the list of `ignored` to which a box with this mark belongs.
+std::vector<LabelledBox>& list_of_mark(IgnoredBoxes& ignored, float mark) {
+  return mark == kDifficultMark ? ignored.difficult : ignored.crowds;
+}
+
+/// Calls visit(sample, box, mark) for each box.
+template <class Visit>
+void each_marked_box(const Hdf5Array& boxes, std::int64_t samples, std::int64_t classes, const Visit& visit) {
+  each_original_row<float>(boxes, samples, [&](std::int64_t sample, std::span<const float> row) {
+    for (; std::ssize(row) >= kOriginalBoxColumns && row[4] != -1; row = row.subspan(kOriginalBoxColumns)) {
+      if (!(row[4] >= 0 && row[4] < static_cast<float>(classes))) throw malformed_originals(boxes.where());
+      visit(sample, LabelledBox{row[0], row[1], row[2], row[3], static_cast<std::int32_t>(row[4])}, row[5]);
+    }
+  });
+}
+
 void read_original_images(const Hdf5File& file, const std::string& group, std::int64_t classes,
                           std::span<OriginalImage> images) {
   const auto image = [&](std::int64_t sample) -> OriginalImage& {
@@ -47,14 +63,11 @@ void read_original_images(const Hdf5File& file, const std::string& group, std::i
       (image(sample).*member).assign(bytes.begin(), std::ranges::find(bytes, 0));
     });
   }
-  const Hdf5Array boxes = file.dataset(group + "/boxes");
-  each_original_row<float>(boxes, std::ssize(images), [&](std::int64_t sample, std::span<const float> row) {
-    for (; std::ssize(row) >= kOriginalBoxColumns && row[4] != -1; row = row.subspan(kOriginalBoxColumns)) {
-      if (!(row[4] >= 0 && row[4] < static_cast<float>(classes))) throw malformed_originals(boxes.where());
-      (row[5] != 0 ? image(sample).crowds : image(sample).boxes)
-          .push_back({row[0], row[1], row[2], row[3], static_cast<std::int32_t>(row[4])});
-    }
-  });
+  each_marked_box(
+      file.dataset(group + "/boxes"), std::ssize(images), classes,
+      [&](std::int64_t sample, const LabelledBox& box, float mark) {
+        (mark == 0 ? image(sample).boxes : list_of_mark(image(sample).ignored, mark)).push_back(box);
+      });
 }
 
 }  // namespace
@@ -83,6 +96,22 @@ std::optional<OriginalBoxes> read_original_boxes(const Dataset& set) {
     original.class_of_category.emplace(line.substr(space + 1), static_cast<std::int32_t>(label));
   }
   return original;
+}
+
+std::vector<IgnoredBoxes> read_ignored_boxes(const Dataset& set) {
+  const std::string group = set.fact(kOriginalGroup), path = group + "/" + kIgnoredBoxes;
+  std::vector<IgnoredBoxes> all;
+  if (!group.starts_with('/')) return all;
+  for (const FileRange& range : set.files()) {
+    const Hdf5File file = Hdf5File::open(range.path);
+    if (!file.has_group(group) || !file.has_dataset(path)) continue;
+    all.resize(static_cast<std::size_t>(set.size()));
+    each_marked_box(file.dataset(path), range.count, set.classes(),
+                    [&](std::int64_t sample, const LabelledBox& box, float mark) {
+                      list_of_mark(all[static_cast<std::size_t>(range.first + sample)], mark).push_back(box);
+                    });
+  }
+  return all;
 }
 
 }  // namespace lockstep::data

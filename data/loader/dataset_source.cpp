@@ -2,17 +2,34 @@
 
 #include <utility>
 
+#include "data/annotations/original_boxes.h"
 #include "data/loader/store_images.h"
 #include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
+namespace {
+
+/// In pixels of the input, which may be a window of the stored image.
+std::shared_ptr<const std::vector<IgnoredBoxes>> ignored_boxes_of(const Dataset& dataset,
+                                                                  const LoaderSpec& spec) {
+  std::vector<IgnoredBoxes> all = read_ignored_boxes(dataset);
+  if (all.empty()) return nullptr;
+  for (IgnoredBoxes& image : all)
+    for (std::vector<LabelledBox>* boxes : {&image.crowds, &image.difficult})
+      for (LabelledBox& box : *boxes) box = box_from_window(box, spec.image(), spec.box_window);
+  return std::make_shared<const std::vector<IgnoredBoxes>>(std::move(all));
+}
+
+}  // namespace
 
 DatasetSource::DatasetSource(const Dataset& dataset, Options settings, const Use& use)
     : dataset_(dataset),
       settings_(std::move(settings)),
       train_(use.train),
       samples_(describe_samples(dataset, settings_, use.train)),
-      spec_{use.name, samples_.samples, features_of(samples_), tail_of(settings_), use.may_mask} {}
+      spec_{use.name, samples_.samples, features_of(samples_), tail_of(settings_), use.may_mask} {
+  if (samples_.boxes && !train_) spec_.features.back().ignored = ignored_boxes_of(dataset, samples_);
+}
 
 void DatasetSource::keep_images_on(Device device) {
   images_ = store_images(dataset_, settings_, train_, device);

@@ -36,12 +36,15 @@ double median_step(std::vector<double> intervals) {
   return *middle;
 }
 
+const StoredTensor& largest_tensor(const SplitPart& part) {
+  return *std::ranges::max_element(part.tensors, {}, [](const StoredTensor& each) {
+    return std::pair(each.spec.shape.count(), each.spec.shape.rank());
+  });
+}
+
 /// Tensors from the second file of a pair are read in the order of the first.
 std::optional<Coordinate> times_of(const SplitPart& part) {
-  const auto size_of_sample = [](const StoredTensor& each) {
-    return std::pair(each.spec.shape.count(), each.spec.shape.rank());
-  };
-  const std::string& rows = std::ranges::max_element(part.tensors, {}, size_of_sample)->coordinate;
+  const std::string& rows = largest_tensor(part).coordinate;
   for (const StoredTensor& tensor : part.tensors) {
     // A list along another dimension may happen to be as long as the fields.
     const bool unrelated = tensor.spec.shape.rank() == 0 && !rows.empty() && tensor.coordinate != rows;
@@ -49,7 +52,8 @@ std::optional<Coordinate> times_of(const SplitPart& part) {
     auto times = find_times(*tensor.file, tensor.path, 0);
     if (times && std::ssize(times->values) == tensor.rows) return times;  // a table may have been transposed
   }
-  return {};
+  auto times = times_without_units(*largest_tensor(part).file, rows);
+  return times && std::ssize(times->values) == largest_tensor(part).rows ? times : std::nullopt;
 }
 
 void mark_recorded_starts(const std::string& recorded, std::size_t first, std::vector<bool>& starts) {
@@ -152,6 +156,11 @@ class LeadPairs final : public Dataset {
                                  tensors_[0].name, size_, counts, gap));
     if (!series.time_name.empty() && series.time_name != "time")
       notes_.push_back(fmt::format("the times of the samples are read from '{}'", series.time_name));
+    if (!series.unchecked_axis.empty())
+      notes_.push_back(
+          fmt::format("found no times along '{}', so they were not checked, and the samples are assumed to "
+                      "be evenly spaced",
+                      series.unchecked_axis));
     if (series.untimed_files)
       notes_.push_back(fmt::format("files without a time coordinate are separate series; {}", remedy));
     const double learned_s = trained ? std::strtod(trained->fact(kTimeStepFact).c_str(), nullptr) : 0;
@@ -196,6 +205,8 @@ TimeSeries find_series(std::span<const SplitPart> parts, bool continuous) {
     }
     in_seconds = in_seconds && (!times || are_dates(*times));
     if (times && series.time_name.empty()) series.time_name = times->name;
+    const std::string& axis = largest_tensor(part).coordinate;
+    if (!times && !continuous && !axis.empty()) series.unchecked_axis = axis.substr(axis.rfind('/') + 1);
     mark_recorded_starts(part.fact(kSeriesStartsAttribute), first, series.starts);
     before = std::move(times);
   }
@@ -209,10 +220,14 @@ TimeSeries find_series(std::span<const SplitPart> parts, bool continuous) {
 std::vector<bool> series_starts_of(const StoredTensor& tensor, int sample_axes) {
   const Shape shape = tensor.file->dataset(tensor.path).storage().shape;
   const auto length = static_cast<std::size_t>(shape[sample_axes - 1]);
-  const auto times = find_times(*tensor.file, tensor.path, sample_axes - 1);
+  auto times = find_times(*tensor.file, tensor.path, sample_axes - 1);
   bool time_is_outer = false;  // as in [time, member]: neighbours are not consecutive
   for (int axis = 0; axis + 1 < sample_axes && !times; ++axis)
     if (find_times(*tensor.file, tensor.path, axis)) time_is_outer = true;
+  const std::vector<std::string> scales = tensor.file->scales(tensor.path);
+  if (!times && !time_is_outer && std::ssize(scales) >= sample_axes)
+    times = times_without_units(*tensor.file, scales[static_cast<std::size_t>(sample_axes - 1)]);
+  if (times && times->values.size() != length) times.reset();
   std::vector<double> intervals(times ? length : 0, kUnknownInterval);
   for (std::size_t i = 1; times && i < length; ++i) intervals[i] = times->values[i] - times->values[i - 1];
   const double step = median_step(intervals);

@@ -13,10 +13,11 @@
 namespace lockstep::data {
 
 struct TimeSeries {
-  std::vector<bool> starts;    ///< per sample: it does not follow the previous one
-  double step_s = 0;           ///< the median time step; 0 without a time coordinate in known units
-  bool untimed_files = false;  ///< a series ends with a file only because there is no time coordinate
-  std::string time_name = {};  ///< the variable that has the times; empty if there is none
+  std::vector<bool> starts;         ///< per sample: it does not follow the previous one
+  double step_s = 0;                ///< the median time step; 0 without a time coordinate in known units
+  bool untimed_files = false;       ///< a series ends with a file only because there is no time coordinate
+  std::string time_name = {};       ///< the variable that has the times; empty if there is none
+  std::string unchecked_axis = {};  ///< a dimension of the samples along which no times were found
 };
 
 /// A series ends at an irregular time step, where an importer recorded it, and between files unless their

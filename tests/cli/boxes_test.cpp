@@ -1,4 +1,6 @@
 // A detector on generated weather maps: evaluation on several ranks, the formats of predict, and the report.
+#include <spdlog/fmt/fmt.h>
+
 #include "data/hdf5/hdf5_file.h"
 #include "tests/cli/png_text.h"
 #include "tests/cli/program_test.h"
@@ -96,6 +98,26 @@ TEST_F(Boxes, coco_results_on_an_imported_set_score_as_in_pycocotools) {
              R"([{"image_id": 7, "category_id": 1, "bbox": [0, 0, 1, 1], "score": 1}])");
   expect_refused(shell(here("$L eval set.h5 --detections results.json")), static_cast<int>(Fault::data),
                  {"category_id 1"});
+}
+
+TEST_F(Boxes, evaluation_during_training_does_not_count_difficult_objects) {
+  const auto object = [](int low, int high, int difficult) {
+    return fmt::format(
+        "<object><name>nut</name><difficult>{2}</difficult><bndbox><xmin>{0}</xmin><ymin>{0}</ymin>"
+        "<xmax>{1}</xmax><ymax>{1}</ymax></bndbox></object>",
+        low, high, difficult);
+  };
+  for (const std::string name : {"a", "b", "c", "d", "e"}) {
+    write_text(file(name + ".png"), png_text(32, {0, 0, 0}));
+    write_text(file(name + ".xml"),
+               "<annotation>" + object(9, 15, 0) + object(14, 30, name < "c" ? 1 : 0) + "</annotation>");
+  }
+  run(here("$L data import images --input . --size 32 --output set.h5"));
+  write_recipe("files: [set.h5], size: [16, 16], crop: resized");
+  run(
+      here("$MPI -n 2 $L train a.yaml --run-dir run --set train.steps=1 --set batch.microbatch=2 --set "
+           "eval.split=train"));
+  EXPECT_EQ(json_of(file("run/evaluation.json"))["box_classes"][0]["boxes"], 8);
 }
 
 TEST_F(Boxes, a_table_of_detections_may_count_from_the_first_label_and_have_decimal_commas) {

@@ -1,6 +1,7 @@
 // The times of samples are found by units and attributes, whatever the variables are called.
 #include <gtest/gtest.h>
 
+#include <numeric>
 #include <random>
 
 #include "data/schema/cf/cf_calendar.h"
@@ -93,6 +94,37 @@ TEST_F(TimeAxes, the_end_of_february_is_no_gap_in_any_calendar) {
   }
   begin({20010227, 20010228, 20010301, 20010305, 20010306}, {{"units", "day as %Y%m%d.%f"}});
   EXPECT_EQ(pairs(), 3);
+}
+
+TEST_F(TimeAxes, integers_are_read_as_dates) {
+  // Each crosses the end of a month or year, and has one gap.
+  for (const Values& dates : std::vector<Values>{
+           {20011101, 20011201, 20020101, 20020601, 20020701},
+           {200111, 200112, 200201, 200206, 200207},
+           {2001364, 2001365, 2002001, 2002005, 2002006},
+           {2001013112, 2001013118, 2001020100, 2001020200, 2001020206},
+           {20010131235930, 20010201000000, 20010201000030, 20010201000500, 20010201000530}}) {
+    begin(dates, {}, "date");
+    EXPECT_EQ(pairs(), 3) << dates[0];
+    begin();
+    put("obs_date", dates, {}, "record");
+    EXPECT_EQ(pairs(), 3) << dates[0];
+  }
+}
+
+TEST_F(TimeAxes, an_axis_without_units_is_checked_or_reported) {
+  const auto notes = [&] {
+    const auto set = open({{"lead", "1"}, {"target", "z"}}, "/", nullptr, Targets::numbers);
+    return std::accumulate(set->notes().begin(), set->notes().end(), std::string());
+  };
+  begin({1990, 1991, 1992, 2000, 2001}, {}, "year");
+  EXPECT_EQ(pairs(), 3);
+  EXPECT_EQ(notes().find("not checked"), std::string::npos);
+  for (const Values& unusable : {Values{0, 1, 2, 3, 4}, Values{7, 3, 9, 1, 4}}) {
+    begin(unusable);
+    EXPECT_EQ(pairs(), 4);
+    EXPECT_NE(notes().find("no times along 'record', so they were not checked"), std::string::npos);
+  }
 }
 
 TEST(Calendars, elapsed_days_equal_those_of_cftime) {

@@ -138,7 +138,7 @@ void tally_original_boxes(const data::OriginalBoxes& original, std::vector<std::
     order.emplace_back(data::annotation_number(image.id).value_or(0), image.id, order.size());
   std::ranges::sort(order);
   for (const auto& [number, id, sample] : order)
-    tally.add(std::move(detections[sample]), original.images[sample].boxes, original.images[sample].crowds);
+    tally.add(std::move(detections[sample]), original.images[sample].boxes, original.images[sample].ignored);
 }
 
 }  // namespace lockstep::trainer

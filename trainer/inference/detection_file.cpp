@@ -125,12 +125,16 @@ class DetectionTable {
 void tally_stored_boxes(const data::Dataset& set, std::vector<std::vector<Detection>> detections,
                         PrecisionTally& tally) {
   const int tensor = data::box_tensor(set);
+  std::vector<data::IgnoredBoxes> ignored = data::read_ignored_boxes(set);
+  ignored.resize(detections.size());
   std::vector<std::byte> stored;
   for (std::int64_t sample = 0; sample < set.size(); ++sample) {
     data::read_tensor(set, tensor, {&sample, 1}, stored);
     const std::span target(reinterpret_cast<const float*>(stored.data()), stored.size() / sizeof(float));
+    const auto at = static_cast<std::size_t>(sample);
     if (data::has_box_labels(target))
-      tally.add(std::move(detections[static_cast<std::size_t>(sample)]), data::boxes_in(target));
+      tally.add(std::move(detections[at]), data::counted_boxes(data::boxes_in(target), ignored[at]),
+                ignored[at]);
   }
 }
 

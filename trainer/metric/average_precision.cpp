@@ -65,6 +65,15 @@ double share_in_crowd(const data::LabelledBox& box, std::span<const data::Labell
   return most;
 }
 
+/// The greatest IoU with a difficult box of its class; 0 if it overlaps another true box more.
+double overlap_with_difficult(const data::LabelledBox& box, std::span<const data::LabelledBox> difficult,
+                              std::span<const double> other_overlaps) {
+  double most = 0;
+  for (const data::LabelledBox& each : difficult)
+    if (each.label == box.label) most = std::max(most, data::box_iou(box, each));
+  return std::ranges::any_of(other_overlaps, [&](double other) { return other >= most; }) ? 0 : most;
+}
+
 class AveragePrecision final : public Metric {
  public:
   explicit AveragePrecision(const Options& settings) : settings_(settings), tally_(settings, 0) {}
@@ -79,10 +88,10 @@ class AveragePrecision final : public Metric {
     const auto classes = static_cast<std::int64_t>(tally_.boxes().size());
     const auto outputs = static_cast<std::size_t>(batch.prediction_shape.count() / batch.prediction_shape[0]);
     for (std::int64_t row = 0; row < batch.rows; ++row) {
-      const std::span<const float> target = batch.target_row(row);
-      if (!data::has_box_labels(target)) continue;
+      if (!data::has_box_labels(batch.target_row(row))) continue;
       const auto prediction = batch.prediction.subspan(static_cast<std::size_t>(row) * outputs, outputs);
-      tally_.add(detections_of(prediction, classes, batch.detection), data::boxes_in(target));
+      tally_.add(detections_of(prediction, classes, batch.detection), batch.true_boxes(row),
+                 batch.ignored_in(row));
     }
   }
 
@@ -142,7 +151,7 @@ PrecisionTally::PrecisionTally(const Options& settings, std::int64_t classes)
 }
 
 void PrecisionTally::add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth,
-                         std::span<const data::LabelledBox> crowds) {
+                         const data::IgnoredBoxes& ignored) {
   for (const data::LabelledBox& box : truth) boxes_.at(static_cast<std::size_t>(box.label)) += 1;
   std::ranges::stable_sort(detections, {},
                            [](const Detection& each) { return std::pair(each.box.label, -each.score); });
@@ -154,23 +163,28 @@ void PrecisionTally::add(std::vector<Detection> detections, std::span<const data
     std::ranges::copy_if(truth, std::back_inserter(own),
                          [&](const data::LabelledBox& box) { return box.label == label; });
     const std::span<const Detection> ranked(first, last);
-    match_class(ranked.first(std::min(ranked.size(), most_per_class_)), own, crowds);
+    match_class(ranked.first(std::min(ranked.size(), most_per_class_)), own, ignored);
     first = last;
   }
 }
 
 void PrecisionTally::match_class(std::span<const Detection> detections,
                                  std::span<const data::LabelledBox> truth,
-                                 std::span<const data::LabelledBox> crowds) {
+                                 const data::IgnoredBoxes& uncounted) {
   std::vector<std::uint32_t> taken(truth.size());  // one bit per threshold
   std::vector<double> overlaps(truth.size());
   for (const Detection& detection : detections) {
     for (std::size_t i = 0; i < truth.size(); ++i) overlaps[i] = data::box_iou(detection.box, truth[i]);
-    const double in_crowd = share_in_crowd(detection.box, crowds);
+    const double in_crowd = share_in_crowd(detection.box, uncounted.crowds);
+    const double on_difficult = overlap_with_difficult(detection.box, uncounted.difficult, overlaps);
     std::uint32_t hits = 0, ignored = 0;
     for (std::size_t threshold = 0; threshold < thresholds_.size(); ++threshold) {
       const std::uint32_t bit = 1U << threshold;
       double least = std::min(thresholds_[threshold], 1 - 1e-10);
+      if (on_difficult >= least) {
+        ignored |= bit;
+        continue;
+      }
       std::optional<std::size_t> best;
       for (std::size_t i = 0; i < truth.size(); ++i) {
         if ((taken[i] & bit) != 0 || overlaps[i] < least) continue;

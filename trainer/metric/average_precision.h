@@ -1,6 +1,7 @@
 // Average precision (AP) of detections by COCO's rule (Lin et al., 2014), as pycocotools computes it. In each
 // image and class, detections in descending order of score take the free true box with the greatest IoU above
 // a threshold. AP is the mean, over 101 recall values, of the best precision at that or a higher recall.
+// As in the VOC development kit, a detection is ignored if the box that it overlaps most is difficult.
 #pragma once
 
 #include <cstdint>
@@ -22,7 +23,7 @@ struct MatchedDetection {
   float score;
   std::int32_t label;
   std::uint32_t hits;     ///< bit t: it is a true positive at threshold t
-  std::uint32_t ignored;  ///< bit t: it matches only a crowd region, and counts as neither true nor false
+  std::uint32_t ignored;  ///< bit t: it matches an ignored box, and counts as neither true nor false
 };
 
 class PrecisionTally {
@@ -31,8 +32,9 @@ class PrecisionTally {
   PrecisionTally(const Options& settings, std::int64_t classes);
 
   /// Adds the next labelled image. Labels must be valid classes, and scores must not be NaN.
+  /// `truth` must not include the difficult boxes.
   void add(std::vector<Detection> detections, std::span<const data::LabelledBox> truth,
-           std::span<const data::LabelledBox> crowds = {});
+           const data::IgnoredBoxes& ignored = {});
   [[nodiscard]] const std::vector<MatchedDetection>& matches() const noexcept { return matches_; }
   /// The number of true boxes per class.
   [[nodiscard]] const std::vector<double>& boxes() const noexcept { return boxes_; }
@@ -45,7 +47,7 @@ class PrecisionTally {
 
  private:
   void match_class(std::span<const Detection> detections, std::span<const data::LabelledBox> truth,
-                   std::span<const data::LabelledBox> crowds);
+                   const data::IgnoredBoxes& uncounted);
 
   std::vector<double> thresholds_;  ///< those of the settings, then COCO's ten
   std::size_t most_per_class_;

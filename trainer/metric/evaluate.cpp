@@ -138,7 +138,7 @@ class Details {
   void add(const Evaluated& evaluated, const Microbatch& batch) {
     confusion_.add(evaluated);
     for (std::int64_t row = 0; target_.boxes && row < evaluated.rows; ++row)
-      for (const data::LabelledBox& box : data::boxes_in(evaluated.target_row(row)))
+      for (const data::LabelledBox& box : evaluated.true_boxes(row))
         boxes_[static_cast<std::size_t>(box.label)] += 1;
     if (examples_) examples_->look(evaluated, batch);
   }

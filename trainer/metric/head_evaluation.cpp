@@ -167,6 +167,9 @@ void HeadEvaluation::add(const Microbatch& batch) {
   last_.target = target.data;
   last_.target_shape = last_.labels || target_->boxes ? target.shape : head().output;
   last_.rows = batch.rows;
+  last_.ignored.clear();
+  for (std::size_t row = 0; target_->ignored && row < static_cast<std::size_t>(batch.rows); ++row)
+    last_.ignored.push_back(target_->ignored->at(static_cast<std::size_t>(batch.indices.at(row))));
   metric_->add(last_);
 }
 

@@ -32,10 +32,18 @@ struct Evaluated {
   bool labels = true;                ///< target holds i32 classes
   std::int64_t ignore_index = -100;  ///< label of rows that do not count
   double unit = 1;                   ///< what a difference of 1 between fields is in the units of the data
-  std::span<const float> class_weights = {};  ///< see models::Head
-  bool multi_label = false;                   ///< likewise
-  DetectionOptions detection = {};            ///< with boxes: how a prediction becomes detections
+  std::span<const float> class_weights = {};     ///< see models::Head
+  bool multi_label = false;                      ///< likewise
+  DetectionOptions detection = {};               ///< with boxes: how a prediction becomes detections
+  std::vector<data::IgnoredBoxes> ignored = {};  ///< with boxes: per row; empty if the split has none
 
+  [[nodiscard]] data::IgnoredBoxes ignored_in(std::int64_t row) const {
+    return ignored.empty() ? data::IgnoredBoxes{} : ignored[static_cast<std::size_t>(row)];
+  }
+  /// The boxes of one sample that a detector must find.
+  [[nodiscard]] std::vector<data::LabelledBox> true_boxes(std::int64_t row) const {
+    return data::counted_boxes(data::boxes_in(target_row(row)), ignored_in(row));
+  }
   /// One sample of an f32 target.
   [[nodiscard]] std::span<const float> target_row(std::int64_t row) const {
     const std::int64_t each = target_shape.count() / target_shape[0];

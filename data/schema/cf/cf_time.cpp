@@ -67,6 +67,40 @@ double from_date_digits(double digits, const std::string& calendar) {
                               calendar);
 }
 
+/// A date that is written as an integer: YYYYMM, YYYYDDD, YYYYMMDD, or that followed by HH, HHMM or HHMMSS.
+std::optional<double> from_integer_date(double number, const std::string& calendar) {
+  constexpr int kFirstYear = 1500, kLastYear = 2500;  // other numbers are more likely to be identifiers
+  if (!(number >= 1e5 && number < 1e14) || number != std::floor(number)) return {};
+  const std::string digits = std::to_string(static_cast<std::int64_t>(number));
+  const auto field = [&](std::size_t at, std::size_t length, int absent) {
+    return at < digits.size() ? std::stoi(digits.substr(at, length)) : absent;
+  };
+  const int year = field(0, 4, 0), month = field(4, 2, 1), day = field(6, 2, 1), day_of_year = field(4, 3, 1);
+  const int hour = field(8, 2, 0), minute = field(10, 2, 0), second = field(12, 2, 0);
+  if (year < kFirstYear || year > kLastYear) return {};
+  if (digits.size() == 7 && day_of_year >= 1 && day_of_year <= 366)
+    return seconds_since_origin({year, 1, 1, (day_of_year - 1) * kDay_s}, calendar);
+  const bool valid = digits.size() % 2 == 0 && month >= 1 && month <= 12 && day >= 1 && day <= 31 &&
+                     hour <= 24 && minute < 60 && second < 60;
+  if (!valid) return {};
+  return seconds_since_origin({year, month, day, 3600.0 * hour + 60.0 * minute + second}, calendar);
+}
+
+/// Empty unless the variable is named like a time, and all its numbers are dates.
+std::vector<double> read_integer_dates(const Hdf5File& file, const std::string& path,
+                                       const std::string& units, const std::string& calendar) {
+  const bool named = has_word(last_component(path), {"date", "dates", "datetime", "time", "times", "day",
+                                                     "month", "ymd", "yyyymm", "yyyymmdd", "yyyymmddhh"});
+  if (!units.starts_with("yyyy") && !(units.empty() && (named || is_time_variable(file, path)))) return {};
+  std::vector<double> values = read_coordinate_numbers(file, path);
+  for (double& value : values) {
+    const auto date = from_integer_date(value, calendar);
+    if (!date) return {};
+    value = *date;
+  }
+  return values;
+}
+
 /// Without values if the variable is neither dates, durations nor declared as time.
 Coordinate read_time_values(const Hdf5File& file, const std::string& path, const Hdf5Array& array) {
   const std::string units = lower_attribute(file, path, "units"),
@@ -76,6 +110,8 @@ Coordinate read_time_values(const Hdf5File& file, const std::string& path, const
     times.values = read_text_dates(array, calendar);
     return times;
   }
+  times.values = read_integer_dates(file, path, units, calendar);
+  if (!times.values.empty()) return times;
   const auto dated = parse_time_units(units);
   const bool digits = units.starts_with("day as %y%m%d");
   const double step_s = seconds_in(units.substr(0, units.find(" since ")));
@@ -228,6 +264,16 @@ bool are_dates(const Coordinate& times) { return times.units.starts_with(kDateUn
 std::optional<Coordinate> find_times(const Hdf5File& file, const std::string& dataset, int axis) {
   if (file.dataset(dataset).storage().shape.count() == 0) return {};
   return TimeSearch(file, dataset, axis).find();
+}
+
+std::optional<Coordinate> times_without_units(const Hdf5File& file, const std::string& scale) {
+  if (scale.empty() || !file.has_dataset(scale) || !lower_attribute(file, scale, "units").empty()) return {};
+  Coordinate times{last_component(scale), "time", "", {}, read_coordinate_numbers(file, scale)};
+  const std::vector<double>& values = times.values;
+  if (values.size() < 2 || !(values.front() < values.back()) || !std::ranges::is_sorted(values)) return {};
+  const bool counts =
+      values.front() <= 1 && values.back() - values.front() + 1 == static_cast<double>(values.size());
+  return counts ? std::nullopt : std::optional(times);
 }
 
 }  // namespace lockstep::data

@@ -1,6 +1,6 @@
 // Finds the times along an axis of a dataset by units and attributes (CF conventions, sections 4.4, 5
-// and 5.7). They may be its dimension scale, an auxiliary coordinate, dates as text, or a forecast's
-// reference time plus its lead time.
+// and 5.7). They may be its dimension scale, an auxiliary coordinate, dates as text or digits, or a
+// forecast's reference time plus its lead time.
 #pragma once
 
 #include <optional>
@@ -15,6 +15,10 @@ namespace lockstep::data {
 /// Times with equal units can be subtracted.
 [[nodiscard]] std::optional<Coordinate> find_times(const Hdf5File& file, const std::string& dataset,
                                                    int axis);
+
+/// For an axis that must be time although find_times() found nothing: the values of its dimension scale, if
+/// they have no units, increase, and do not merely count the samples.
+[[nodiscard]] std::optional<Coordinate> times_without_units(const Hdf5File& file, const std::string& scale);
 
 /// Whether find_times() returned dates, whose values are in seconds.
 [[nodiscard]] bool are_dates(const Coordinate& times);

@@ -125,7 +125,7 @@ TEST_F(BoxImport, coco_splits_share_classes_by_name_and_keep_their_ids) {
       {"1 crowd", "1 image id(s)", "do not exist: c.png", "are clipped", "skipped", "supercategory"});
   const auto original = read_original_boxes(*open_hdf5({output()}, "train", 0, "")).value();
   EXPECT_EQ(original.images[0].id, "x");
-  EXPECT_EQ(original.images[0].crowds, (std::vector<LabelledBox>{{0, 0, 9, 9, 0}}));
+  EXPECT_EQ(original.images[0].ignored.crowds, (std::vector<LabelledBox>{{0, 0, 9, 9, 0}}));
   EXPECT_EQ(original.class_of_category.at("17"), 1);
   EXPECT_EQ(
       read_original_boxes(*open_hdf5({output()}, "validation", 0, "")).value().class_of_category.at("1"), 1);
@@ -192,6 +192,71 @@ TEST_F(BoxImport, voc_counts_from_one_and_ignores_parts) {
             "train: []; validation: [1 1.5 4 4 <x>]");
   EXPECT_EQ(boxes_of({{"a.png", ""}, {"a.xml", voc_file("", voc_object("nut", {0, 4, 24, 12}))}}),
             "train: [4 0 12 24 nut]");
+}
+
+TEST_F(BoxImport, difficult_objects_are_stored_for_evaluation_even_if_training_skips_them) {
+  const Files files{
+      {"a.png", ""},
+      {"a.xml", voc_file("", voc_object("nut", {0, 0, 4, 4}) +
+                                 voc_object("nut", {12, 4, 24, 12}, "<difficult>1</difficult>"))}};
+  for (const char* skips : {"false", "true"}) {
+    (void)boxes_of(files, {{"skip_difficult", skips}, {"size", "10"}, {"width", "20"}});
+    const auto set = open_hdf5({output()}, "train", 0, "");
+    EXPECT_EQ(read_ignored_boxes(*set).at(0).difficult, (std::vector<LabelledBox>{{2, 6, 6, 12, 0}}));
+    const OriginalImage original = read_original_boxes(*set).value().images.at(0);
+    EXPECT_EQ(original.ignored.difficult, (std::vector<LabelledBox>{{4, 12, 12, 24, 0}}));
+    EXPECT_EQ(original.boxes.size(), 1U);
+  }
+}
+
+TEST_F(BoxImport, duplicate_boxes_are_treated_as_the_tools_of_their_format_treat_them) {
+  const std::string row = "0 0.45 0.4 0.3 0.4\n", object = voc_object("nut", {0, 4, 24, 12});
+  EXPECT_EQ(boxes_of({{"a.png", ""}, {"a.txt", row + "1 0.45 0.4 0.3 0.4\n" + row}}),
+            "train: [4 12 12 24 0, 4 12 12 24 1]");
+  expect_notes({"duplicate boxes, which are dropped"});
+  EXPECT_EQ(boxes_of({{"a.png", ""}, {"boxes.csv", "a.png,12,4,24,12,nut\na.png,12,4,24,12,nut\n"}}),
+            "train: [4 12 12 24 nut]");
+  EXPECT_EQ(boxes_of({{"a.png", ""}, {"a.xml", voc_file("", object + object)}}),
+            "train: [4 0 12 24 nut, 4 0 12 24 nut]");
+  expect_notes({"duplicate boxes, which count"});
+}
+
+TEST_F(BoxImport, ids_identify_classes_within_a_file) {
+  const auto coco = [](const std::string& image, const std::string& categories) {
+    return fmt::format(R"({{"images": [{{"id": 1, "file_name": "{}"}}], "categories": [{}], "annotations": [
+        {{"image_id": 1, "category_id": 1, "bbox": [0, 0, 4, 4]}},
+        {{"image_id": 1, "category_id": 2, "bbox": [0, 0, 0, 0], "segmentation": [[8, 8, 9, 8, 9, 9]]}}]}})",
+                       image, categories);
+  };
+  const Files cranes{
+      {"a.png", ""},
+      {"b.png", ""},
+      {"train.json", coco("a.png", R"({"id": 1, "name": "crane"}, {"id": 2, "name": "crane"})")},
+      {"val.json", coco("b.png", "")}};
+  EXPECT_EQ(
+      boxes_of(cranes),
+      "train: [0 0 4 4 crane (1), 8 8 9 9 crane (2)]; validation: [0 0 4 4 crane (1), 8 8 9 9 crane (2)]");
+  (void)boxes_of(cranes, {{"class_names", "[crane]"}});
+  EXPECT_EQ(fact("class_names"), "crane");
+  (void)boxes_of(
+      {{"a.png", ""}, {"a.json", coco("a.png", R"({"id": 1, "name": "cat"}, {"id": 2, "name": "Cat"})")}});
+  EXPECT_EQ(fact("class_names"), "cat\nCat");
+  expect_notes({"stay separate classes: 'cat' and 'Cat'"});
+  (void)boxes_of({{"a.png", ""}, {"a.txt", "1 0.45 0.4 0.3 0.4"}}, {{"class_names", "[crane, crane]"}});
+  EXPECT_EQ(stored<float>(*open_hdf5({output()}, "train", 0, ""), "boxes").at(4), 1);
+}
+
+TEST_F(BoxImport, names_without_ids_are_one_class_in_any_case) {
+  std::string table;
+  for (int x = 0; const char* name : {"CAT", "Cat", "Cat", "cat.", "a", "A"})
+    table += fmt::format("a.png,{},4,24,12,{}\n", x++, name);
+  const Files files{{"a.png", ""}, {"boxes.csv", table}};
+  (void)boxes_of(files);
+  EXPECT_EQ(fact("class_names"), "A\nCat\na\ncat.");
+  expect_notes({"read 'CAT' as 'Cat'", "'Cat' and 'cat.'", "'a' and 'A'"});
+  (void)boxes_of(files, {{"class_names", "[CAT, Cat, cat., a, A]"}});
+  EXPECT_EQ(notes_.find("are one class"), std::string::npos) << notes_;
+  EXPECT_EQ(stored<float>(*open_hdf5({output()}, "train", 0, ""), "boxes").at(9), 1);
 }
 
 TEST_F(BoxImport, tables_are_read_by_their_headers_or_values) {

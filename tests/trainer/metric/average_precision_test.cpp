@@ -131,6 +131,19 @@ TEST(AveragePrecision, missed_boxes_and_detections_in_empty_images_lower_it) {
   EXPECT_DOUBLE_EQ(precision({{{box}, {{box, 0.5F}}}, {{}, {{box, 0.9F}}}}), 0.5);
 }
 
+TEST(AveragePrecision, difficult_objects_count_as_in_the_voc_development_kit) {
+  const LabelledBox easy{0, 0, 10, 10, 0}, hard{0, 2, 10, 12, 0}, elsewhere{20, 20, 30, 30, 0};
+  const auto precision = [&](std::vector<Detection> detections) {
+    PrecisionTally tally(settings_with("[0.5]"), 1);
+    tally.add(std::move(detections), {&easy, 1}, {.difficult = {hard}});
+    return tally.results(tally.matches(), tally.boxes()).front().second;
+  };
+  EXPECT_EQ(precision({{easy, 0.5F}}), 1) << "missing it costs nothing";
+  EXPECT_EQ(precision({{hard, 0.9F}, {hard, 0.8F}, {easy, 0.5F}}), 1) << "nor does finding it, even twice";
+  EXPECT_EQ(precision({{hard, 0.9F}}), 0) << "its detection does not count for a neighbour";
+  EXPECT_EQ(precision({{elsewhere, 0.9F}, {easy, 0.5F}}), 0.5);
+}
+
 TEST(AveragePrecision, invalid_thresholds_are_rejected) {
   for (const char* thresholds : {"[]", "[0]", "[50]", "[0.5, 0.5]"})
     EXPECT_THROW(PrecisionTally(settings_with(thresholds), 1), Error) << thresholds;
