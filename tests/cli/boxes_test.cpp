@@ -112,7 +112,7 @@ TEST_F(Boxes, evaluation_during_training_does_not_count_difficult_objects) {
     write_text(file(name + ".xml"),
                "<annotation>" + object(9, 15, 0) + object(14, 30, name < "c" ? 1 : 0) + "</annotation>");
   }
-  run(here("$L data import images --input . --size 32 --output set.h5"));
+  run(here("$L data import images --input . --size 32 --test-fraction 0 --output set.h5"));
   write_recipe("files: [set.h5], size: 16, crop: resized");
   run(
       here("$MPI -n 2 $L train a.yaml --run-dir run --set train.steps=1 --set batch.microbatch=2 --set "
