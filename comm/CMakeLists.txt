@@ -94,10 +94,14 @@ lockstep_library(
       compress/cpu/casts.cpp
       compress/cpu/codecs.cpp
       compress/cpu/grid.cpp
+      compress/cpu/hadamard.cpp
+      compress/cpu/host_codec.cpp
       compress/cpu/int_blocks.cpp
       compress/cpu/low_rank.cpp
       compress/cpu/select.cpp
       compress/cpu/sign_blocks.cpp
+      compress/cpu/tiled_two_shot.cpp
+      compress/cpu/tiles.cpp
       forecast/dragonfly.cpp
       forecast/fat_tree.cpp
       forecast/gather_schedule.cpp

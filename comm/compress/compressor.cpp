@@ -4,6 +4,7 @@
 #include <cstring>
 #include <string>
 
+#include "comm/compress/cpu/tiles.h"
 #include "comm/compress/sparse.h"
 #include "core/error.h"
 #include "core/random.h"
@@ -93,13 +94,16 @@ void Compressor::exchange(FlatSpan gradients, FlatSpan scratch, const StepNumber
   const FlatSpan mean = scratch.part(0, count);
   const FlatSpan values = feedback_ ? residual_.current() : scratch.part(count, count);
   const Units unit = units(numbers);
+  const Turn turn{numbers, values, mean, collectives, stream};
+  const bool on_host = context_.device.kind == DeviceKind::cpu;
+  if (on_host && unit.in != 0 && average_tiles(tiles_of(gradients, unit, nonfinite), turn)) return;
   pack(gradients, values, unit.in, nonfinite, stream);
   if (unit.in == 0) {  // a rate of 0: nothing to move by
     vector::fill(mean, 0, stream);
     unpack(mean, gradients, 1, stream);
     return;
   }
-  average({numbers, values, mean, collectives, stream});
+  average(turn);
   if (feedback_) kernels_.clear_at(values, voids_.span, stream);
   if (feedback_ && context_.residual_decay < 1) vector::scale(context_.residual_decay, values, stream);
   unpack(mean, gradients, unit.out, stream);
@@ -123,6 +127,19 @@ Compressor::Units Compressor::units(const StepNumbers& numbers) const {
   if (!feedback_) return {1, ranks};
   const float unit = numbers.rate * numbers.scale;
   return {unit * ranks, 1.0f / unit};
+}
+
+GroupTiles Compressor::tiles_of(FlatSpan gradients, Units unit, FlatSpan nonfinite) const {
+  return {.group = &group(),
+          .voids = voids_.span.as<std::int32_t>(),
+          .gradients = gradients.as<float>().data(),
+          .residual = residual_.current().as<float>().data(),
+          .committed = residual_.committed().as<float>().data(),
+          .accepted = feedback_ ? context_.accepted->span.as<std::int32_t>().data() : nullptr,
+          .nonfinite = nonfinite.as<std::int64_t>().data(),
+          .in = unit.in,
+          .out = unit.out,
+          .residual_decay = context_.residual_decay};
 }
 
 void Compressor::pack(FlatSpan gradients, FlatSpan values, float factor, FlatSpan nonfinite, Stream& stream) {

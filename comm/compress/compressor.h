@@ -67,6 +67,8 @@ struct CompressorContext {
 /// custom: the compressor has a warm-up of its own.
 enum class Start { at_once, exact, measured, custom };
 
+struct GroupTiles;
+
 class Compressor {
  public:
   Compressor(const CompressorContext& context, bool feedback);
@@ -76,8 +78,7 @@ class Compressor {
 
   /// Collective, enqueues. Replaces the group's slots in `gradients` (the whole flat array: each rank's own
   /// sum) by approximately their sum over ranks, the same bits on every rank. Adds to *nonfinite (one i64 on
-  /// the device) the elements that were not finite: then zeros are sent and the caller must not accept the
-  /// step on any rank. `scratch` holds at least 2 * group().count f32 that nobody else uses meanwhile.
+  /// the device) the elements that were not finite: these are never sent, the sums are undefined, and the caller must not accept the step on any rank. `scratch` holds at least 2 * group().count f32 that nobody else uses meanwhile.
   void exchange(FlatSpan gradients, FlatSpan scratch, const StepNumbers& numbers, FlatSpan nonfinite,
                 Collectives& collectives, Stream& stream);
 
@@ -171,6 +172,10 @@ class Compressor {
   virtual bool average_in_place(FlatSpan /*gradients*/, FlatSpan /*nonfinite*/, Stream& /*stream*/) {
     return false;
   }
+  /// On the host: the whole exchange tile by tile, with the bits of average(). Only the turn's `mean` may be
+  /// used, as scratch. Collective, enqueues. False, on every rank: average() is needed, and nothing was
+  /// enqueued.
+  virtual bool average_tiles(const GroupTiles& /*tiles*/, const Turn& /*turn*/) { return false; }
   /// State besides the residual. The reader's scope may lack it (another compressor wrote it): start anew.
   virtual void save_more(StateWriter& /*writer*/) const {}
   virtual void load_more(const StateReader& /*reader*/) {}
@@ -181,6 +186,7 @@ class Compressor {
   virtual void commit_or_restore_more(Stream& /*stream*/) {}
 
  private:
+  [[nodiscard]] GroupTiles tiles_of(FlatSpan gradients, Units unit, FlatSpan nonfinite) const;
   void pack(FlatSpan gradients, FlatSpan values, float factor, FlatSpan nonfinite, Stream& stream);
   void unpack(FlatSpan mean, FlatSpan gradients, float factor, Stream& stream);
   void save_owner(StateWriter& writer) const;

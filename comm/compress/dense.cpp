@@ -41,6 +41,10 @@ class Dense final : public TwoShot {
   }
 
  private:
+  bool average_tiles(const GroupTiles& tiles, const Turn& turn) override {
+    return two_shot_of_tiles(tiles, turn);
+  }
+
   CodecSpec spec_;
 };
 

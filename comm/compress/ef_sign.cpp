@@ -21,6 +21,11 @@ class EfSign final : public TwoShot {
  public:
   using TwoShot::TwoShot;
   bool bursts() const noexcept override { return feedback(); }
+
+ private:
+  bool average_tiles(const GroupTiles& tiles, const Turn& turn) override {
+    return two_shot_of_tiles(tiles, turn);
+  }
 };
 
 std::unique_ptr<Compressor> make_ef_sign(const Options& options, const CompressorContext& context) {

@@ -126,7 +126,6 @@ class PowerSgd final : public Compressor {
     turn.collectives.sum(p_.span, turn.stream, group().bucket);
     mark(Phase::wire, turn.stream);
     vector::scale(share(), p_.span, turn.stream);
-    vector::fill(turn.mean, 0, turn.stream);
     copy_whole(turn.mean, false, turn.stream);
     for (const Range& range : whole_) vector::fill(m.part(range.first, range.count), 0, turn.stream);
     for (const Factored& each : factored_)

@@ -30,7 +30,9 @@ TwoShot::TwoShot(const CompressorContext& context, bool feedback, std::unique_pt
       return_codec_(std::move(return_codec)),
       chunks_(cut(context.group.count, std::max(codec_->grain(), back().grain()), context.ranks)) {
   if (!feedback && !return_codec_) mapped_two_shot_ = MappedTwoShot::make(context, *codec_, chunks_);
-  if (!mapped_two_shot_) make_wires();
+  if (const auto* host = dynamic_cast<const HostCodec*>(codec_.get()))
+    tiled_two_shot_ = std::make_unique<TiledTwoShot>(*host, chunks_, context.rank);
+  if (!mapped_two_shot_ && !tiled_two_shot_) make_wires();
   if (feedback) owner_ = RevertibleState(context.accepted, Dtype::f32, own_chunk().count);
   own_voids_ = voids_in(own_chunk());
 }
@@ -54,6 +56,16 @@ void TwoShot::make_wires() {
 bool TwoShot::average_in_place(FlatSpan gradients, FlatSpan nonfinite, Stream& stream) {
   return mapped_two_shot_ && mapped_two_shot_->sum(
                                  gradients, nonfinite, [&](Phase phase) { mark(phase, stream); }, stream);
+}
+
+bool TwoShot::two_shot_of_tiles(const GroupTiles& tiles, const Turn& turn) {
+  const TiledTwoShot::Step step{.tiles = tiles,
+                                .owner_residual = owner_.current().as<float>().data(),
+                                .chunk_key = key(turn, "chunk", context().rank),
+                                .owner_key = key(turn, "owner", context().rank)};
+  tiled_two_shot_->run(
+      step, turn.mean, turn.collectives, [&](Phase phase) { mark(phase, turn.stream); }, turn.stream);
+  return true;
 }
 
 std::int64_t TwoShot::stated_bytes(const Schedule& /*schedule*/, std::int64_t /*step*/) const {

@@ -9,6 +9,7 @@
 #include <memory>
 #include <vector>
 
+#include "comm/compress/cpu/tiled_two_shot.h"
 #include "comm/compress/mapped_two_shot.h"
 
 namespace lockstep::comm {
@@ -26,6 +27,8 @@ class TwoShot : public Compressor {
  protected:
   void average(const Turn& turn) override;
   bool average_in_place(FlatSpan gradients, FlatSpan nonfinite, Stream& stream) override;
+  /// average_tiles() for a compressor with one codec that adds nothing to average().
+  bool two_shot_of_tiles(const GroupTiles& tiles, const Turn& turn);
   void restore_owner(std::span<const float> values) override;
   void commit_or_restore_more(Stream& stream) override;
 
@@ -42,6 +45,7 @@ class TwoShot : public Compressor {
   std::vector<FlatSpan> sent_, received_, returned_;  ///< payloads by rank
   FlatArray wire_;
   std::unique_ptr<MappedTwoShot> mapped_two_shot_;
+  std::unique_ptr<TiledTwoShot> tiled_two_shot_;
   RevertibleState owner_;
   FlatArray own_voids_;  ///< of the own chunk: the owner owes nothing there
 };

@@ -11,9 +11,9 @@ namespace lockstep::comm {
 
 struct BlockLoops {
   BlockShape shape;
-  /// Encodes whole blocks; residual may be null or x. `element` counts from the call's first value.
+  /// Encodes whole blocks. `element` is the index of the first value's random number.
   void (*encode)(const float* x, std::int64_t blocks, std::uint16_t* scales, std::uint8_t* codes,
-                 float* residual, const BlockFormat& format, std::uint32_t key, std::uint32_t element);
+                 const BlockFormat& format, std::uint32_t key, std::uint32_t element);
   void (*decode)(const std::uint16_t* scales, const std::uint8_t* codes, std::int64_t blocks, float* out,
                  bool add, const BlockFormat& format);
 };

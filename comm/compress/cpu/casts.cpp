@@ -1,8 +1,12 @@
 // Codecs without blocks: bfloat16, IEEE half, and powers of two in 8 bits.
-#include <algorithm>
+#if LOCKSTEP_TARGET_CLONES
+#include <cpuid.h>
+#include <immintrin.h>
+#endif
 
 #include "comm/compress/codes.h"
 #include "comm/compress/cpu/casts.h"
+#include "comm/compress/cpu/host_codec.h"
 #include "comm/compress/payload.h"
 #include "core/cpu_dispatch.h"
 #include "core/vector/cpu/dtypes.h"
@@ -11,60 +15,72 @@ namespace lockstep::comm {
 namespace {
 
 template <class Half>
-LOCKSTEP_INLINE void encode_half(const float* x, std::int64_t count, Half* codes, float* residual) {
-  // In tiles, so that the second loop finds its values in the first cache.
-  constexpr std::int64_t kTile = 1024;
-  for (std::int64_t first = 0; first < count; first += kTile) {
-    const std::int64_t end = std::min(count, first + kTile);
-    LOCKSTEP_IVDEP
-    for (std::int64_t i = first; i < end; ++i) codes[i] = vector::rounded<Half>(x[i]);
-    if (residual == nullptr) continue;
-    LOCKSTEP_IVDEP
-    for (std::int64_t i = first; i < end; ++i) residual[i] = x[i] - vector::widened(codes[i]);
-  }
+LOCKSTEP_HOT_LOOP void encode_half(const float* x, std::int64_t count, void* codes, std::uint32_t /*key*/,
+                                   std::uint32_t /*element*/) {
+  auto* halves = static_cast<Half*>(codes);
+  LOCKSTEP_IVDEP
+  for (std::int64_t i = 0; i < count; ++i) halves[i] = vector::rounded<Half>(x[i]);
 }
 template <class Half>
-LOCKSTEP_INLINE void decode_half(const Half* codes, std::int64_t count, float* out, bool add) {
+LOCKSTEP_HOT_LOOP void decode_half(const void* codes, std::int64_t count, float* out, bool add) {
+  const auto* halves = static_cast<const Half*>(codes);
   if (add) {
     LOCKSTEP_IVDEP
-    for (std::int64_t i = 0; i < count; ++i) out[i] += vector::widened(codes[i]);
+    for (std::int64_t i = 0; i < count; ++i) out[i] += vector::widened(halves[i]);
   } else {
     LOCKSTEP_IVDEP
-    for (std::int64_t i = 0; i < count; ++i) out[i] = vector::widened(codes[i]);
+    for (std::int64_t i = 0; i < count; ++i) out[i] = vector::widened(halves[i]);
   }
 }
 
-LOCKSTEP_HOT_LOOP void encode_bf16(const float* x, std::int64_t count, void* codes, float* residual,
-                                   std::uint32_t /*key*/, std::uint32_t /*element*/) {
-  encode_half(x, count, static_cast<Bf16*>(codes), residual);
+#if LOCKSTEP_TARGET_CLONES
+/// How many of `count` values the processor's own conversions take, which round like vector::rounded().
+std::int64_t f16c_count(std::int64_t count) {
+  static const bool supported = [] {
+    unsigned eax = 0, ebx = 0, ecx = 0, edx = 0;
+    return vector_set() != VectorSet::plain && __get_cpuid(1, &eax, &ebx, &ecx, &edx) != 0 &&
+           (ecx & bit_F16C) != 0;
+  }();
+  return supported ? count / 8 * 8 : 0;
 }
-LOCKSTEP_HOT_LOOP void decode_bf16(const void* codes, std::int64_t count, float* out, bool add) {
-  decode_half(static_cast<const Bf16*>(codes), count, out, add);
+[[gnu::target("avx2,f16c")]] void encode_f16c(const float* x, std::int64_t count, F16* halves) {
+  for (std::int64_t i = 0; i < count; i += 8) {
+    _mm_storeu_si128(reinterpret_cast<__m128i*>(halves + i),
+                     _mm256_cvtps_ph(_mm256_loadu_ps(x + i), _MM_FROUND_TO_NEAREST_INT));
+  }
 }
-LOCKSTEP_HOT_LOOP void encode_fp16(const float* x, std::int64_t count, void* codes, float* residual,
-                                   std::uint32_t /*key*/, std::uint32_t /*element*/) {
-  encode_half(x, count, static_cast<F16*>(codes), residual);
+[[gnu::target("avx2,f16c")]] void decode_f16c(const F16* halves, std::int64_t count, float* out, bool add) {
+  for (std::int64_t i = 0; i < count; i += 8) {
+    const __m256 value = _mm256_cvtph_ps(_mm_loadu_si128(reinterpret_cast<const __m128i*>(halves + i)));
+    _mm256_storeu_ps(out + i, add ? _mm256_loadu_ps(out + i) + value : value);
+  }
 }
-LOCKSTEP_HOT_LOOP void decode_fp16(const void* codes, std::int64_t count, float* out, bool add) {
-  decode_half(static_cast<const F16*>(codes), count, out, add);
+#else
+std::int64_t f16c_count(std::int64_t /*count*/) { return 0; }
+void encode_f16c(const float* /*x*/, std::int64_t /*count*/, F16* /*halves*/) {}
+void decode_f16c(const F16* /*halves*/, std::int64_t /*count*/, float* /*out*/, bool /*add*/) {}
+#endif
+
+void encode_fp16(const float* x, std::int64_t count, void* codes, std::uint32_t key, std::uint32_t element) {
+  auto* halves = static_cast<F16*>(codes);
+  const std::int64_t fast = f16c_count(count);
+  if (fast > 0) encode_f16c(x, fast, halves);
+  if (fast < count) vectorised<encode_half<F16>>(x + fast, count - fast, halves + fast, key, element);
+}
+void decode_fp16(const void* codes, std::int64_t count, float* out, bool add) {
+  const auto* halves = static_cast<const F16*>(codes);
+  const std::int64_t fast = f16c_count(count);
+  if (fast > 0) decode_f16c(halves, fast, out, add);
+  if (fast < count) vectorised<decode_half<F16>>(halves + fast, count - fast, out + fast, add);
 }
 
-LOCKSTEP_HOT_LOOP void encode_power(const float* x, std::int64_t count, void* codes, float* residual,
-                                    std::uint32_t key, std::uint32_t element) {
+LOCKSTEP_HOT_LOOP void encode_power(const float* x, std::int64_t count, void* codes, std::uint32_t key,
+                                    std::uint32_t element) {
   auto* bytes = static_cast<std::uint8_t*>(codes);
   std::uint32_t place = element * kRandomStride;
-  if (residual == nullptr) {
-    LOCKSTEP_IVDEP
-    for (std::int64_t i = 0; i < count; ++i, place += kRandomStride)
-      bytes[i] = static_cast<std::uint8_t>(power_code(x[i], random_bits_at(key, place)));
-    return;
-  }
   LOCKSTEP_IVDEP
-  for (std::int64_t i = 0; i < count; ++i, place += kRandomStride) {
-    const std::uint32_t code = power_code(x[i], random_bits_at(key, place));
-    bytes[i] = static_cast<std::uint8_t>(code);
-    residual[i] = x[i] - power_value(code);
-  }
+  for (std::int64_t i = 0; i < count; ++i, place += kRandomStride)
+    bytes[i] = static_cast<std::uint8_t>(power_code(x[i], random_bits_at(key, place)));
 }
 LOCKSTEP_HOT_LOOP void decode_power(const void* codes, std::int64_t count, float* out, bool add) {
   const auto* bytes = static_cast<const std::uint8_t*>(codes);
@@ -77,36 +93,30 @@ LOCKSTEP_HOT_LOOP void decode_power(const void* codes, std::int64_t count, float
   }
 }
 
-class ElementCodec final : public Codec {
+class ElementCodec final : public HostCodec {
  public:
   explicit ElementCodec(const ElementLoops& loops) : loops_(loops) {}
   std::int64_t grain() const noexcept override { return kElementGrain; }
   std::int64_t payload(std::int64_t count) const noexcept override { return count * loops_.bytes; }
-  void encode(FlatSpan values, FlatSpan wire, FlatSpan residual, std::uint32_t key,
-              Stream& stream) const override {
-    stream.host([loops = loops_, values, wire, residual, key] {
-      auto* codes = static_cast<std::uint8_t*>(wire.data);
-      float* rest = residual.count > 0 ? residual.as<float>().data() : nullptr;
-      visit_floats(values, [&](const float* x, std::int64_t first, std::int64_t count) {
-        loops.encode(x, count, codes + first * loops.bytes, rest != nullptr ? rest + first : nullptr, key,
-                     static_cast<std::uint32_t>(first));
-      });
-    });
+  void encode_part(const float* x, Range part, Payload wire, Draws draws) const override {
+    loops_.encode(x, part.count, codes(wire, part), draws.key, static_cast<std::uint32_t>(draws.first));
   }
-  void decode(FlatSpan wire, FlatSpan out, Into into, Stream& stream) const override {
-    stream.host([decode = loops_.decode, wire, out, add = into == Into::add] {
-      decode(wire.data, out.count, out.as<float>().data(), add);
-    });
+  void decode_part(Payload wire, Range part, float* out, Into into) const override {
+    loops_.decode(codes(wire, part), part.count, out, into == Into::add);
   }
 
  private:
+  [[nodiscard]] void* codes(Payload wire, Range part) const {
+    return static_cast<std::uint8_t*>(wire.bytes) + payload(part.first);
+  }
+
   ElementLoops loops_;
 };
 
 }  // namespace
 
-const ElementLoops bf16_loops{2, vectorised<encode_bf16>, vectorised<decode_bf16>};
-const ElementLoops fp16_loops{2, vectorised<encode_fp16>, vectorised<decode_fp16>};
+const ElementLoops bf16_loops{2, vectorised<encode_half<Bf16>>, vectorised<decode_half<Bf16>>};
+const ElementLoops fp16_loops{2, encode_fp16, decode_fp16};
 const ElementLoops power_loops{1, vectorised<encode_power>, vectorised<decode_power>};
 
 std::unique_ptr<Codec> make_element_codec(const ElementLoops& loops) {

@@ -13,4 +13,10 @@ LOCKSTEP_INLINE float added_lanes(float* lanes) {
   return lanes[0];
 }
 
+/// Requests `count` values from memory for later. They need not exist.
+LOCKSTEP_INLINE void prefetch(const float* x, std::int64_t count) {
+  constexpr std::int64_t kCacheLine = 16;  // values
+  for (std::int64_t i = 0; i < count; i += kCacheLine) __builtin_prefetch(x + i, 0, 2);
+}
+
 }  // namespace lockstep::comm

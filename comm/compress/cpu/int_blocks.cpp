@@ -6,6 +6,7 @@
 
 #include "comm/compress/cpu/block_codec.h"
 #include "comm/compress/cpu/hadamard.h"
+#include "comm/compress/cpu/inline.h"
 #include "core/cpu_dispatch.h"
 
 namespace lockstep::comm {
@@ -28,11 +29,13 @@ LOCKSTEP_INLINE float length(const float* x) {
 }
 
 LOCKSTEP_INLINE void round_nearest(const float* x, float inverse, std::int8_t* q) {
+  LOCKSTEP_IVDEP
   for (int i = 0; i < kIntBlock; ++i) q[i] = static_cast<std::int8_t>(nearest_code(x[i] * inverse));
 }
 
 LOCKSTEP_INLINE void round_at_random(const float* x, float inverse, std::int32_t levels, std::int8_t* q,
                                      std::uint32_t key, std::uint32_t element) {
+  LOCKSTEP_IVDEP
   for (int i = 0; i < kIntBlock; ++i) {
     const float unit = random_unit(key, element + static_cast<std::uint32_t>(i));
     q[i] = static_cast<std::int8_t>(random_code(x[i] * inverse, unit, levels));
@@ -53,22 +56,17 @@ LOCKSTEP_INLINE void unpack_nibbles(const std::uint8_t* codes, std::int8_t* q) {
 
 /// One block's values from its codes.
 LOCKSTEP_INLINE void dequantise(const std::int8_t* q, float scale, bool rotated, float* out) {
-  if (!rotated) {
-    for (int i = 0; i < kIntBlock; ++i) out[i] = static_cast<float>(q[i]) * scale;
-    return;
-  }
-  alignas(64) float values[kIntBlock];
-  for (int i = 0; i < kIntBlock; ++i) values[i] = static_cast<float>(q[i]) * scale;
-  rotate_back(values, values);
-  std::copy_n(values, kIntBlock, out);
+  LOCKSTEP_IVDEP
+  for (int i = 0; i < kIntBlock; ++i) out[i] = static_cast<float>(q[i]) * scale;
+  if (rotated) rotate_back(out, out);
 }
 
 LOCKSTEP_INLINE void encode_block(const float* x, std::uint16_t* scale_bits, std::uint8_t* codes,
-                                  float* residual, const BlockFormat& format, int bits, std::uint32_t key,
+                                  const BlockFormat& format, int bits, std::uint32_t key,
                                   std::uint32_t element) {
-  alignas(64) float work[kIntBlock];
   alignas(64) float rotated[kIntBlock];
-  alignas(64) std::int8_t q[kIntBlock];
+  alignas(64) std::int8_t nibbles[kIntBlock];
+  std::int8_t* q = bits == 4 ? nibbles : reinterpret_cast<std::int8_t*>(codes);
   if (format.rotate) rotate(x, rotated);
   const float* v = format.rotate ? rotated : x;
   const std::int32_t levels = bits == 8 ? 127 : 7;
@@ -80,31 +78,21 @@ LOCKSTEP_INLINE void encode_block(const float* x, std::uint16_t* scale_bits, std
   } else {
     round_nearest(v, inverse, q);
   }
-  if (bits == 4) {
-    pack_nibbles(q, codes);
-  } else {
-    std::copy_n(q, kIntBlock, reinterpret_cast<std::int8_t*>(codes));
-  }
-  if (residual == nullptr) return;
-  dequantise(q, step, format.rotate, work);
-  LOCKSTEP_IVDEP
-  for (int i = 0; i < kIntBlock; ++i) residual[i] = x[i] - work[i];
+  if (bits == 4) pack_nibbles(q, codes);
 }
 
 LOCKSTEP_HOT_LOOP void encode_int8(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, float* residual, const BlockFormat& format,
+                                   std::uint8_t* codes, const BlockFormat& format,
                                    std::uint32_t key, std::uint32_t element) {
   for (std::int64_t b = 0; b < blocks; ++b, element += kIntBlock) {
-    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock,
-                 residual != nullptr ? residual + b * kIntBlock : nullptr, format, 8, key, element);
+    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock,  format, 8, key, element);
   }
 }
 LOCKSTEP_HOT_LOOP void encode_int4(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, float* residual, const BlockFormat& format,
+                                   std::uint8_t* codes, const BlockFormat& format,
                                    std::uint32_t key, std::uint32_t element) {
   for (std::int64_t b = 0; b < blocks; ++b, element += kIntBlock) {
-    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock / 2,
-                 residual != nullptr ? residual + b * kIntBlock : nullptr, format, 4, key, element);
+    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock / 2,  format, 4, key, element);
   }
 }
 
@@ -112,6 +100,7 @@ LOCKSTEP_INLINE void decode_block(const std::int8_t* q, float scale, float* out,
   if (!add) {
     dequantise(q, scale, rotated, out);
   } else if (!rotated) {
+    LOCKSTEP_IVDEP
     for (int i = 0; i < kIntBlock; ++i) out[i] += static_cast<float>(q[i]) * scale;
   } else {
     alignas(64) float values[kIntBlock];

@@ -33,21 +33,13 @@ LOCKSTEP_INLINE float signed_scale(std::uint8_t code, int b, std::uint32_t scale
 }
 
 LOCKSTEP_HOT_LOOP void encode_sign(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, float* residual, const BlockFormat& /*format*/,
+                                   std::uint8_t* codes, const BlockFormat& /*format*/,
                                    std::uint32_t /*key*/, std::uint32_t /*element*/) {
   for (std::int64_t block = 0; block < blocks; ++block) {
     const float* values = x + block * kSignBlock;
     std::uint8_t* bytes = codes + block * kSignBytes;
     scales[block] = scale_near(mean_magnitude(values));
     pack_signs(values, bytes);
-    if (residual == nullptr) continue;
-    float* rest = residual + block * kSignBlock;
-    const std::uint32_t scale_bits = static_cast<std::uint32_t>(scales[block]) << 16;
-    LOCKSTEP_IVDEP
-    for (int i = 0; i < kSignBlock; ++i) {
-      const std::uint32_t negative = std::bit_cast<std::uint32_t>(values[i]) & 0x80000000u;
-      rest[i] = values[i] - std::bit_cast<float>(scale_bits | negative);
-    }
   }
 }
 
@@ -68,7 +60,7 @@ LOCKSTEP_HOT_LOOP void decode_sign(const std::uint16_t* scales, const std::uint8
 }
 
 LOCKSTEP_HOT_LOOP void encode_vote(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, float* residual, const BlockFormat& /*format*/,
+                                   std::uint8_t* codes, const BlockFormat& /*format*/,
                                    std::uint32_t key, std::uint32_t element) {
   alignas(64) float votes[kSignBlock];
   for (std::int64_t block = 0; block < blocks; ++block, element += kSignBlock) {
@@ -78,13 +70,11 @@ LOCKSTEP_HOT_LOOP void encode_vote(const float* x, std::int64_t blocks, std::uin
     for (int i = 0; i < kSignBlock; ++i, place += kRandomStride)
       votes[i] = std::bit_cast<float>(0x3f800000u | voted_sign(values[i], random_bits_at(key, place)));
     pack_signs(votes, codes + block * kSignBytes);
-    if (residual == nullptr) continue;
-    for (int i = 0; i < kSignBlock; ++i) residual[block * kSignBlock + i] = values[i] - votes[i];
   }
 }
 
 LOCKSTEP_HOT_LOOP void encode_ternary(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                      std::uint8_t* codes, float* residual, const BlockFormat& /*format*/,
+                                      std::uint8_t* codes, const BlockFormat& /*format*/,
                                       std::uint32_t /*key*/, std::uint32_t /*element*/) {
   constexpr int kStripe = kSignBlock / 4;
   for (std::int64_t block = 0; block < blocks; ++block) {
@@ -98,9 +88,6 @@ LOCKSTEP_HOT_LOOP void encode_ternary(const float* x, std::int64_t blocks, std::
         bytes[j] = static_cast<std::uint8_t>(bytes[j] | code << (2 * stripe));
       }
     }
-    if (residual == nullptr) continue;
-    for (int i = 0; i < kSignBlock; ++i)
-      residual[block * kSignBlock + i] = values[i] - ternary_value(bytes[i % kStripe] >> (2 * (i / kStripe)));
   }
 }
 

@@ -1,0 +1,43 @@
+// A group's packed array on the host, one tile at a time: Compressor's packing, error feedback and unpacking
+// without the array itself, and with the same bits. Everything here runs at once, within a stream's task.
+#pragma once
+
+#include <cstdint>
+#include <span>
+
+#include "comm/compress/compressor.h"
+
+namespace lockstep::comm {
+
+/// to = factor * from. Returns how many results are not finite. The arrays are identical or disjoint.
+std::int64_t scale_tile(const float* from, float* to, float factor, std::int64_t count);
+/// to += from.
+void add_tile(const float* from, float* to, std::int64_t count);
+/// to = left - right.
+void subtract_tile(const float* left, const float* right, float* to, std::int64_t count);
+
+/// Views of what one exchange of a group reads and writes.
+struct GroupTiles {
+  const Group* group = nullptr;
+  std::span<const std::int32_t> voids;  ///< ascending
+  float* gradients = nullptr;           ///< the whole flat array
+  float* residual = nullptr;            ///< null without error feedback
+  float* committed = nullptr;           ///< the residual's other copy
+  const std::int32_t* accepted = nullptr;
+  std::int64_t* nonfinite = nullptr;
+  float in = 1, out = 1;  ///< see Compressor::Units
+  float residual_decay = 1;
+
+  /// values = in * gradients + residual, or zeros once a value of this step was not finite.
+  void pack(Range tile, float* values) const;
+  /// residual = values - sent.
+  void keep(Range tile, const float* values, const float* sent) const;
+  /// gradients = out * mean. It changes `mean`.
+  void unpack(Range tile, float* mean) const;
+  /// Requests what pack() reads of a tile, or of nothing if it is outside the group.
+  void prefetch(Range tile) const;
+  /// Zeroes those of a tile's values that are no element of a parameter.
+  void clear_voids(Range tile, float* values) const;
+};
+
+}  // namespace lockstep::comm
