@@ -164,9 +164,11 @@ def test_a_stream_gives_the_batches_of_a_data_loader(project):
     assert "warning" not in log and "replaying each stream" in log
 
 
-def test_only_a_stream_with_a_length_has_epochs(project):
+def test_only_a_finite_stream_has_epochs(project):
+    project.write(IMPORTS, STREAM, "Rows.__iter__ = lambda self: itertools.cycle(self.rows)")
+    assert "set train.steps" in project.train("train.steps=0", "train.epochs=2", "eval.split=none", status=2)
     project.write(IMPORTS, STREAM)
-    assert "set train.steps" in project.train("train.steps=0", "train.epochs=2", status=2)
+    assert project.train("train.steps=0", "train.epochs=2", run="counted")["steps"] == 14
     project.write(IMPORTS, STREAM, "Rows.__len__ = lambda self: len(self.rows)")
     assert project.train("train.steps=0", "train.epochs=2", "data.tail=wrap")["steps"] == 16
 

@@ -43,6 +43,12 @@ MODULE = """
 """
 
 
+def quiet_trainer():
+    quiet = dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
+    environment = environments.LightningEnvironment()  # or it would start MPI to look for one
+    return lightning.Trainer(max_epochs=3, accelerator=DEVICE, devices=1, plugins=environment, **quiet)
+
+
 @pytest.mark.filterwarnings("ignore")
 def test_weights_and_metrics_equal_those_of_the_trainer(project):
     project.write(MODULE)
@@ -59,9 +65,7 @@ def test_weights_and_metrics_equal_those_of_the_trainer(project):
 
     train = torch.utils.data.DataLoader(seeded("dataset", "train"), BATCH, drop_last=True)
     test = torch.utils.data.DataLoader(seeded("dataset", "test"), BATCH)
-    quiet = dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
-    environment = environments.LightningEnvironment()  # or it would start MPI to look for one
-    trainer = lightning.Trainer(max_epochs=3, accelerator=DEVICE, devices=1, plugins=environment, **quiet)
+    trainer = quiet_trainer()
     trainer.fit(model := seeded("model", None), train, test)
     assert_weights(project.weights(), model)
     for name in "val_loss", "f1", "auroc":
@@ -92,3 +96,66 @@ def test_hooks_that_are_not_called_get_a_warning(project):
 def test_manual_optimization_is_rejected(project):
     project.write(MODULE, "Classifier.automatic_optimization = False")
     assert "manual optimization" in project.train(status=2)
+
+
+FINE_TUNING = """
+    import copy
+    from torch.utils.data import DataLoader, TensorDataset, random_split
+
+    class Samples(lightning.LightningDataModule):
+        def prepare_data(self): open(f"prepared-by-{RANK}", "w").close()
+        def setup(self, stage): self.parts = random_split(TensorDataset(*pairs("test")), [53, 29, 19])
+        def train_dataloader(self): return DataLoader(self.parts[0], 12)
+        def val_dataloader(self): return [DataLoader(self.parts[1], 8), DataLoader(self.parts[2], 5)]
+        def test_dataloader(self): raise AssertionError("Trainer.fit() does not use it")
+    def datamodule(): return Samples()
+
+    class Tuned(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.net, self.scale = network(), 1.0
+            self.average = copy.deepcopy(self.net).requires_grad_(False)
+            self.net[0].requires_grad_(False)
+        def on_train_epoch_start(self):
+            self.scale *= 0.9
+            if self.current_epoch == 1:
+                self.net[0].requires_grad_(True)
+                self.trainer.optimizers[0].add_param_group({"params": list(self.net[0].parameters()), "lr": 0.02})
+        def training_step(self, batch, batch_idx):
+            return None if batch_idx == 2 else self.scale * F.cross_entropy(self.net(batch[0]), batch[1])
+        def on_train_batch_end(self, outputs, batch, batch_idx):
+            for mean, each in zip(self.average.parameters(), self.net.parameters()): mean.data.lerp_(each.data, 0.3)
+        def validation_step(self, batch, batch_idx, dataloader_idx):
+            loss = F.cross_entropy(self.average(batch[0]), batch[1])
+            self.log("val_loss", loss)
+            self.log("worst", loss, reduce_fx="max")
+            self.log("total", loss, reduce_fx=torch.sum)
+            self.log("unweighted", loss, batch_size=1)
+            self.log(f"index{dataloader_idx}", batch_idx + 10.0 * self.current_epoch, add_dataloader_idx=False)
+            if batch_idx == 3: self.log("last", loss)
+        def configure_optimizers(self): return torch.optim.SGD(self.net[2].parameters(), 0.05, momentum=0.9)
+
+    del dataset
+    def model(task): return Tuned()
+"""
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_a_datamodule_hooks_and_logged_values_equal_those_of_the_trainer(project, monkeypatch):
+    project.write(MODULE, FINE_TUNING)
+    project.unset("optimizer", "rate")
+    project.train("train.steps=7", ranks=2)
+    summary = project.resume("train.steps=15", ranks=3)
+    assert not project.warnings() and [each.name for each in project.path.glob("prepared*")] == ["prepared-by-0"]
+
+    monkeypatch.chdir(project.path)
+    net = runpy.run_path("net.py")
+    torch.manual_seed(SEED)
+    model = net["model"](None)
+    torch.manual_seed(SEED)
+    trainer = quiet_trainer()
+    trainer.fit(model, net["datamodule"]())
+    assert_weights(project.weights(), model)
+    assert len(trainer.callback_metrics) == 12
+    for name, value in trainer.callback_metrics.items():
+        assert summary["eval"][name] == pytest.approx(value.item(), rel=1e-5), name

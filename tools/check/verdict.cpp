@@ -120,8 +120,9 @@ class Verdict {
     // The training loop ends its hints with the newest checkpoint, which is about to be removed.
     std::string hint = outcome.hint;
     const std::size_t separator = hint.rfind("; "), last = separator == std::string::npos ? 0 : separator;
-    if (topic == "training" &&
-        (hint.find("--resume", last) != std::string::npos || hint.ends_with("no checkpoint was written yet")))
+    if (topic == "training" && (hint.find("/checkpoints/", last) != std::string::npos ||
+                                hint.find("no step was completed", last) != std::string::npos ||
+                                hint.ends_with("no checkpoint was written yet")))
       hint.resize(last);
     fail(topic, outcome.reason, hint);
     return false;

@@ -198,8 +198,8 @@ EvaluationPlan plan_evaluation(const Replica& replica, const data::SourceSpec& d
   return {empty.values, criterion, empty.larger_is_better, !evaluator.has_model_metrics()};
 }
 
-Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
-                    const EvaluationOptions& options, comm::Control& control, Stream& compute) {
+static Evaluation evaluate_set(Replica& replica, FlatSpan values, const data::DataSource& source,
+                               const EvaluationOptions& options, comm::Control& control, Stream& compute) {
   const auto start = std::chrono::steady_clock::now();
   const std::int64_t samples = evaluated_samples(source.spec().samples, options);
   const data::Shard shard = evaluation_share(samples, options.microbatch, control.rank(), control.size());
@@ -244,6 +244,33 @@ Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& s
   if (details) details->finish(source, control, evaluation);
   evaluation.seconds = std::chrono::duration<double>(std::chrono::steady_clock::now() - start).count();
   return evaluation;
+}
+
+Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
+                    const EvaluationOptions& options, comm::Control& control, Stream& compute) {
+  const std::unique_ptr<ModelMetrics> metrics = options.model_metrics ? options.model_metrics() : nullptr;
+  const std::vector<EvaluationSet> sets = metrics ? metrics->sets() : std::vector<EvaluationSet>{};
+  if (sets.empty()) return evaluate_set(replica, values, source, options, control, compute);
+  Evaluation all;
+  for (std::size_t i = 0; i < sets.size() && (i == 0 || !all.values.empty()); ++i) {
+    control.run_on_all([&] { metrics->select(i); });
+    EvaluationOptions own = options;
+    if (sets[i].microbatch > 0) own.microbatch = sets[i].microbatch;
+    const Evaluation one = evaluate_set(replica, values, source, own, control, compute);
+    if (i == 0 || one.values.empty())
+      all = one;
+    else
+      all.seconds += one.seconds;
+    for (const auto& [name, value] : one.values) {
+      const bool named =
+          sets[i].name.empty() || (sets[i].names_metrics && name != "loss" && name != "samples");
+      const std::string key = named ? name : sets[i].name + "/" + name;
+      if (std::ranges::count(all.values, key, &NamedValues::value_type::first) == 0)
+        all.values.emplace_back(key, value);
+    }
+  }
+  metrics->select(0);
+  return all;
 }
 
 std::string text(const Evaluation& evaluation) {

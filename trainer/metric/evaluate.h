@@ -65,7 +65,8 @@ struct EvaluationOptions {
 /// With one head the results are those of its metric. With several, the weighted sum "loss" comes first,
 /// followed by "HEAD/loss", "HEAD/accuracy" and so on. The confusion matrix and the examples are those of the
 /// first head with a metric. ModuleSpec::metrics come last; if the only head has no metric, one named
-/// "accuracy" comes first.
+/// "accuracy" comes first. With several ModelMetrics::sets(), the results of the first are followed by
+/// "SET/loss" and so on for each.
 [[nodiscard]] Evaluation evaluate(Replica& replica, FlatSpan values, const data::DataSource& source,
                                   const EvaluationOptions& options, comm::Control& control, Stream& compute);
 

@@ -328,13 +328,23 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
   return newest_text(at) + lost;
 }
 
-std::string Checkpointer::newest_text(const Progress& at) const {
+std::string Checkpointer::text_after(const Error& error) const {
+  const Fault fault = error.fault();
+  if (fault != Fault::config && fault != Fault::data && fault != Fault::diverged) return newest_text();
+  std::string how = fault == Fault::data ? ": once the data is correct, continue from it with --resume"
+                                         : ": correct the error before you resume";
+  if (error.hint().find("new run") != std::string::npos) how.clear();
+  return newest_text(run_.progress, how) + lost_;
+}
+
+std::string Checkpointer::newest_text(const Progress& at, const std::string& how) const {
   // Between the barriers of asynchronous groups, only rank 0 counts steps.
   const bool counted = !run_.engine->traits().asynchronous || at.next == at.done;
-  if (counted && at.done == 0) return "no step was completed: --resume starts from the beginning";
+  if (counted && at.done == 0)
+    return std::string("no step was completed") +
+           (how == kResume ? ": --resume starts from the beginning" : "");
   if (at.saved < 0) return "no checkpoint was written yet";
   const std::string place = run_.options.run_directory + "/" + checkpoint_name(at.saved);
-  const std::string how = ": continue from it with --resume";
   if (!counted) return "the newest checkpoint is " + place + ", " + age_text(place) + how;
   if (at.saved == at.done) {
     return place + " contains " +

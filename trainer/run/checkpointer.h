@@ -60,6 +60,8 @@ class Checkpointer {
   [[nodiscard]] std::string save_concurrently(Progress at) noexcept;
   /// Describes the newest checkpoint (path, steps, age, and what a rescue has lost) for a message.
   [[nodiscard]] std::string newest_text() const { return newest_text(run_.progress) + lost_; }
+  /// Likewise, but does not advise --resume if a resumed run would meet the same error.
+  [[nodiscard]] std::string text_after(const Error& error) const;
   /// Duration of the longest save in seconds; 0 before the first.
   [[nodiscard]] double save_s() const noexcept { return save_s_; }
   /// save_s(), or before the first save an estimate from the size of the model.
@@ -69,7 +71,8 @@ class Checkpointer {
 
  private:
   using Clock = std::chrono::steady_clock;
-  [[nodiscard]] std::string newest_text(const Progress& at) const;
+  static constexpr const char* kResume = ": continue from it with --resume";
+  [[nodiscard]] std::string newest_text(const Progress& at, const std::string& how = kResume) const;
   /// A background write in progress.
   struct Writing {
     std::int64_t step = 0;

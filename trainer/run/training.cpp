@@ -255,7 +255,7 @@ class TrainingLoop {
   Outcome run() {
     const auto with_checkpoint = [this](const Error& error) {
       return Error(error.fault(), error.what(),
-                   error.hint() + (error.hint().empty() ? "" : "; ") + checkpointer_.newest_text());
+                   error.hint() + (error.hint().empty() ? "" : "; ") + checkpointer_.text_after(error));
     };
     try {
       Outcome outcome = run_to_end();

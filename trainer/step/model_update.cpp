@@ -114,13 +114,14 @@ void ModelUpdate::update(FlatSpan gradients, FlatSpan used, Stream& communicatio
       compute.wait(communication.record());
     });
   }
+  // First, because the hooks of a PyTorch optimizer may read and change the state.
+  if (store.state().count > 0)
+    site_.kernels.update_state(store.state(), statistics_, shares_.span, scalars_, compute);
   optimizer_.step(store.values(), gradients, scalars_, compute, site_.replica.working(), used);
   if (sharded()) {  // also in a skipped step, because the host decides nothing within a step
     if (sends_) count_wait([&] { all_gather(store.values(), communication); });
     site_.replica.refresh_working(store.values(), compute);
   }
-  if (store.state().count > 0)
-    site_.kernels.update_state(store.state(), statistics_, shares_.span, scalars_, compute);
   ema_.update(scalars_);
 }
 

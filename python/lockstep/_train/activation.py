@@ -33,7 +33,8 @@ def some_targets(runner: Runner) -> torch.Tensor | None:
     if runner.loader is not None:
         datasets = runner.loader.datasets
         with swallowed(), runner.script.setting_up():
-            return target_of(collate(runner.script, datasets.spread(True in datasets.splits, SAMPLES)))
+            training = True in datasets.splits
+            return target_of(collate(runner.script, datasets.spread(training, SAMPLES), training))
     return None
 
 

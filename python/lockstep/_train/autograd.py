@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import torch
 from torch import nn
+from torch.utils.hooks import RemovableHandle
 
 from .._base.torch_private import node_name, saved_field
 
@@ -22,13 +23,20 @@ ARITHMETIC = ("Add", "Sub", "Mul", "Div", "Neg")
 REARRANGEMENTS = ("ToCopy", "View", "Reshape", "Squeeze", "Unsqueeze", "Clone", "Alias", "Stack")
 
 
+def hook_gradient(parameter: nn.Parameter, hook: Callable[[nn.Parameter], None]) -> RemovableHandle:
+    """Also for a parameter that is frozen at the moment."""
+    before = parameter.requires_grad
+    handle: RemovableHandle = parameter.requires_grad_().register_post_accumulate_grad_hook(hook)
+    parameter.requires_grad_(before)
+    return handle
+
+
 @contextlib.contextmanager
 def on_gradients(parameters: Iterable[nn.Parameter], hook: Callable[[nn.Parameter], None]) -> Iterator[None]:
     """Calls `hook` for each parameter whose gradient has been accumulated."""
     with contextlib.ExitStack() as hooks:
         for parameter in parameters:
-            if parameter.requires_grad:
-                hooks.enter_context(parameter.register_post_accumulate_grad_hook(hook))
+            hooks.enter_context(hook_gradient(parameter, hook))
         yield
 
 

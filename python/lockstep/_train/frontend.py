@@ -25,6 +25,7 @@ from .command_job import CommandJob
 from .data.loader import Loader, request_of
 from .data.source import Data
 from .predict import Predictor
+from .recipe import optimizers
 from .recipe.code import write_json
 from .recipe.script import Script, pack_code
 from .recipe.trials import Trials
@@ -72,21 +73,28 @@ class Frontend:
         except BaseException as error:
             self.failure = as_error(error, CONFIG, f"importing '{file}' raised ")
 
+    def select_set(self, number: int) -> None:
+        if self.loader:
+            self.loader.select_set(number)
+
     def has_dataset(self) -> bool:
         return bool(self.data and self.data.defined)
 
     def set_plan(self, **plan: Any) -> None:
         assert self.data
         self.plan = Plan(**plan)
-        self.script.task.steps, self.script.task.steps_per_epoch = self.plan.steps, self.plan.steps_per_epoch
+        self.script.task.steps, self.script.task.epoch_steps = self.plan.steps, self.plan.steps_per_epoch
         self.data.set_plan(self.plan)
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
         assert self.plan and isinstance(self.runner, Replica)
-        if own_optimizer.is_selected(self.script, named, self.plan.saved_optimizer):
+        if optimizers.is_selected(self.script, named, self.plan.saved_optimizer):
             self.optimizer = own_optimizer.OwnOptimizer(self.runner, **settings)
             return {"second_moment": any("betas" in each for each in self.optimizer.schedule.groups)}
         return None
+
+    def apply_evaluation_mode(self, address: int, size: int) -> None:
+        optimizers.apply_evaluation_mode(self.script, self.runner.model, address, size)
 
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
         if self.optimizer:  # JSON has null in place of NaN

@@ -19,6 +19,7 @@ from torch import nn
 
 from .._base.library import LockstepError
 from .._base.torch_private import foreach_add_, foreach_copy_, foreach_zero_
+from .autograd import hook_gradient
 from .state.buffers import for_all
 
 
@@ -47,10 +48,7 @@ class Gradients:
         self.device = parameters[0].device
         self.current: Backward | None = None
         self.stream: torch.cuda.Stream | None = None
-        self.hooks = {
-            i: each.register_post_accumulate_grad_hook(functools.partial(self._hook, i))
-            for i, each in enumerate(parameters)
-        }
+        self.hooks = {i: hook_gradient(each, functools.partial(self._hook, i)) for i, each in enumerate(parameters)}
         self.groups = {i: [i] for i in self.hooks}  # what each hook moves
         self.order: list[int] | None = []  # of the last pass; None once the hooks are merged
         self.on_side_streams: set[int] = set()

@@ -14,6 +14,7 @@ from .._base.messages import chosen, note
 from .._base.nested import tensors_in
 from .autograd import denominators
 from .default_loss import OWN_LOSS, DefaultLoss
+from .recipe.foresight import foresee
 from .recipe.script import Script
 from .recipe.trials import Trials
 from .settings import Settings
@@ -100,6 +101,7 @@ class Objective:
         self.default = DefaultLoss(self.options, settings.hdf5)
         self.builtin_metrics = bool(settings.hdf5) and not self.own
         self.function = script.task.given_to(script.module.loss, 2) if self.own else None
+        self.may_skip = self.own and foresee(script).skips  # by returning None
         self.correctable = self.own  # whether it is not one of Lockstep's losses; known after the first pass
         self.reading: Reading | None = None  # where the split check has found the declared one to be wrong
         self.detectors: list[torch.nn.Module] = []  # in training mode for the loss, unlike their layers
@@ -146,7 +148,8 @@ class Objective:
     def evaluate_loss(self, batch: Any, training: bool) -> tuple[torch.Tensor, Any]:
         """The value as the loss returns it, and the count that it returns, if any."""
         if self.function:
-            return checked(self.function(self.model, batch))
+            result = self.function(self.model, batch)
+            return (torch.zeros(()), 0.0) if result is None and self.may_skip else checked(result)
         if is_pair(batch):
             return self.default.mean(apply(self.model, batch[0]), batch[1], training), None
         output = self.model(**batch) if isinstance(batch, Mapping) else None
@@ -163,6 +166,8 @@ class Objective:
         """Does not wait for the device. The labels of a default loss are counted by inspect() instead."""
         rows = max(rows_of(batch), 1) if self.reading else 0
         value, count = self.evaluate_loss(batch, training)
+        if self.may_skip and isinstance(count, float) and count == 0:
+            return Loss(value, count)
         reading = self.reading or Reading(divisor="count", weight="count")
         if reading.divisor == "rows":
             return Loss(value.float() * (reading.scale / rows))

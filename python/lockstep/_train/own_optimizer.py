@@ -6,73 +6,24 @@ The public methods are the requests of trainer/external/torch_optimizer.cpp.
 from __future__ import annotations
 
 import contextlib
-import copy
 import ctypes
-import inspect
+import functools
 import io
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
-from torch import nn
 
-from .._base import abi, collectives
-from .._base.library import CHECKPOINT, LockstepError
+from .._base import abi
+from .._base.library import LockstepError
 from .._base.messages import listing, note, recipe, warn
 from .._base.torch_private import has_step_pre_hooks
-from .recipe.script import Script
+from .closure import needs_closure, reevaluate, steps_without_closure
+from .recipe.optimizers import call_file, has_modes, layout_of, load_states, match_layout, numbers_of, read_state
 from .replica import Replica
-from .schedule import Schedule, direction_of, unpack
+from .schedule import Schedule, direction_of
 from .state.variables import on_own_device
-
-SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
-
-
-def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
-    """Whether the file's optimizer trains. `named`: the config selects or configures one of Lockstep's."""
-    function = getattr(script.module, "optimizer", None)
-    defined = script.defines("optimizer") and takes_model(function)
-    if saved_kind == SAVED_KIND and (named or not defined):
-        hint = "resume with optimizer() in the file and no optimizer in the config, "
-        hint += "or start a new run with init.weights"
-        raise LockstepError("the checkpoint holds the state of the file's optimizer", hint, CHECKPOINT)
-    if not defined:
-        if script.defines("optimizer"):
-            warn("optimizer() is not used, because its parameters are not (model) or (model, task)")
-        return False
-    if named or saved_kind not in ("", SAVED_KIND):
-        reason = "the config names an optimizer; remove that setting to use it"
-        reason = "the run was started with one of Lockstep's optimizers" if saved_kind else reason
-        warn(f"{getattr(function, '__name__', 'optimizer')}() is not used, because {reason}")
-        return False
-    return True
-
-
-def takes_model(function: Any) -> bool:
-    required = [
-        each.name
-        for each in inspect.signature(function).parameters.values()
-        if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
-    ]
-    return len(required) == 1 or required[1:] == ["task"]
-
-
-def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Any]]:
-    function = script.module.optimizer
-    wants_parameters = next(iter(inspect.signature(function).parameters)) in ("params", "parameters")
-    made = script.call_with_task("optimizer", model.parameters() if wants_parameters else model)
-    optimizers, schedulers = unpack(made, getattr(function, "default_interval", "step"))
-    if trainer := getattr(function, "trainer", None):  # of a LightningModule
-        trainer.optimizers, trainer.lr_scheduler_configs = optimizers, schedulers
-    if script.defines("scheduler") and not schedulers and takes_model(script.module.scheduler):
-        return unpack([[each, script.call_with_task("scheduler", each)] for each in optimizers], "step")
-    return optimizers, schedulers
-
-
-def needs_closure(optimizer: Any) -> bool:
-    closure = inspect.signature(type(optimizer).step).parameters.get("closure")
-    return closure is not None and closure.default is closure.empty
 
 
 def is_fused_adam(optimizer: Any) -> bool:
@@ -81,35 +32,40 @@ def is_fused_adam(optimizer: Any) -> bool:
     return plain and all(group.get("fused") for group in optimizer.param_groups)
 
 
-def numbers_of(optimizer: Any) -> dict[str, Any]:
-    """Some optimizers keep a counter or a flag in an attribute, which state_dict() leaves out."""
-    return {name: value for name, value in vars(optimizer).items() if type(value) in (bool, int, float)}
+def closure_needs_bulk() -> LockstepError:
+    return LockstepError("an optimizer with a closure needs all ranks in each step", "set sync.name to bulk")
 
 
 class OwnOptimizer:
     """The optimizers and schedulers that optimizer() returns, with their checkpoint state."""
 
-    def __init__(self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool) -> None:
-        """`peak`, `best`: rate.peak and eval.best. `periodic`: there are evaluations during training."""
+    def __init__(self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool, ema: bool) -> None:
+        """`peak`, `best`, `ema`: rate.peak, eval.best, train.ema. `periodic`: there are evaluations during training."""
         self.replica, self.parameters = replica, replica.parameters
         self.on_gpu = replica.device.type == "cuda"
         script = replica.script
+        known = set(replica.model.state_dict(keep_vars=True))
         with self.parameters.masters():
             self.optimizers, schedulers = call_file(script, replica.model)
-        for each in schedulers:
-            if each.follows_evaluations and each.scheduler.mode == direction_of(best):
+        if added := [name for name in replica.model.state_dict(keep_vars=True) if name not in known]:
+            warn(f"optimizer() adds {listing(added)} to the model, which is too late to save it: create it in model()")
+        for each in (each for each in schedulers if each.follows_evaluations):
+            if each.mode == direction_of(best):
                 each.monitor = each.monitor or best.partition("=")[0]
-            if each.follows_evaluations and not periodic:
+            if not periodic:
                 warn("ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs or eval.every_steps")
+            elif (names := replica.result_names()) is not None:
+                each.metric_among(names)
         self.schedule = Schedule(self.optimizers, schedulers, script.task, runs_ahead=self.on_gpu)
-        self.definition = repr((script.digest, script.task.args, script.task.steps, script.task.steps_per_epoch))
+        assert replica.plan
+        self.definition = repr((script.digest, script.task.args, replica.plan.steps, replica.plan.steps_per_epoch))
         first = self.schedule.groups[0]
-        own_peak = float(first.get("max_lr", first.get("initial_lr", first.get("lr"))) or 1)
+        own_peak = first.get("max_lr", first.get("initial_lr", first.get("lr")))
         # The config's schedule, divided by this, multiplies the learning rates of the file. Both are f32.
-        self.unit = ctypes.c_float(own_peak if sets_peak else peak).value
+        self.unit = ctypes.c_float(float(own_peak or 1) if sets_peak else peak).value
         self.factor = 1.0
         self.fused = all(map(is_fused_adam, self.optimizers))
-        self.may_draw = any(not type(each).__module__.startswith("torch.optim") for each in self.optimizers)
+        self.foreign = any(not type(each).__module__.startswith("torch.optim") for each in self.optimizers)
         # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as row-wise Adagrad.
         self.sparse = {
             each
@@ -122,10 +78,15 @@ class OwnOptimizer:
         self.used = [False] * len(self.parameters.trainable)  # in any step so far
         self.evaluation: tuple[int, dict[str, float]] | None = None
         self.lock = threading.Lock()  # another thread may save a checkpoint while the next step begins
+        self.closures = list(map(needs_closure, self.optimizers))
         self._check()
+        self._use_modes(ema)
+        self.before_hook: dict[str, Any] | None = None  # what to save until the step is done; a resume repeats the hook
+        replica.before_epoch_hook = self._remember_state
+        self.initial_groups = [len(each.param_groups) for each in self.optimizers]
         self.initial_numbers = list(map(numbers_of, self.optimizers))
         names = " and ".join(type(each).__name__ for each in self.optimizers)
-        rate = f"{peak:g} (rate.peak)" if sets_peak else f"{own_peak:g}"
+        rate = f"{peak:g} (rate.peak)" if sets_peak else "unset" if own_peak is None else f"{float(own_peak):g}"
         function = getattr(script.module.optimizer, "__name__", "optimizer")
         recipe["optimizer"] = f"{names} from {function}() with lr {rate}"
         if schedulers:
@@ -137,16 +98,41 @@ class OwnOptimizer:
             hint = "register all parameters in the module that model() returns, so that they are synchronised and saved"
             raise LockstepError("the optimizer has parameters that are not in the model", hint)
         named = zip(self.parameters.names, self.parameters.trainable)
-        if left := [name for name, each in named if each not in stepped]:
+        if left := [name for name, each in named if each.requires_grad and each not in stepped]:
             note(f"the optimizer does not update {listing(left)}; with requires_grad=False they would not be sent")
-        if any(map(needs_closure, self.optimizers)):
-            if self.replica.settings.rule != "bulk":
-                raise LockstepError("an optimizer with a closure needs all ranks in each step", "set sync.name to bulk")
+        if self.replica.settings.rule != "bulk" and any(self.closures):
+            raise closure_needs_bulk()
+        self._keep_batches()
+
+    def _keep_batches(self) -> None:
+        if not any(each is not False for each in self.closures):
+            self.replica.kept = None
+        elif self.replica.kept is None:
             self.replica.kept = []
-        for each in self.optimizers:
-            if callable(getattr(each, "train", None)) and callable(getattr(each, "eval", None)):
-                each.train()
-                warn(f"{type(each).__name__}.eval() is not called: evaluation and export use the training weights")
+
+    def _use_modes(self, ema: bool) -> None:
+        """With train.ema, the average of the training weights is evaluated instead."""
+        self.with_modes = list(filter(has_modes, self.optimizers))
+        for each in self.with_modes:
+            each.train()
+        if self.with_modes and self.replica.settings.local_steps:
+            name = type(self.with_modes[0]).__name__
+            warn(f"{name}.eval() is not called, because its state differs between replicas: set sync.name to bulk")
+        elif self.with_modes and not ema:
+            self.replica.evaluation_weights = functools.lru_cache(1)(self._evaluation_weights)
+
+    def _evaluation_weights(self, _step: int) -> torch.Tensor:
+        """A copy, because train() would restore the training weights only up to rounding."""
+        scratch = self.parameters.scratch()
+        with self.lock:
+            with self.parameters.masters(scratch.data_ptr()):
+                for each in self.with_modes:
+                    each.eval()
+            weights = scratch.clone()
+            with self.parameters.masters(scratch.data_ptr()):
+                for each in self.with_modes:
+                    each.train()
+        return scratch.copy_(weights)
 
     def begin_step(self, step: int, scheduled: float) -> float:
         """Returns the learning rate of the first parameter group."""
@@ -173,21 +159,48 @@ class OwnOptimizer:
                     each.found_inf = (skipped != 0).float() if self.on_gpu else None
             elif self.on_gpu or factor.item() != 1:
                 flat.mul_(factor)
-            if self.may_draw:
+            if self.foreign:
                 replica.reseed("optimizer", self.schedule.step)  # the same on all ranks
-            with self.parameters.masters(values), self._scaled_rates():
-                for parameter, view, flag in zip(self.parameters.trainable, views, self._usage(used, once_used)):
-                    if flag:
-                        parameter.grad = view.to_sparse(1) if self.sparse and parameter in self.sparse else view
+            self.before_hook = None
+            flags = self._usage(used, once_used)
+            attach = functools.partial(self._attach, views, flags)
+
+            def closure() -> torch.Tensor:
+                if replica.settings.rule != "bulk":
+                    raise closure_needs_bulk()
+                loss = reevaluate(replica, flat, views)
+                attach()
+                return loss
+
+            with self.parameters.masters(values), self._scaled_rates(), replica.between_passes():
                 try:
-                    for each in self.optimizers:
-                        if replica.kept is not None and needs_closure(each):
-                            each.step(lambda: self._reevaluate(flat, views))
-                        else:
-                            each.step()
+                    attach()
+                    if any(flags):  # or the loss has skipped the batch
+                        for i in range(len(self.optimizers)):
+                            self._step_one(i, attach, closure)
                 finally:
                     for parameter in self.parameters.trainable:
                         parameter.grad = None
+                if replica.script.step_hook:
+                    replica.script.step_hook()
+            self._keep_batches()
+
+    def _step_one(self, i: int, attach: Callable[[], None], closure: Callable[[], torch.Tensor]) -> None:
+        optimizer = self.optimizers[i]
+        if self.closures[i] is None:
+            self.closures[i] = not steps_without_closure(optimizer, self.parameters.trainable, attach)
+        elif not self.closures[i]:
+            optimizer.step()
+        if self.closures[i]:
+            optimizer.step(closure)
+
+    def _attach(self, views: list[torch.Tensor], flags: list[bool]) -> None:
+        """Optimizers of other libraries get copies: they may keep a gradient, which the next one would overwrite."""
+        for parameter, view, flag in zip(self.parameters.trainable, views, flags):
+            if flag and self.sparse and parameter in self.sparse:
+                parameter.grad = view.to_sparse(1)
+            elif flag:
+                parameter.grad = view.clone() if self.foreign else view
 
     def _usage(self, address: int, once_used: bool) -> list[bool]:
         """Which parameters have a gradient on any rank. If this rank has used all, the GPU need not be asked."""
@@ -209,79 +222,51 @@ class OwnOptimizer:
         for group, rate in zip(groups, rates):
             group["lr"] = rate
 
-    def _reevaluate(self, flat: torch.Tensor, views: list[torch.Tensor]) -> torch.Tensor:
-        """The closure of L-BFGS: the loss and the gradients of the global batch at the current weights."""
-        replica = self.replica
-        totals = flat.new_zeros(2)  # of the weighted losses and of the weights
-        flat.zero_()
-        with replica.collectives.active():
-            for batch, position in replica.kept or ():
-                loss = replica.eager_loss(copy.deepcopy(batch), position)
-                if (weight := 1.0 if loss.labels is None else loss.labels) == 0:
-                    continue
-                gradients = torch.autograd.grad(loss.mean, self.parameters.trainable, allow_unused=True)
-                for view, gradient in zip(views, gradients):
-                    if gradient is not None:
-                        view.add_(gradient, alpha=weight)
-                totals += weight * torch.stack([loss.mean.detach(), flat.new_ones(())])
-        if replica.settings.ranks > 1:
-            with replica.collectives.between_passes():
-                for each in flat, totals:
-                    collectives.sum_in_place(each)
-        flat.div_(totals[1].clamp_(min=1e-30))
-        if replica.settings.clip_norm:
-            flat.mul_((replica.settings.clip_norm / (flat.norm() + 1e-6)).clamp(max=1))
-        return totals[0] / totals[1]
+    def _state(self) -> dict[str, Any]:
+        return {
+            "layout": layout_of(self.optimizers, self.replica.model),
+            "added_groups": [len(each.param_groups) - n for each, n in zip(self.optimizers, self.initial_groups)],
+            "closures": self.closures,
+            "definition": self.definition,
+            "optimizers": [each.state_dict() for each in self.optimizers],
+            "numbers": [
+                dict(numbers_of(each).items() - initial.items())
+                for each, initial in zip(self.optimizers, self.initial_numbers)
+            ],
+            "schedule": self.schedule.state(),
+            "initial": self.schedule.initial,
+            "previous": self.schedule.previous,
+            "used": self.used,
+        }
 
-    def _layout(self) -> list[tuple[str, list[list[str]]]]:
-        """A state dict identifies parameters only by their position."""
-        names = {each: name for name, each in self.replica.model.named_parameters()}
-        return [
-            (type(each).__name__, [[names.get(one, "") for one in group["params"]] for group in each.param_groups])
-            for each in self.optimizers
-        ]
+    def _remember_state(self) -> None:
+        with self.lock:
+            self.before_hook = self._state()
 
     def save(self) -> dict[str, int]:
         """The bytes stay valid until free_saved()."""
         self.saved = io.BytesIO()
         with self.lock:
-            state = {
-                "layout": self._layout(),
-                "definition": self.definition,
-                "optimizers": [each.state_dict() for each in self.optimizers],
-                "numbers": [
-                    dict(numbers_of(each).items() - initial.items())
-                    for each, initial in zip(self.optimizers, self.initial_numbers)
-                ],
-                "schedule": self.schedule.state(),
-                "initial": self.schedule.initial,
-                "previous": self.schedule.previous,
-                "used": self.used,
-            }
-            torch.save(state, self.saved)
+            torch.save(self.before_hook or self._state(), self.saved)
         memory = self.saved.getbuffer()
-        return {"address": ctypes.addressof(ctypes.c_char.from_buffer(memory)), "size": len(memory)}
+        address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        return {"address": address, "size": len(memory), "modes": self.replica.evaluation_weights is not None}
 
     def free_saved(self) -> None:
         del self.saved
 
     def load(self, address: int, size: int) -> None:
-        # Optimizers may keep any object in their state. Resuming runs the code in the run directory anyway.
-        file = io.BytesIO((ctypes.c_char * size).from_address(address))
-        saved = torch.load(file, map_location=on_own_device if self.on_gpu else "cpu", weights_only=False)
-        if saved["layout"] != self._layout():
-            message = "optimizer() returns other optimizers or parameter groups than the checkpoint has"
-            raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
+        saved = read_state(address, size, on_own_device if self.on_gpu else "cpu")
+        match_layout(self.optimizers, self.replica.model, saved)
         self.schedule.keep_implementation([group for each in saved["optimizers"] for group in each["param_groups"]])
         with self.parameters.masters():
-            for each, state, numbers in zip(self.optimizers, saved["optimizers"], saved["numbers"]):
-                each.load_state_dict(state)
-                vars(each).update(numbers)
+            load_states(self.optimizers, saved)
         if len(saved["used"]) == len(self.used):
             self.used = saved["used"]
         if saved["definition"] == self.definition:
             self.schedule.restore(saved["schedule"])
             self.schedule.previous = saved["previous"]
+            self.closures = saved.get("closures", self.closures)
         else:
             self.schedule.redefine(saved["schedule"], saved["initial"])
         if self.on_gpu:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -30,17 +30,20 @@ def real_shape(parameter: torch.Tensor) -> tuple[int, ...]:
 class Parameters:
     """The stored parameters, in backward order. `fired` lists the gradients of a trial pass, with repetitions."""
 
-    def __init__(self, model: nn.Module, stored: dict[nn.Parameter, str], fired: list[nn.Parameter]) -> None:
+    def __init__(
+        self, model: nn.Module, stored: dict[nn.Parameter, str], trained: set[nn.Parameter], fired: list[nn.Parameter]
+    ) -> None:
+        """`trained` are those that have room for a gradient, even if they are frozen for a while."""
         times = collections.Counter(fired)
         last = {parameter: i for i, parameter in enumerate(fired)}
         # A gradient that arrived twice or never is known to be complete only when backward ends.
-        self.all = sorted(stored, key=lambda each: (not each.requires_grad, times[each] != 1, last.get(each, math.inf)))
+        self.all = sorted(stored, key=lambda each: (each not in trained, times[each] != 1, last.get(each, math.inf)))
         self.early = sum(count == 1 for count in times.values())
         self.names = [stored[each] for each in self.all]
         self.device = self.all[0].device
-        self.trainable = [each for each in self.all if each.requires_grad]
+        self.trainable = [each for each in self.all if each in trained]
         self.matrices = hidden_matrices(model, [each for each in self.all if times[each]])
-        if unused := [stored[each] for each in self.trainable if not times[each]]:
+        if unused := [stored[each] for each in self.trainable if each.requires_grad and not times[each]]:
             note(f"unused parameters in the first microbatch: {listing(unused)}; steps that do not use them skip them")
         packed = {each for rnn in model.modules() if isinstance(rnn, nn.RNNBase) for each in rnn.parameters()}
         self.copied = {
@@ -52,6 +55,8 @@ class Parameters:
         }
         self.arrays: dict[int, list[torch.Tensor]] = {}
         self.values: list[torch.Tensor] = []
+        self.loaded = 0  # the address of the trainer's weights in the last pass
+        self._scratch: torch.Tensor | None = None
         self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
 
     def declarations(self) -> list[abi.Parameter]:
@@ -84,8 +89,14 @@ class Parameters:
         self.load(call)
         self.offsets = [call.parameters[i] - call.parameters[0] for i in range(len(self.trainable))]  # in bytes
 
-    def load(self, call: abi.Pass) -> None:
-        values = self._views(call.parameters, self.all)
+    def load(self, call: abi.Pass, weights: Callable[[int], torch.Tensor] | None = None) -> None:
+        """`weights` gives the array that replaces the trainable parameters after a number of steps."""
+        addresses = call.parameters
+        self.loaded = addresses[0]
+        if weights:
+            start = weights(call.step).data_ptr()
+            addresses = [start + each for each in self.offsets] + addresses[len(self.offsets) : len(self.all)]
+        values = self._views(addresses, self.all)
         if values is not self.values:
             self.values = values
             for i, parameter in enumerate(self.all):
@@ -117,6 +128,13 @@ class Parameters:
             length = (self.offsets[-1] + views[-1].nbytes) // torch.float32.itemsize
             self.flat_arrays[address] = abi.tensor_at(address, [length], self.device), views
         return self.flat_arrays[address]
+
+    def scratch(self) -> torch.Tensor:
+        """A copy of the master values of the last pass. Every call returns the same memory."""
+        masters = self.trainable_array(self.loaded)[0]
+        if self._scratch is None:
+            self._scratch = torch.empty_like(masters)
+        return self._scratch.copy_(masters)
 
     @contextlib.contextmanager
     def masters(self, address: int | None = None) -> Iterator[None]:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import ctypes
 import functools
 import itertools
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -21,14 +23,16 @@ from .checks.probe import restore, snapshot
 from .compile import compile_model
 from .data.loader import request_of
 from .gradients import Backward, Gradients
-from .model import recompute_blocks, reject_unsupported, stored_name
+from .model import TRAINABLE_DTYPES, is_dense, recompute_blocks, reject_unsupported, stored_name
 from .objective import Loss
 from .parameters import Parameters
 from .pass_collectives import PassCollectives
+from .recipe.trials import Trials
 from .runner import Batch, Runner, c_array
 from .state import constants
 from .state.buffers import State
 from .state.unsaved import Unsaved
+from .state.variables import Trainability
 from .state.weights import other_constants
 
 
@@ -46,6 +50,9 @@ class Replica(Runner):
     used_all = False  # whether the last backward pass reached every trainable parameter
     kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
     kept_step = 0
+    evaluation_weights: Callable[[int], torch.Tensor] | None = None  # after so many steps, if the optimizer has its own
+    begun = -1  # the last step before which the file's hooks have run
+    before_epoch_hook: Callable[[], None] = staticmethod(lambda: None)
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
         model, settings = self.model, self.settings
@@ -55,15 +62,21 @@ class Replica(Runner):
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
             with self.collectives.active():
                 self.eager_loss(self.example(task, 0), 0)
-        stored = self._select_parameters(task)
+        trials = Trials(self.script)
+        self.foresight = trials.foresight()
+        stored, trained = self._select_parameters(task)
         if settings.recompute:
             recompute_blocks(model)
         self.set_training(True)
-        prepared = self.preparation = Preparation(self, task, stored, self.collectives, self.eager_loss)
+        flags = Trainability([each for each in stored if each in trained])
+        initial = snapshot([flags])
+        prepared = self.preparation = Preparation(self, task, trials, stored, self.collectives, self.eager_loss)
+        if self.foresight.freezes and not settings.delayed:
+            prepared.plan.exact.append(flags)
         relaxed = settings.local_steps or settings.delayed
         self.state = State(prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else "")
         self.constants = prepared.constants
-        initial = snapshot(self.state.variables)
+        initial = snapshot(self.state.variables) | initial
         if settings.plan_only:
             self.profile = profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
         self.set_training(False)
@@ -71,8 +84,8 @@ class Replica(Runner):
         restore(initial)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
-        spec.counts_labels = self.counts = self.counts or prepared.counts
-        self.parameters = Parameters(model, stored, prepared.fired)
+        spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
+        self.parameters = Parameters(model, stored, trained, prepared.fired)
         self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
         self._declare(spec)
         if settings.compile and not settings.plan_only:
@@ -88,16 +101,23 @@ class Replica(Runner):
         trim_heap()
         return spec
 
-    def _select_parameters(self, task: abi.Task) -> dict[nn.Parameter, str]:
-        """What optimizer.rates freezes stays in checkpoints, so that a resumed run can unfreeze it."""
-        named = self.model.named_parameters()
-        stored = {each: stored_name(name) for name, each in named if each.requires_grad and each.numel()}
-        for parameter, name in stored.items():
-            parameter.grad = None
-            parameter.requires_grad_(not task.is_frozen(ctypes.addressof(task), name.encode()))
+    def _select_parameters(self, task: abi.Task) -> tuple[dict[nn.Parameter, str], set[nn.Parameter]]:
+        """Those in checkpoints, and those that may get gradients. A resumed run can unfreeze the former."""
+        stored, trained = {}, set()
+        for name, each in self.model.named_parameters():
+            reserved = self.foresight.unfreezes and each.dtype in TRAINABLE_DTYPES and is_dense(each)
+            if (each.requires_grad and each.numel()) or reserved:
+                stored[each] = stored_name(name)
+                each.grad = None
+                if task.is_frozen(ctypes.addressof(task), stored[each].encode()):
+                    each.requires_grad_(False)
+                else:
+                    trained.add(each)
         if not any(each.requires_grad for each in stored):
             raise LockstepError("the model has no trainable parameters", "check requires_grad and optimizer.rates")
-        return stored
+        if frozen := [name for each, name in stored.items() if each in trained and not each.requires_grad]:
+            note(f"{listing(frozen)} are frozen, but synchronised and saved, because the file may unfreeze them")
+        return stored, trained
 
     def _declare(self, spec: abi.Spec) -> None:
         parameters = self.parameters.declarations()
@@ -140,12 +160,14 @@ class Replica(Runner):
         named = self.model.named_parameters()
         if added := [name for name, each in named if each.requires_grad and each.numel() and each not in trained]:
             message = f"{listing(added)} became trainable after model() returned, which is not supported"
-            raise LockstepError(message, "create all parameters in model(); freeze some with optimizer.rates")
+            hint = "start a new run in which model() returns it as trainable, and loss() freezes it at first"
+            raise LockstepError(message, hint)
         if not self.constants or not (names := constants.changed(self.constants, self.fingerprints)):
             return
         if self.passes == 0:
             raise other_constants(names, "the checkpoint" if self.script.record else "rank 0")
-        hint = f'start a new run with model.torch.buffers: ["{names[0]}=first"], so that it is synchronised and saved'
+        pattern = os.path.commonprefix(names) + "*" if len(names) > 1 else names[0]
+        hint = f'start a new run with model.torch.buffers: ["{pattern}=first"], or with train.ema for an average'
         raise LockstepError(f"{listing(names)} seemed constant, but changed during training", hint)
 
     def forward(self, call: abi.Pass) -> None:
@@ -160,7 +182,11 @@ class Replica(Runner):
         if call.mode == abi.COUNT and not self.counts_in_pass:
             self._count(call)
             return
-        self.parameters.load(call)
+        self.parameters.load(call, None if training else self.evaluation_weights)
+        if call.step != self.begun or not training:
+            self.state.staged = None
+            if call.mode == abi.TRAIN:
+                self._begin_step(call.step)
         self.state.load(call.buffers)
         if call.mode == abi.TRAIN:
             with self.collectives.active():
@@ -172,6 +198,19 @@ class Replica(Runner):
         else:
             super().forward(call)
         self.parameters.check_bound()
+
+    def _begin_step(self, step: int) -> None:
+        self.begun = step
+        if (hook := self.script.epoch_hook) and step % self.script.task.steps_per_epoch == 0:
+            self.before_epoch_hook()
+            with self.state.editing(self.settings.delayed, stage=True):
+                self.reseed("epoch", step)
+                hook()
+
+    def between_passes(self) -> contextlib.AbstractContextManager[None]:
+        """Around the user's code that runs once per step on every rank, and may change the state of the module."""
+        hooked = self.foresight.acts_between_passes or self.settings.buffers
+        return self.state.editing(self.settings.delayed) if hooked else contextlib.nullcontext()
 
     @property
     def counts_in_pass(self) -> bool:

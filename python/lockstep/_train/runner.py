@@ -14,7 +14,7 @@ import torch
 
 from .._base import abi
 from .._base.library import LockstepError
-from .._base.messages import listing, note
+from .._base.messages import findings, listing, note
 from .._base.nested import cloned, moved
 from .._base.swallowed import swallowed
 from .._base.torch_private import clear_cublas_workspaces, original_module
@@ -25,6 +25,7 @@ from .metrics.evaluation import Metrics
 from .metrics.mean_check import Example
 from .model import build, frozen_in_evaluation, select_device
 from .objective import Loss, Objective, apply, is_detector, scalar
+from .recipe.foresight import Foresight
 from .recipe.script import Script
 from .seeds import derive, seed_all, seed_host
 from .settings import Settings
@@ -58,6 +59,8 @@ class Batch(NamedTuple):
 
 class Runner:
     """Builds the model, feeds it microbatches and evaluates it. Replica adds training."""
+
+    foresight = Foresight()
 
     def __init__(
         self, script: Script, loader: Loader | None, settings: Settings, task: abi.Task, plan: Plan | None
@@ -132,6 +135,15 @@ class Runner:
             "evaluation": copy.deepcopy(self.evaluation.plan()),
         }
 
+    def result_names(self) -> list[str] | None:
+        """Of an evaluation. None if the trial pass may not have shown all."""
+        plan = self.evaluation
+        several = self.loader and len(self.loader.datasets.sets) > 1
+        doubtful = any(each["level"] == "skipped" and "raised" in each["text"] for each in findings)
+        if plan.builtin or self.objective.builtin_metrics or several or doubtful or not self.evaluates:
+            return None
+        return list(dict.fromkeys(["loss", *self.metrics, *plan.names]))
+
     def _output_shape(self) -> list[int]:
         """Only if the trainer reads the output, or counts the labels of HDF5 data."""
         hdf5 = self.settings.hdf5
@@ -156,7 +168,7 @@ class Runner:
                 example = Example(None, rows, None, 0)
             with self.evaluating(0):
                 loss, sums = self.evaluation.evaluate(batch, example.rows, trial=True)
-            self.counts = loss.labels is not None
+            self.counts = loss.labels is not None or self.objective.may_skip
             self.metrics = list(self.evaluation.share.sums or sums)
             return example
 
@@ -302,6 +314,9 @@ class Runner:
             self.objective.default.output = self.infer(function, batch.data, request.position)
             return
         self.stream = call.stream
+        sets, task = self.evaluation.sets(), self.script.task
+        size = sets[task.evaluation_set]["microbatch"] if sets else 0
+        task.evaluation_batch = request.position // (size or self.microbatch)
         with self.evaluating(request.position):
             loss, sums = self.evaluation.evaluate(batch, request.size)
         self.report_loss(loss, call)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping
+import inspect
+import re
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,6 +17,8 @@ from .task import Task
 
 FORMS = "return an optimizer, or an optimizer and a scheduler"
 COUNTS = ("samples", "tokens", "elements")
+# Includes kFallingWords of trainer/metric/criterion.cpp.
+FALLING = re.compile(r"loss|error|perplexity|mse|mae|(?<![a-z])(ppl|nll|err|wer|cer|fid|kid|lpips|s?mape|ece)(?![a-z])")
 # How a step is computed depends on the device, so a resumed run takes these from the file.
 IMPLEMENTATION = ("fused", "foreach", "capturable")
 
@@ -22,7 +26,7 @@ IMPLEMENTATION = ("fused", "foreach", "capturable")
 def direction_of(criterion: str) -> str:
     """Of a value of eval.best, or the name of a metric."""
     name, _, direction = criterion.partition("=")
-    return direction or ("min" if any(each in name for each in ("loss", "rmse", "mae", "perplexity")) else "max")
+    return direction or ("min" if FALLING.search(name.lower()) else "max")
 
 
 def is_scheduler(value: Any) -> bool:
@@ -31,15 +35,16 @@ def is_scheduler(value: Any) -> bool:
 
 def state_of(scheduler: Any) -> dict[str, Any]:
     """Without bound methods and wrapped schedulers, through which a copy would include the model."""
-    state = scheduler.state_dict().items()
-    return {key: state_of(value) if is_scheduler(value) else value for key, value in state if not callable(value)}
+    state = scheduler.state_dict() if hasattr(scheduler, "state_dict") else vars(scheduler)
+    own = {key: value for key, value in state.items() if not (callable(value) or hasattr(value, "param_groups"))}
+    return {key: state_of(value) if is_scheduler(value) else value for key, value in own.items()}
 
 
 def load_state(scheduler: Any, state: dict[str, Any]) -> None:
     wrapped = {key: value for key, value in vars(scheduler).items() if is_scheduler(value) and key in state}
     for key, each in wrapped.items():
         load_state(each, state[key])
-    scheduler.load_state_dict({**state, **wrapped})
+    getattr(scheduler, "load_state_dict", vars(scheduler).update)({**state, **wrapped})
 
 
 @dataclass
@@ -50,31 +55,60 @@ class Scheduler:
     interval: str
     frequency: int = 1
     monitor: str = ""
+    counts_batches: bool = False  # as in Lightning, `frequency` counts the steps within an epoch
+
+    def __post_init__(self) -> None:
+        # timm wraps PyTorch's class, and transformers has one of its own.
+        self.plateau = getattr(self.scheduler, "lr_scheduler", self.scheduler)
+        takes_metric = "metrics" in inspect.signature(self.plateau.step).parameters and hasattr(self.plateau, "mode")
+        self.follows_evaluations = takes_metric or isinstance(self.plateau, ReduceLROnPlateau)
+        self.is_timm = hasattr(self.scheduler, "step_update")
 
     @property
-    def follows_evaluations(self) -> bool:
-        return isinstance(self.scheduler, ReduceLROnPlateau)
+    def mode(self) -> str:
+        return str(self.plateau.mode)
 
-    def advance(self, step: int, steps_per_epoch: int) -> None:
+    @property
+    def per_epoch(self) -> bool:
+        if self.is_timm:
+            return bool(getattr(self.scheduler, "t_in_epochs", True))
+        return self.interval == "epoch" and (self.frequency > 1 or not self.follows_evaluations)
+
+    def is_due(self, step: int, task: Task) -> bool:
+        """`step` is the number of completed steps."""
+        if self.per_epoch:
+            return step % (self.frequency * task.steps_per_epoch) == 0
+        if self.frequency > 1 and self.counts_batches:
+            step = (step - 1) % task.steps_per_epoch + 1
+        return step % self.frequency == 0
+
+    def advance(self, step: int, task: Task) -> None:
         """Call it once before each step but the first."""
-        if hasattr(self.scheduler, "step_update"):  # timm's schedulers ignore the unit that they do not use
-            if step % steps_per_epoch == 0:
-                self.scheduler.step(step // steps_per_epoch)
+        if self.is_timm:  # these ignore the unit that they do not use
+            if self.per_epoch and step % task.steps_per_epoch == 0:
+                self.scheduler.step(step // task.steps_per_epoch)
             self.scheduler.step_update(step)
-        elif step % (self.frequency * (steps_per_epoch if self.interval == "epoch" else 1)) == 0:
+        elif self.is_due(step, task):
             self.scheduler.step()
 
-    def observe(self, values: dict[str, float]) -> None:
-        rising = (name for name in values if direction_of(name) == "max" and name not in COUNTS)
-        name = self.monitor or ("loss" if self.scheduler.mode == "min" else next(rising, ""))
-        if name not in values:
-            message = f"ReduceLROnPlateau has no metric to follow among {listing(values)}"
-            raise LockstepError(message, "set eval.best, or the scheduler's `monitor`, to one of them")
-        self.scheduler.step(values[name])
+    def metric_among(self, names: Collection[str]) -> str:
+        rising = (name for name in names if direction_of(name) == "max" and name not in COUNTS)
+        name = self.monitor or ("loss" if self.mode == "min" else next(rising, ""))
+        if name not in names:
+            wanted = f"'{name}'" if name else "a metric that should rise"
+            message = f"{type(self.scheduler).__name__} needs {wanted}, but evaluation reports {listing(names)}"
+            raise LockstepError(message, "set the scheduler's `monitor`, or eval.best, to one of them")
+        return name
+
+    def observe(self, step: int, task: Task, values: dict[str, float]) -> None:
+        value = values[self.metric_among(values)]
+        if self.is_timm:
+            self.scheduler.step(step // task.steps_per_epoch, value)
+        elif self.is_due(step, task):
+            self.scheduler.step(value)
 
     def __str__(self) -> str:
-        unit = "evaluation" if self.follows_evaluations else self.interval
-        unit = "epoch" if getattr(self.scheduler, "t_in_epochs", False) else unit  # timm
+        unit = "evaluation" if self.follows_evaluations else "epoch" if self.per_epoch else "step"
         return f"{type(self.scheduler).__name__} per {unit}"
 
 
@@ -92,7 +126,7 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
                 visit(each, options)
         elif hasattr(item, "param_groups") and hasattr(item, "step"):
             optimizers.append(item)
-        elif hasattr(item, "step") and hasattr(item, "state_dict"):
+        elif hasattr(item, "step") and (hasattr(item, "state_dict") or hasattr(item, "optimizer")):
             fields = {key: options[key] for key in ("interval", "frequency", "monitor") if options.get(key)}
             schedulers.append(Scheduler(item, **{"interval": interval, **fields}))
         elif callable(item) and optimizers:  # a factor as a function of the step
@@ -115,6 +149,9 @@ class Schedule:
         self.optimizers, self.schedulers = optimizers, schedulers
         self.task = task
         self.runs_ahead = runs_ahead
+        for each in schedulers:
+            if each.per_epoch:
+                task.require_epochs(str(each))
         self.step = 0  # the groups have the hyperparameters of this step
         self.observed = -1  # the step of the last evaluation that the schedulers have seen
         self.initial = self.state()
@@ -151,12 +188,12 @@ class Schedule:
             self.step += 1
             for each in self.schedulers:
                 if not each.follows_evaluations:
-                    each.advance(self.step, self.task.steps_per_epoch)
+                    each.advance(self.step, self.task)
         if evaluation and evaluation[0] > self.observed:
             self.observed = evaluation[0]
             for each in self.schedulers:
                 if each.follows_evaluations:
-                    each.observe(evaluation[1])
+                    each.observe(evaluation[0], self.task, evaluation[1])
 
     def redefine(self, saved: dict[str, Any], saved_initial: dict[str, Any]) -> None:
         """Resumes with a file, arguments or a length that have changed: what they now specify takes effect.

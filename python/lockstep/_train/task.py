@@ -8,6 +8,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from .._base.library import LockstepError
+from .._base.messages import warn
+
+UNCOUNTED = "the training data has no length and is too long to count"
+
 
 class Arguments(dict[str, Any]):
     """model.torch.args, readable as args["width"] or args.width."""
@@ -41,11 +46,31 @@ class Task:
     class_names: list[str] = field(default_factory=list)
     step: int = 0  # how many steps precede the current pass
     steps: int = 0  # of the whole run
-    steps_per_epoch: int = 0
+    evaluation_set: int = 0  # the number of the one that is being evaluated, if dataset() returns several
+    evaluation_batch: int = 0  # the number of the current microbatch in it
+    epoch_steps: int = 0  # steps_per_epoch as far as it is known
+    # For a stream without a length, which is counted only if the recipe depends on epochs. None: it is too long.
+    count_epoch: Callable[[], int | None] | None = None
+    epoch_unknown: bool = False
+
+    @property
+    def steps_per_epoch(self) -> int:
+        if count := self.count_epoch:
+            self.count_epoch = None
+            steps = count()
+            self.epoch_steps, self.epoch_unknown = steps or self.epoch_steps, steps is None
+        return self.epoch_steps
 
     @property
     def epoch(self) -> int:
-        return self.step // self.steps_per_epoch if self.steps_per_epoch else 0
+        epoch = self.step // self.steps_per_epoch if self.steps_per_epoch else 0
+        if self.epoch_unknown:
+            warn(f"the epoch stays 0, because {UNCOUNTED}: give it a __len__")
+        return epoch
+
+    def require_epochs(self, what: str) -> None:
+        if self.steps_per_epoch and self.epoch_unknown:
+            raise LockstepError(f"{what} needs epochs, but {UNCOUNTED}", "give the data a __len__, or count in steps")
 
     @property
     def epochs(self) -> int:

@@ -39,6 +39,7 @@ class Preparation:
         self,
         runner: Runner,
         task: abi.Task,
+        trials: Trials,
         stored: dict[nn.Parameter, str],
         collectives: PassCollectives,
         training_loss: Callable[[Batch, int], Loss],
@@ -48,7 +49,7 @@ class Preparation:
         self.collectives = collectives
         self.training_loss = training_loss
         settings = runner.settings
-        self.trials = Trials(runner.script)
+        self.trials = trials
         warn_of_unused_hooks(runner.script)
         self.variables = [each for each in variables_of(runner.model) if not is_metric_counter(each)]
         self.stamps = {each: stamp(each) for each in self.variables if each.in_place}
@@ -112,8 +113,9 @@ class Preparation:
         checks = not (self.choices or self.trials.unchecked)
         if checks:
             self._choose_default_loss()
+        hooked = runner.foresight.acts_between_passes
         with self.collectives.active():
-            probe = Probe(runner, self.variables, self.objects, self.stored, forward=self._trial)
+            probe = Probe(runner, self.variables, self.objects, self.stored, self._trial, hooked)
         if not probe.repeatable and (runner.loader is None or runner.loader.datasets.repeatable):
             cause = "state outside the module's parameters and buffers, or on a random generator of its own"
             suspects = f"; a pass changes {listing(probe.suspects)}, which cannot be saved" if probe.suspects else ""
@@ -148,7 +150,7 @@ class Preparation:
             if example[1].shape[1] > 1 and 0 <= example[1].min() and example[1].max() <= 1:
                 samples = runner.loader.datasets.spread(True, TARGET_SAMPLES)
                 size = runner.microbatch
-                batches = (collate(runner.script, samples[i : i + size]) for i in range(0, len(samples), size))
+                batches = (collate(runner.script, samples[i : i + size], True) for i in range(0, len(samples), size))
                 targets = [example[1].cpu(), *(each[1] for each in batches)]
                 if len({each.shape[1:] for each in targets}) == 1:
                     runner.objective.default.choose(torch.cat(targets))

@@ -18,6 +18,7 @@ from ..._base.messages import listing, note, warn
 from ..._base.nested import on_one_device, same
 from ..autograd import denominators, nodes_of, on_gradients
 from ..gradients import backward_in_loss
+from ..model import is_dense
 from ..objective import Loss
 from ..runner import Runner
 from ..state.buffers import StatePlan, unsupported_by_rule
@@ -59,7 +60,9 @@ class Probe:
         objects: UserObjects,
         stored: dict[nn.Parameter, str],
         forward: Callable[[int], Loss],
+        hooked: bool,
     ) -> None:
+        """`hooked`: code between the passes may change the module, which these passes would not show."""
         self.model, self.settings = runner.model, runner.settings
         self.objects = objects
         self.stored = stored  # the parameters that the trainer will own
@@ -68,17 +71,30 @@ class Probe:
         self.weights = [each for each in variables if each.in_place and each.get() in stored]
         self.others = [each for each in variables if not (each.in_place and each.get() in stored)]
         self.frozen = {each for each in self.others if each.in_place and isinstance(each.get(), nn.Parameter)}
+        # An EMA teacher is about as large as its student. A frozen base model may be too large to copy.
+        self.affordable = sum(each.get().numel() for each in self.frozen) <= 2 * sum(each.numel() for each in stored)
         self.fired: list[nn.Parameter] = []
         self.sparse: list[nn.Parameter] = []  # those with a sparse gradient
         self.plan = StatePlan()
         self.denominators: set[str] = set()  # those that training can read, which torch.compile may hide
         self.accumulating: set[Variable] = set()  # a second pass on the same example changes them again
         self._run()
+        if hooked and not self.settings.delayed:
+            self._track_for_hooks()
         tracked = set(self.plan.variables)
         untracked = [each for each in self.others if each not in tracked and not isinstance(each, Global)]
         self.constants = [each for each in untracked if each.persistent and each.get() is not None]
         accounted = {*self.constants, *self.caches}
         self.unsaved = [each for each in untracked if each not in accounted]
+
+    def _track_for_hooks(self) -> None:
+        """Frozen parameters may be an average of the weights, and the numbers of the user's layers schedules."""
+        tracked = set(self.plan.variables)
+        for each in (each for each in self.others if each not in tracked and not isinstance(each, Global)):
+            if each in self.frozen and self.affordable and each.get().is_floating_point() and is_dense(each.get()):
+                self.plan.averaged[each] = 1
+            elif isinstance(each, Counter) and self.objects.is_users(each.module):
+                self.plan.exact.append(each)
 
     def _check_rules(self, variables: list[Variable]) -> None:
         for pattern, kind in self.rules:
@@ -98,8 +114,7 @@ class Probe:
         return not variable.get().is_complex() and (variable.persistent or variable in self.accumulating)
 
     def _run(self) -> None:
-        # An EMA teacher is about as large as its student. A frozen base model may be too large to copy.
-        affordable = sum(each.get().numel() for each in self.frozen) <= 2 * sum(each.numel() for each in self.stored)
+        affordable = self.affordable
         watched = [each for each in self.others if affordable or each not in self.frozen or self._rule_for(each)]
         watched = [each for each in watched if getattr(each.get(), "layout", torch.strided) == torch.strided]
         start = snapshot(watched + self.weights)

@@ -127,7 +127,7 @@ class SplitCheck:
 
         def collated(rows: slice, seed: int) -> Any:
             seed_host(seed)
-            return collate(self.runner.script, copy.deepcopy(samples[rows]))
+            return collate(self.runner.script, copy.deepcopy(samples[rows]), training=True)
 
         whole = collated(cuts[0], 0) if loader else self.example
         # A collate() that pads must see the parts. One that draws masks or mixes samples would change them.
@@ -143,7 +143,7 @@ class SplitCheck:
 
     def _observe(self, rows: slice, data: Any) -> Observation:
         runner = self.runner
-        sketches = {each: sketch_of(each.detach()).zero_() for each in self.probe.stored if each.requires_grad}
+        sketches = {each: sketch_of(each.detach()).zero_() for each in self.probe.stored}
 
         def record(parameter: nn.Parameter) -> None:
             assert parameter.grad is not None
@@ -243,6 +243,8 @@ class SplitCheck:
         return reading.divisor != "rows" or error < (ROUNDING if precise else self.tolerance / 3)
 
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
+        if self.runner.loader and self.runner.loader.datasets.mixes_samples(training=True):
+            return "collate() mixes the samples of a microbatch; to mix others, do so in the dataset"
         if self.isolation.asked_distributed:
             return "torch.distributed is not initialised here: use lockstep.allgather(), rank() and size() instead"
         if difference(Reading(divisor="rows"), whole, parts) < difference(Reading(), whole, parts) / 2:

@@ -11,13 +11,12 @@ import weakref
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from torch.utils.data import default_collate
-
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error, listing, note, warn
 from ..._base.nested import same
 from ..recipe.script import Script
 from ..seeds import derive
+from .collation import OTHERS, collate_with, file_collate, mixes
 from .cursor import Cursor
 from .evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
 from .samplers import Order
@@ -28,7 +27,7 @@ from .streams import Lanes, StreamRequest, defines_stream, stream_grid
 LONGEST_STREAM = 100_000  # samples. An evaluation stream without a length that has more counts as endless.
 ENDLESS_SAMPLES = 1024  # how many of such a stream are evaluated by default
 
-loader_collate: weakref.WeakKeyDictionary[Script, Any] = weakref.WeakKeyDictionary()  # a DataLoader's collate_fn
+used_splits: weakref.WeakKeyDictionary[Script, dict[bool, Split]] = weakref.WeakKeyDictionary()
 
 
 class Request(NamedTuple):
@@ -38,6 +37,7 @@ class Request(NamedTuple):
     position: int
     epoch: int
     indices: tuple[int, ...]
+    evaluation_set: int = 0
 
 
 @dataclass(frozen=True)
@@ -53,6 +53,7 @@ class DataSettings:
     balanced: bool
     wraps: bool  # data.tail
     steps: int  # train.steps
+    evaluates_per_epoch: bool  # eval.every_epochs
 
 
 class Datasets:
@@ -69,6 +70,7 @@ class Datasets:
         self.grid: tuple[int, ...] = tuple(recorded.get("grid") or (1, 1))
         self.opened: dict[str, Split | LockstepError | None] = {}
         self.used: dict[bool, Split] = {}
+        self.sets: list[Split] = []  # for evaluation; used[False] is the current one
         self.order: Order | None = None  # only in the rank, not in its workers
         self.lanes: Lanes | None = None
         self.repeatable = True  # whether a sample is the same each time that it is read at one position
@@ -77,7 +79,7 @@ class Datasets:
     def splits(self) -> dict[bool, Any]:
         return {training: split.dataset for training, split in self.used.items()}
 
-    def _create(self, name: str, training: bool) -> Split | None:
+    def _create(self, name: str, training: bool, guessed: bool = False) -> Split | None:
         calls: list[tuple[Any, ...]] = [("dataset", name)] if self.script.defines("dataset") else []
         if self.sharded and training:
             calls = [("stream", name, 0, self.grid[0] * self.grid[1])]
@@ -85,7 +87,7 @@ class Datasets:
             calls.append(("stream", name, 0, 1))
         for call in calls:
             try:
-                if (split := Split(self.script, call, training)).dataset is not None:
+                if (split := Split(self.script, call, training, guessed)).dataset is not None:
                     return split
             except Exception as error:
                 failure = as_error(error, DATA, f"{call[0]}('{name}') raised ")
@@ -102,7 +104,7 @@ class Datasets:
     def _candidate(self, name: str) -> Split | None:
         if name not in self.opened:
             try:
-                self.opened[name] = self._create(name, training=False)
+                self.opened[name] = self._create(name, training=False, guessed=name != self.settings.eval_split)
             except LockstepError as error:
                 self.opened[name] = error
         if isinstance(result := self.opened[name], LockstepError):
@@ -200,12 +202,15 @@ class Datasets:
             if split is None:
                 raise LockstepError(f"dataset('{choice.name or 'test'}') returned None", "check eval.split", DATA)
             self.used[False] = split
+            self.sets = split.members()
+            sizes = (getattr(each.loader, "batch_size", 0) or 0 for each in self.sets)
+            self.script.evaluation_sets = dict(zip(split.sets or [""], sizes))
         if facts["stream"]:
             self.used[False].dataset.size = facts["stream"]["samples"]
         for split in self.used.values():
             if split.name in facts["own_seeds"]:
                 split.generators.enabled = False
-        loader_collate[self.script] = self.used[self.needs_training].collate
+        used_splits[self.script] = self.used
         if self.needs_training and self.used[True].streamed:
             task = self.script.task
             key = digest([self.code, task.seed, repr(task.args), self.used[True].name, self.grid])
@@ -269,6 +274,21 @@ class Datasets:
             return split.inspect([drawn[i] for i in evenly(len(drawn), count)])
         return split.inspect(split.spread(count if training else min(count, len(split.dataset))), training)
 
+    def select_set(self, number: int) -> None:
+        split = self.used[False] = self.sets[number]
+        self.script.task.evaluation_set = number
+        if split.streamed and split.dataset.size is None:
+            with self.script.setting_up():
+                split.dataset.size = split.dataset.count(LONGEST_STREAM)
+
+    def mixes_samples(self, training: bool) -> bool:
+        function = self.used[training].collate
+        if function is None or not self.script.defines("collate"):
+            return False
+        with contextlib.suppress(LockstepError), self.script.setting_up(), self.used[training].generators.preserved():
+            return mixes(function, self.spread(training, 2 * OTHERS + 1))
+        return False
+
     def read(self, request: Request | StreamRequest) -> Any:
         if isinstance(request, StreamRequest):
             assert self.lanes
@@ -276,19 +296,12 @@ class Datasets:
             split = self.used[True]
             split.generators.seed(derive(self.script.task.seed, "sample", True, request.position))
         else:
-            split = self.used[request.training]
-            samples = split.fetch(**request._asdict(), collated=split.collate is not None)
+            training, position, epoch, indices, number = request
+            split = self.used[True] if training else self.sets[number]
+            samples = split.fetch(indices, training, position, epoch, collated=split.collate is not None)
         return collate_with(split.collate, samples)
 
 
-def collate(script: Script, samples: list[Any]) -> Any:
-    own = script.module.collate if script.defines("collate") else None
-    return collate_with(loader_collate.get(script) or own, samples)
-
-
-def collate_with(function: Any, samples: list[Any]) -> Any:
-    try:
-        return (function or default_collate)(samples)
-    except Exception as error:
-        hint = "" if function else "return tensors of one shape from the dataset, or define collate(samples)"
-        raise LockstepError(as_error(error, DATA, "collating samples raised ").message, hint, DATA) from None
+def collate(script: Script, samples: list[Any], training: bool = False) -> Any:
+    split = used_splits.get(script, {}).get(training)
+    return collate_with(split.collate if split else file_collate(script, "predict", training), samples)

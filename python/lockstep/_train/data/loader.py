@@ -44,11 +44,18 @@ class Loader:
                 self.datasets.used[True].dataset.cursor.rewind()  # frees its shuffle buffer
         self.started = True
 
+    def select_set(self, number: int) -> None:
+        for key in [each for each in self.results if not each.training]:
+            self.results.pop(key).cancel()
+        self.datasets.select_set(number)
+
     def _resolve(self, request: Request) -> tuple[Request | StreamRequest, int | None]:
         """What to read for it, and the result of size()."""
         order = self.datasets.order
         size = len(request.indices)
-        if not request.training or not (order or self.datasets.lanes):
+        if not request.training:
+            return request._replace(evaluation_set=self.datasets.script.task.evaluation_set), None
+        if not (order or self.datasets.lanes):
             return request, None
         global_batch = size * self.microbatches
         if order is None and self.started:

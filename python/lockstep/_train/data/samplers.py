@@ -39,10 +39,16 @@ def one_replica() -> contextlib.AbstractContextManager[None]:
     return replaced(data.DistributedSampler, "__init__", initialise)
 
 
+@contextlib.contextmanager
+def creating_data(script: Script, *call: Any) -> Iterator[None]:
+    """Around a call of the file that creates data, so that the result is the same in every process."""
+    keys = (each for each in call if isinstance(each, (str, int)))
+    with one_replica(), Entropy(derive(script.task.seed, *keys)).active(), script.setting_up():
+        yield
+
+
 def call_hook(script: Script, name: str, *arguments: Any) -> Any:
-    """Calls a function of the file that creates data, so that the result is the same in every process."""
-    keys = (each for each in arguments if isinstance(each, (str, int)))
-    with one_replica(), Entropy(derive(script.task.seed, name, *keys)).active():
+    with creating_data(script, name, *arguments):
         return script.call_with_task(name, *arguments)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,10 @@ from ..._base.messages import chosen, finding, note, recipe, warn
 from ..recipe.code import write_json
 from ..recipe.script import Script
 from ..task import Plan
-from .datasets import Datasets, DataSettings
+from .datamodule import define_dataset
+from .datasets import LONGEST_STREAM, Datasets, DataSettings
 from .evaluation_split import Choice
+from .generators import global_generators, preserving
 from .loader import Loader
 from .samplers import defines_sampler
 from .streams import defines_stream
@@ -29,6 +32,7 @@ class Data:
         self.script = script
         self.purpose = purpose
         self.settings = DataSettings(**settings)
+        define_dataset(script)
         self.defined = script.defines("dataset") or defines_stream(script)
         self.failure = LockstepError("the file defines no dataset()")
         self.facts: dict[str, Any] = {}
@@ -45,6 +49,7 @@ class Data:
         self.datasets = Datasets(script, self.settings, needs_training, self.recorded)
         try:
             if self.settings.ranks == 1 or purpose == "infer":
+                script.prepares_data = True
                 self.datasets.open_likely(1)
                 self._fork()
                 self.open(facts=None, ranks=1, workers=True)
@@ -73,6 +78,7 @@ class Data:
     def open(self, facts: dict[str, Any] | None, ranks: int, workers: bool) -> dict[str, Any]:
         """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0 has no `facts`."""
         supervisor = self._supervisor if workers and self._supervisor and not self._supervisor.started else None
+        self.script.prepares_data |= not workers
         if self._pending and facts is None:
             self.datasets.open_likely(ranks)
         self.facts = self.facts or facts or self.datasets.examine()
@@ -120,6 +126,10 @@ class Data:
             note(f"{title} seems endless, so its first {stream['samples']} samples are evaluated: {remedy}")
         if self.purpose != "train":
             return
+        if datasets.used[False].collate is getattr(self.script.module, "collate", None) and recipe["split"] != "none":
+            if datasets.mixes_samples(training=False):
+                problem = "collate() mixes samples, and also builds the evaluation batches"
+                finding("collate", "warning", f"{problem}: define it as collate(samples, training)")
         if datasets.order and datasets.order.batched:
             note(
                 "each batch of the sampler is the global batch of one step; the batch settings only give the number of "
@@ -156,7 +166,24 @@ class Data:
             "own_order": streamed or bool(order),
             "own_epochs": training and (self._epoch_length() is None or bool(order and order.batched)),
             "whole_batches_of": 0 if training else self._whole_batches_of(),
+            "several": not training and len(self.datasets.sets) > 1,
         }
+
+    def samples_in_set(self) -> int:
+        return len(self.datasets.used[False].dataset)
+
+    def _count_epoch(self, batch: int) -> int | None:
+        """The steps after which a stream without a length starts again. Reads at most as far as the run does."""
+        datasets = self.datasets
+        lanes, turns = datasets.grid
+        block = -(-batch // lanes)
+        needed = -(-self.settings.steps // turns) * block
+        limit = min(needed or LONGEST_STREAM, LONGEST_STREAM)
+        with preserving(global_generators()), self.script.setting_up():
+            length: int = datasets.used[True].twin(own_reader=True).dataset.count(limit + 1)
+        if length > limit:
+            return self.settings.steps if limit == needed else None
+        return max(-(-length // block) if self.settings.wraps else length // block, 1) * turns
 
     def _epoch_length(self) -> int | None:
         """In samples, or in batches of a batch sampler. None: unknown."""
@@ -179,7 +206,7 @@ class Data:
         return int(self.recorded.get("whole_batches_of", self.settings.batch))
 
     def steps_per_epoch(self, microbatch: int, microbatches: int) -> int:
-        """A run whose epochs have no known length counts as one epoch."""
+        """A run whose epochs have no known length counts as one epoch, until something needs their length."""
         assert self._loader
         datasets = self.datasets
         batch = microbatch * microbatches
@@ -191,6 +218,13 @@ class Data:
         if datasets.lanes and (own := datasets.used[True].loader) is not None and own.batch_size != batch:
             warn(f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch is {batch} samples")
         length = self._epoch_length()
+        needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
+        if length is None and datasets.lanes:
+            if needs_epochs and (steps := self._count_epoch(batch)):
+                return steps
+            self.script.task.count_epoch = functools.partial(self._count_epoch, batch)
+        if length is None and self.settings.evaluates_per_epoch:
+            warn("eval.every_epochs evaluates only at the end, because epochs have no known length: set eval.every_steps")
         if length is None and not self.settings.steps:
             what = "the sampler" if datasets.order else datasets.used[True].title
             hint = "set train.steps, and train.epochs to 0" + ("" if datasets.sharded else "; or give it a __len__")

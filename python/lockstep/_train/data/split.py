@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import copy
+import functools
 import itertools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from torch.utils import data
@@ -14,9 +15,11 @@ from ..._base.messages import as_error
 from ..._base.patching import replaced
 from ..recipe.script import Script
 from ..seeds import derive
+from .collation import file_collate
 from .cursor import Cursor, Origin
+from .datamodule import is_datamodule, loader_of
 from .generators import Entropy, SampleGenerators, preserving, state_digest
-from .samplers import Order, as_index, call_hook, defines_sampler, file_sampler
+from .samplers import Order, as_index, call_hook, creating_data, defines_sampler, file_sampler
 from .samples import content_digest
 from .streams import Stream, is_stream, seed_web_dataset
 
@@ -36,6 +39,16 @@ def reads_batches(dataset: Any) -> bool:
     return False
 
 
+def sets_in(result: Any) -> dict[str, Any]:
+    """By name, if it is a list or a dict of datasets rather than of samples. Hugging Face's have `column_names`."""
+    if type(result) is dict and all(isinstance(name, str) for name in result):
+        return result
+    if type(result) not in (list, tuple) or not result:
+        return {}
+    several = all(isinstance(each, (data.Dataset, data.DataLoader)) or hasattr(each, "column_names") for each in result)
+    return {str(number): each for number, each in enumerate(result)} if several else {}
+
+
 def evenly(size: int, count: int) -> list[int]:
     """Up to `count` indices from the first to the last."""
     count = min(count, size)
@@ -45,15 +58,22 @@ def evenly(size: int, count: int) -> list[int]:
 class Split:
     """A result of dataset() or stream(). Its `dataset` is map-style, or None if the function returns None."""
 
-    def __init__(self, script: Script, call: tuple[Any, ...], training: bool) -> None:
-        """`call` is the name of the function, and its arguments."""
+    def __init__(self, script: Script, call: tuple[Any, ...], training: bool, guessed: bool = False) -> None:
+        """`call` is the name of the function, and its arguments. `guessed`: the config does not name this split."""
         self.script = script
         self.call = call
+        self.training, self.guessed = training, guessed
+        self.sets: dict[str, Any] = {}  # what the function has returned, if that is several evaluation sets
+        self.member = 0  # which of them this is
         self.name = call[1]
         self.title = f"{call[0]}('{self.name}')"
+        self._open(self._create)
+
+    def _open(self, create: Callable[[], Any]) -> None:
+        script, call = self.script, self.call
         self.loader: Any = None  # the DataLoader that the function has returned
         origin = Origin(self._create, getattr(script.module, call[0]), script.path.parent)
-        self.dataset = self._create()
+        self.dataset = create()
         if self.dataset is None:
             return
         if is_stream(self.dataset):
@@ -65,7 +85,7 @@ class Split:
             raise LockstepError(message, "return " + kinds)
         elif len(self.dataset) == 0:
             raise LockstepError(f"{self.title} has no samples", "check its path", DATA)
-        elif self.loader is not None and not training:
+        elif self.loader is not None and not self.training:
             self._select_as_loader()
         self.generators = SampleGenerators(
             script.path.parent,
@@ -76,6 +96,27 @@ class Split:
 
     def _create(self) -> Any:
         dataset = call_hook(self.script, *self.call)
+        if is_datamodule(dataset):
+            with creating_data(self.script, *self.call):
+                dataset = loader_of(self.script, dataset, self.name, self.guessed)
+        if sets := sets_in(dataset):
+            if self.training and len(sets) > 1:
+                hint = "combine them with ConcatDataset, or keep your own loop and use `lockstep run`"
+                raise LockstepError(f"{self.title} returned several datasets, which only evaluation supports", hint)
+            self.sets = sets
+            dataset = list(sets.values())[self.member]
+        return self._unwrapped(dataset)
+
+    def members(self) -> list[Split]:
+        """The evaluation sets, of which this is the first."""
+        members = [self]
+        for number, dataset in list(enumerate(self.sets.values()))[1:]:
+            members.append(member := copy.copy(self))
+            member.member = number
+            member._open(functools.partial(member._unwrapped, dataset))
+        return members
+
+    def _unwrapped(self, dataset: Any) -> Any:
         if isinstance(dataset, data.DataLoader):
             if dataset.batch_sampler is None:
                 message = f"{self.title} returned a DataLoader with batch_size=None, whose batches cannot be divided"
@@ -104,11 +145,12 @@ class Split:
         """The function of the DataLoader, or else of the file. None: default_collate."""
         if self.loader is not None and self.loader.collate_fn is not data.default_collate:
             return self.loader.collate_fn
-        return self.script.module.collate if self.script.defines("collate") else None
+        return file_collate(self.script, self.name, self.training)
 
     def twin(self, own_reader: bool) -> Split:
         """The same samples as an evaluation split. Trial passes alone need no reader of their own."""
         other = copy.copy(self)
+        other.training = False
         if self.streamed:
             cursor = self.dataset.cursor
             other.dataset = copy.copy(self.dataset)

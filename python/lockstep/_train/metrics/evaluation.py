@@ -32,6 +32,7 @@ from .objects import IN_LOSS, MetricObjects, Usage
 from .recording import Recording
 from .share import NO_REPLAY, TOO_LARGE, Share, Verdict
 from .values import Returned, Sums, call_function, joined_arguments, kept, mean_of, named_numbers, numbers_in
+from .values import reduced
 
 
 class Evaluator(Protocol):
@@ -104,6 +105,17 @@ class Metrics:
         finds = find_generators(self.script.path.parent, libraries=False, model=self.model, file=self.script.module)
         return [each.value for each in finds]
 
+    def sets(self) -> list[dict[str, Any]]:
+        """EvaluationSet of trainer/metric/model_metrics.h. Only Lightning's results may depend on the batch size."""
+        sets = self.script.evaluation_sets
+        logs = hasattr(getattr(self.script.module, "metrics", None), "stands_for")
+        if len(sets) <= 1 and not logs:
+            return []
+        return [
+            {"name": name if len(sets) > 1 else "", "microbatch": size if logs else 0, "names_metrics": logs}
+            for name, size in sets.items()
+        ]
+
     def plan(self) -> dict[str, Any]:
         return {
             "names": self.names,
@@ -169,6 +181,8 @@ class Metrics:
             return self._add(original, rows, trial, repeated=True)
         self.first = self.first or First(original, rows, usage, returned, recording)
         self.share.add(returned.sums, rows)
+        for name, value in returned.per_batch.items():
+            self.share.per_batch.setdefault(name, []).append(value)
         for name, (function, *arguments) in returned.functions.items():
             self.functions.setdefault(name, function)
             self.share.arguments.setdefault(name, []).append(kept(tuple(arguments)))
@@ -199,6 +213,7 @@ class Metrics:
             self.names = [*first.returned.sums, *self._trial_names(first)]
             for name in self.names[len(first.returned.sums) :]:
                 finding("metrics", "ok", f"the metric '{name}' is computed once on the whole split")
+            self.names += first.returned.per_batch
         self._clear()
 
     def _trial_names(self, first: First) -> list[str]:
@@ -277,12 +292,14 @@ class Metrics:
 
     def begin(self) -> dict[str, Any] | None:
         self._clear()
-        if not (self.own or self.builtin):
+        self.script.task.evaluation_batch = 0
+        sets = self.sets()
+        if not (self.own or self.builtin or sets):
             return None
         targets = None
         if self.builtin and self.runner.evaluates:
             targets = {**self.builtin.targets, "ignore_index": self.builtin.ignored}
-        return {"has_metrics": self.own, "names": self.names, "builtin": targets}
+        return {"has_metrics": self.own, "names": self.names, "builtin": targets, "sets": sets}
 
     def kept_bytes(self) -> int:
         return self.share.kept_bytes
@@ -305,6 +322,7 @@ class Metrics:
 
     def finish(self) -> dict[str, Any]:
         known = len(notes)
+        self.script.task.evaluation_batch = 0
         values = dict.fromkeys(self.runner.metrics, math.nan)
         values |= {name: mean_of(pair) for name, pair in self.share.sums.items()}
         with self.runner.on_stream(self.runner.stream):
@@ -317,6 +335,7 @@ class Metrics:
             for name in *self.functions, *self.returned_objects:
                 values |= self._whole_value(name)
         values |= {name: math.nan for name in self.share.arguments}
+        values |= {name: reduced(each) for name, each in self.share.per_batch.items()}
         new = notes[known:]
         del notes[known:]
         return {

@@ -10,7 +10,7 @@ from ..._base.nested import moved
 from .objects import Total
 from .of_loss import OfLoss
 from .recording import MOST_BYTES, Columns, Recording, bytes_in
-from .values import Sums, add_sums, mean_of
+from .values import PerBatch, Sums, add_sums, mean_of
 
 TOO_LARGE = f"the batches and outputs of the split exceed {MOST_BYTES >> 20} MiB"
 NO_REPLAY = "metrics() cannot run on the recorded outputs of the model"
@@ -38,6 +38,7 @@ class Share:
     first_sums: Sums = field(default_factory=dict)
     varied: set[str] = field(default_factory=set)  # means that differ between microbatches
     arguments: dict[str, list[list[Any]]] = field(default_factory=dict)  # of each function, per microbatch
+    per_batch: dict[str, list[PerBatch]] = field(default_factory=dict)
     totals: dict[str, Total] = field(default_factory=dict)
     columns: list[tuple[int, Columns]] = field(default_factory=list)  # per microbatch, with the number of rows
     of_loss: OfLoss = field(default_factory=OfLoss)
@@ -58,6 +59,8 @@ class Share:
         self.varied |= other.varied
         for name, arguments in other.arguments.items():
             self.arguments.setdefault(name, []).extend(arguments)
+        for name, values in other.per_batch.items():
+            self.per_batch.setdefault(name, []).extend(values)
         self.columns += other.columns
         self.obstacle = self.obstacle or other.obstacle
 

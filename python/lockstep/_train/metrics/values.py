@@ -6,7 +6,7 @@ import math
 import numbers
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
@@ -48,6 +48,22 @@ def joined(name: str, key: Any) -> str:
     return f"{name}/{key}" if name and key != name else str(key)
 
 
+class PerBatch(NamedTuple):
+    """A value that is reduced over the batches as it is, as by Lightning's log()."""
+
+    value: float
+    reduction: str  # mean, sum, max or min
+    weight: float | None  # in a mean; None: the number of samples
+
+
+def reduced(values: list[PerBatch]) -> float:
+    numbers = [each.value for each in values]
+    if (reduction := values[0].reduction) != "mean":
+        return float(getattr(torch.tensor(numbers, dtype=torch.float64), reduction)())
+    weights = [each.weight or 0 for each in values]
+    return mean_of((sum(number * weight for number, weight in zip(numbers, weights)), sum(weights)))
+
+
 @dataclass
 class Returned:
     """The result of one call of metrics()."""
@@ -56,6 +72,7 @@ class Returned:
     functions: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # each followed by its arguments
     objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # likewise
     readings: dict[str, Any] = field(default_factory=dict)  # arrays that a torchmetrics object has computed
+    per_batch: dict[str, PerBatch] = field(default_factory=dict)
 
     @classmethod
     def parse(cls, result: Any, samples: int, usage: Usage) -> Returned:
@@ -73,6 +90,8 @@ class Returned:
         is_sequence = isinstance(value, (tuple, list)) and len(value) > 0
         if is_metric_object(value):
             self.objects[name] = (value,)
+        elif isinstance(value, PerBatch):
+            self.per_batch[name] = value._replace(weight=value.weight or samples)
         elif isinstance(value, Mapping):
             for key, item in value.items():
                 self._add(joined(name, key), item, samples, readings)

@@ -6,24 +6,26 @@ Any module with a training_step() counts as one, so Lightning itself is not impo
 from __future__ import annotations
 
 import inspect
-import math
+import re
 from collections.abc import Mapping
-from types import SimpleNamespace
 from typing import Any
 
 import torch
 from torch import nn
 
 from ..._base.collectives import gather_with_gradient
-from ..._base.job import job, local_rank, rank, size
+from ..._base.job import job, size
 from ..._base.library import LockstepError
 from ..._base.messages import finding, listing
+from ..._base.swallowed import swallowed
 from ..._base.torch_private import original_module
-from ..task import Task
+from ..metrics.objects import is_metric_object
+from ..metrics.values import PerBatch
+from ..objective import scalar
+from .lightning_trainer import KEEP_TRAINER, Trainer
 from .script import Script
 from .unused_hooks import names_used_in
 
-PLACES = {"global_rank": rank, "local_rank": local_rank, "world_size": size}
 SET_UP = {"setup": ("fit",), "configure_model": ()}
 VALIDATION = ("on_validation_epoch_start", "validation_step", "on_validation_epoch_end")
 OTHER_HOOKS = (
@@ -34,77 +36,34 @@ OTHER_HOOKS = (
     "configure_callbacks",
     "configure_gradient_clipping",
     "transfer_batch_to_device",
-    "train_dataloader",
-    "val_dataloader",
 )
+LOADERS = ("train_dataloader", "val_dataloader")
 
 
-class Ignored:
-    """Stands in for a logger, and accepts any chain of attributes and calls."""
-
-    def __getattr__(self, name: str) -> Ignored:
-        if name.startswith("__"):
-            raise AttributeError(name)
-        return self
-
-    def __call__(self, *_: Any, **__: Any) -> Ignored:
-        return self
-
-
-class Trainer:
-    """What a module commonly reads from self.trainer."""
-
-    logger = Ignored()
-    datamodule = progress_bar_callback = None
-    loggers: tuple[Any, ...] = ()
-    sanity_checking = False
-    accumulate_grad_batches = 1  # a step of Lockstep is always an optimizer step
-
-    def __init__(self, task: Task, model: nn.Module) -> None:
-        self.task = task
-        self.model = model
-        # Modules log the learning rate, also in the trial passes, which precede the optimizer.
-        self.optimizers: list[Any] = [SimpleNamespace(param_groups=[{"lr": math.nan}])]
-        scheduler = SimpleNamespace(get_last_lr=lambda: [math.nan])
-        self.lr_scheduler_configs: list[Any] = [SimpleNamespace(scheduler=scheduler)]
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_") or name == "task":
-            raise AttributeError(name)
-        task = self.task
-        values = {
-            "global_step": task.step,
-            "current_epoch": task.epoch,
-            "max_steps": task.steps,
-            "estimated_stepping_batches": task.steps,
-            "max_epochs": task.epochs,
-            "num_training_batches": task.steps_per_epoch,
-            "training": self.model.training,
-            "validating": not self.model.training,
-        }
-        if name in values:
-            return values[name]
-        if name in PLACES:
-            return PLACES[name]()
-        if name == "is_global_zero":
-            return rank() == 0
-        raise LockstepError(f"self.trainer.{name} is not available", "Lockstep replaces Lightning's Trainer")
-
-
-def overrides(model: nn.Module, name: str) -> bool:
+def overrides(model: object, name: str) -> bool:
     """Whether the user's classes define the method, rather than Lightning's or PyTorch's."""
     owner = next((each for each in type(model).__mro__ if name in vars(each)), nn.Module)
     library = owner.__module__.partition(".")[0] in ("torch", "lightning", "pytorch_lightning", "lightning_fabric")
     return not library and inspect.isfunction(vars(owner)[name])
 
 
+def reads_argument(method: Any, position: int) -> bool:
+    names = list(inspect.signature(method).parameters)[position : position + 1]
+    with swallowed():  # it may have no source
+        return any(len(re.findall(rf"\b{name}\b", inspect.getsource(method))) > 1 for name in names)
+    return True
+
+
 class Adapter:
     """Gives a LightningModule the trainer and the log() that it expects, and calls its steps."""
 
     def __init__(self, script: Script, model: Any) -> None:
-        self.model = model
-        self.trainer = Trainer(script.task, model)
+        self.script, self.model = script, model
+        self.trainer = Trainer(script, model)
         self.logged: dict[str, Any] = {}
+        self.in_validation_step = False
+        steps = [name for name in ("training_step", "validation_step") if overrides(model, name)]
+        self.reading_index = {name for name in steps if reads_argument(getattr(model, name), 1)}
         if hasattr(type(model), "trainer"):
             model._trainer = self.trainer
             model.log, model.log_dict = self.log, self.log_dict
@@ -115,22 +74,61 @@ class Adapter:
                     if overrides(model, name):
                         getattr(model, name)(*arguments)
 
-    def log(self, name: str, value: Any, *_: Any, **__: Any) -> None:
-        if not self.model.training:
-            self.logged[name] = value
+    def log(
+        self,
+        name: str,
+        value: Any,
+        prog_bar: Any = False,
+        logger: Any = None,
+        on_step: bool | None = None,
+        on_epoch: bool | None = None,
+        reduce_fx: Any = "mean",
+        *,
+        add_dataloader_idx: bool = True,
+        batch_size: int | None = None,
+        **_: Any,
+    ) -> None:
+        """Has Lightning's signature. Only the results of a validation epoch are reported."""
+        if self.model.training:
+            return
+        names = [f"val_{name}" if name in ("loss", "samples") else name, *([name + "_epoch"] if on_step else [])]
+        if self.in_validation_step:
+            if on_epoch is False:
+                return
+            value = self._of_batch(name, value, reduce_fx, batch_size)
+            if add_dataloader_idx and len(self.script.evaluation_sets) > 1:
+                names = [f"{each}/dataloader_idx_{self.script.task.evaluation_set}" for each in names]
+        self.logged.update(dict.fromkeys(names, value))
 
-    def log_dict(self, values: Mapping[str, Any], *_: Any, **__: Any) -> None:
+    def _of_batch(self, name: str, value: Any, reduce_fx: Any, batch_size: int | None) -> Any:
+        """If nothing defines the batches, a mean is left to metrics/mean_check.py, as in any other file."""
+        reduction = str(getattr(reduce_fx, "__name__", reduce_fx)).lower().replace("avg", "mean")
+        if reduction not in ("mean", "sum", "max", "min"):
+            raise LockstepError(f"self.log('{name}') has an unknown reduce_fx", "use mean, sum, max or min")
+        has_batches = any(self.script.evaluation_sets.values()) or "validation_step" in self.reading_index
+        if is_metric_object(value) or not (has_batches or batch_size or reduction != "mean"):
+            return value
+        return PerBatch(scalar(value, f"the metric '{name}'"), reduction, batch_size and float(batch_size))
+
+    def log_dict(self, values: Mapping[str, Any], *arguments: Any, **options: Any) -> None:
         for name, value in values.items():
-            self.log(name, value)
+            self.log(name, value, *arguments, **options)
 
     def all_gather(self, data: torch.Tensor, group: Any = None, sync_grads: bool = False) -> torch.Tensor:
         gathered = gather_with_gradient(data[None] if sync_grads else data[None].detach(), job())
         return gathered if size() > 1 else gathered[0]
 
+    def batch_index(self, needed: bool) -> int:
+        """Of a training step. Unless it is needed, a stream without a length is not counted."""
+        task = self.script.task
+        return task.step % ((task.steps_per_epoch if needed else task.epoch_steps) or 1)
+
     def step(self, name: str, batch: Any) -> Any:
-        method = getattr(self.model, name)
-        index = self.trainer.task.step % (self.trainer.task.steps_per_epoch or 1) if self.model.training else 0
-        result = method(batch, index) if len(inspect.signature(method).parameters) > 1 else method(batch)
+        method, task = getattr(self.model, name), self.script.task
+        arguments = [batch, self.batch_index(name in self.reading_index) if self.model.training else 0]
+        if name == "validation_step":
+            arguments = [batch, task.evaluation_batch, task.evaluation_set]
+        result = method(*arguments[: len(inspect.signature(method).parameters)])
         return result.get("loss") if isinstance(result, Mapping) else result
 
     def loss(self, batch: Any) -> Any:
@@ -142,20 +140,35 @@ class Adapter:
             losses = [each for name, each in self.validate(batch).items() if "loss" in name] if validates else []
             if not losses:
                 raise
-            return torch.as_tensor(losses[0])
+            return torch.as_tensor(losses[0].value if isinstance(losses[0], PerBatch) else losses[0])
 
     def validate(self, batch: Any) -> dict[str, Any]:
         """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which values are means."""
         self.logged = {}
         for name in VALIDATION:
-            if name == "validation_step":
+            self.in_validation_step = name == "validation_step"
+            if self.in_validation_step:
                 returned = self.step(name, batch)
+                is_loss = isinstance(returned, torch.Tensor) and returned.numel() == 1
+                if is_loss and not any("loss" in each for each in self.logged):
+                    self.log("val_loss", returned)
             elif overrides(self.model, name):
                 getattr(self.model, name)()
-        logged = {f"val_{name}" if name in ("loss", "samples") else name: each for name, each in self.logged.items()}
-        if isinstance(returned, torch.Tensor) and returned.numel() == 1 and not any("loss" in each for each in logged):
-            logged["val_loss"] = returned
-        return logged
+        return dict(self.logged)
+
+    def install_hooks(self) -> set[str]:
+        """Returns the names of those that will be called. They run once per step, so they can get no microbatch."""
+        script, model = self.script, self.model
+        installed = set()
+        if overrides(model, "on_train_epoch_start"):
+            script.epoch_hook = model.on_train_epoch_start
+            installed.add("on_train_epoch_start")
+        if overrides(model, "on_train_batch_end") and script.defines("optimizer"):
+            hook = model.on_train_batch_end
+            if not (reads_argument(hook, 0) or reads_argument(hook, 1)):
+                script.step_hook = lambda: hook(None, None, self.batch_index(needed=True))
+                installed.add("on_train_batch_end")
+        return installed
 
 
 def adopt(script: Script, module: nn.Module) -> None:
@@ -176,26 +189,32 @@ def adopt(script: Script, module: nn.Module) -> None:
         return model.configure_optimizers()
 
     vars(loss)["stands_for"] = "training_step"
+    vars(metrics)["stands_for"] = "validation_step"
     vars(configure_optimizers).update(default_interval="epoch", trainer=adapter.trainer)
     functions = {"training_step": ("loss", loss), "validation_step": ("metrics", metrics)}
     if overrides(model, "configure_optimizers") and takes_no_arguments(model.configure_optimizers):
         functions["configure_optimizers"] = "optimizer", configure_optimizers  # type: ignore[assignment]
     if overrides(model, "training_step") and not script.defines("loss"):
         if not getattr(model, "automatic_optimization", True):
-            hint = "define loss() and optimizer() in the file, or write your own loop (docs/guides/own-loop.md)"
+            hint = f"define loss() and optimizer() in the file, or {KEEP_TRAINER}"
             raise LockstepError("training_step() with manual optimization is not supported", hint)
     for method, (name, function) in functions.items():
         if overrides(model, method) and not script.defines(name):
             setattr(script.module, name, function)
             used.update(VALIDATION if name == "metrics" else [method])
+    if "validation_step" in used and overrides(model, VALIDATION[-1]) and len(script.evaluation_sets) > 1:
+        hint = f"log in validation_step(), or {KEEP_TRAINER}"
+        raise LockstepError("on_validation_epoch_end() is not supported with several validation sets", hint)
+    used.update(adapter.install_hooks() if "training_step" in used else ())
+    used.update(LOADERS if type(script.datamodule) is type(model) else ())
     used.update(name[1:] for name in names_used_in(script) if name.startswith("."))
     if script.defines("optimizer"):
         used.add("configure_optimizers")
     events = (name for name in dir(type(model)) if name.startswith("on_"))
     hooks = [name for name in events if "test" not in name and "predict" not in name]
-    hooks += ["training_step", "validation_step", "configure_optimizers", *OTHER_HOOKS]
+    hooks += ["training_step", "validation_step", "configure_optimizers", *OTHER_HOOKS, *LOADERS]
     if unused := [name + "()" for name in hooks if name not in used and overrides(model, name)]:
-        hint = "put what affects training into loss(), metrics() or optimizer()"
+        hint = f"put what affects training into loss(), metrics() or optimizer(), or {KEEP_TRAINER}"
         finding("hooks", "warning", f"Lockstep does not call {listing(unused)} of {type(model).__name__}: {hint}")
 
 

@@ -12,7 +12,7 @@ import json
 import os
 import sys
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +45,11 @@ class Script:
             note(f"'{file}' was not submitted with this job: using the current files")
         self.keeper: tuple[int, str] | None = None  # the process that writes to the run directory, and its path
         self.record: dict[str, Any] = {}
+        self.epoch_hook: Callable[[], object] | None = None  # of a LightningModule; runs before each epoch
+        self.step_hook: Callable[[], object] | None = None  # likewise, after each optimizer step
+        self.datamodule: Any = None
+        self.evaluation_sets: dict[str, int] = {}  # by name, the batch size of its DataLoader, or 0
+        self.prepares_data = False  # whether this process is the first of its node to open the data
         if run and Path(run, RECORD).exists():
             self._read_record()
         self.bare_samples: bool = self.record.get("bare_samples", False)  # arrays that are not in a tuple

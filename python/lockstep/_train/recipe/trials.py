@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from .code import write_json
+from .foresight import Foresight, foresee
 from .script import Script
 
 FILE = "trials.json"
@@ -27,6 +28,12 @@ class Trials:
         # The paths of the numbers in the checkpoints, as far as they were recorded. None in a new run.
         self.saved_numbers: list[str] | None = self.sections.get("numbers", []) if script.record else None
 
+    def foresight(self) -> Foresight:
+        """As at the start of the run, because it determines what the checkpoints contain."""
+        if not self.script.record:
+            self.sections["foresight"] = foresee(self.script)._asdict()
+        return Foresight(**self.sections.get("foresight", {}))
+
     def get(self, section: str, *facts: object) -> Any:
         stored = self.sections.get(section, {})
         return stored["value"] if stored.get("key") == self._key(facts) else None
@@ -40,11 +47,11 @@ class Trials:
     def restore_progress(self, weights: str) -> None:
         """Outside training, the task has the length of the run and the step of the checkpoint, if there is one."""
         task = self.script.task
-        task.steps, task.steps_per_epoch = self.sections.get("length", (0, 0))
+        task.steps, task.epoch_steps = self.sections.get("length", (0, 0))
         manifests = Path(weights, "manifest.json"), Path(weights, "checkpoints/latest/manifest.json")
         manifest = next(filter(Path.is_file, manifests), None)
         task.step = json.loads(manifest.read_text())["step"] if manifest else task.steps
 
     def save(self, run: str) -> None:
-        self.sections["length"] = self.script.task.steps, self.script.task.steps_per_epoch
+        self.sections["length"] = self.script.task.steps, self.script.task.epoch_steps
         write_json(Path(run, FILE), self.sections)

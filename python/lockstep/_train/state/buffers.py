@@ -9,8 +9,9 @@ steps each replica has its own words, and takes rank 0's when replicas are avera
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -60,6 +61,7 @@ class State:
         self.device = device
         self.relaxed_rule = relaxed_rule  # sync.name, if it has local steps or delayed updates
         self.arrays: dict[int, torch.Tensor] = {}
+        self.staged: torch.Tensor | None = None  # replaces the trainer's buffers in the passes of one step
 
     def declarations(self) -> list[abi.Parameter]:
         averaged = [abi.parameter(each.name, each.get().shape, momentum=m) for each, m in self.plan.averaged.items()]
@@ -104,12 +106,15 @@ class State:
             copies.append((view, value))
         for_all(foreach_copy_, copies)
 
-    def load(self, buffers: Any) -> None:
+    def load(self, buffers: Any = None) -> None:
         """`buffers` may be an exponential moving average, which is meaningless for the exact variables."""
         if not self.variables:
             return
-        self.floats.copy_(self._array(buffers[0])[: self.split])
-        self.words.copy_((self.own[self.split :] / self.own[-1]).round_())
+        floats, words = self.own, self.own
+        if buffers is not None:
+            floats, words = (self._array(buffers[0]), self.own) if self.staged is None else (self.staged, self.staged)
+        self.floats.copy_(floats[: self.split])
+        self.words.copy_((words[self.split :] / words[-1]).round_())
         copies = []
         for variable, view in self.views.items():
             if variable.in_place and (tensor := variable.get()).grad_fn is None:
@@ -117,6 +122,31 @@ class State:
             else:
                 variable.set(view)
         for_all(foreach_copy_, copies)
+
+    @contextlib.contextmanager
+    def editing(self, delayed: bool, stage: bool = False) -> Iterator[None]:
+        """Keeps what the block changes, which must be the same on all ranks. A `delayed` update would overwrite it.
+
+        Outside the update, a checkpoint may be reading the trainer's buffers. The changes are then only staged, and
+        arrive there with the reports of the next passes.
+        """
+        if not self.variables:
+            yield
+            return
+        self.load()
+        self._gather()
+        before = torch.cat([self.floats, self.words * self.own[-1]])
+        yield
+        self._gather()
+        after = torch.cat([self.floats, self.words * self.own[-1]])
+        if delayed and not same(before, after):
+            message = f"sync.name '{self.relaxed_rule}' does not support hooks that change the state of the model"
+            raise LockstepError(message, "set sync.name to bulk")
+        edited = after.where(after != before, self.own)  # a 16-bit variable has rounded its value
+        if stage:
+            self.staged = edited
+        else:
+            self.own.copy_(edited)
 
     def report(self, call: abi.Pass) -> None:
         if not self.variables:

@@ -40,6 +40,9 @@ class UserObjects:
     def _files(self) -> dict[str, ModuleType]:
         return {"" if each is self.script.module else each.__name__: each for each in self.script.local_modules()}
 
+    def is_users(self, layer: nn.Module) -> bool:
+        return any(type(layer).__module__ == each.__name__ for each in self._files().values())
+
     def new_numbers(self, created: bool = False) -> list[Global]:
         """Those that no earlier call has found. `created`: by a pass, as the entries of a defaultdict are."""
         files = self._files()

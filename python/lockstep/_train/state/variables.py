@@ -95,6 +95,23 @@ class Global(Counter):
             self.find.set(value)
 
 
+class Trainability(Variable):
+    """requires_grad of the given parameters, so that a resumed run knows which ones have been unfrozen."""
+
+    in_place = persistent = False
+
+    def __init__(self, parameters: list[nn.Parameter]) -> None:
+        super().__init__(GLOBAL + "requires_grad", nn.Module(), key="")
+        self.parameters = parameters
+
+    def get(self) -> torch.Tensor:
+        return torch.tensor([each.requires_grad for each in self.parameters], dtype=torch.uint8)
+
+    def set(self, value: torch.Tensor) -> None:
+        for parameter, flag in zip(self.parameters, value.tolist()):
+            parameter.requires_grad_(bool(flag))
+
+
 class ExtraState(Variable):
     """get_extra_state(), serialised with room to grow. The first eight bytes hold the length."""
 

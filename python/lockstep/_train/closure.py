@@ -1,0 +1,72 @@
+"""The closure of optimizers such as L-BFGS and SAM: the loss and the gradients of the global batch, computed again."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import re
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch import nn
+
+from .._base import collectives
+from .replica import Replica
+
+
+def needs_closure(optimizer: Any) -> bool | None:
+    """None if only a call can tell: SAM is commonly declared as step(closure=None), and raises without one."""
+    parameters = inspect.signature(type(optimizer).step).parameters
+    if (closure := parameters.get("closure")) and closure.default is closure.empty:
+        return True
+    return False if type(optimizer).__module__.startswith("torch.optim") or len(parameters) == 1 else None
+
+
+def steps_without_closure(optimizer: Any, parameters: list[nn.Parameter], attach: Callable[[], None]) -> bool:
+    """Tries it. After a failure for lack of a closure, restores the weights, and the gradients with `attach`."""
+    weights = {each: each.detach().to("cpu", copy=True) for each in parameters}
+    try:
+        optimizer.step()
+    except Exception as error:
+        line = traceback.extract_tb(error.__traceback__)[-1].line  # a bare assert has no message
+        if not re.search(r"closure|'NoneType' object is not callable", f"{error!r} {line}", re.IGNORECASE):
+            raise
+        for parameter, value in weights.items():
+            parameter.data.copy_(value)
+        attach()
+        return False
+    return True
+
+
+def reevaluate(replica: Replica, flat: torch.Tensor, views: list[torch.Tensor]) -> torch.Tensor:
+    """Collective. Repeats the step's microbatches at the current weights, and returns their mean loss.
+
+    The clipped gradients replace those in `flat`, whose parts are `views`. Changes of buffers are discarded.
+    """
+    totals = flat.new_zeros(2)  # of the weighted losses and of the weights
+    flat.zero_()
+    with replica.collectives.active():
+        for batch, position in replica.kept or ():
+            with torch.no_grad():
+                replica.state.load()
+            loss = replica.eager_loss(copy.deepcopy(batch), position)
+            if (weight := 1.0 if loss.labels is None else loss.labels) == 0:
+                continue
+            active = {each: view for each, view in zip(replica.parameters.trainable, views) if each.requires_grad}
+            gradients = torch.autograd.grad(loss.mean, list(active), allow_unused=True)
+            for view, gradient in zip(active.values(), gradients):
+                if gradient is not None:
+                    view.add_(gradient, alpha=weight)
+            totals += weight * torch.stack([loss.mean.detach(), flat.new_ones(())])
+    with torch.no_grad():
+        replica.state.load()
+    if replica.settings.ranks > 1:
+        with replica.collectives.between_passes():
+            for each in flat, totals:
+                collectives.sum_in_place(each)
+    flat.div_(totals[1].clamp_(min=1e-30))
+    if replica.settings.clip_norm:
+        flat.mul_((replica.settings.clip_norm / (flat.norm() + 1e-6)).clamp(max=1))
+    return totals[0] / totals[1]

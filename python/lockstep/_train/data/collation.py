@@ -1,0 +1,62 @@
+"""Calls the function that makes a batch of samples, and tests whether it mixes them."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+from typing import Any
+
+import torch
+from torch.utils.data import default_collate
+
+from ..._base.library import DATA, LockstepError
+from ..._base.messages import as_error
+from ..._base.nested import tensors_in
+from ..._base.swallowed import swallowed
+from ..recipe.script import Script
+from ..seeds import seed_host
+
+OTHERS = 4  # samples that accompany the observed one
+SEEDS = 6  # mixup is often applied with a probability, and may pair a sample with itself
+
+
+def file_collate(script: Script, split: str, training: bool) -> Any:
+    """collate() with its parameters `training` and `split`, as far as it has them. None: the file has none."""
+    if not script.defines("collate"):
+        return None
+    function = script.module.collate
+    with swallowed(ValueError):  # a built-in function
+        wanted = list(inspect.signature(function).parameters)[1:]
+        options = {name: value for name, value in dict(training=training, split=split).items() if name in wanted}
+        return functools.partial(function, **options) if options else function
+    return function
+
+
+def collate_with(function: Any, samples: list[Any]) -> Any:
+    try:
+        return (function or default_collate)(samples)
+    except Exception as error:
+        hint = "" if function else "return tensors of one shape from the dataset, or define collate(samples)"
+        raise LockstepError(as_error(error, DATA, "collating samples raised ").message, hint, DATA) from None
+
+
+def mixes(function: Any, samples: list[Any]) -> bool:
+    """Whether the first of 2 x OTHERS + 1 samples has another row in other company. Sorting and padding do not count."""
+
+    def floats(company: list[Any], seed: int) -> list[torch.Tensor]:
+        seed_host(seed)
+        batch = function(copy.deepcopy([samples[0], *company]))
+        return [each for each in tensors_in(batch) if each.is_floating_point() and each.shape[:1] == (OTHERS + 1,)]
+
+    def is_row_of(row: torch.Tensor, tensor: torch.Tensor) -> bool:
+        return any(torch.allclose(row, each, equal_nan=True) for each in tensor)
+
+    if function is None or len(samples) <= 2 * OTHERS:
+        return False
+    with swallowed():
+        for seed in range(SEEDS):
+            for first, second in zip(floats(samples[1 : OTHERS + 1], seed), floats(samples[-OTHERS:], seed)):
+                if first.shape == second.shape and not any(is_row_of(row, second) for row in first):
+                    return True
+    return False

@@ -1,0 +1,53 @@
+"""Takes the splits from a LightningDataModule, or from any other object that has train_dataloader()."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..._base.library import LockstepError
+from ..._base.messages import listing
+from ..recipe.lightning import overrides
+from ..recipe.script import Script
+
+TRANSFER_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+
+
+def is_datamodule(value: Any) -> bool:
+    return callable(getattr(value, "train_dataloader", None))
+
+
+def define_dataset(script: Script) -> None:
+    """A variable or function `datamodule` stands in for dataset()."""
+    given: Any = getattr(script.module, "datamodule", None)
+    if script.defines("dataset") or not (callable(given) or is_datamodule(given)):
+        return
+
+    def dataset(_: str) -> Any:
+        is_instance = is_datamodule(given) and not isinstance(given, type)
+        return script.datamodule or (given if is_instance else script.call_with_task("datamodule"))
+
+    vars(script.module)["dataset"] = dataset
+
+
+def set_up(script: Script, module: Any) -> None:
+    if unused := [name + "()" for name in TRANSFER_HOOKS if overrides(module, name)]:
+        hint = "do that in the collate_fn or the training step, or keep Lightning's Trainer and use `lockstep run`"
+        raise LockstepError(f"Lockstep does not call {listing(unused)} of {type(module).__name__}", hint)
+    if script.prepares_data and overrides(module, "prepare_data"):
+        module.prepare_data()
+    if overrides(module, "setup"):
+        module.setup("fit")
+    script.datamodule = module
+
+
+def loader_of(script: Script, module: Any, split: str, guessed: bool) -> Any:
+    """As Trainer.fit() does, a run validates on val_dataloader(), unless eval.split names another."""
+    if script.datamodule is None:
+        set_up(script, module)
+    module = script.datamodule
+    stage = "val" if split in ("validation", "valid") else split
+    if not overrides(module, f"{stage}_dataloader") or (guessed and stage == "test"):
+        return None
+    if stage in ("test", "predict") and overrides(module, "setup"):
+        module.setup(stage)
+    return getattr(module, f"{stage}_dataloader")()

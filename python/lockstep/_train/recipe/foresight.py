@@ -1,0 +1,103 @@
+"""Reads from the user's source what later steps may do, because the trial passes show only step 0.
+
+The answers decide what the trainer reserves before step 1. A false positive costs memory and communication. A false
+negative ends in an error that names the explicit form (Replica._check_constants).
+"""
+
+from __future__ import annotations
+
+import ast
+import collections
+import inspect
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ..._base.swallowed import swallowed
+from .script import Script
+
+STEP_METHODS = re.compile(r"forward|training_step|train|step|on_train_.*")
+SET_UP = ("model", "__init__", "dataset", "optimizer", "configure_optimizers", "setup")
+MODULE_NAMES = re.compile(r"self|m|.*(model|module|net|layer|block|backbone|encoder).*")
+ITERATORS = re.compile(r"(named_)?(parameters|children|modules)")
+STEP_HOOKS = re.compile(r"step_(pre|post)_hook|(pre|post)_step_hook|on_train_batch_end|on_train_epoch_start")
+COPIES = re.compile(r"deepcopy|AveragedModel|EMA|Ema")
+
+
+class Foresight(NamedTuple):
+    """What the code may do after step 0."""
+
+    freezes: bool = False  # it sets requires_grad of parameters
+    unfreezes: bool = False  # to something other than False
+    skips: bool = False  # the loss returns None
+    acts_between_passes: bool = False  # a hook or an optimizer may change the module, as to average its weights
+
+
+def names_in(node: ast.AST) -> set[str]:
+    named = (each for each in ast.walk(node) if isinstance(each, (ast.Name, ast.Attribute, ast.FunctionDef)))
+    return {getattr(each, "id", "") or getattr(each, "attr", "") or getattr(each, "name", "") for each in named}
+
+
+def functions_in(node: ast.AST) -> list[ast.FunctionDef]:
+    return [each for each in ast.walk(node) if isinstance(each, ast.FunctionDef) and each is not node]
+
+
+def methods_in(tree: ast.AST) -> list[ast.FunctionDef]:
+    classes = (each for each in ast.walk(tree) if isinstance(each, ast.ClassDef))
+    return [each for owner in classes for each in owner.body if isinstance(each, ast.FunctionDef)]
+
+
+def step_functions(tree: ast.AST) -> list[ast.FunctionDef]:
+    """Those that a step may call. A call is matched by name alone."""
+    by_name = collections.defaultdict(list)
+    for each in functions_in(tree):
+        by_name[each.name].append(each)
+    found = by_name["loss"] + [each for each in methods_in(tree) if STEP_METHODS.fullmatch(each.name)]
+    found += [hook for each in by_name["optimizer"] + by_name["configure_optimizers"] for hook in functions_in(each)]
+    for function in found:  # the list grows
+        for name in names_in(function).difference(SET_UP):
+            found += [each for each in by_name[name] if each not in found]
+    return found
+
+
+def flags_set_in(function: ast.FunctionDef) -> Iterator[bool]:
+    """For each change of a parameter's requires_grad, whether it may be to True. Inputs do not count."""
+    iterates = any(map(ITERATORS.fullmatch, names_in(function)))
+    for node in ast.walk(function):
+        if isinstance(node, ast.Assign):
+            target, values = node.targets[0], [node.value]
+        elif isinstance(node, ast.Call):
+            target, values = node.func, [*node.args, *(each.value for each in node.keywords)]
+        else:
+            continue
+        if isinstance(target, ast.Attribute) and target.attr in ("requires_grad", "requires_grad_", "unfreeze"):
+            root = re.split(r"\W", ast.unparse(target))[0]
+            if iterates or MODULE_NAMES.fullmatch(root):
+                yield list(map(ast.unparse, values)) != ["False"]
+
+
+def returns_none(function: ast.FunctionDef) -> bool:
+    """Explicitly. A function that only lacks its return statement is a mistake."""
+    inner = {node for each in functions_in(function) for node in ast.walk(each)}
+    values = [each.value for each in ast.walk(function) if isinstance(each, ast.Return) and each not in inner]
+    values += [branch for each in values if isinstance(each, ast.IfExp) for branch in (each.body, each.orelse)]
+    last = function.body[-1]
+    falls_through = bool(values) and isinstance(last, ast.If) and not last.orelse
+    return falls_through or any(each is None or ast.unparse(each) == "None" for each in values)
+
+
+def foresee(script: Script) -> Foresight:
+    tree = ast.parse(script.source)
+    for module in script.local_modules()[1:]:
+        with swallowed():  # it may have no source
+            tree.body += ast.parse(inspect.getsource(module)).body
+    flags = [flag for each in step_functions(tree) for flag in flags_set_in(each)]
+    losses = [each for each in functions_in(tree) if each.name in ("loss", "training_step")]
+    names = " ".join(names_in(tree))
+    own_step = any(each.name == "step" for each in methods_in(tree)) and COPIES.search(names)
+    return Foresight(
+        freezes=bool(flags),
+        unfreezes=any(flags),
+        skips=any(map(returns_none, losses)),
+        acts_between_passes=bool(own_step or STEP_HOOKS.search(names)),
+    )

@@ -1,0 +1,114 @@
+"""Calls the file's optimizer(), in training and for the weights that a schedule-free optimizer evaluates."""
+
+from __future__ import annotations
+
+import ctypes
+import inspect
+import io
+from typing import Any
+
+import torch
+from torch import nn
+
+from ..._base.library import CHECKPOINT, LockstepError
+from ..._base.messages import warn
+from ..schedule import Scheduler, unpack
+from .script import Script
+
+SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
+
+
+def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
+    """Whether the file's optimizer trains. `named`: the config selects or configures one of Lockstep's."""
+    function = getattr(script.module, "optimizer", None)
+    defined = script.defines("optimizer") and takes_model(function)
+    if saved_kind == SAVED_KIND and (named or not defined):
+        hint = "resume with optimizer() in the file and no optimizer in the config, "
+        hint += "or start a new run with init.weights"
+        raise LockstepError("the checkpoint holds the state of the file's optimizer", hint, CHECKPOINT)
+    if not defined:
+        if script.defines("optimizer"):
+            warn("optimizer() is not used, because its parameters are not (model) or (model, task)")
+        return False
+    if named or saved_kind not in ("", SAVED_KIND):
+        reason = "the config names an optimizer; remove that setting to use it"
+        reason = "the run was started with one of Lockstep's optimizers" if saved_kind else reason
+        warn(f"{getattr(function, '__name__', 'optimizer')}() is not used, because {reason}")
+        return False
+    return True
+
+
+def takes_model(function: Any) -> bool:
+    required = [
+        each.name
+        for each in inspect.signature(function).parameters.values()
+        if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
+    ]
+    return len(required) == 1 or required[1:] == ["task"]
+
+
+def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Scheduler]]:
+    function = script.module.optimizer
+    wants_parameters = next(iter(inspect.signature(function).parameters)) in ("params", "parameters")
+    made = script.call_with_task("optimizer", model.parameters() if wants_parameters else model)
+    optimizers, schedulers = unpack(made, getattr(function, "default_interval", "step"))
+    if trainer := getattr(function, "trainer", None):  # of a LightningModule
+        trainer.adopt(optimizers, schedulers)
+    if script.defines("scheduler") and not schedulers and takes_model(script.module.scheduler):
+        return unpack([[each, script.call_with_task("scheduler", each)] for each in optimizers], "step")
+    return optimizers, schedulers
+
+
+def has_modes(optimizer: Any) -> bool:
+    """Whether its eval() replaces the weights with those to evaluate, and train() changes them back."""
+    return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
+
+
+def numbers_of(optimizer: Any) -> dict[str, Any]:
+    """Some optimizers keep a counter or a flag in an attribute, which state_dict() leaves out."""
+    return {name: value for name, value in vars(optimizer).items() if type(value) in (bool, int, float)}
+
+
+def layout_of(optimizers: list[Any], model: nn.Module) -> list[tuple[str, list[list[str]]]]:
+    """A state dict identifies parameters only by their position."""
+    names = {each: name for name, each in model.named_parameters()}
+    return [
+        (type(each).__name__, [[names.get(one, "") for one in group["params"]] for group in each.param_groups])
+        for each in optimizers
+    ]
+
+
+def read_state(address: int, size: int, map_location: Any) -> Any:
+    """Optimizers may keep any object in their state. Using a run directory runs the code in it anyway."""
+    file = io.BytesIO((ctypes.c_char * size).from_address(address))
+    return torch.load(file, map_location=map_location, weights_only=False)
+
+
+def match_layout(optimizers: list[Any], model: nn.Module, saved: Any) -> None:
+    """Adds the groups that add_param_group() added during training, and rejects any other difference."""
+    parameters = dict(model.named_parameters())
+    for each, (_, groups), added in zip(optimizers, saved["layout"], saved.get("added_groups", ())):
+        if added and len(each.param_groups) + added == len(groups):
+            for names in groups[-added:]:
+                each.add_param_group({"params": [parameters[name] for name in names if name in parameters]})
+    if saved["layout"] != layout_of(optimizers, model):
+        message = "optimizer() returns other optimizers or parameter groups than the checkpoint has"
+        raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
+
+
+def load_states(optimizers: list[Any], saved: Any) -> None:
+    for each, state, numbers in zip(optimizers, saved["optimizers"], saved["numbers"]):
+        each.load_state_dict(state)
+        vars(each).update(numbers)
+
+
+def apply_evaluation_mode(script: Script, model: nn.Module, address: int, size: int) -> None:
+    """`model` has the training weights of a checkpoint, and the arguments locate the state of its optimizers."""
+    saved = read_state(address, size, "cpu")
+    optimizers, _ = call_file(script, model)
+    match_layout(optimizers, model, saved)
+    for each in filter(has_modes, optimizers):
+        each.train()
+    load_states(optimizers, saved)
+    for each in filter(has_modes, optimizers):
+        each.eval()
