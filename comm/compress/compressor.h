@@ -78,7 +78,9 @@ class Compressor {
 
   /// Collective, enqueues. Replaces the group's slots in `gradients` (the whole flat array: each rank's own
   /// sum) by approximately their sum over ranks, the same bits on every rank. Adds to *nonfinite (one i64 on
-  /// the device) the elements that were not finite: these are never sent, the sums are undefined, and the caller must not accept the step on any rank. `scratch` holds at least 2 * group().count f32 that nobody else uses meanwhile.
+  /// the device) the elements that were not finite: these are never sent, the sums are undefined, and the
+  /// caller must not accept the step on any rank. `scratch` holds at least 2 * group().count f32 that nobody
+  /// else uses meanwhile.
   void exchange(FlatSpan gradients, FlatSpan scratch, const StepNumbers& numbers, FlatSpan nonfinite,
                 Collectives& collectives, Stream& stream);
 

@@ -11,8 +11,7 @@ namespace lockstep::comm {
 struct ElementLoops {
   int bytes = 2;  ///< of a code
   /// `element` is the index of the first value's random number.
-  void (*encode)(const float* x, std::int64_t count, void* codes, std::uint32_t key,
-                 std::uint32_t element);
+  void (*encode)(const float* x, std::int64_t count, void* codes, std::uint32_t key, std::uint32_t element);
   void (*decode)(const void* codes, std::int64_t count, float* out, bool add);
 };
 

@@ -82,17 +82,17 @@ LOCKSTEP_INLINE void encode_block(const float* x, std::uint16_t* scale_bits, std
 }
 
 LOCKSTEP_HOT_LOOP void encode_int8(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, const BlockFormat& format,
-                                   std::uint32_t key, std::uint32_t element) {
+                                   std::uint8_t* codes, const BlockFormat& format, std::uint32_t key,
+                                   std::uint32_t element) {
   for (std::int64_t b = 0; b < blocks; ++b, element += kIntBlock) {
-    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock,  format, 8, key, element);
+    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock, format, 8, key, element);
   }
 }
 LOCKSTEP_HOT_LOOP void encode_int4(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, const BlockFormat& format,
-                                   std::uint32_t key, std::uint32_t element) {
+                                   std::uint8_t* codes, const BlockFormat& format, std::uint32_t key,
+                                   std::uint32_t element) {
   for (std::int64_t b = 0; b < blocks; ++b, element += kIntBlock) {
-    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock / 2,  format, 4, key, element);
+    encode_block(x + b * kIntBlock, scales + b, codes + b * kIntBlock / 2, format, 4, key, element);
   }
 }
 

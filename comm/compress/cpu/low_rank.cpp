@@ -27,7 +27,8 @@ LOCKSTEP_INLINE void add_to_lanes(const float* m, const float* q, std::int64_t s
   for (std::int64_t lane = 0; lane < kDotLanes; lane += kLanes) {
     Vector sums[kRows][kFactors];
     for (std::int64_t row = 0; row < kRows; ++row)
-      for (std::int64_t j = 0; j < kFactors; ++j) sums[row][j] = at<kLanes>(lanes[row][factor + j] + lane).value;
+      for (std::int64_t j = 0; j < kFactors; ++j)
+        sums[row][j] = at<kLanes>(lanes[row][factor + j] + lane).value;
     for (std::int64_t i = lane; i < count; i += kDotLanes) {
       for (std::int64_t j = 0; j < kFactors; ++j) {
         const Vector right = at<kLanes>(q + j * stride + i).value;
@@ -36,7 +37,8 @@ LOCKSTEP_INLINE void add_to_lanes(const float* m, const float* q, std::int64_t s
       }
     }
     for (std::int64_t row = 0; row < kRows; ++row)
-      for (std::int64_t j = 0; j < kFactors; ++j) at<kLanes>(lanes[row][factor + j] + lane).value = sums[row][j];
+      for (std::int64_t j = 0; j < kFactors; ++j)
+        at<kLanes>(lanes[row][factor + j] + lane).value = sums[row][j];
   }
 }
 
@@ -61,7 +63,8 @@ LOCKSTEP_INLINE void dot_rows(const float* m, const float* q, std::int64_t facto
       prefetch(m + kRows * (stride + first) + j * kRows * count / factors, kAtOnce * kRows * count / factors);
       add_to_lanes<kLanes, kRows, kAtOnce>(m + first, q + j * stride + first, stride, count, lanes, j);
     }
-    if (j < factors) add_to_lanes<kLanes, kRows, 1>(m + first, q + j * stride + first, stride, count, lanes, j);
+    if (j < factors)
+      add_to_lanes<kLanes, kRows, 1>(m + first, q + j * stride + first, stride, count, lanes, j);
   }
   for (std::int64_t row = 0; row < kRows; ++row) {
     for (std::int64_t j = 0; j < factors; ++j) {
@@ -140,26 +143,35 @@ template <int kLanes>
 LOCKSTEP_INLINE void multiply_left(float* m, Matrix matrix, const float* p, FlatSpan q, int rank) {
   const FlatArray array = make_array(Device{}, Dtype::f32, rank * matrix.columns);
   float* strips = array.span.as<float>().data();
-  for_strips<kLanes>(m, matrix, p, rank, 1, [=](const RowBlock& block, std::int64_t column, auto lanes, auto vectors) LOCKSTEP_INLINED {
-    multiply_rows<lanes(), vectors(), true>({block.p, kRowBlock, 1}, {block.m + column, block.columns},
-                                            {strips + column * rank, lanes() * vectors()}, rank, block.rows);
-  });
-  for_runs_of_q<kLanes>(matrix.columns, rank, [=](std::int64_t in_q, std::int64_t in_strips, std::int64_t count) {
-    std::copy_n(strips + in_strips, count, q.as<float>().data() + in_q);
-  });
+  for_strips<kLanes>(
+      m, matrix, p, rank, 1,
+      [=](const RowBlock& block, std::int64_t column, auto lanes, auto vectors) LOCKSTEP_INLINED {
+        multiply_rows<lanes(), vectors(), true>({block.p, kRowBlock, 1}, {block.m + column, block.columns},
+                                                {strips + column * rank, lanes() * vectors()}, rank,
+                                                block.rows);
+      });
+  for_runs_of_q<kLanes>(matrix.columns, rank,
+                        [=](std::int64_t in_q, std::int64_t in_strips, std::int64_t count) {
+                          std::copy_n(strips + in_strips, count, q.as<float>().data() + in_q);
+                        });
 }
 
 template <int kLanes, bool kAdd>
-LOCKSTEP_INLINE void multiply_factors(const float* p, const float* q, int rank, float factor, float* m, Matrix matrix) {
+LOCKSTEP_INLINE void multiply_factors(const float* p, const float* q, int rank, float factor, float* m,
+                                      Matrix matrix) {
   const FlatArray array = make_array(Device{}, Dtype::f32, rank * matrix.columns);
   float* strips = array.span.as<float>().data();
-  for_runs_of_q<kLanes>(matrix.columns, rank, [=](std::int64_t in_q, std::int64_t in_strips, std::int64_t count) {
-    std::copy_n(q + in_q, count, strips + in_strips);
-  });
-  for_strips<kLanes>(m, matrix, p, rank, factor, [=](const RowBlock& block, std::int64_t column, auto lanes, auto vectors) LOCKSTEP_INLINED {
-    multiply_rows<lanes(), vectors(), kAdd>({block.p, 1, kRowBlock}, {strips + column * rank, lanes() * vectors()},
-                                            {block.m + column, block.columns}, block.rows, rank);
-  });
+  for_runs_of_q<kLanes>(matrix.columns, rank,
+                        [=](std::int64_t in_q, std::int64_t in_strips, std::int64_t count) {
+                          std::copy_n(q + in_q, count, strips + in_strips);
+                        });
+  for_strips<kLanes>(
+      m, matrix, p, rank, factor,
+      [=](const RowBlock& block, std::int64_t column, auto lanes, auto vectors) LOCKSTEP_INLINED {
+        multiply_rows<lanes(), vectors(), kAdd>({block.p, 1, kRowBlock},
+                                                {strips + column * rank, lanes() * vectors()},
+                                                {block.m + column, block.columns}, block.rows, rank);
+      });
 }
 
 LOCKSTEP_HOT_LOOP void add_multiple(float factor, const float* x, float* y, std::int64_t count) {

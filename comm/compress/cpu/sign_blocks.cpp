@@ -33,8 +33,8 @@ LOCKSTEP_INLINE float signed_scale(std::uint8_t code, int b, std::uint32_t scale
 }
 
 LOCKSTEP_HOT_LOOP void encode_sign(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, const BlockFormat& /*format*/,
-                                   std::uint32_t /*key*/, std::uint32_t /*element*/) {
+                                   std::uint8_t* codes, const BlockFormat& /*format*/, std::uint32_t /*key*/,
+                                   std::uint32_t /*element*/) {
   for (std::int64_t block = 0; block < blocks; ++block) {
     const float* values = x + block * kSignBlock;
     std::uint8_t* bytes = codes + block * kSignBytes;
@@ -60,8 +60,8 @@ LOCKSTEP_HOT_LOOP void decode_sign(const std::uint16_t* scales, const std::uint8
 }
 
 LOCKSTEP_HOT_LOOP void encode_vote(const float* x, std::int64_t blocks, std::uint16_t* scales,
-                                   std::uint8_t* codes, const BlockFormat& /*format*/,
-                                   std::uint32_t key, std::uint32_t element) {
+                                   std::uint8_t* codes, const BlockFormat& /*format*/, std::uint32_t key,
+                                   std::uint32_t element) {
   alignas(64) float votes[kSignBlock];
   for (std::int64_t block = 0; block < blocks; ++block, element += kSignBlock) {
     const float* values = x + block * kSignBlock;

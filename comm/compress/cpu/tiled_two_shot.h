@@ -1,6 +1,6 @@
-// The two-shot exchange (two_shot.h) on the host, with the same bits and bytes. A tile goes from the gradients
-// to the wire, and from the wire to the gradients, without leaving the L1 cache: each gradient is read once
-// and written once. An owner's own payload never reaches memory.
+// The two-shot exchange (two_shot.h) on the host, with the same bits and bytes. A tile goes from the
+// gradients to the wire, and from the wire to the gradients, without leaving the L1 cache: each gradient is
+// read once and written once. An owner's own payload never reaches memory.
 #pragma once
 
 #include <functional>
@@ -30,8 +30,8 @@ class TiledTwoShot {
  private:
   /// The same part of every chunk, and where its payloads are stored.
   struct Segment {
-    std::int64_t offset = 0;      ///< within each chunk
-    std::vector<Range> parts;     ///< of the packed array, by owner
+    std::int64_t offset = 0;        ///< within each chunk
+    std::vector<Range> parts;       ///< of the packed array, by owner
     std::vector<FlatSpan> owners;   ///< by owner: what is sent to it, and then the mean that it returns
     std::vector<FlatSpan> senders;  ///< by sender: its payload of this rank's part
   };
