@@ -45,7 +45,7 @@ std::set<std::string> SlotRules::names() const {
 }
 
 bool SlotRules::always_exact(const Slot& slot) const {
-  return slot.shape.rank() < 2 || slot.shape.count() < min_elements_;
+  return slot.shape.rank() < 2 || slot.shape.count() < std::max<std::int64_t>(min_elements_, 1);
 }
 
 std::string SlotRules::choose(const Slot& slot) const {

@@ -28,19 +28,17 @@ class TiledTwoShot {
            const std::function<void(Phase)>& mark, Stream& stream);
 
  private:
-  /// The same part of every chunk, and where its payloads are stored.
-  struct Segment {
-    std::int64_t offset = 0;        ///< within each chunk
-    std::vector<Range> parts;       ///< of the packed array, by owner
+  /// Where the payloads of one exchange are stored.
+  struct Wires {
     std::vector<FlatSpan> owners;   ///< by owner: what is sent to it, and then the mean that it returns
-    std::vector<FlatSpan> senders;  ///< by sender: its payload of this rank's part
+    std::vector<FlatSpan> senders;  ///< by sender: its payload of this rank's chunk
   };
 
-  [[nodiscard]] Segment segment(std::int64_t offset, std::int64_t length, FlatSpan scratch);
-  void encode_others(const Step& step, const Segment& segment) const;
-  void reduce_own(const Step& step, const Segment& segment) const;
-  void sum_tile(const Step& step, const Segment& segment, Range tile, float* sum) const;
-  void decode_others(const Step& step, const Segment& segment) const;
+  [[nodiscard]] Wires wires_in(FlatSpan scratch);
+  void encode_others(const Step& step, const Wires& wires) const;
+  void reduce_own(const Step& step, const Wires& wires) const;
+  void sum_tile(const Step& step, const Wires& wires, Range tile, float* sum) const;
+  void decode_others(const Step& step, const Wires& wires) const;
 
   const HostCodec& codec_;
   std::vector<Range> chunks_;

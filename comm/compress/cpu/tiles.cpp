@@ -102,15 +102,6 @@ void GroupTiles::unpack(Range tile, float* mean) const {
   });
 }
 
-void GroupTiles::prefetch(Range tile) const {
-  for_pieces_in(*group, tile, [&](Range part, std::int64_t offset) {
-    comm::prefetch(gradients + offset, part.count);
-    if (residual == nullptr) return;
-    comm::prefetch(residual + part.first, part.count);
-    comm::prefetch(committed + part.first, part.count);
-  });
-}
-
 void GroupTiles::clear_voids(Range tile, float* values) const {
   auto place = std::ranges::lower_bound(voids, tile.first);
   for (; place != voids.end() && *place < tile.first + tile.count; ++place) values[*place - tile.first] = 0;

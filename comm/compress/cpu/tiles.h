@@ -34,8 +34,6 @@ struct GroupTiles {
   void keep(Range tile, const float* values, const float* sent) const;
   /// gradients = out * mean. It changes `mean`.
   void unpack(Range tile, float* mean) const;
-  /// Requests what pack() reads of a tile, or of nothing if it is outside the group.
-  void prefetch(Range tile) const;
   /// Zeroes those of a tile's values that are no element of a parameter.
   void clear_voids(Range tile, float* values) const;
 };

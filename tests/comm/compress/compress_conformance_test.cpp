@@ -197,6 +197,13 @@ TEST(CompressRules, choose_by_name_but_never_biases_or_small_slots) {
   EXPECT_EQ(rules.choose(*layout.find("small.weight")), "none");
 }
 
+TEST(CompressRules, never_compress_an_empty_matrix) {
+  const SlotRules rules({.name = "powersgd", .min_elements = 0});
+  const SlotLayout layout({{"empty", Shape{0, 8}}, {"one", Shape{1, 1}}});
+  EXPECT_EQ(rules.choose(*layout.find("empty")), "none");
+  EXPECT_EQ(rules.choose(*layout.find("one")), "powersgd");
+}
+
 TEST(CompressRules, those_that_match_nothing_are_idle) {
   const SlotLayout layout = rig_layout();
   const SlotRules rules(
