@@ -2,7 +2,8 @@
 """One DDP script under `lockstep run` and under torchrun with Gloo, on two CPU ranks, in alternating runs.
 
     step      the step time of ResNet-18 on one host
-    link      the time to a target loss on two emulated hosts with a slow link (needs root)
+    link      the time to a target loss on two emulated hosts with a slow link (needs root); torchrun also
+              runs with PyTorch's own fp16 and PowerSGD hooks
     start     the time from the command to the end of the script's first step
     overhead  the cost of supervision per step, with Gloo under both launchers
 
@@ -20,6 +21,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 SCRIPT = str(Path(__file__).resolve())
 SLOW_LINK = str(Path(SCRIPT).parents[1] / "tests/cluster/slow_link.sh")
@@ -27,6 +29,8 @@ TORCHRUN = [sys.executable, "-m", "torch.distributed.run"]
 MPIRUN = ["mpirun", "-n", "2", "--bind-to", "none"]
 BATCH, TARGET_LOSS, MOST_STEPS = 8, 0.3, 400
 COMPRESSORS = ("int8", "powersgd")
+HOOKS = ("fp16", "powersgd")
+POWERSGD_RANK = 16  # Lockstep's default
 
 
 def report(result: dict[str, float]) -> None:
@@ -35,6 +39,26 @@ def report(result: dict[str, float]) -> None:
     if dist.get_rank() == 0:
         print("result", json.dumps(result))
     dist.destroy_process_group()
+
+
+def wrap(net: Any, hook: str | None) -> Any:
+    """Returns the DDP model, with one of PyTorch's communication hooks if `hook` names it."""
+    from torch.nn.parallel import DistributedDataParallel
+
+    if hook is None:
+        return DistributedDataParallel(net)
+    from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
+
+    if hook == "fp16":
+        model = DistributedDataParallel(net)
+        model.register_comm_hook(None, default_hooks.fp16_compress_hook)
+        return model
+    # One bucket: with several, the ranks issue this hook's collectives in different orders, and Gloo aborts.
+    model = DistributedDataParallel(net, bucket_cap_mb=100)
+    # Step 2 is the earliest start that it allows with error feedback.
+    state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=POWERSGD_RANK, start_powerSGD_iter=2)
+    model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    return model
 
 
 def train(kind: str) -> None:
@@ -51,7 +75,7 @@ def train(kind: str) -> None:
 
         net = torchvision.models.resnet18(num_classes=10)
     patterns = nn.functional.interpolate(torch.randn(10, 3, 4, 4), 32)  # an image is that of its class plus noise
-    model = nn.parallel.DistributedDataParallel(net)
+    model = wrap(net, os.environ.get("HOOK"))
     optimizer = torch.optim.SGD(model.parameters(), lr=0.003, momentum=0.9)
     torch.manual_seed(1 + dist.get_rank())
     times, losses, cpu_s = [time.perf_counter()], [], time.process_time()
@@ -92,7 +116,8 @@ def commands(kind: str, program: str, mbit: int) -> dict[str, list[str]]:
     agent = "GLOO_SOCKET_IFNAME=eth0 exec $0 $1 $2 --nnodes=2 --node-rank=$OMPI_COMM_WORLD_RANK"
     agent += ' --master-addr=10.77.0.1 "$3" "$4"'
     compressed = {name: hosts + ours("--set", f"compress.name={name}") for name in COMPRESSORS}
-    return {"torchrun": [*hosts, *MPIRUN, "sh", "-c", agent, *TORCHRUN, SCRIPT], **compressed}
+    agents = {"torchrun": agent} | {f"{name} hook": f"HOOK={name} {agent}" for name in HOOKS}
+    return {name: [*hosts, *MPIRUN, "sh", "-c", each, *TORCHRUN, SCRIPT] for name, each in agents.items()} | compressed
 
 
 def measure(command: list[str], kind: str) -> dict[str, float]:
@@ -117,13 +142,12 @@ def main() -> None:
     parser.add_argument("--mbit", type=int, default=1000)
     args = parser.parse_args()
     figure = {"start": "seconds", "step": "median_ms", "link": "seconds", "overhead": "mean_ms"}[args.kind]
-    rounds = []
+    rounds: list[dict[str, dict[str, float]]] = []
     for _ in range(args.rounds):
-        rounds.append(
-            {name: measure(each, args.kind) for name, each in commands(args.kind, args.program, args.mbit).items()}
-        )
-        for name, result in rounds[-1].items():
-            print(f"{name:10}", *(f"{key} {value:.4g}" for key, value in result.items()), flush=True)
+        rounds.append({})
+        for name, command in commands(args.kind, args.program, args.mbit).items():
+            rounds[-1][name] = result = measure(command, args.kind)
+            print(f"{name:14}", *(f"{key} {value:.4g}" for key, value in result.items()), flush=True)
     for name in list(rounds[0])[1:]:
         ratios = [each[name][figure] / each["torchrun"][figure] for each in rounds]
         print(f"{name} / torchrun, {figure}: {statistics.median(ratios):.3f} ({min(ratios):.3f} to {max(ratios):.3f})")
