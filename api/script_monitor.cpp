@@ -19,11 +19,25 @@ class ScriptMonitor {
   ScriptMonitor(comm::World& world, const char* directory)
       : directory_(directory), control_(world.transport(kNoDeadline_s)), monitor_(control_, world.host()) {}
 
+  /// Throws only if the ranks cannot communicate.
   Json update(std::span<const trainer::StepTimes> steps, const Json& request) {
     for (const trainer::StepTimes& step : steps) monitor_.add(step);
-    monitor_.exchange(request.value("threads", 1), request.value("workers", 0), request.value("uuid", ""));
-    if (control_.rank() != 0) return Json::object();
+    monitor_.exchange({.threads = request.value("threads", 1),
+                       .workers = request.value("workers", 0),
+                       .failed = request.value("failed", false)},
+                      request.value("uuid", ""));
+    try {
+      return control_.rank() == 0 ? report(request) : Json::object();
+    } catch (const std::exception& error) {  // the training does not depend on it
+      return {{"error", error.what()}};
+    }
+  }
 
+ private:
+  /// The supervisor reports a rank that does not answer.
+  static constexpr double kNoDeadline_s = 365.0 * 24 * 3600;
+
+  Json report(const Json& request) {
     const trainer::JobFacts facts = facts_in(request);
     trainer::LiveStatus status = status_in(request);
     monitor_.describe(status, facts);
@@ -34,10 +48,6 @@ class ScriptMonitor {
     trainer::write_status(directory_, status);  // a full disk must not end the training
     return reply;
   }
-
- private:
-  /// The supervisor reports a rank that does not answer.
-  static constexpr double kNoDeadline_s = 365.0 * 24 * 3600;
 
   static trainer::JobFacts facts_in(const Json& request) {
     return {.gpu = request.value("gpu", false),

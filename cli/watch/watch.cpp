@@ -23,7 +23,7 @@ constexpr double kSlurmQueryEvery_s = 20;
 cxxopts::Options watch_usage() {
   cxxopts::Options options("lockstep watch",
                            "Shows the progress, the loss and the bottleneck of a run on one screen, until it "
-                           "ends or you press q.\nSee docs/guides/scaling.md.\n");
+                           "ends or you press q.\nSee docs/guides/performance.md.\n");
   options.positional_help("RUN_DIR | JOB_ID").show_positional_help();
   options.add_options()                                                                      //
       ("run", "a run directory, or the ID of a Slurm job", cxxopts::value<std::string>())    //

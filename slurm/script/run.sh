@@ -8,7 +8,8 @@ is_log() { # or another file that is no checkpoint
     */.metadata) return 1 ;;
     */.* | */wandb/* | */mlruns/* | */__pycache__/* | */core | */core.[0-9]* | *tfevents*) ;;
     *.log | *.log.* | *.out | *.err | *.csv | *.tsv | *.jsonl | *.yaml | *.yml | *.db | *.png | *.jpg | *.lock | *.pid) ;;
-    */outcome.json | */summary.json | */script.json | */doctor.json | */metrics*.json | */log*.json | *[._-]log.json | *trace.json*) ;;
+    */outcome.json | */summary.json | */status.json* | */script.json | */doctor.json) ;;
+    */metrics*.json | */log*.json | *[._-]log.json | *trace.json*) ;;
     *.json | *.pt | *.pth | *.ckpt | *.safetensors | *.bin | *.pkl) return 1 ;;
     *) # other text, unless it is a single line such as a step number
       grep -qI . -- "$checkpoints/$1" && [[ /$1 =~ [/._-]logs?([._-][^/]*)?$ || $(grep -c -m 2 '' -- "$checkpoints/$1") = 2 ]] ;;

@@ -83,7 +83,7 @@ TEST_F(PytorchScript, new_checkpoints_are_progress) {
   job_.checkpoints.clear();
   EXPECT_EQ(after_crashes("echo $i >../runs/q-7/last.pt"), 0);
   EXPECT_TRUE(has("log", "runs/q-7 from last.pt"));
-  EXPECT_EQ(after_crashes("echo $i | tee last.pt ../runs/q-7/{rank-0.log,summary.json}"), 78);
+  EXPECT_EQ(after_crashes("echo $i | tee last.pt ../runs/q-7/{rank-0.log,summary.json,status.json}"), 78);
 }
 
 TEST_F(PytorchScript, logs_and_partial_or_repeated_checkpoints_are_not) {

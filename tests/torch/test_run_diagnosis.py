@@ -230,6 +230,44 @@ def test_torch_compile_traces_no_hook_and_compiles_once(scripts, compiled):
     assert None not in phases(scripts, 0).values()
 
 
+def test_a_communication_hook_counts_as_waiting(scripts):
+    scripts.write(
+        VIRTUAL,
+        PLAIN,
+        """
+        from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
+        model.register_comm_hook(None, lambda state, bucket: spend(33) and allreduce_hook(state, bucket))
+        train(loader(15))
+        """,
+    )
+    scripts.run(ranks=2)
+    assert phases(scripts, 0) == about(wait=33) and verdict(scripts) == ("communication", None)
+
+
+def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        class Lazy(dict):
+            def values(self):
+                raise RuntimeError("not loaded")
+        class Unpack(torch.nn.Module):
+            def forward(self, batch):
+                return batch["x"]
+        frozen = torch.jit.freeze(torch.jit.script(torch.nn.Linear(1, 1).eval()))
+        for index in range(20):
+            if rank == 1 and index >= 15:
+                Unpack()(Lazy(x=1))
+            step()
+            frozen.eval()
+        torch.save(1, os.fsdecode(b"not-utf8-\\xff") if rank == 0 else "other")
+        """,
+    )
+    scripts.run(ranks=2)
+    assert verdict(scripts) == ("unknown", None) and scripts.read("summary.json")["steps"] == 20
+    assert scripts.warnings() == ["lockstep: warning: the diagnosis has failed on rank 1: RuntimeError('not loaded')"]
+
+
 def test_a_work_in_python_can_still_call_its_base_class(scripts):
     scripts.write(
         DDP_SCRIPT,

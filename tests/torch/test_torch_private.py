@@ -363,6 +363,13 @@ def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):
     assert len(calls) == 1
 
 
+def test_ddp_registers_its_hook_through_a_function(world, monkeypatch):
+    model, calls = nn.parallel.DistributedDataParallel(nn.Linear(1, 1)), []
+    monkeypatch.setattr(dist, private.REGISTER_COMM_HOOK, lambda *arguments: calls.append(arguments))
+    model.register_comm_hook("state", hook := lambda state, bucket: None)
+    assert calls == [(model.reducer, "state", hook)]
+
+
 def test_ddp(world):
     model = nn.parallel.DistributedDataParallel(nn.Linear(1, 1))
     hooks = private.ddp_comm_hooks(model)

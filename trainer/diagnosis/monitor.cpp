@@ -70,6 +70,19 @@ double waited_ms(double seconds, const Totals& totals, const JobFacts& facts) {
   return facts.knows_wait && totals.steps > 0 ? 1e3 * seconds / totals.steps : kNotRecorded;
 }
 
+/// With seconds per value. Empty if the trial fails, as for lack of memory or threads.
+std::vector<JobFacts::Compressor> measured_compressors(int ranks, bool gpu) try {
+  std::vector<JobFacts::Compressor> measured;
+  for (const char* name : kSuggestedCompressors) {
+    const comm::CompressorCost cost = comm::compressor_cost(name, ranks);
+    // A trial on the GPU would disturb the training. It encodes far faster than any slow link sends.
+    measured.push_back({name, gpu ? 0 : cost.seconds_per_value, cost.ratio});
+  }
+  return measured;
+} catch (const std::exception&) {
+  return {};
+}
+
 }  // namespace
 
 Monitor::Monitor(comm::Control& control, const std::string& host)
@@ -85,8 +98,7 @@ void Monitor::add(const StepTimes& step) {
   ++first_pending_;
 }
 
-Totals Monitor::exchange(int threads, int workers, const std::string& gpu) {
-  RankSetup setup{.threads = threads, .workers = workers};
+Totals Monitor::exchange(RankSetup setup, const std::string& gpu) {
   probe_.measure(setup, gpu);
   std::array<std::int64_t, 2> bounds{first_pending_, -(first_pending_ + std::ssize(pending_))};
   control_.reduce(std::span<std::int64_t>(bounds),
@@ -99,6 +111,7 @@ Totals Monitor::exchange(int threads, int workers, const std::string& gpu) {
   if (control_.rank() != 0) return interval;
   whole_ += interval;
   if (interval.steps > 0) recent_.push_back(interval);
+  if (interval.failed_rank()) recent_.clear();  // no more steps will be combined
   while (!recent_.empty()) {
     const Totals sum = sum_of(recent_);
     if (sum.seconds - recent_.front().seconds < kRecent_s || sum.steps - recent_.front().steps < kRecentSteps)
@@ -112,14 +125,7 @@ Verdict Monitor::judge(const Totals& totals, JobFacts& facts) {
   facts.hosts = hosts_;
   Verdict verdict = verdict_on(totals, facts);
   if (verdict.cause != "communication" || facts.gradient_values == 0) return verdict;
-  if (!compressors_) {
-    compressors_.emplace();
-    for (const char* name : kSuggestedCompressors) {
-      const comm::CompressorCost cost = comm::compressor_cost(name, control_.size());
-      // A trial on the GPU would disturb the training. It encodes far faster than any slow link sends.
-      compressors_->push_back({name, facts.gpu ? 0 : cost.seconds_per_value, cost.ratio});
-    }
-  }
+  if (!compressors_) compressors_ = measured_compressors(control_.size(), facts.gpu);
   facts.compressors = *compressors_;
   for (JobFacts::Compressor& each : facts.compressors) each.seconds *= facts.gradient_values;
   return verdict_on(totals, facts);
@@ -128,6 +134,8 @@ Verdict Monitor::judge(const Totals& totals, JobFacts& facts) {
 void Monitor::describe(LiveStatus& status, JobFacts facts) {
   Totals recent = sum_of(recent_);
   recent.ranks.resize(whole_.ranks.size());
+  for (std::size_t rank = 0; rank < recent.ranks.size(); ++rank)
+    recent.ranks[rank].setup = whole_.ranks[rank].setup;
   status.verdict = judge(with_pauses_of(recent, whole_), facts);
   const ByActivity<double> mean = mean_over_ranks(recent);
   status.phases_ms = phases_of(mean, recent.steps, facts);
@@ -142,7 +150,7 @@ void Monitor::describe(LiveStatus& status, JobFacts facts) {
     const RankTotals& own = recent.ranks[rank];
     status.ranks.push_back({static_cast<int>(rank), hosts_[rank], phases_of(own.seconds, recent.steps, facts),
                             waited_ms(own.caused_s, recent, facts)});
-    if (const RankSetup& setup = whole_.ranks[rank].setup; setup.gpu_utilisation >= 0)
+    if (const RankSetup& setup = own.setup; setup.gpu_utilisation >= 0)
       status.ranks.back().gpu = {static_cast<double>(setup.gpu_utilisation),
                                  throttling_names(setup.throttling)};
   }

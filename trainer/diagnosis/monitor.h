@@ -21,8 +21,8 @@ class Monitor {
 
   /// Adds this rank's next step. Ranks may be at different steps; only those that all have are combined.
   void add(const StepTimes& step);
-  /// Collective. Returns the totals of the new steps, the same on all ranks. `gpu`: see RankProbe.
-  Totals exchange(int threads, int workers, const std::string& gpu);
+  /// Collective. Returns the totals of the new steps, the same on all ranks. RankProbe completes `setup`.
+  Totals exchange(RankSetup setup, const std::string& gpu);
 
   // The others are for rank 0. They fill in `hosts` and `compressors` of the facts.
 

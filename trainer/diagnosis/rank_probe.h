@@ -10,7 +10,7 @@ namespace lockstep::trainer {
 
 class RankProbe {
  public:
-  /// Sets all fields but `threads` and `workers`, for the time since the last call. `gpu` is the UUID of this
+  /// Sets the fields from `cores` on, for the time since the last call. `gpu` is the UUID of this
   /// rank's GPU, or empty.
   void measure(RankSetup& setup, const std::string& gpu);
 

@@ -121,6 +121,11 @@ Totals& Totals::operator+=(const Totals& more) {
   return *this;
 }
 
+std::optional<int> Totals::failed_rank() const {
+  const auto found = std::ranges::find_if(ranks, [](const RankTotals& rank) { return rank.setup.failed; });
+  return found == ranks.end() ? std::nullopt : std::optional(static_cast<int>(found - ranks.begin()));
+}
+
 Totals combine_steps(std::span<const StepTimes> steps, const RankSetup& setup, comm::Control& control) {
   const int ranks = control.size();
   std::vector<CombinedStep> combined;

@@ -8,6 +8,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <vector>
 
@@ -59,6 +60,7 @@ struct StepTimes {
 struct RankSetup {
   int threads = 1;               ///< that compute; 1 on a GPU
   int workers = 0;               ///< that load data ahead of the steps
+  bool failed = false;           ///< it has stopped measuring after an error
   int cores = 0;                 ///< that it may run on; 0: unknown
   std::uint64_t core_set = 0;    ///< equal for the ranks of a host that may run on the same cores
   float preempted = 0;           ///< the fraction of the interval in which it was ready, but had no core
@@ -86,6 +88,8 @@ struct Totals {
   std::vector<RankTotals> ranks;
 
   Totals& operator+=(const Totals& more);
+  /// The first that has stopped measuring.
+  [[nodiscard]] std::optional<int> failed_rank() const;
 };
 
 /// Collective. All ranks pass the same steps, and get the same totals.

@@ -189,9 +189,10 @@ class Diagnosis {
     const double exposed_s = removable_s(Activity::wait);
     if (ranks_.size() == 1 || !facts_.knows_wait || !exceeds(exposed_s - turns_s(), kOrdinaryShare))
       return {};
+    const int reductions = facts_.reductions_per_step;  // the remedy then keeps one of them
     return Verdict{
         .cause = "communication",
-        .gain = share(exposed_s),
+        .gain = share(reductions > 1 ? exposed_s - exposed_s / reductions : exposed_s),
         .text = fmt::format("even the last rank waits for communication for {:.1f} ms per step, of {:.1f} ms",
                             ms(exposed_s), ms(totals_.seconds)),
         .remedy = communication_remedy(facts_, exposed_s / totals_.steps, totals_.seconds / totals_.steps)};
@@ -300,7 +301,11 @@ class Diagnosis {
         mean([](const RankTotals& rank) { return rank.seconds.work() - rank.seconds[Activity::other]; });
     std::string text = fmt::format("forward, backward and the optimizer take {:.0f} % of the time",
                                    100 * share(computing_s));
-    if (share(turns_s()) >= kFaultShare) text += "; there are more ranks than cores";
+    if (share(turns_s()) >= kFaultShare)
+      text += "; there are more ranks than cores";
+    else if (const double preempted = share(mean(&RankTotals::preempted_s)); preempted >= kOrdinaryShare)
+      text +=
+          fmt::format("; data workers or other programs take {:.0f} % of the ranks' cores", 100 * preempted);
     return {.cause = "healthy", .gain = 0, .text = text};
   }
 
@@ -313,6 +318,8 @@ class Diagnosis {
 }  // namespace
 
 Verdict verdict_on(const Totals& totals, const JobFacts& facts) {
+  if (const auto rank = totals.failed_rank())
+    return {.text = fmt::format("rank {} has stopped measuring; see the warning in its log", *rank)};
   if (totals.steps < kFewestDiagnosedSteps || totals.seconds <= 0)
     return {.text = "too few steps were measured"};
   return Diagnosis(totals, facts).verdict();

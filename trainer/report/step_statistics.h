@@ -9,16 +9,34 @@
 
 namespace lockstep::trainer {
 
+/// The mean and the quantiles of a series, in bounded memory.
+class SeriesSummary {
+ public:
+  /// The quantiles of a longer series are those of a uniform sample of this size.
+  static constexpr std::size_t kMostKept = std::size_t{1} << 14;
+
+  void add(double value);
+  [[nodiscard]] std::size_t count() const { return count_; }
+  /// These two are 0 for an empty series.
+  [[nodiscard]] double mean() const;
+  [[nodiscard]] double quantile(double part) const;
+
+ private:
+  std::vector<double> kept_;
+  std::size_t count_ = 0;
+  double sum_ = 0;
+};
+
 class StepStatistics {
  public:
   /// Ignores steps whose all-reduce was disabled for a measurement. `first`: the first step of this process.
   void note(const StepResult& result, double seconds, bool first);
 
   /// False if the process ran no step after its first; the times below are then 0.
-  [[nodiscard]] bool timed() const { return !milliseconds_.empty(); }
-  [[nodiscard]] double median_ms() const;
-  [[nodiscard]] double p95_ms() const;
-  [[nodiscard]] double mean_ms() const;
+  [[nodiscard]] bool timed() const { return milliseconds_.count() > 0; }
+  [[nodiscard]] double median_ms() const { return milliseconds_.quantile(0.5); }
+  [[nodiscard]] double p95_ms() const { return milliseconds_.quantile(0.95); }
+  [[nodiscard]] double mean_ms() const { return milliseconds_.mean(); }
   [[nodiscard]] double usual_ms() const { return usual_of(milliseconds_); }
   /// Typical time spent waiting for other ranks.
   [[nodiscard]] double exposed_ms() const { return usual_of(exposed_); }
@@ -27,10 +45,10 @@ class StepStatistics {
   [[nodiscard]] double wire_bytes() const;
 
  private:
-  [[nodiscard]] bool meet_always() const { return meetings_ == milliseconds_.size(); }
-  [[nodiscard]] double usual_of(const std::vector<double>& steps) const;
+  [[nodiscard]] bool meet_always() const { return meetings_ == milliseconds_.count(); }
+  [[nodiscard]] double usual_of(const SeriesSummary& steps) const;
 
-  std::vector<double> milliseconds_, exposed_, wire_bytes_, unsampled_wire_bytes_;
+  SeriesSummary milliseconds_, exposed_, wire_bytes_, unsampled_wire_bytes_;
   std::size_t meetings_ = 0;  ///< steps in which ranks synchronised
 };
 

@@ -123,7 +123,8 @@ class DiagnosisObserver final : public StepObserver {
   /// The ranks' clocks differ, so they find the step of the next exchange from the totals that all have.
   void exchange() {
     const auto threads = facts_.gpu ? 1 : device_settings(run_.config, run_.device).integer("threads");
-    const Totals interval = monitor_.exchange(static_cast<int>(threads), loader_workers(run_.config), gpu_);
+    const Totals interval = monitor_.exchange(
+        {.threads = static_cast<int>(threads), .workers = loader_workers(run_.config)}, gpu_);
     next_exchange_ =
         steps_ +
         (interval.seconds > 0 ? std::llround(kUpdateEvery_s * interval.steps / interval.seconds) : 1);

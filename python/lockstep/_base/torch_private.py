@@ -188,6 +188,7 @@ def allow_recompiles(more: int) -> None:
 
 STORE_FACTORY = "_create_c10d_store"  # of the module torch.distributed.rendezvous
 BROADCAST_BUFFERS = "_broadcast_coalesced"  # of torch.distributed; DistributedDataParallel calls it before forward
+REGISTER_COMM_HOOK = "_register_comm_hook"  # likewise; it passes a hook that DDP has checked to its reducer
 
 
 def _c10d(name: str) -> Any:

@@ -18,7 +18,9 @@ from typing import NamedTuple
 
 TENSORS = re.compile(r"\.(pt|pth|pyth|ckpt|chkpt|tar|safetensors|bin|pkl|pickle|npy|npz|h5|hdf5|distcp|state)$")
 NAMED_CHECKPOINT = re.compile(r"checkpoint|ckpt|snapshot|state|last|latest|step|epoch", re.IGNORECASE)
-LOG = re.compile(r"tfevents|(^|[._-])logs?([._-]|$)|\.(out|err|csv|tsv|jsonl|ya?ml|db|png|jpg|lock|pid|py|md)$")
+LOG = re.compile(
+    r"tfevents|^status\.json|(^|[._-])logs?([._-]|$)|\.(out|err|csv|tsv|jsonl|ya?ml|db|png|jpg|lock|pid|py|md)$"
+)
 TEMPORARY = re.compile(r"\.(tmp|temp|part|partial|incomplete)[/._-]|/tmp([_-]|[a-z0-9_]{8}/)|[_-]tmp/")
 NUMBERED = re.compile(r"(checkpoint|ckpt|step|epoch|iter)[a-z]*[=_-]?\d+$|\.ckpt$", re.IGNORECASE)
 COMPANION = re.compile(r"(optim(izer)?|(lr_)?scheduler|scaler|rng|training_args|trainer_state)([._-]|$)")

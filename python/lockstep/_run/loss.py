@@ -64,34 +64,18 @@ def _parameter_of(loss: torch.Tensor) -> torch.Tensor | None:
 
 
 class Loss:
-    """Collects the terms of the current step, on one rank."""
+    """Collects the terms of the current step, on one rank. diagnosis/phases.py reports the backward passes."""
 
     def __init__(self, steps: Steps) -> None:
         self.steps = steps
         self.terms: list[Scalar] = []
         self.scale: Scalar | None = None
-        self.in_backward = False  # reentrant activation checkpointing nests backward passes
         self.other_optimizers = 0  # that had stepped at the last backward pass
         # One parameter shows whether gradients were cleared between two backward passes, as by L-BFGS or SAM.
         self.witness: Callable[[], torch.Tensor | None] = unknown
         self.gradient_version: int | None = None
 
     def install(self) -> None:
-        backward = torch.autograd.backward
-
-        @functools.wraps(backward)
-        def record_and_backward(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
-            if self.in_backward:
-                return backward(tensors, grad_tensors, *arguments, **keywords)
-            self.before_backward(tensors, grad_tensors)
-            self.in_backward = True
-            try:
-                backward(tensors, grad_tensors, *arguments, **keywords)
-            finally:
-                self.in_backward = False
-            self.gradient_version = self._gradient_version()
-
-        vars(torch.autograd)["backward"] = uncompiled(record_and_backward)
         self._watch_scaler(getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler)
 
     def before_backward(self, tensors: Any, gradients: Any) -> None:
@@ -106,6 +90,9 @@ class Loss:
         if self.witness() is None and isinstance(tensors, torch.Tensor) and self.steps.count < 2:
             if (parameter := _parameter_of(tensors)) is not None:
                 self.witness = weakref.ref(parameter)
+
+    def after_backward(self) -> None:
+        self.gradient_version = self._gradient_version()
 
     def take(self) -> Scalar:
         """After a step."""

@@ -13,10 +13,10 @@ import sys
 import time
 import traceback
 import weakref
-from collections.abc import Sized
+from collections.abc import Callable, Sized
 from typing import Any, NamedTuple
 
-from .._base.torch_private import NEXT_INDICES, LoaderIterator, batch_epoch, uncompiled
+from .._base.torch_private import NEXT_INDICES, LoaderIterator, batch_epoch
 
 LOOKS_AHEAD = "accelerate.data_loader"  # it reads the next batch before it yields one
 NEAR_FRAMES = 10  # enough for the wrappers around __next__()
@@ -65,7 +65,7 @@ class Samples:
         self.first = self.tally = Tally()
 
     def install(self) -> None:
-        next_indices, next_batch = getattr(LoaderIterator, NEXT_INDICES), LoaderIterator.__next__
+        next_indices = getattr(LoaderIterator, NEXT_INDICES)
 
         @functools.wraps(next_indices)
         def count_indices(iterator: Any) -> Any:
@@ -77,23 +77,22 @@ class Samples:
             batches.requested.append(len(indices) if epoch is not None and isinstance(indices, Sized) else 0)
             return indices
 
-        @functools.wraps(next_batch)
-        def count_batch(iterator: Any) -> Any:
-            self.last = batches = self._batches(iterator)
-            batches.delivered += batches.held
-            batches.held = 0
-            batch = next_batch(iterator)
-            size = batches.requested.popleft() if batches.requested else 0
-            if batches.looks_ahead is None:
-                batches.looks_ahead = _is_called_by(LOOKS_AHEAD)
-            if batches.looks_ahead:
-                batches.held = size
-            else:
-                batches.delivered += size
-            return batch
-
         setattr(LoaderIterator, NEXT_INDICES, count_indices)
-        LoaderIterator.__next__ = uncompiled(count_batch)  # type: ignore[assignment]
+
+    def next_batch(self, read: Callable[[Any], Any], iterator: Any) -> Any:
+        """diagnosis/phases.py calls it in place of `read`, the iterator's __next__()."""
+        self.last = batches = self._batches(iterator)
+        batches.delivered += batches.held
+        batches.held = 0
+        batch = read(iterator)
+        size = batches.requested.popleft() if batches.requested else 0
+        if batches.looks_ahead is None:
+            batches.looks_ahead = _is_called_by(LOOKS_AHEAD)
+        if batches.looks_ahead:
+            batches.held = size
+        else:
+            batches.delivered += size
+        return batch
 
     def _batches(self, iterator: Any) -> Batches:
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import sys
-import traceback
 from collections.abc import Callable
 
 import torch
@@ -16,6 +15,8 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
 from .._base.torch_private import uncompiled
+
+CREATES_STATE = "torch.distributed.checkpoint.state_dict"
 
 
 def is_capturing() -> bool:
@@ -25,8 +26,10 @@ def is_capturing() -> bool:
 
 def _is_creating_state() -> bool:
     """get_state_dict() and set_state_dict() make an optimizer create its state with a step that changes no weight."""
-    modules = (frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(sys._getframe()))
-    return "torch.distributed.checkpoint.state_dict" in modules
+    frame = sys._getframe() if CREATES_STATE in sys.modules else None
+    while frame is not None and frame.f_globals.get("__name__") != CREATES_STATE:
+        frame = frame.f_back
+    return frame is not None
 
 
 class Steps:

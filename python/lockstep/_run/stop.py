@@ -61,9 +61,9 @@ class Stop:
         self.requested = 0  # the signal, once the ranks have agreed
         self.requested_at = 0.0
         self.has_trained = False  # any rank had completed a step by then
-        self.progress = (0, 0)  # the last step, and the collectives before it
-        self.lock = threading.Lock()  # guards `progress` and `passed`
-        self.passed: tuple[int, int] | None = None  # the script stops once its progress exceeds both
+        self.step = 0  # the last that has ended
+        self.lock = threading.Lock()  # guards `step` and `passed`
+        self.passed: tuple[int, int] | None = None  # the script stops once its steps and collectives exceed both
         self.polled = False
         self.reason = ""  # set once the script has been notified
 
@@ -84,7 +84,8 @@ class Stop:
         count, signals = _add(control, [ended, self._signal() > 0], "a round of supervision")
         if signals and not self.requested:
             with self.lock:  # no rank passes a step while they agree on the last one
-                steps, collectives, numbers = zip(*control.allgather_object((*self.progress, self._signal())))
+                own = self.step, self.groups.collectives(), self._signal()
+                steps, collectives, numbers = zip(*control.allgather_object(own))
                 self.requested = max(numbers)
                 self.requested_at = time.monotonic()
                 # The step counts diverge under DistributedDataParallel.join(), or if one rank has its own optimizer.
@@ -122,11 +123,10 @@ class Stop:
         return self._name() if self._signal() and "DataLoader worker" in str(raised) else ""
 
     def after_step(self, step: int) -> None:
-        collectives = self.groups.collectives()
         with self.lock:
-            self.progress = step, collectives
+            self.step = step
             passed = self.passed
-        if passed is None or step <= passed[0] or collectives <= passed[1] or self.polled:
+        if passed is None or step <= passed[0] or self.polled or self.groups.collectives() <= passed[1]:
             return
         if not self._is_handled():
             self.reason = self._name()

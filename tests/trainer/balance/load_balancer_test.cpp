@@ -9,7 +9,6 @@
 #include "comm/worlds.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/external/external_source.h"
-#include "trainer/report/stragglers.h"
 
 namespace lockstep::trainer::load_balancer_test {
 namespace {

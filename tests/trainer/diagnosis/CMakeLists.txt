@@ -1,4 +1,4 @@
 lockstep_test(
   trainer_diagnosis
-  THREADS verdict_test.cpp
+  THREADS diagnosed_run_test.cpp verdict_test.cpp
   LINKS lockstep::trainer lockstep_test_support)

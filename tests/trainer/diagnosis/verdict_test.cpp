@@ -151,10 +151,12 @@ TEST(Verdicts, remedies_say_how_much_is_needed_and_what_it_gains) {
   EXPECT_TRUE(verdict_on(slow_link, facts).remedy.starts_with("gradient accumulation"));
   facts.reductions_per_step = 2;
   EXPECT_TRUE(verdict_on(slow_link, facts).remedy.ends_with("the last would save about 25 %"));
+  EXPECT_NEAR(verdict_on(slow_link, facts).gain, 0.25, 1e-3);
 }
 
 TEST(Verdicts, what_cannot_be_measured_is_unknown) {
   EXPECT_EQ(verdict_on({}, {}).cause, "unknown");
+  EXPECT_EQ(verdict_on(totals_of(adding(data, 1), {.failed = true}), kTwoHosts).cause, "unknown");
   JobFacts facts = kTwoHosts;
   facts.knows_data = false;
   EXPECT_EQ(verdict_on(totals_of(adding(other, 0.1f)), facts).cause, "unknown");
@@ -173,7 +175,7 @@ TEST(Monitors, report_after_a_minute_and_when_the_cause_changes) {
     for (int step = 0; step < 1800; ++step) {
       monitor.add(made_step(later, 2, control.rank(), step));
       if (step % 30 != 29) continue;
-      monitor.exchange(1, 0, "");
+      monitor.exchange({}, "");
       if (control.rank() != 0) continue;
       LiveStatus status;
       monitor.describe(status, {});
@@ -202,7 +204,7 @@ TEST(Monitors, compare_the_same_steps_of_ranks_that_are_at_different_ones) {
     int step = 0;
     for (const int end : {control.rank() == 0 ? 13 : 7, control.rank() == 0 ? 20 : 25}) {
       for (; step < end; ++step) monitor.add(made_step(saves, 2, control.rank(), step));
-      EXPECT_EQ(monitor.exchange(1, 0, "").steps, end < 20 ? 7 : 13);
+      EXPECT_EQ(monitor.exchange({}, "").steps, end < 20 ? 7 : 13);
     }
     if (control.rank() != 0) return;
     LiveStatus status;

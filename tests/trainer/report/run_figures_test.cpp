@@ -17,6 +17,7 @@
 #include "tests/support/tiny_run.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/run_log.h"
+#include "trainer/report/step_statistics.h"
 
 namespace lockstep::trainer::run_figures_test {
 namespace {
@@ -160,6 +161,14 @@ TEST(StepTimes, median_and_95th_of_a_hundred_leave_out_the_first_step) {
     EXPECT_NEAR(summary.at("exposed_comm_ms").get<double>(), 51.0 / 4, 1e-9);
     EXPECT_NEAR(summary.at("samples_per_s").get<double>(), 12e3 / 51, 1e-6);
   }
+}
+
+TEST(StepTimes, of_a_long_run_have_an_exact_mean_and_quantiles_from_all_its_parts) {
+  constexpr int kCount = 10 * SeriesSummary::kMostKept;
+  SeriesSummary series;
+  for (int value = 0; value < kCount; ++value) series.add(value);
+  EXPECT_EQ(series.mean(), (kCount - 1) / 2.0);
+  for (const double part : {0.05, 0.5, 0.95}) EXPECT_NEAR(series.quantile(part) / kCount, part, 0.02);
 }
 
 TEST(StepTimes, of_a_run_of_one_step_are_nothing_rather_than_a_lie) {

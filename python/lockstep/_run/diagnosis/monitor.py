@@ -21,7 +21,7 @@ from ..progress import Progress
 from ..run_directory import RunDirectory
 from ..step_log import device_of
 from .phases import Phases
-from .timeline import BACKWARD, FORWARD, Timeline
+from .timeline import BACKWARD, FORWARD, Timeline, failsafe
 from .waits import Waits
 
 WARM_UP_STEPS = 3  # they compile, allocate and rebuild DDP's buckets
@@ -45,8 +45,9 @@ class Monitor:
         self.progress = progress
         self.timeline = Timeline()
         self.waits = Waits(self.timeline, models, self.ranks)
-        self.phases = Phases(self.timeline, self.waits)
+        self.phases = Phases(self.timeline, self.waits, progress)
         self.rounds = 0
+        self.has_warned = False
         self.to_skip = WARM_UP_STEPS - 1  # the timeline starts after the first
         self.facts: dict[str, object] = {}
         self.status: dict[str, object] = {}  # fields of status.json
@@ -60,7 +61,11 @@ class Monitor:
         if self.timeline.thread:
             self.phases.before_step()
 
+    @failsafe
     def after_step(self, step: int, optimizer: Optimizer) -> None:
+        if self.timeline.failure:
+            self.progress.losses = None  # some terms of this step may be missing
+            return
         if step == 1:
             self.phases.start(device_of(optimizer))
         else:
@@ -69,10 +74,11 @@ class Monitor:
             self._find_facts(optimizer)
         self.waits.reductions = 0
 
+    @failsafe
     def before_save(self, destination: object) -> None:
         """Of torch.save()."""
         self.phases.before_save()
-        path = os.fsdecode(destination) if isinstance(destination, (str, os.PathLike)) else ""
+        path = os.fsencode(destination).decode(errors="replace") if isinstance(destination, (str, os.PathLike)) else ""
         if self.directory.step:
             self.status["checkpoint"] = dict(step=self.directory.step, path=path, time_s=time.time())
 
@@ -119,7 +125,8 @@ class Monitor:
             knows_forward=FORWARD in self.phases.seen,
             knows_backward=BACKWARD in self.phases.seen,
             knows_wait=knows_wait or self.ranks == 1,
-            workers=self.phases.training_loader[1],
+            workers=int(self.phases.training_loader[1]),
+            failed=bool(self.timeline.failure),
             status={**self.status, **self.progress.status(), "step": self.directory.step},
             last=last,
         )
@@ -130,4 +137,7 @@ class Monitor:
         fields: dict[str, Any] = json.loads(reply.value or b"{}")
         if line := fields.pop("line", ""):
             self.directory.note(f"verdict: {line}")
+        if (failure := fields.pop("error", self.timeline.failure)) and not self.has_warned:
+            self.has_warned = True
+            self.directory.print(f"warning: the diagnosis has failed on rank {self.directory.rank}: {failure}")
         return fields

@@ -26,7 +26,8 @@ from torch.utils.data import DataLoader
 
 from ..._base import torch_private
 from ..._base.torch_private import LoaderIterator, is_compiling, uncompiled
-from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER, OTHER, Timeline
+from ..progress import Progress
+from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER, OTHER, Timeline, failsafe
 from .waits import Waits
 
 DEEPEST_INPUT = 4  # containers around a tensor
@@ -43,9 +44,10 @@ def _elements(value: Any, depth: int = DEEPEST_INPUT) -> int:
 
 
 class Phases:
-    """Drives the timeline of one rank."""
+    """Drives the timeline of one rank. Its wrappers also report the loss and the samples."""
 
-    def __init__(self, timeline: Timeline, waits: Waits) -> None:
+    def __init__(self, timeline: Timeline, waits: Waits, progress: Progress) -> None:
+        self.progress = progress
         self.timeline = timeline
         self.waits = waits
         self.between = OTHER  # the activity outside all others; OPTIMIZER during a step
@@ -62,22 +64,26 @@ class Phases:
     def install(self) -> None:
         """Before the script starts, because it may import these, and torch.compile may guard on them."""
         vars(torch.autograd)["backward"] = uncompiled(self._timed_backward(torch.autograd.backward))
+        counted = functools.partial(self.progress.samples.next_batch, LoaderIterator.__next__)
+        functools.update_wrapper(counted, LoaderIterator.__next__)
+        LoaderIterator.__next__ = uncompiled(self._timed_loading(counted))  # type: ignore[method-assign]
+        self.waits.watch_comm_hooks()
         train = nn.Module.train
 
         @functools.wraps(train)
         def watched_train(self: nn.Module, mode: bool = True) -> Any:
-            if not is_compiling() and self.training != mode:
+            # torch.jit.freeze() removes the attribute.
+            if not is_compiling() and timeline.thread and getattr(self, "training", mode) != mode:
                 change_mode(mode)
             return train(self, mode)
 
-        change_mode = self._change_mode
+        timeline, change_mode = self.timeline, self._change_mode
         nn.Module.train = watched_train  # type: ignore[method-assign]
 
     def start(self, device: torch.device) -> None:
         """After the first step."""
         self.timeline.start(device)
         self.waits.install()
-        LoaderIterator.__next__ = uncompiled(self._timed_loading(LoaderIterator.__next__))  # type: ignore[method-assign]
         DataLoader.__iter__ = uncompiled(self._timed_loading(DataLoader.__iter__))  # type: ignore[method-assign]
         Optimizer.state_dict = self._saving(Optimizer.state_dict)  # type: ignore[method-assign]
         if (wrapper := torch_private.dynamo_wrapper_class()) is not None:
@@ -97,6 +103,7 @@ class Phases:
             self.watches_safetensors = True
             vars(module)["serialize_file"] = self._saving(vars(module)["serialize_file"])
 
+    @failsafe
     def before_save(self) -> None:
         if get_ident() == self.timeline.thread and self.timeline.activity in (OTHER, FORWARD, EVALUATION):
             self.timeline.switch(CHECKPOINT)
@@ -110,6 +117,8 @@ class Phases:
 
         return uncompiled(save)
 
+    @uncompiled
+    @failsafe
     def _change_mode(self, training: bool) -> None:
         timeline = self.timeline
         if get_ident() != timeline.thread or self.between != OTHER:
@@ -126,16 +135,8 @@ class Phases:
 
         @functools.wraps(method)
         def load(source: Any) -> Any:
-            if get_ident() != timeline.thread or timeline.activity == DATA:
+            if get_ident() != timeline.thread or timeline.activity == DATA or not self._begin_loading(source):
                 return method(source)
-            loader = torch_private.loader_of(source)
-            if loader != self.training_loader and (timeline.activity == EVALUATION or not torch.is_grad_enabled()):
-                self.evaluated_loader = loader
-                if timeline.activity != EVALUATION:
-                    timeline.switch(EVALUATION)
-                return method(source)
-            self.last_loader, self.evaluated_loader = loader, None
-            timeline.switch(DATA)
             try:
                 return method(source)
             finally:
@@ -144,10 +145,24 @@ class Phases:
 
         return load
 
+    @failsafe
+    def _begin_loading(self, source: Any) -> bool:
+        """Returns whether it loads training data."""
+        timeline, loader = self.timeline, torch_private.loader_of(source)
+        if loader != self.training_loader and (timeline.activity == EVALUATION or not torch.is_grad_enabled()):
+            self.evaluated_loader = loader
+            if timeline.activity != EVALUATION:
+                timeline.switch(EVALUATION)
+            return False
+        self.last_loader, self.evaluated_loader = loader, None
+        timeline.switch(DATA)
+        return True
+
+    @failsafe
     def _expect_forward(self) -> None:
         """A global hook would slow down every module, so it lasts for one call. It would make torch.compile recompile."""
         self.expects_forward = True
-        if self.module_hook is None and torch_private.compiled_wrapper_class() is None:
+        if self.module_hook is None and self.timeline.thread and torch_private.compiled_wrapper_class() is None:
             self.module_hook = register_module_forward_pre_hook(self._before_module)
 
     def _before_module(self, module: nn.Module, arguments: Any) -> None:
@@ -163,8 +178,12 @@ class Phases:
 
         return watched
 
+    @uncompiled
+    @failsafe
     def _begin_forward(self, module: nn.Module, arguments: Any, keywords: Any) -> None:
         timeline = self.timeline
+        if not timeline.thread:
+            return self._stop_expecting()
         if get_ident() != timeline.thread or timeline.activity == DATA:  # transforms may be modules
             return
         self._stop_expecting()
@@ -179,28 +198,28 @@ class Phases:
             self.module_hook = None
 
     def _timed_backward(self, backward: Callable[..., None]) -> Any:
-        timeline = self.timeline
-
         @functools.wraps(backward)
-        def timed(tensors: Any, *arguments: Any, **keywords: Any) -> None:
-            if get_ident() != timeline.thread or self.in_backward:  # reentrant activation checkpointing nests them
-                return backward(tensors, *arguments, **keywords)
-            self._begin_backward()
-            hook = self.waits.watch_backward(tensors)
+        def timed(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
+            if self.in_backward or self.timeline.failure:  # reentrant activation checkpointing nests them
+                return backward(tensors, grad_tensors, *arguments, **keywords)
+            hook = self._begin_backward(tensors, grad_tensors)
+            self.in_backward = True
             try:
-                backward(tensors, *arguments, **keywords)
+                backward(tensors, grad_tensors, *arguments, **keywords)
             finally:
                 self.in_backward = False
-                timeline.switch(self.between)
-                if hook is not None:
-                    hook.remove()
-                self._expect_forward()
+                self._end_backward(hook)
 
         return timed
 
-    def _begin_backward(self) -> None:
+    @failsafe
+    def _begin_backward(self, tensors: Any, gradients: Any) -> Any:
+        """Returns the hook of Waits.watch_backward()."""
         timeline = self.timeline
-        self.in_backward = True
+        if self.progress.losses is not None:
+            self.progress.losses.before_backward(tensors, gradients)
+        if get_ident() != timeline.thread:
+            return None
         self._stop_expecting()  # activation checkpointing calls modules
         self.training_loader = self.last_loader = self.evaluated_loader or self.last_loader
         self.evaluated_loader = None
@@ -208,3 +227,14 @@ class Phases:
         if timeline.activity == EVALUATION or (timeline.activity == self.between and any(self.training_loader)):
             timeline.activity = FORWARD
         self.seen.update((timeline.switch(BACKWARD), BACKWARD))
+        return self.waits.watch_backward(tensors)
+
+    @failsafe
+    def _end_backward(self, hook: Any) -> None:
+        if hook is not None:
+            hook.remove()
+        if get_ident() == self.timeline.thread:
+            self.timeline.switch(self.between)
+            self._expect_forward()
+        if self.progress.losses is not None:
+            self.progress.losses.after_backward()

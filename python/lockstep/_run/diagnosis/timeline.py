@@ -7,18 +7,39 @@ while the GPU has run out of work. The events are read once the GPU has passed t
 from __future__ import annotations
 
 import collections
+import functools
 import os
 import threading
+from collections.abc import Callable
 from time import perf_counter
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import torch
+
+from ..._base.swallowed import raise_if_own_bug
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 # As Activity in trainer/diagnosis/totals.h.
 ACTIVITIES = range(9)
 DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT = ACTIVITIES
 END_OF_STEP = -1
 MOST_MARKS = 256  # before they are read without the end of a step
+# Other exceptions come from the script's signal handlers, which may run at any point.
+FAULTS = (ArithmeticError, AssertionError, AttributeError, LookupError, RuntimeError, TypeError, ValueError)
+
+
+def failsafe(method: F) -> F:
+    """For the methods of an object with a `timeline`. After an error it returns None, and only the diagnosis ends."""
+
+    @functools.wraps(method)
+    def guarded(self: Any, *arguments: Any) -> Any:
+        try:
+            return method(self, *arguments)
+        except FAULTS as error:
+            self.timeline.give_up(error)
+
+    return cast(F, guarded)
 
 
 class Timeline:
@@ -26,6 +47,7 @@ class Timeline:
 
     def __init__(self) -> None:
         self.thread = 0  # that trains; 0 until start(), and in a forked process
+        self.failure = ""  # why it has stopped
         self.activity = OTHER
         self.seconds = [0.0 for _ in ACTIVITIES]  # of the first step that is not in `steps` yet
         self.steps: collections.deque[list[float]] = collections.deque()  # each as a StepTimes
@@ -39,6 +61,11 @@ class Timeline:
         self.stream = torch.cuda.current_stream(device) if device.type == "cuda" else None
         self.last = perf_counter() if self.stream is None else self._event()
 
+    def give_up(self, error: Exception) -> None:
+        self.thread, self.stream, self.last = 0, None, 0.0
+        self.failure = self.failure or repr(error)
+        raise_if_own_bug(error)
+
     def switch(self, activity: int) -> int:
         """Returns the activity that has ended."""
         ended, self.activity = self.activity, activity
@@ -46,10 +73,14 @@ class Timeline:
             now = perf_counter()
             self.seconds[ended] += now - self.last
             self.last = now
-        elif not torch.cuda.is_current_stream_capturing():
-            self.marks.append((ended, self._event()))
-            if len(self.marks) > MOST_MARKS and ended != GARBAGE and activity != GARBAGE:  # which may interrupt a read
-                self._read_marks()
+            return ended
+        try:
+            if not torch.cuda.is_current_stream_capturing():
+                self.marks.append((ended, self._event()))
+                if len(self.marks) > MOST_MARKS and GARBAGE not in (ended, activity):  # which may interrupt a read
+                    self._read_marks()
+        except FAULTS as error:
+            self.give_up(error)
         return ended
 
     def end_step(self, input_size: int) -> None:

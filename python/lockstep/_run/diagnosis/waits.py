@@ -21,7 +21,7 @@ from ..._base import torch_private
 from ..._base.exchange import Exchange
 from ..._base.group import Group
 from .. import backend
-from .timeline import BACKWARD, GARBAGE, WAIT, Timeline
+from .timeline import BACKWARD, GARBAGE, WAIT, Timeline, failsafe
 
 # Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream instead.
 WAITING_CALLS: tuple[tuple[Any, tuple[str, ...]], ...] = (
@@ -45,6 +45,17 @@ class Waits:
         self.seen_gradients = False  # a wait for their all-reduce
         self.reductions = 0  # backward passes that have all-reduced gradients
         self.before_garbage: int | None = None  # the activity
+
+    def watch_comm_hooks(self) -> None:
+        """Before the script starts. What a DDP communication hook does inside the backward pass is exposed."""
+        register = getattr(dist, torch_private.REGISTER_COMM_HOOK, None)
+        if register is None or self.ranks == 1:
+            return
+
+        def register_timed(reducer: object, state: object, hook: Callable[..., Any]) -> None:
+            register(reducer, state, self._timed(lambda state, bucket: hook(state, bucket), of_gradients=True))
+
+        setattr(dist, torch_private.REGISTER_COMM_HOOK, register_timed)
 
     def install(self) -> None:
         gc.callbacks.append(self._on_garbage)
@@ -88,6 +99,7 @@ class Waits:
                 return None if torch_private.compiles_backward() else root.register_hook(self._queue_mark)
         return None
 
+    @failsafe
     def _queue_mark(self, gradient: object) -> None:
         torch_private.after_backward(self._mark)
 
