@@ -24,6 +24,8 @@ RANK, RANKS = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
 IS_LAST = RANK == RANKS - 1
 WARM_UP, STEPS, BATCH = 3, 43, 12
 FORWARD_S, BACKWARD_S = 0.015, 0.025  # per BATCH samples
+WORKERS = {"one_worker": 1, "four_workers": 4}.get(CAUSE, 0)
+SAMPLE_S = 0.008 if WORKERS else 0.003 if CAUSE == "data" else 0
 COMPUTES = CAUSE in ("threads", "one_thread")
 
 
@@ -62,7 +64,8 @@ class Samples(Dataset[dict[str, torch.Tensor]]):
         return len(self.rows)
 
     def __getitem__(self, index: int) -> dict[str, torch.Tensor]:
-        sleep_if("data", 0.003)
+        if SAMPLE_S:
+            time.sleep(SAMPLE_S)
         return {"x": self.rows[index]}
 
 
@@ -101,7 +104,7 @@ slow_link.__annotations__ = {}  # DDP compares them with its own types
 
 def loader() -> DataLoader[Any]:
     size = BATCH if CAUSE != "unequal" else 2 * BATCH - BATCH // RANKS if IS_LAST else BATCH - BATCH // RANKS
-    return DataLoader(Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate)
+    return DataLoader(Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate, num_workers=WORKERS)
 
 
 def loop(model: nn.Module, optimizer: Any, batches: Any, backward: Callable[[Any], None]) -> None:

@@ -23,6 +23,7 @@ LAST = -1
 # The planted cause, its framework, and the verdict with its rank.
 CASES: dict[str, tuple[str, str, int | None]] = {
     "data": ("ddp", "data", None),
+    "one_worker": ("ddp", "data", None),
     "collate": ("lightning", "data", LAST),
     "slow_rank": ("fsdp2", "slow_rank", LAST),
     "link": ("ddp", "communication", None),
@@ -35,6 +36,7 @@ CASES: dict[str, tuple[str, str, int | None]] = {
     "optimizer": ("fsdp2", "optimizer", None),
     "threads": ("ddp", "threads", None),
 }
+REMOVED = {"threads": "one_thread", "one_worker": "four_workers"}  # otherwise "none"
 
 
 @functools.lru_cache(maxsize=None)
@@ -47,21 +49,23 @@ def run(program: str, python: str, ranks: int, framework: str, cause: str) -> tu
         if done.returncode != 0:
             sys.exit(done.stdout + done.stderr)
         verdict = json.loads(Path(directory, "run/summary.json").read_text())["verdict"]
-    if cause in ("none", "one_thread"):
-        print(f"{ranks} ranks  {framework:10} {cause:11} {verdict['cause']}: {verdict['text']}", flush=True)
+    if cause not in CASES:
+        print(f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}: {verdict['text']}", flush=True)
     return float(done.stdout.rpartition("seconds ")[2].split()[0]), verdict
 
 
 def check(program: str, python: str, ranks: int, cause: str) -> bool:
     framework, expected, rank = CASES[cause]
-    healthy_s, healthy = run(program, python, ranks, framework, "one_thread" if cause == "threads" else "none")
+    healthy_s, healthy = run(program, python, ranks, framework, REMOVED.get(cause, "none"))
     slow_s, verdict = run(program, python, ranks, framework, cause)
     measured, predicted = 1 - healthy_s / slow_s, verdict["gain"] or 0
     named = (verdict["cause"], verdict["rank"]) == (expected, None if rank is None else rank % ranks)
     passed = named and abs(predicted - measured) <= TOLERANCE * measured and healthy["cause"] == "healthy"
     culprit = "" if verdict["rank"] is None else f" {verdict['rank']}"
     gains = f"predicted {predicted:.1%}, measured {measured:.1%}"
-    print(f"{ranks} ranks  {framework:10} {cause:11} {verdict['cause']}{culprit}: {gains}", *["FAILED"] * (not passed))
+    print(f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}{culprit}: {gains}", *["FAILED"] * (not passed))
+    if not passed:
+        print(f"    {verdict['text']}")
     return passed
 
 

@@ -21,6 +21,7 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.utils.data import DataLoader
 from lockstep._run.diagnosis import timeline
 
+torch.set_num_threads(1)  # whether threads get a core depends on the load
 now, rank = 0.0, int(os.environ["RANK"])
 
 def spend(ms):
@@ -254,12 +255,12 @@ def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):
         class Unpack(torch.nn.Module):
             def forward(self, batch):
                 return batch["x"]
-        frozen = torch.jit.freeze(torch.jit.script(torch.nn.Linear(1, 1).eval()))
         for index in range(20):
             if rank == 1 and index >= 15:
                 Unpack()(Lazy(x=1))
             step()
-            frozen.eval()
+        del net.training  # as in a module that TorchScript has frozen
+        net.eval()
         torch.save(1, os.fsdecode(b"not-utf8-\\xff") if rank == 0 else "other")
         """,
     )
