@@ -58,7 +58,8 @@ class ScriptMonitor {
             .parameters = request.value("parameters", 0.0),
             .tensors = request.value("tensors", 0.0),
             .gradient_values = request.value("gradient_values", 0.0),
-            .reductions_per_step = request.value("reductions_per_step", 1)};
+            .reductions_per_step = request.value("reductions_per_step", 1),
+            .own_collectives = request.value("own_collectives", false)};
   }
 
   trainer::LiveStatus status_in(const Json& request) {

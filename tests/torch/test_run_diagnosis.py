@@ -196,7 +196,7 @@ def test_waits_are_found_in_every_phase(scripts, backend):
         PLAIN,
         """
         switch = timeline.Timeline.switch
-        timeline.Timeline.switch = lambda self, to: spend(self.activity == timeline.WAIT) * 0 or switch(self, to)
+        timeline.Timeline.switch = lambda self, to: spend(self.activity >= timeline.WAIT) * 0 or switch(self, to)
         train(loader(15), lambda _: dist.all_reduce(torch.ones(1), async_op=True).wait())
         """,
     )
@@ -231,18 +231,22 @@ def test_torch_compile_traces_no_hook_and_compiles_once(scripts, compiled):
     assert None not in phases(scripts, 0).values()
 
 
-def test_a_communication_hook_counts_as_waiting(scripts):
+@pytest.mark.parametrize("own_ms, remedy", [(0, "gradient accumulation"), (50, "own collectives")])
+def test_the_remedy_for_communication_follows_where_ranks_wait(scripts, own_ms, remedy):
     scripts.write(
         VIRTUAL,
         PLAIN,
-        """
+        f"""
         from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
         model.register_comm_hook(None, lambda state, bucket: spend(33) and allreduce_hook(state, bucket))
-        train(loader(15))
+        barrier = dist.ProcessGroup.barrier
+        dist.ProcessGroup.barrier = lambda *arguments, **options: spend({own_ms}) and barrier(*arguments, **options)
+        train(loader(15), lambda _: dist.barrier())
         """,
     )
     scripts.run(ranks=2)
-    assert phases(scripts, 0) == about(wait=33) and verdict(scripts) == ("communication", None)
+    assert phases(scripts, 0) == about(wait=33 + own_ms) and verdict(scripts) == ("communication", None)
+    assert remedy in scripts.log
 
 
 def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):

@@ -313,6 +313,15 @@ def test_state_of_the_compiler():
             assert private.compiles_backward()
 
 
+def test_callback_before_compiling():
+    dynamo, calls = importlib.import_module("torch._dynamo"), []
+    dynamo.reset()
+    private.before_compiling(lambda: calls.append("callback"))
+    torch.compile(lambda x: x - 1, backend=lambda graph, _: calls.append("backend") or graph)(torch.ones(1))
+    dynamo.reset()
+    assert calls == ["callback", "backend"] or not RECENT
+
+
 def test_limits_of_recompilation():
     config = importlib.import_module("torch._dynamo.config")
     names = ["recompile_limit", "accumulated_recompile_limit"] if RECENT else ["cache_size_limit"]

@@ -49,6 +49,9 @@ std::string data_remedy(const JobFacts& facts, int workers, double wait_s, doubl
 
 std::string communication_remedy(const JobFacts& facts, double exposed_s, double step_s) {
   const auto percent_with = [&](int passes) { return 100 * exposed_s * (1 - 1.0 / passes) / step_s; };
+  if (facts.own_collectives)
+    return "most of it is in the script's own collectives, outside forward and backward: call them less "
+           "often, or on less data";
   if (facts.reductions_per_step > 1)
     return fmt::format(
         "each step all-reduces its gradients {} times: no_sync() around all microbatches but the last would "

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <limits>
 #include <string>
 
 namespace lockstep::trainer {
@@ -68,6 +69,17 @@ double stall_seconds(const std::vector<CombinedStep>& steps, int ranks) {
   return seconds;
 }
 
+double jitter_seconds(const std::vector<CombinedStep>& steps, int ranks) {
+  double sum = 0, fastest = std::numeric_limits<double>::max();
+  for (const CombinedStep& step : steps) {
+    const double seconds =
+        static_cast<double>(step.seconds_sum) / ranks - static_cast<double>(step.most_apart);
+    sum += seconds;
+    fastest = std::min(fastest, seconds);
+  }
+  return sum - fastest * static_cast<double>(steps.size());
+}
+
 /// The part of the slowest rank's excess work that its larger input explains.
 double unequal_seconds(const CombinedStep& step, int ranks) {
   const auto count = static_cast<float>(ranks);
@@ -106,6 +118,7 @@ Totals& Totals::operator+=(const Totals& more) {
   seconds += more.seconds;
   unequal_s += more.unequal_s;
   stalls_s += more.stalls_s;
+  jitter_s += more.jitter_s;
   for (std::size_t i = 0; i < kActivities; ++i) removable_s.values[i] += more.removable_s.values[i];
   ranks.resize(std::max(ranks.size(), more.ranks.size()));
   for (std::size_t rank = 0; rank < more.ranks.size(); ++rank) {
@@ -132,7 +145,7 @@ Totals combine_steps(std::span<const StepTimes> steps, const RankSetup& setup, c
   for (const StepTimes& step : steps) combined.push_back(step_of_one_rank(step, control.rank()));
   control.reduce(std::span(combined), step_of_both);
 
-  Totals totals{.stalls_s = stall_seconds(combined, ranks)};
+  Totals totals{.stalls_s = stall_seconds(combined, ranks), .jitter_s = jitter_seconds(combined, ranks)};
   RankTotals own{.setup = setup};
   for (std::size_t step = 0; step < steps.size(); ++step) {
     const CombinedStep& all = combined[step];

@@ -85,6 +85,7 @@ struct Totals {
   ByActivity<double> removable_s;
   double unequal_s = 0;  ///< saved if each step's input were divided equally
   double stalls_s = 0;   ///< saved if no rank's work took longer than the others', or far longer than usual
+  double jitter_s = 0;   ///< saved if each step were as fast as the fastest of its interval
   std::vector<RankTotals> ranks;
 
   Totals& operator+=(const Totals& more);

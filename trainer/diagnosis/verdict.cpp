@@ -40,11 +40,10 @@ class Diagnosis {
   }
 
   [[nodiscard]] Verdict verdict() const {
-    if (const Finding crowded = threads()) return *crowded;  // it inflates every other time
     const Finding unequal = unequal_batches();
     Finding best;
-    for (const Finding& each : {data(), unequal ? unequal : slow_ranks(), communication(), checkpoints(),
-                                evaluation(), garbage(), optimizer(), other_code()})
+    for (const Finding& each : {threads(), data(), unequal ? unequal : slow_ranks(), communication(),
+                                checkpoints(), evaluation(), garbage(), optimizer(), other_code()})
       if (each && (!best || each->gain > best->gain)) best = each;
     if (!best) best = stalls();
     return best ? *best : without_cause();
@@ -189,7 +188,7 @@ class Diagnosis {
     const double exposed_s = removable_s(Activity::wait);
     if (ranks_.size() == 1 || !facts_.knows_wait || !exceeds(exposed_s - turns_s(), kOrdinaryShare))
       return {};
-    const int reductions = facts_.reductions_per_step;  // the remedy then keeps one of them
+    const int reductions = facts_.own_collectives ? 1 : facts_.reductions_per_step;  // one of them stays
     return Verdict{
         .cause = "communication",
         .gain = share(reductions > 1 ? exposed_s - exposed_s / reductions : exposed_s),
@@ -278,9 +277,10 @@ class Diagnosis {
     if (setup.threads == 1 || !lacks_cores(rank, setup.threads) || preempted < kDataShare) return {};
     return Verdict{
         .cause = "threads",
-        .gain = preempted,
-        .text = fmt::format("{} threads of {} rank(s) share {} core(s) on {}", sharers_[rank] * setup.threads,
-                            sharers_[rank], setup.cores, facts_.hosts[rank]),
+        // Threads also spin while another one has no core. That looks like work, but varies between steps.
+        .gain = std::max(preempted, share(totals_.jitter_s)),
+        .text = fmt::format("{} threads of {} rank(s) share {} core(s) on {}; the gain is a rough estimate",
+                            sharers_[rank] * setup.threads, sharers_[rank], setup.cores, facts_.hosts[rank]),
         .remedy = threads_remedy(facts_, std::max(1, setup.cores / sharers_[rank]))};
   }
 

@@ -33,6 +33,7 @@ struct JobFacts {
   double parameters = 0, tensors = 0;        ///< that the optimizer updates; 0: unknown
   double gradient_values = 0;                ///< that a compressor could apply to; 0: none
   int reductions_per_step = 1;               ///< backward passes that all-reduce their gradients
+  bool own_collectives = false;              ///< most waiting is outside forward, backward and the optimizer
   std::vector<Compressor> compressors = {};  ///< that the job could switch to
   std::string balancing = {};                ///< how to give a slow rank fewer samples; may be empty
 };

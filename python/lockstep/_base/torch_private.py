@@ -173,6 +173,12 @@ def compiled_wrapper_class() -> Any:
     return dynamo.OptimizedModule if dynamo and dynamo.utils.counters["stats"]["unique_graphs"] else None
 
 
+def before_compiling(callback: Callable[[], None]) -> None:
+    """Dynamo calls it before it traces a frame, if Dynamo has been imported and PyTorch is 2.3 or newer."""
+    if register := getattr(sys.modules.get("torch._dynamo"), "on_compile_start", None):
+        register(lambda *_: callback())
+
+
 def allow_recompiles(more: int) -> None:
     """Raises Dynamo's limits for the compilations of one code object."""
     from torch._dynamo import config

@@ -134,6 +134,10 @@ TEST(Verdicts, threads_need_both_too_few_cores_and_a_measured_delay) {
   const Verdict crowded = with({.threads = 8, .cores = 8, .preempted = 0.5f});
   EXPECT_EQ(crowded.cause, "threads");
   EXPECT_TRUE(crowded.remedy.starts_with("set OMP_NUM_THREADS=4")) << crowded.remedy;
+  const RankSetup delayed{.threads = 8, .cores = 8, .preempted = 0.2f};
+  EXPECT_NEAR(verdict_on(totals_of(adding(forward, 0.6f, {0, 1, 2, 3}, 2), delayed), kTwoHosts).gain, 0.75,
+              0.01);
+  EXPECT_EQ(verdict_on(totals_of(adding(data, 0.1f), delayed), kTwoHosts).cause, "data");
   EXPECT_EQ(with({.threads = 8, .cores = 8}).cause, "healthy");
   EXPECT_EQ(with({.threads = 4, .cores = 8, .preempted = 0.5f}).cause, "healthy");
 }

@@ -88,6 +88,7 @@ class Phases:
         Optimizer.state_dict = self._saving(Optimizer.state_dict)  # type: ignore[method-assign]
         if (wrapper := torch_private.dynamo_wrapper_class()) is not None:
             wrapper.__call__ = self._watched_call(wrapper.__call__)
+        torch_private.before_compiling(self._stop_expecting)  # or the graph would be guarded on the hook
         self._expect_forward()
 
     def before_step(self) -> None:
@@ -193,9 +194,9 @@ class Phases:
 
     def _stop_expecting(self) -> None:
         self.expects_forward = False
-        if self.module_hook is not None:
-            self.module_hook.remove()
-            self.module_hook = None
+        hook, self.module_hook = self.module_hook, None
+        if hook is not None:
+            hook.remove()
 
     def _timed_backward(self, backward: Callable[..., None]) -> Any:
         @functools.wraps(backward)

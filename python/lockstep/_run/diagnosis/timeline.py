@@ -20,9 +20,9 @@ from ..._base.swallowed import raise_if_own_bug
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# As Activity in trainer/diagnosis/totals.h.
-ACTIVITIES = range(9)
-DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT = ACTIVITIES
+# As Activity in trainer/diagnosis/totals.h. There, WAIT includes OWN_WAIT: for collectives outside passes and updates.
+ACTIVITIES = range(10)
+DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT, OWN_WAIT = ACTIVITIES
 END_OF_STEP = -1
 MOST_MARKS = 256  # before they are read without the end of a step
 # Other exceptions come from the script's signal handlers, which may run at any point.
@@ -51,6 +51,7 @@ class Timeline:
         self.activity = OTHER
         self.seconds = [0.0 for _ in ACTIVITIES]  # of the first step that is not in `steps` yet
         self.steps: collections.deque[list[float]] = collections.deque()  # each as a StepTimes
+        self.own_wait_lead_s = 0.0  # OWN_WAIT less WAIT, in all steps
         self.stream: Any = None  # of a GPU
         self.last: Any = None  # a host time or an event
         self.marks: collections.deque[tuple[int, Any]] = collections.deque()  # what has ended, and its event
@@ -113,4 +114,6 @@ class Timeline:
         if seconds[CHECKPOINT]:  # scripts gather their state and create directories before they save
             seconds[CHECKPOINT] += seconds[OTHER]
             seconds[OTHER] = 0.0
-        self.steps.append([*seconds, input_size, 1.0])
+        self.own_wait_lead_s += seconds[OWN_WAIT] - seconds[WAIT]
+        seconds[WAIT] += seconds[OWN_WAIT]
+        self.steps.append([*seconds[:OWN_WAIT], input_size, 1.0])

@@ -21,7 +21,7 @@ from ..._base import torch_private
 from ..._base.exchange import Exchange
 from ..._base.group import Group
 from .. import backend
-from .timeline import BACKWARD, GARBAGE, WAIT, Timeline, failsafe
+from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
 # Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream instead.
 WAITING_CALLS: tuple[tuple[Any, tuple[str, ...]], ...] = (
@@ -73,11 +73,12 @@ class Waits:
         def timed(owner: Any, /, *arguments: Any, **keywords: Any) -> Any:
             # The backward pass of a GPU has its own thread.
             is_training = get_ident() == timeline.thread or (of_gradients and timeline.activity == BACKWARD)
-            if not is_training or timeline.activity == WAIT:
+            if not is_training or timeline.activity in (WAIT, OWN_WAIT):
                 return function(owner, *arguments, **keywords)
             self.seen = True
             self.seen_gradients |= of_gradients
-            outer = timeline.switch(WAIT)
+            in_step = of_gradients or timeline.activity in (FORWARD, BACKWARD, OPTIMIZER)
+            outer = timeline.switch(WAIT if in_step else OWN_WAIT)
             try:
                 return function(owner, *arguments, **keywords)
             finally:
