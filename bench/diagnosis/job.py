@@ -149,7 +149,7 @@ def accelerate() -> None:
 def lightning() -> None:
     import lightning as L
 
-    class Module(L.LightningModule):  # type: ignore[misc]
+    class Module(L.LightningModule):
         def __init__(self) -> None:
             super().__init__()
             self.net = Net()
@@ -163,7 +163,7 @@ def lightning() -> None:
         def configure_optimizers(self) -> Optimizer:
             return Optimizer(self)
 
-    quiet = dict(logger=False, enable_checkpointing=False, enable_progress_bar=False, num_sanity_val_steps=0)
+    quiet: Any = dict(logger=False, enable_checkpointing=False, enable_progress_bar=False, num_sanity_val_steps=0)
     every = 5 if CAUSE == "evaluation" else STEPS + 1
     fitter = L.Trainer(accelerator="cpu", devices=RANKS, max_steps=STEPS, val_check_interval=every, **quiet)
     fitter.fit(Module(), loader(), DataLoader(Samples(10 * BATCH * RANKS), BATCH))
@@ -176,7 +176,7 @@ def trainer() -> None:
         def on_step_end(self, *_: object, **__: object) -> None:
             sleep_if("logging", 0.03, RANK == 0)
 
-    saving = dict(save_steps=5, save_total_limit=1) if CAUSE == "checkpoints" else dict(save_strategy="no")
+    saving: Any = dict(save_steps=5, save_total_limit=1) if CAUSE == "checkpoints" else {"save_strategy": "no"}
     options = dict(per_device_train_batch_size=BATCH, max_steps=STEPS, use_cpu=True, disable_tqdm=True, **saving)
     net = Net()
     arguments = TrainingArguments("out", report_to=[], **options)

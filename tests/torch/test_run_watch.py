@@ -191,5 +191,5 @@ def test_real_run(scripts, watch):
     scripts.run()
     scripts.run(ranks=2)
     screen = watch("run")
-    loss = re.search(r"own loss (\S+)\n$", screen)[1]
+    loss = re.findall(r"own loss (\S+)", screen)[-1]
     assert re.search(rf"Run +done.*2 ranks(?s:.*)step 12\b(?s:.*)Loss +{loss}\b(?s:.*)1 restart\b", screen)
