@@ -55,6 +55,7 @@ def train(kind: str) -> None:
     optimizer = torch.optim.SGD(model.parameters(), lr=0.003, momentum=0.9)
     torch.manual_seed(1 + dist.get_rank())
     times, losses, cpu_s = [time.perf_counter()], [], time.process_time()
+    thread_s = [time.thread_time()]  # varies far less than the time of Gloo's collectives
     for _ in range({"start": 1, "step": 25, "overhead": 200, "link": MOST_STEPS}[kind]):
         labels = torch.randint(10, (BATCH,))
         loss = nn.functional.cross_entropy(model(patterns[labels] + 2 * torch.randn(BATCH, 3, 32, 32)), labels)
@@ -72,11 +73,13 @@ def train(kind: str) -> None:
             dist.all_reduce(total := loss.detach())
             losses.append(float(total) / 2)
         times.append(time.perf_counter())
+        thread_s.append(time.thread_time())
         if len(losses) >= 10 and statistics.mean(losses[-10:]) < TARGET_LOSS:
             break
     steps = [1e3 * (end - start) for start, end in zip(times[5:], times[6:])]
     result = {"median_ms": statistics.median(steps), "mean_ms": statistics.mean(steps), "steps": len(times) - 1}
     result |= {"seconds": times[-1] - times[0], "cpu_ms": 1e3 * (time.process_time() - cpu_s) / (len(times) - 1)}
+    result["thread_ms"] = statistics.median(1e3 * (end - start) for start, end in zip(thread_s, thread_s[1:]))
     report(result)
 
 

@@ -34,6 +34,8 @@ WATCHED_FILES = 256
 IN_ACCESS_OR_CLOSE_NOWRITE = 0x11
 # The numbers in a path that differ between two starts that do the same work: steps, versions, dates and metrics.
 INCIDENTAL = re.compile(r"(checkpoint|ckpt|step|epoch|iter|version|-v)[a-z]*[=_-]?\d+|\d+\.\d+|\d{4}[\d_/:-]*")
+# Of the run directory. Lockstep replaces some of them, and `lockstep watch` reads them.
+OWN_FILES = re.compile(r"(status|outcome|script|summary)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log")
 
 Sample = list[list[float]]
 
@@ -122,7 +124,11 @@ class Repeats:
             existing = list(saves.checkpoints(since=0))
             self.start.names = sorted(_names(existing))
             self.previous_kinds = _kinds(each for each in existing if each.modified >= since)
-            self.reads = Reads(file for place in saves.places for file in files_below(*place) if file.modified >= since)
+            recent = (file for place in saves.places for file in files_below(*place) if file.modified >= since)
+            self.reads = Reads(file for file in recent if not self._is_own(file.path))
+
+    def _is_own(self, path: Path) -> bool:
+        return bool(OWN_FILES.fullmatch(path.name)) and path.parent.resolve() == self.directory.resolve()
 
     def _read_previous(self) -> Start | None:
         with contextlib.suppress(OSError, TypeError, ValueError):
