@@ -24,6 +24,8 @@ RANK, RANKS = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
 IS_LAST = RANK == RANKS - 1
 WARM_UP, STEPS, BATCH = 3, 43, 12
 FORWARD_S, BACKWARD_S = 0.015, 0.025  # per BATCH samples
+WORKERS = {"one_worker": 1, "four_workers": 4}.get(CAUSE, 0)
+SAMPLE_S = 0.008 if WORKERS else 0.003 if CAUSE == "data" else 0
 COMPUTES = CAUSE in ("threads", "one_thread")
 
 
@@ -62,7 +64,8 @@ class Samples(Dataset[dict[str, torch.Tensor]]):
         return len(self.rows)
 
     def __getitem__(self, index: int) -> dict[str, torch.Tensor]:
-        sleep_if("data", 0.003)
+        if SAMPLE_S:
+            time.sleep(SAMPLE_S)
         return {"x": self.rows[index]}
 
 
@@ -101,7 +104,7 @@ slow_link.__annotations__ = {}  # DDP compares them with its own types
 
 def loader() -> DataLoader[Any]:
     size = BATCH if CAUSE != "unequal" else 2 * BATCH - BATCH // RANKS if IS_LAST else BATCH - BATCH // RANKS
-    return DataLoader(Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate)
+    return DataLoader(Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate, num_workers=WORKERS)
 
 
 def loop(model: nn.Module, optimizer: Any, batches: Any, backward: Callable[[Any], None]) -> None:
@@ -146,7 +149,7 @@ def accelerate() -> None:
 def lightning() -> None:
     import lightning as L
 
-    class Module(L.LightningModule):  # type: ignore[misc]
+    class Module(L.LightningModule):
         def __init__(self) -> None:
             super().__init__()
             self.net = Net()
@@ -160,7 +163,7 @@ def lightning() -> None:
         def configure_optimizers(self) -> Optimizer:
             return Optimizer(self)
 
-    quiet = dict(logger=False, enable_checkpointing=False, enable_progress_bar=False, num_sanity_val_steps=0)
+    quiet: Any = dict(logger=False, enable_checkpointing=False, enable_progress_bar=False, num_sanity_val_steps=0)
     every = 5 if CAUSE == "evaluation" else STEPS + 1
     fitter = L.Trainer(accelerator="cpu", devices=RANKS, max_steps=STEPS, val_check_interval=every, **quiet)
     fitter.fit(Module(), loader(), DataLoader(Samples(10 * BATCH * RANKS), BATCH))
@@ -173,7 +176,7 @@ def trainer() -> None:
         def on_step_end(self, *_: object, **__: object) -> None:
             sleep_if("logging", 0.03, RANK == 0)
 
-    saving = dict(save_steps=5, save_total_limit=1) if CAUSE == "checkpoints" else dict(save_strategy="no")
+    saving: Any = dict(save_steps=5, save_total_limit=1) if CAUSE == "checkpoints" else {"save_strategy": "no"}
     options = dict(per_device_train_batch_size=BATCH, max_steps=STEPS, use_cpu=True, disable_tqdm=True, **saving)
     net = Net()
     arguments = TrainingArguments("out", report_to=[], **options)

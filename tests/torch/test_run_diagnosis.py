@@ -21,6 +21,7 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.utils.data import DataLoader
 from lockstep._run.diagnosis import timeline
 
+torch.set_num_threads(1)  # whether threads get a core depends on the load
 now, rank = 0.0, int(os.environ["RANK"])
 
 def spend(ms):
@@ -195,7 +196,7 @@ def test_waits_are_found_in_every_phase(scripts, backend):
         PLAIN,
         """
         switch = timeline.Timeline.switch
-        timeline.Timeline.switch = lambda self, to: spend(self.activity == timeline.WAIT) * 0 or switch(self, to)
+        timeline.Timeline.switch = lambda self, to: spend(self.activity >= timeline.WAIT) * 0 or switch(self, to)
         train(loader(15), lambda _: dist.all_reduce(torch.ones(1), async_op=True).wait())
         """,
     )
@@ -228,6 +229,48 @@ def test_torch_compile_traces_no_hook_and_compiles_once(scripts, compiled):
     scripts.run("--cpu-backend", "gloo", ranks=2)
     assert "global hooks" not in scripts.log
     assert None not in phases(scripts, 0).values()
+
+
+@pytest.mark.parametrize("own_ms, remedy", [(0, "gradient accumulation"), (50, "own collectives")])
+def test_the_remedy_for_communication_follows_where_ranks_wait(scripts, own_ms, remedy):
+    scripts.write(
+        VIRTUAL,
+        PLAIN,
+        f"""
+        from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
+        model.register_comm_hook(None, lambda state, bucket: spend(33) and allreduce_hook(state, bucket))
+        barrier = dist.ProcessGroup.barrier
+        dist.ProcessGroup.barrier = lambda *arguments, **options: spend({own_ms}) and barrier(*arguments, **options)
+        train(loader(15), lambda _: dist.barrier())
+        """,
+    )
+    scripts.run(ranks=2)
+    assert phases(scripts, 0) == about(wait=33 + own_ms) and verdict(scripts) == ("communication", None)
+    assert remedy in scripts.log
+
+
+def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        class Lazy(dict):
+            def values(self):
+                raise RuntimeError("not loaded")
+        class Unpack(torch.nn.Module):
+            def forward(self, batch):
+                return batch["x"]
+        for index in range(20):
+            if rank == 1 and index >= 15:
+                Unpack()(Lazy(x=1))
+            step()
+        del net.training  # as in a module that TorchScript has frozen
+        net.eval()
+        torch.save(1, os.fsdecode(b"not-utf8-\\xff") if rank == 0 else "other")
+        """,
+    )
+    scripts.run(ranks=2)
+    assert verdict(scripts) == ("unknown", None) and scripts.read("summary.json")["steps"] == 20
+    assert scripts.warnings() == ["lockstep: warning: the diagnosis has failed on rank 1: RuntimeError('not loaded')"]
 
 
 def test_a_work_in_python_can_still_call_its_base_class(scripts):

@@ -313,6 +313,15 @@ def test_state_of_the_compiler():
             assert private.compiles_backward()
 
 
+def test_callback_before_compiling():
+    dynamo, calls = importlib.import_module("torch._dynamo"), []
+    dynamo.reset()
+    private.before_compiling(lambda: calls.append("callback"))
+    torch.compile(lambda x: x - 1, backend=lambda graph, _: calls.append("backend") or graph)(torch.ones(1))
+    dynamo.reset()
+    assert calls == ["callback", "backend"] or not RECENT
+
+
 def test_limits_of_recompilation():
     config = importlib.import_module("torch._dynamo.config")
     names = ["recompile_limit", "accumulated_recompile_limit"] if RECENT else ["cache_size_limit"]
@@ -361,6 +370,13 @@ def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):
     monkeypatch.setattr(dist, private.BROADCAST_BUFFERS, lambda *arguments: calls.append(arguments))
     model(torch.ones(2, 1))
     assert len(calls) == 1
+
+
+def test_ddp_registers_its_hook_through_a_function(world, monkeypatch):
+    model, calls = nn.parallel.DistributedDataParallel(nn.Linear(1, 1)), []
+    monkeypatch.setattr(dist, private.REGISTER_COMM_HOOK, lambda *arguments: calls.append(arguments))
+    model.register_comm_hook("state", hook := lambda state, bucket: None)
+    assert calls == [(model.reducer, "state", hook)]
 
 
 def test_ddp(world):

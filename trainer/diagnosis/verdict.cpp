@@ -40,11 +40,10 @@ class Diagnosis {
   }
 
   [[nodiscard]] Verdict verdict() const {
-    if (const Finding crowded = threads()) return *crowded;  // it inflates every other time
     const Finding unequal = unequal_batches();
     Finding best;
-    for (const Finding& each : {data(), unequal ? unequal : slow_ranks(), communication(), checkpoints(),
-                                evaluation(), garbage(), optimizer(), other_code()})
+    for (const Finding& each : {threads(), data(), unequal ? unequal : slow_ranks(), communication(),
+                                checkpoints(), evaluation(), garbage(), optimizer(), other_code()})
       if (each && (!best || each->gain > best->gain)) best = each;
     if (!best) best = stalls();
     return best ? *best : without_cause();
@@ -189,9 +188,10 @@ class Diagnosis {
     const double exposed_s = removable_s(Activity::wait);
     if (ranks_.size() == 1 || !facts_.knows_wait || !exceeds(exposed_s - turns_s(), kOrdinaryShare))
       return {};
+    const int reductions = facts_.own_collectives ? 1 : facts_.reductions_per_step;  // one of them stays
     return Verdict{
         .cause = "communication",
-        .gain = share(exposed_s),
+        .gain = share(reductions > 1 ? exposed_s - exposed_s / reductions : exposed_s),
         .text = fmt::format("even the last rank waits for communication for {:.1f} ms per step, of {:.1f} ms",
                             ms(exposed_s), ms(totals_.seconds)),
         .remedy = communication_remedy(facts_, exposed_s / totals_.steps, totals_.seconds / totals_.steps)};
@@ -277,9 +277,10 @@ class Diagnosis {
     if (setup.threads == 1 || !lacks_cores(rank, setup.threads) || preempted < kDataShare) return {};
     return Verdict{
         .cause = "threads",
-        .gain = preempted,
-        .text = fmt::format("{} threads of {} rank(s) share {} core(s) on {}", sharers_[rank] * setup.threads,
-                            sharers_[rank], setup.cores, facts_.hosts[rank]),
+        // Threads also spin while another one has no core. That looks like work, but varies between steps.
+        .gain = std::max(preempted, share(totals_.jitter_s)),
+        .text = fmt::format("{} threads of {} rank(s) share {} core(s) on {}; the gain is a rough estimate",
+                            sharers_[rank] * setup.threads, sharers_[rank], setup.cores, facts_.hosts[rank]),
         .remedy = threads_remedy(facts_, std::max(1, setup.cores / sharers_[rank]))};
   }
 
@@ -300,7 +301,11 @@ class Diagnosis {
         mean([](const RankTotals& rank) { return rank.seconds.work() - rank.seconds[Activity::other]; });
     std::string text = fmt::format("forward, backward and the optimizer take {:.0f} % of the time",
                                    100 * share(computing_s));
-    if (share(turns_s()) >= kFaultShare) text += "; there are more ranks than cores";
+    if (share(turns_s()) >= kFaultShare)
+      text += "; there are more ranks than cores";
+    else if (const double preempted = share(mean(&RankTotals::preempted_s)); preempted >= kOrdinaryShare)
+      text +=
+          fmt::format("; data workers or other programs take {:.0f} % of the ranks' cores", 100 * preempted);
     return {.cause = "healthy", .gain = 0, .text = text};
   }
 
@@ -313,6 +318,8 @@ class Diagnosis {
 }  // namespace
 
 Verdict verdict_on(const Totals& totals, const JobFacts& facts) {
+  if (const auto rank = totals.failed_rank())
+    return {.text = fmt::format("rank {} has stopped measuring; see the warning in its log", *rank)};
   if (totals.steps < kFewestDiagnosedSteps || totals.seconds <= 0)
     return {.text = "too few steps were measured"};
   return Diagnosis(totals, facts).verdict();

@@ -173,6 +173,12 @@ def compiled_wrapper_class() -> Any:
     return dynamo.OptimizedModule if dynamo and dynamo.utils.counters["stats"]["unique_graphs"] else None
 
 
+def before_compiling(callback: Callable[[], None]) -> None:
+    """Dynamo calls it before it traces a frame, if Dynamo has been imported and PyTorch is 2.3 or newer."""
+    if register := getattr(sys.modules.get("torch._dynamo"), "on_compile_start", None):
+        register(lambda *_: callback())
+
+
 def allow_recompiles(more: int) -> None:
     """Raises Dynamo's limits for the compilations of one code object."""
     from torch._dynamo import config
@@ -188,6 +194,7 @@ def allow_recompiles(more: int) -> None:
 
 STORE_FACTORY = "_create_c10d_store"  # of the module torch.distributed.rendezvous
 BROADCAST_BUFFERS = "_broadcast_coalesced"  # of torch.distributed; DistributedDataParallel calls it before forward
+REGISTER_COMM_HOOK = "_register_comm_hook"  # likewise; it passes a hook that DDP has checked to its reducer
 
 
 def _c10d(name: str) -> Any:

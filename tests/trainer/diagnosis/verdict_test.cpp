@@ -134,6 +134,10 @@ TEST(Verdicts, threads_need_both_too_few_cores_and_a_measured_delay) {
   const Verdict crowded = with({.threads = 8, .cores = 8, .preempted = 0.5f});
   EXPECT_EQ(crowded.cause, "threads");
   EXPECT_TRUE(crowded.remedy.starts_with("set OMP_NUM_THREADS=4")) << crowded.remedy;
+  const RankSetup delayed{.threads = 8, .cores = 8, .preempted = 0.2f};
+  EXPECT_NEAR(verdict_on(totals_of(adding(forward, 0.6f, {0, 1, 2, 3}, 2), delayed), kTwoHosts).gain, 0.75,
+              0.01);
+  EXPECT_EQ(verdict_on(totals_of(adding(data, 0.1f), delayed), kTwoHosts).cause, "data");
   EXPECT_EQ(with({.threads = 8, .cores = 8}).cause, "healthy");
   EXPECT_EQ(with({.threads = 4, .cores = 8, .preempted = 0.5f}).cause, "healthy");
 }
@@ -151,10 +155,12 @@ TEST(Verdicts, remedies_say_how_much_is_needed_and_what_it_gains) {
   EXPECT_TRUE(verdict_on(slow_link, facts).remedy.starts_with("gradient accumulation"));
   facts.reductions_per_step = 2;
   EXPECT_TRUE(verdict_on(slow_link, facts).remedy.ends_with("the last would save about 25 %"));
+  EXPECT_NEAR(verdict_on(slow_link, facts).gain, 0.25, 1e-3);
 }
 
 TEST(Verdicts, what_cannot_be_measured_is_unknown) {
   EXPECT_EQ(verdict_on({}, {}).cause, "unknown");
+  EXPECT_EQ(verdict_on(totals_of(adding(data, 1), {.failed = true}), kTwoHosts).cause, "unknown");
   JobFacts facts = kTwoHosts;
   facts.knows_data = false;
   EXPECT_EQ(verdict_on(totals_of(adding(other, 0.1f)), facts).cause, "unknown");
@@ -173,7 +179,7 @@ TEST(Monitors, report_after_a_minute_and_when_the_cause_changes) {
     for (int step = 0; step < 1800; ++step) {
       monitor.add(made_step(later, 2, control.rank(), step));
       if (step % 30 != 29) continue;
-      monitor.exchange(1, 0, "");
+      monitor.exchange({}, "");
       if (control.rank() != 0) continue;
       LiveStatus status;
       monitor.describe(status, {});
@@ -202,7 +208,7 @@ TEST(Monitors, compare_the_same_steps_of_ranks_that_are_at_different_ones) {
     int step = 0;
     for (const int end : {control.rank() == 0 ? 13 : 7, control.rank() == 0 ? 20 : 25}) {
       for (; step < end; ++step) monitor.add(made_step(saves, 2, control.rank(), step));
-      EXPECT_EQ(monitor.exchange(1, 0, "").steps, end < 20 ? 7 : 13);
+      EXPECT_EQ(monitor.exchange({}, "").steps, end < 20 ? 7 : 13);
     }
     if (control.rank() != 0) return;
     LiveStatus status;
