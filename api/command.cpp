@@ -9,6 +9,7 @@
 extern "C" int lockstep_private_main(int argc, char** argv,
                                      const lockstep::trainer::PythonFrontend* frontend) {
   lockstep::trainer::python_frontend() = frontend;
+  lockstep::trainer::python_world() = nullptr;  // that of an earlier command in this process is gone
   return lockstep::cli::dispatch(argc, argv);
 }
 

@@ -26,6 +26,7 @@ cxxopts::Options check_usage() {
       "Finds problems before you queue a job. Trains a few steps in a temporary directory, prints the "
       "recipe\n"
       "and the checks before step 1, and tests a last partial evaluation batch, export and resume.\n"
+      "A PyTorch model is also compared with a plain loop, or with Lightning's Trainer.\n"
       "With a script after `--`, tests whether it saves on a stop signal and resumes exactly, without\n"
       "changing your files. See docs/guides/checking-scripts.md.\n"
       "Exit code: 0 if nothing is found, 1 for a warning or a wrong result, otherwise that of the first "
@@ -41,8 +42,11 @@ cxxopts::Options check_usage() {
        cxxopts::value<int>()->default_value("1"))  //
       ("h,help", "show this help");
   add_script_check_options(options);
-  options.add_options("lockstep check (internal)")  //
-      ("trial", "only train the first steps in this directory", cxxopts::value<std::string>());
+  options.add_options("lockstep check (internal)")                                              //
+      ("trial", "only train the first steps in this directory", cxxopts::value<std::string>())  //
+      ("record", "record them for the comparison, in a run of this length",
+       cxxopts::value<std::int64_t>())  //
+      ("compare", "compare the recorded steps with a plain loop");
   options.parse_positional({"config"});
   return options;
 }
@@ -86,9 +90,18 @@ int run_check(Context& context) {
   if (words->count("trial") > 0) {
     const auto directory = (*words)["trial"].as<std::string>();
     load_python_model(context, config, {.run = directory});
+    if (words->count("compare") > 0) {
+      check::compare_with_definition(directory);
+      return 0;
+    }
     comm::World& world = context.world(config);
     static_cast<void>(trainer::generate_missing_data(config, world));
-    check::run_trial(trainer::with_initial_normalisation(config, ""), ranks, world, directory);
+    const Config normalised = trainer::with_initial_normalisation(config, "");
+    if (words->count("record") > 0)
+      check::record_for_comparison(normalised, ranks, (*words)["record"].as<std::int64_t>(), world,
+                                   directory);
+    else
+      check::run_trial(normalised, ranks, world, directory);
     return 0;
   }
   detach_from_launcher();

@@ -61,6 +61,15 @@ MPI_Comm duplicate_communicator(MPI_Comm ranks) {
   return copy;
 }
 
+/// By other code in this process, such as mpi4py, which then also finalises it.
+bool is_initialised_for_threads() {
+  int initialised = 0;
+  int provided = MPI_THREAD_SINGLE;
+  MPI_Initialized(&initialised);
+  if (initialised != 0) MPI_Query_thread(&provided);
+  return provided == MPI_THREAD_MULTIPLE;
+}
+
 /// An exit handler. If a rank exits with 0 without MPI_Finalize, Hydra kills the others and reports success.
 void abort_instead_of_success(int exit_code, void* /*unused*/) {
   if (exit_code == 0) abort_job(static_cast<int>(Fault::communication));
@@ -258,6 +267,8 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv) {
 }
 
 std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options) {
+  if (is_initialised_for_threads())
+    return std::make_unique<MpiWorld>(options, duplicate_communicator(MPI_COMM_WORLD));
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
   std::optional<Watchdog> timeout;
   if (options.start_s > 0)

@@ -28,14 +28,14 @@ def check(project):
         command = "check", "net.yaml", *overrides([*exact, *settings]), *arguments
         log = project(*command, status=status, env={"TMPDIR": str(temporary)})
         assert not list(temporary.glob("lockstep-*")) and not (project.path / "runs").exists()
-        items = re.findall(r"^(\w+) +(training|evaluation|export|resume): ", log, re.MULTILINE)
+        items = re.findall(r"^(\w+) +(training|evaluation|export|resume|comparison): ", log, re.MULTILINE)
         return {topic: level for level, topic in items}
 
     return run
 
 
 def only(**failed):
-    return {**dict.fromkeys(["training", "evaluation", "export", "resume"], "ok"), **failed}
+    return {**dict.fromkeys(["training", "evaluation", "export", "resume", "comparison"], "ok"), **failed}
 
 
 @pytest.mark.basic
@@ -48,7 +48,26 @@ def test_a_correct_file_passes(project, check):
     assert check("train.steps=700", "rate_shape=cosine", "train.ema=0.9") == only()
     assert re.search(r"^recipe +optimizer adamw with lr 0.01; schedule cosine", project.log, re.MULTILINE)
     assert "5 of 700 steps" in project.log and f"batch of {101 % 12} sample" in project.log
+    assert "8 steps in epochs of 3, with evaluations and a resume, agree with a plain loop" in project.log
     assert "no problem found" in project.log
+
+
+def test_the_first_departure_from_the_plain_loop_is_named(project, check):
+    project.unset("optimizer", "rate")
+    project.write("""
+        class Decay:  # forgets in a resume that the first epoch has ended
+            def __init__(self, optimizer): self.optimizer, self.factor = optimizer, 0.5
+            def state_dict(self): return {}
+            def load_state_dict(self, state): pass
+            def step(self):
+                self.optimizer.param_groups[0]["lr"] *= self.factor
+                self.factor = 1
+        def optimizer(model):
+            made = torch.optim.SGD(model.parameters(), 0.1)
+            return dict(optimizer=made, lr_scheduler=Decay(made), interval="epoch")
+    """)
+    assert check(status=1) == only(comparison="FAILED")
+    assert "the learning rate of step 7, the first of an epoch, is 0.025, but 0.05 in a plain loop" in project.log
 
 
 def test_the_partial_batch_has_the_size_of_the_real_run(project, check):

@@ -159,3 +159,30 @@ def test_a_datamodule_hooks_and_logged_values_equal_those_of_the_trainer(project
     assert len(trainer.callback_metrics) == 12
     for name, value in trainer.callback_metrics.items():
         assert summary["eval"][name] == pytest.approx(value.item(), rel=1e-5), name
+
+
+@pytest.mark.parametrize("status", [0, 1])
+def test_check_compares_with_the_trainer(project, status):
+    halving = "Classifier.on_after_backward = lambda self: self.net[0].bias.grad.mul_(0.5)" if status else ""
+    project.write(MODULE, "def network(width, net=network): return net(nn.Dropout(), width=width)", halving)
+    project.unset("optimizer", "rate")
+    log = project("check", "net.yaml", status=status)
+    assert ("'net.0.bias' before step 2 is off by" if status else "a resume, agree with Lightning's Trainer") in log
+
+
+def test_a_metric_that_spans_epochs_gets_a_warning(project):
+    best = """
+        class Best(Classifier):
+            def __init__(self):
+                super().__init__()
+                self.best = torchmetrics.MaxMetric()
+            def on_validation_epoch_end(self):
+                self.best(self.f1.compute())
+                self.log("best", self.best.compute())
+        def model(task): return Best()
+    """
+    project.write(MODULE, best)
+    project.unset("optimizer", "rate")
+    project.train("train.steps=1")
+    (warning,) = project.warnings()
+    assert "on_validation_epoch_end() updates 'best', which starts empty in each evaluation" in warning

@@ -212,19 +212,33 @@ def test_several_validation_sets_are_reported_by_name(project):
 
 
 @pytest.mark.parametrize("parameter, trains", [("training", "training"), ("split", "split == 'train'"), ("_=0", "True")])
-def test_collate_learns_the_split_or_gets_a_warning(project, parameter, trains):
+def test_mixup_in_collate_does_not_reach_the_evaluation(project, parameter, trains):
     project.write(f"""
         def collate(samples, {parameter}):
             x, labels = torch.utils.data.default_collate(samples)
-            return (0.6 * x + 0.4 * x.flip(0) if {trains} else x), labels
+            share, order = torch.rand(()).item() if {trains} else 1.0, torch.randperm(len(x))
+            return share * x + (1 - share) * x[order], labels, labels[order], share
+        def loss(model, batch):
+            output = model(batch[0])
+            return batch[3] * F.cross_entropy(output, batch[1]) + (1 - batch[3]) * F.cross_entropy(output, batch[2])
     """)
-    summary = project.train("train.steps=2")
-    warned = any("collate() mixes samples, and also builds the evaluation" in each for each in project.warnings())
+    summary = project.train("train.steps=2", ranks=2 if trains == "True" else 1)
+    assert ("so each test sample is passed alone" in project.log) == (trains == "True")
     plain = Plain(project)
     plain.model.load_state_dict(project.weights())
-    del plain.net["collate"]
-    unmixed = summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
-    assert warned == (trains == "True") and unmixed != warned
+    del plain.net["collate"], plain.net["loss"]
+    for result in summary["eval"], project.evaluate():
+        assert result["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
+
+
+def test_a_collate_that_normalises_over_the_batch_is_left_as_it_is(project):
+    project.write("""
+        def collate(samples):
+            x, labels = torch.utils.data.default_collate(samples)
+            return x - x.mean(0), labels
+    """)
+    project.train("train.steps=1")
+    assert any("collate() mixes samples, and also builds the evaluation" in each for each in project.warnings())
 
 
 def test_a_schedule_per_epoch_advances_when_a_stream_starts_again(project):

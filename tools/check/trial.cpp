@@ -2,12 +2,14 @@
 
 #include <algorithm>
 #include <atomic>
+#include <nlohmann/json.hpp>
 #include <utility>
 
 #include "comm/collectives.h"
 #include "core/hash.h"
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/external/python.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/run/run_context.h"
 #include "trainer/setup/input_paths.h"
@@ -28,7 +30,7 @@ constexpr const char* kTrialFile = "/trial.json";
 /// Fills in the record, and decides when the trial stops.
 class TrialLog final : public trainer::RunLog {
  public:
-  explicit TrialLog(std::string directory) : directory_(std::move(directory)) {}
+  TrialLog(std::string directory, std::int64_t last) : directory_(std::move(directory)), last_(last) {}
 
   void start(const trainer::RunFacts& facts) override {
     trial.recipe = facts.recipe;
@@ -38,7 +40,7 @@ class TrialLog final : public trainer::RunLog {
   }
   /// No step is in flight before a scheduled checkpoint, so every trial sees the request in the same step.
   void step(const trainer::StepRecord& record) override {
-    if (record.result.step + 1 >= std::min(2 * kResumeStep, trial.planned_steps)) stops = true;
+    if (record.result.step + 1 >= std::min(last_, trial.planned_steps)) stops = true;
   }
   void evaluation(std::int64_t /*step*/, const trainer::Evaluation& /*result*/, bool /*best*/) override {}
   void checkpoint(std::int64_t /*step*/, const std::string& /*path*/, double /*seconds*/) override {}
@@ -64,6 +66,7 @@ class TrialLog final : public trainer::RunLog {
 
  private:
   std::string directory_;
+  std::int64_t last_;  ///< the number of steps after which it asks to stop
 };
 
 /// RunContext::evaluate(), for so many samples.
@@ -119,7 +122,8 @@ void run_trial(const Config& config, int ranks, comm::World& world, const std::s
   const Config trial = trial_config(config, ranks);
   const bool resumes = !trainer::steps_in(trainer::checkpoints_of(directory)).empty();
   trainer::RunContext run(trial, world, trainer::workload_of(trial), resumes ? directory : "");
-  TrialLog log(trainer::make_run_directory(directory, "", resumes, trainer::stored_config_text(trial)));
+  TrialLog log(trainer::make_run_directory(directory, "", resumes, trainer::stored_config_text(trial)),
+               2 * kResumeStep);
   log.trial.deterministic =
       run.device.kind != DeviceKind::cuda || trial.section("train").boolean("reproducible");
   const trainer::TrainingOptions options{.run_directory = directory,
@@ -130,6 +134,50 @@ void run_trial(const Config& config, int ranks, comm::World& world, const std::s
   evaluate_trial(run, config, log.trial);
   for (const std::string& note : run.replica.module().take_notes()) log.note(note);
   log.save();
+}
+
+void record_for_comparison(const Config& config, int ranks, std::int64_t steps, comm::World& world,
+                           const std::string& directory) {
+  const Config divided = trial_config(config, ranks);
+  const Config plain =
+      divided.with({"batch.global=" + std::to_string(divided.section("batch").integer("microbatch")),
+                    "train.epochs=0",
+                    "train.steps=" + std::to_string(steps),
+                    "eval.every_steps=" + std::to_string(kComparedEpochSteps),
+                    "eval.every_epochs=0",
+                    "eval.microbatches=1",
+                    "eval.best=''",
+                    "checkpoint.every_steps=0",
+                    "sync.name=bulk",
+                    "compress.name=none",
+                    "optimizer.shard=false",
+                    "optimizer.rates=[]",
+                    "optimizer.decays=[]",
+                    "rate.warmup_steps=0",
+                    "rate.scaling=none",
+                    "rate_shape.name=constant",
+                    "train.clip_norm=0",
+                    "train.ema=0",
+                    "train.patience=0",
+                    "train.until=[]",
+                    "train.precision=f32",
+                    "model.torch.compile=false"});
+  const bool resumes = !trainer::steps_in(trainer::checkpoints_of(directory)).empty();
+  trainer::call_python("record", {{"directory", directory}});
+  trainer::RunContext run(plain, world, trainer::workload_of(plain), resumes ? directory : "");
+  TrialLog log(trainer::make_run_directory(directory, "", resumes, trainer::stored_config_text(plain)),
+               (resumes ? 2 : 1) * kComparedEpochSteps + 1);
+  static_cast<void>(
+      trainer::train(run, log, {.run_directory = directory, .resume = resumes, .asked_to_stop = [&log] {
+                                  return log.stops ? "check" : "";
+                                }}));
+}
+
+void compare_with_definition(const std::string& directory) {
+  const nlohmann::json finding = trainer::call_python("compare", {{"directory", directory}});
+  if (const auto failure = replace_file(directory + kComparisonFile, finding.dump()))
+    throw Error(Fault::checkpoint, "cannot write to '" + directory + "': " + failure.message(),
+                "set TMPDIR to a directory with free space");
 }
 
 Trial read_trial(const std::string& directory) {

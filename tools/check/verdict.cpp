@@ -90,6 +90,7 @@ class Verdict {
       if (succeeded("evaluation", training)) print_evaluation();
       check_export();
       check_resume();
+      if (request_.extension == ".pt") check_definition();
     } else if (!succeeded("training", training)) {
       line("skipped", "", "evaluation, export and resume need a trained model");
     }
@@ -120,9 +121,10 @@ class Verdict {
     // The training loop ends its hints with the newest checkpoint, which is about to be removed.
     std::string hint = outcome.hint;
     const std::size_t separator = hint.rfind("; "), last = separator == std::string::npos ? 0 : separator;
-    if (topic == "training" && (hint.find("/checkpoints/", last) != std::string::npos ||
-                                hint.find("no step was completed", last) != std::string::npos ||
-                                hint.ends_with("no checkpoint was written yet")))
+    if ((topic == "training" || topic == "comparison") &&
+        (hint.find("/checkpoints/", last) != std::string::npos ||
+         hint.find("no step was completed", last) != std::string::npos ||
+         hint.ends_with("no checkpoint was written yet")))
       hint.resize(last);
     fail(topic, outcome.reason, hint);
     return false;
@@ -150,9 +152,10 @@ class Verdict {
             .hint = code == 128 + SIGKILL ? "if memory ran out, lower batch.microbatch or pass --ranks"
                                           : "`lockstep train --steps 5` shows the whole output"};
   }
-  [[nodiscard]] RunOutcome launch_trial(const std::string& directory) const {
+  [[nodiscard]] RunOutcome launch_trial(const std::string& directory, const std::string& option = "") const {
     std::vector<std::string> arguments = request_.trial;
     arguments.push_back(directory);
+    if (!option.empty()) arguments.push_back(option);
     return launch(arguments);
   }
 
@@ -241,6 +244,23 @@ class Verdict {
                   "train.reproducible=true");
     fail("resume", "it cannot be exact, because even two uninterrupted runs have different hashes",
          "use the global generators of torch, numpy.random or random instead of unseeded ones or the clock");
+  }
+
+  /// An error of the short run counts only if the definition can take the same steps.
+  void check_definition() {
+    const std::string compared = directory_.path() + "/compared";
+    const std::string record = fmt::format("--record={}", trial_.planned_steps);
+    fs::remove_all(run_);
+    fs::create_directory(compared);
+    RunOutcome recorded = launch_trial(compared, record);
+    if (recorded.status != "failed") recorded = launch_trial(compared, record);
+    if (recorded.exit_code == static_cast<int>(Fault::device))
+      return line("skipped", "comparison", "one microbatch per step in f32 does not fit on the device");
+    if (!succeeded("comparison", launch_trial(compared, "--compare"))) return;
+    const auto finding = trainer::read_json_file(compared + kComparisonFile);
+    const std::string level = finding.value("level", "skipped"), text = finding.value("text", "");
+    if (level == "FAILED") return fail("comparison", text, finding.value("hint", ""));
+    if (level == "skipped" || succeeded("comparison", recorded)) line(level, "comparison", text);
   }
 
   const Request& request_;

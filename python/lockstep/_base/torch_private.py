@@ -87,6 +87,13 @@ def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
     layer._check_input_dim(x)
 
 
+def has_step_hooks(optimizer: torch.optim.Optimizer) -> bool:
+    """Its own, before or after the step, or those for all optimizers."""
+    module = sys.modules["torch.optim.optimizer"]
+    own = optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks
+    return bool(own or module._global_optimizer_pre_hooks or module._global_optimizer_post_hooks)
+
+
 def has_step_pre_hooks(optimizer: torch.optim.Optimizer) -> bool:
     return bool(optimizer._optimizer_step_pre_hooks)
 

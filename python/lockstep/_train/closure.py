@@ -14,6 +14,7 @@ from torch import nn
 
 from .._base import collectives
 from .replica import Replica
+from .state.optimizer_objects import is_foreign
 
 
 def needs_closure(optimizer: Any) -> bool | None:
@@ -21,7 +22,7 @@ def needs_closure(optimizer: Any) -> bool | None:
     parameters = inspect.signature(type(optimizer).step).parameters
     if (closure := parameters.get("closure")) and closure.default is closure.empty:
         return True
-    return False if type(optimizer).__module__.startswith("torch.optim") or len(parameters) == 1 else None
+    return None if is_foreign(optimizer) and len(parameters) > 1 else False
 
 
 def steps_without_closure(optimizer: Any, parameters: list[nn.Parameter], attach: Callable[[], None]) -> bool:

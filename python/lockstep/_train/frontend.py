@@ -24,6 +24,8 @@ from . import export, flags, own_optimizer, pass_collectives
 from .command_job import CommandJob
 from .data.loader import Loader, request_of
 from .data.source import Data
+from .definition import comparison
+from .definition.trace import EPOCH_STEPS, Recorder, default_optimizer
 from .predict import Predictor
 from .recipe import optimizers
 from .recipe.code import write_json
@@ -47,6 +49,7 @@ class Frontend:
         self.optimizer: own_optimizer.OwnOptimizer | None = None
         self.failure: LockstepError | None = None
         self.opened = ""
+        self.recorder: Recorder | None = None  # in the run that `lockstep check` compares with the definition
         self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
 
     @property
@@ -85,9 +88,22 @@ class Frontend:
         self.plan = Plan(**plan)
         self.script.task.steps, self.script.task.epoch_steps = self.plan.steps, self.plan.steps_per_epoch
         self.data.set_plan(self.plan)
+        if self.recorder:
+            self.script.task.epoch_steps, self.script.task.count_epoch = EPOCH_STEPS, None
+
+    def record(self, directory: str) -> None:
+        self.recorder = Recorder.open(directory, resumes=True)
+
+    def compare(self, directory: str) -> dict[str, str]:
+        return comparison.compare(self.script, directory)
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
         assert self.plan and isinstance(self.runner, Replica)
+        if self.recorder:
+            self.recorder.facts["replaces_optimizer"] = replaces = not optimizers.is_selected(self.script, named, "")
+            if replaces:
+                vars(self.script.module).update(optimizer=default_optimizer, scheduler=None)
+            named, settings["sets_peak"] = False, False
         if optimizers.is_selected(self.script, named, self.plan.saved_optimizer):
             self.optimizer = own_optimizer.OwnOptimizer(self.runner, **settings)
             return {"second_moment": any("betas" in each for each in self.optimizer.schedule.groups)}
@@ -99,6 +115,8 @@ class Frontend:
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
         if self.optimizer:  # JSON has null in place of NaN
             self.optimizer.evaluation = step, {name: math.nan if value is None else value for name, value in values}
+            if self.recorder:
+                self.recorder.trace.add_results(*self.optimizer.evaluation)
 
     def recipe(self) -> dict[str, str]:
         return recipe
@@ -162,7 +180,10 @@ class Frontend:
             if self.plan:
                 self.script.task.step = call.contents.step
             with pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
-                getattr(self.runner, method)(call.contents)
+                if method == "forward" and self.recorder and self.optimizer:
+                    self.recorder.forward(self.runner, self.optimizer, call.contents)
+                else:
+                    getattr(self.runner, method)(call.contents)
 
         return abi.OnPass(with_status(callback))
 
@@ -195,5 +216,7 @@ def run_command(arguments: list[str]) -> int:
     try:
         return int(library().lockstep_private_main(len(arguments), argv, ctypes.byref(callbacks)))
     finally:
+        if frontend.recorder:
+            frontend.recorder.save()
         if frontend.data:
             frontend.data.close()

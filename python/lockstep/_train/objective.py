@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import numbers
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -86,6 +87,19 @@ def checked(result: Any) -> tuple[torch.Tensor, Any]:
     return value.reshape(()), None if count is None else scalar(count, "the count that loss() returned")
 
 
+@contextlib.contextmanager
+def thawed(model: torch.nn.Module) -> Iterator[None]:
+    """The loss of a frozen average of the weights would have no graph. A much larger frozen part is a base model."""
+    parameters = [each for each in model.parameters() if each.is_floating_point()]
+    frozen = [each for each in parameters if not each.requires_grad]
+    if 3 * sum(each.numel() for each in frozen) > 2 * sum(each.numel() for each in parameters):
+        frozen = []
+    with contextlib.ExitStack() as stack:
+        for each in frozen:
+            stack.callback(each.requires_grad_().requires_grad_, False)
+        yield
+
+
 class Objective:
     """Computes the loss of a batch with the file's loss(), a default loss or the model's own, in this order."""
 
@@ -149,7 +163,10 @@ class Objective:
         """The value as the loss returns it, and the count that it returns, if any."""
         if self.function:
             result = self.function(self.model, batch)
-            return (torch.zeros(()), 0.0) if result is None and self.may_skip else checked(result)
+            if result is None and not self.may_skip:
+                hint = f"return the loss; to skip a batch, write `return None` in {self.name} itself"
+                raise LockstepError(f"{self.name} returned NoneType instead of a scalar tensor", hint)
+            return (torch.zeros(()), 0.0) if result is None else checked(result)
         if is_pair(batch):
             return self.default.mean(apply(self.model, batch[0]), batch[1], training), None
         output = self.model(**batch) if isinstance(batch, Mapping) else None
@@ -165,7 +182,8 @@ class Objective:
     def loss(self, batch: Any, training: bool) -> Loss:
         """Does not wait for the device. The labels of a default loss are counted by inspect() instead."""
         rows = max(rows_of(batch), 1) if self.reading else 0
-        value, count = self.evaluate_loss(batch, training)
+        with thawed(self.model) if self.needs_graph and not training else contextlib.nullcontext():
+            value, count = self.evaluate_loss(batch, training)
         if self.may_skip and isinstance(count, float) and count == 0:
             return Loss(value, count)
         reading = self.reading or Reading(divisor="count", weight="count")

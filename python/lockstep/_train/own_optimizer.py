@@ -18,11 +18,12 @@ import torch
 from .._base import abi
 from .._base.library import LockstepError
 from .._base.messages import listing, note, recipe, warn
-from .._base.torch_private import has_step_pre_hooks
+from .._base.torch_private import has_step_hooks, has_step_pre_hooks
 from .closure import needs_closure, reevaluate, steps_without_closure
-from .recipe.optimizers import call_file, has_modes, layout_of, load_states, match_layout, numbers_of, read_state
+from .recipe.optimizers import call_file, has_modes, layout_of, load_states, match_layout, read_state
 from .replica import Replica
 from .schedule import Schedule, direction_of
+from .state.optimizer_objects import OptimizerObjects, is_foreign
 from .state.variables import on_own_device
 
 
@@ -65,7 +66,7 @@ class OwnOptimizer:
         self.unit = ctypes.c_float(float(own_peak or 1) if sets_peak else peak).value
         self.factor = 1.0
         self.fused = all(map(is_fused_adam, self.optimizers))
-        self.foreign = any(not type(each).__module__.startswith("torch.optim") for each in self.optimizers)
+        self.foreign = any(map(is_foreign, self.optimizers))
         # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as row-wise Adagrad.
         self.sparse = {
             each
@@ -84,7 +85,7 @@ class OwnOptimizer:
         self.before_hook: dict[str, Any] | None = None  # what to save until the step is done; a resume repeats the hook
         replica.before_epoch_hook = self._remember_state
         self.initial_groups = [len(each.param_groups) for each in self.optimizers]
-        self.initial_numbers = list(map(numbers_of, self.optimizers))
+        self.objects = OptimizerObjects(self.optimizers, replica.model)
         names = " and ".join(type(each).__name__ for each in self.optimizers)
         rate = f"{peak:g} (rate.peak)" if sets_peak else "unset" if own_peak is None else f"{float(own_peak):g}"
         function = getattr(script.module.optimizer, "__name__", "optimizer")
@@ -172,7 +173,7 @@ class OwnOptimizer:
                 attach()
                 return loss
 
-            with self.parameters.masters(values), self._scaled_rates(), replica.between_passes():
+            with self.parameters.masters(values), self._scaled_rates(), self._keeping_changes():
                 try:
                     attach()
                     if any(flags):  # or the loss has skipped the batch
@@ -184,6 +185,13 @@ class OwnOptimizer:
                 if replica.script.step_hook:
                     replica.script.step_hook()
             self._keep_batches()
+
+    def _keeping_changes(self) -> contextlib.AbstractContextManager[None]:
+        """Code other than PyTorch's may change the state of the module, as when it averages the weights."""
+        replica = self.replica
+        if self.foreign or replica.script.step_hook or any(map(has_step_hooks, self.optimizers)):
+            return replica.state.editing(replica.settings.delayed)
+        return contextlib.nullcontext()
 
     def _step_one(self, i: int, attach: Callable[[], None], closure: Callable[[], torch.Tensor]) -> None:
         optimizer = self.optimizers[i]
@@ -229,10 +237,7 @@ class OwnOptimizer:
             "closures": self.closures,
             "definition": self.definition,
             "optimizers": [each.state_dict() for each in self.optimizers],
-            "numbers": [
-                dict(numbers_of(each).items() - initial.items())
-                for each, initial in zip(self.optimizers, self.initial_numbers)
-            ],
+            "objects": self.objects.save(),
             "schedule": self.schedule.state(),
             "initial": self.schedule.initial,
             "previous": self.schedule.previous,
@@ -260,7 +265,7 @@ class OwnOptimizer:
         match_layout(self.optimizers, self.replica.model, saved)
         self.schedule.keep_implementation([group for each in saved["optimizers"] for group in each["param_groups"]])
         with self.parameters.masters():
-            load_states(self.optimizers, saved)
+            load_states(self.optimizers, self.objects, saved)
         if len(saved["used"]) == len(self.used):
             self.used = saved["used"]
         if saved["definition"] == self.definition:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import ctypes
 import functools
 import itertools
 import os
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -73,6 +73,7 @@ class Replica(Runner):
         prepared = self.preparation = Preparation(self, task, trials, stored, self.collectives, self.eager_loss)
         if self.foresight.freezes and not settings.delayed:
             prepared.plan.exact.append(flags)
+        self.unsaved_flags = None if flags in prepared.plan.exact else (flags, initial[flags])
         relaxed = settings.local_steps or settings.delayed
         self.state = State(prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else "")
         self.constants = prepared.constants
@@ -87,6 +88,7 @@ class Replica(Runner):
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
         self.parameters = Parameters(model, stored, trained, prepared.fired)
         self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
+        self.untrained = [each for each in model.parameters() if each.numel() and each not in trained]
         self._declare(spec)
         if settings.compile and not settings.plan_only:
             # Reproducible mode needs the same kernels on any number of ranks.
@@ -154,14 +156,21 @@ class Replica(Runner):
             loss = self.compute_loss(batch.data)
             return batch.counted(Loss(loss.mean.float(), loss.labels))
 
-    def _check_constants(self) -> None:
-        self.unsaved.check_all()
+    def _reject_unfrozen(self) -> None:
         trained = set(self.parameters.trainable)
         named = self.model.named_parameters()
         if added := [name for name, each in named if each.requires_grad and each.numel() and each not in trained]:
             message = f"{listing(added)} became trainable after model() returned, which is not supported"
             hint = "start a new run in which model() returns it as trainable, and loss() freezes it at first"
             raise LockstepError(message, hint)
+
+    def _check_constants(self) -> None:
+        self.unsaved.check_all()
+        self._reject_unfrozen()
+        if self.unsaved_flags and not torch.equal(self.unsaved_flags[0].get(), self.unsaved_flags[1]):
+            self.unsaved_flags = None
+            problem = "requires_grad changed in training, but checkpoints leave it out"
+            print(f"warning: {problem}; for an exact resume, set it in every step", file=sys.stderr)
         if not self.constants or not (names := constants.changed(self.constants, self.fingerprints)):
             return
         if self.passes == 0:
@@ -207,11 +216,6 @@ class Replica(Runner):
                 self.reseed("epoch", step)
                 hook()
 
-    def between_passes(self) -> contextlib.AbstractContextManager[None]:
-        """Around the user's code that runs once per step on every rank, and may change the state of the module."""
-        hooked = self.foresight.acts_between_passes or self.settings.buffers
-        return self.state.editing(self.settings.delayed) if hooked else contextlib.nullcontext()
-
     @property
     def counts_in_pass(self) -> bool:
         return self.objective.own or self.objective.needs_graph
@@ -238,6 +242,8 @@ class Replica(Runner):
                 self.kept, self.kept_step = [], call.step
             self.kept.append((copy.deepcopy(batch), position))
         loss = self.eager_loss(batch, position)
+        if any([each.requires_grad for each in self.untrained]):
+            self._reject_unfrozen()  # before a step is taken without its gradient
         self.mean = self.report_loss(loss, call)
         if loss.labels == 0:
             self.mean = self.collectives.without_labels(loss.mean)

@@ -19,6 +19,7 @@ from ..._base.messages import as_error, finding, listing
 from ..._base.nested import map_leaves, same, tensors_in
 from ..._base.swallowed import raise_if_own_bug
 from ..autograd import Denominator, denominators, on_gradients
+from ..data.collation import mixes
 from ..data.datasets import collate
 from ..objective import Reading, rows_of, scalar
 from ..runner import Runner
@@ -243,7 +244,7 @@ class SplitCheck:
         return reading.divisor != "rows" or error < (ROUNDING if precise else self.tolerance / 3)
 
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
-        if self.runner.loader and self.runner.loader.datasets.mixes_samples(training=True):
+        if self.runner.loader and self.runner.loader.datasets.collate_satisfies(mixes, training=True):
             return "collate() mixes the samples of a microbatch; to mix others, do so in the dataset"
         if self.isolation.asked_distributed:
             return "torch.distributed is not initialised here: use lockstep.allgather(), rank() and size() instead"

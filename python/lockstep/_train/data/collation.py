@@ -1,4 +1,4 @@
-"""Calls the function that makes a batch of samples, and tests whether it mixes them."""
+"""Calls the function that makes a batch of samples, and keeps its mixup out of the evaluation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from torch.utils.data import default_collate
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error
-from ..._base.nested import tensors_in
+from ..._base.nested import map_leaves, tensors_in
 from ..._base.swallowed import swallowed
 from ..recipe.script import Script
 from ..seeds import seed_host
@@ -59,4 +59,38 @@ def mixes(function: Any, samples: list[Any]) -> bool:
             for first, second in zip(floats(samples[1 : OTHERS + 1], seed), floats(samples[-OTHERS:], seed)):
                 if first.shape == second.shape and not any(is_row_of(row, second) for row in first):
                     return True
+    return False
+
+
+def unmixed(function: Any, samples: list[Any]) -> Any:
+    """The batch in which each sample has been mixed only with itself. It gets a pair, as mixup often requires."""
+    pairs = [function([each, copy.deepcopy(each)]) for each in samples]
+    columns = zip(*map(tensors_in, pairs))
+
+    def joined(leaf: Any) -> Any:
+        parts = next(columns) if isinstance(leaf, torch.Tensor) else ()
+        if parts and leaf.shape[:1] == (2,):
+            return torch.cat([each[:1] for each in parts])
+        return leaf  # such as the share of the other sample, which no longer matters
+
+    return map_leaves(joined, pairs[0])
+
+
+def only_blends(function: Any, samples: list[Any]) -> bool:
+    """Whether mixing keeps the sum and the range of the rows, as mixup and CutMix do. Normalising them does not."""
+
+    def observe(make: Any, seed: int) -> tuple[str, list[torch.Tensor]]:
+        seed_host(seed)
+        batch = make(copy.deepcopy(samples[: 2 * OTHERS]))
+        form = repr(map_leaves(lambda leaf: getattr(leaf, "shape", type(leaf)), batch))
+        return form, [each.double() for each in tensors_in(batch) if each.shape[:1] == (2 * OTHERS,)]
+
+    def is_blend(rows: torch.Tensor, own: torch.Tensor) -> bool:
+        pairs = (rows.sum(0), own.sum(0)), (rows, rows.clamp(own.amin(0), own.amax(0)))
+        return all(torch.allclose(*each, rtol=1e-4, atol=1e-4) for each in pairs)
+
+    with swallowed():  # padded samples cannot be concatenated, and the function may reject a pair
+        own_form, own = observe(functools.partial(unmixed, function), 0)
+        batches = (observe(function, seed) for seed in range(SEEDS))
+        return all(form == own_form and all(map(is_blend, rows, own)) for form, rows in batches)
     return False

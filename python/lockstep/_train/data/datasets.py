@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import weakref
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -16,7 +17,7 @@ from ..._base.messages import as_error, listing, note, warn
 from ..._base.nested import same
 from ..recipe.script import Script
 from ..seeds import derive
-from .collation import OTHERS, collate_with, file_collate, mixes
+from .collation import OTHERS, collate_with, file_collate, mixes, only_blends
 from .cursor import Cursor
 from .evaluation_split import TRAINING_DATA, Choice, NoSuchSplit, choose, first_that_opens
 from .samplers import Order
@@ -167,6 +168,9 @@ class Datasets:
             with contextlib.suppress(LockstepError):
                 if split.derives_seeds():
                     facts["own_seeds"].append(split.name)
+        knows_split = self.used[False].collate is not getattr(self.script.module, "collate", None)
+        if not knows_split and self.settings.eval_split != "none" and self.collate_satisfies(mixes, training=False):
+            facts["mixing"] = "undone" if self.collate_satisfies(only_blends, training=False) else "remains"
         self.follow(facts)
         return facts
 
@@ -207,6 +211,8 @@ class Datasets:
             self.script.evaluation_sets = dict(zip(split.sets or [""], sizes))
         if facts["stream"]:
             self.used[False].dataset.size = facts["stream"]["samples"]
+        for split in self.sets:
+            split.unmixes = facts.get("mixing") == "undone"
         for split in self.used.values():
             if split.name in facts["own_seeds"]:
                 split.generators.enabled = False
@@ -281,12 +287,12 @@ class Datasets:
             with self.script.setting_up():
                 split.dataset.size = split.dataset.count(LONGEST_STREAM)
 
-    def mixes_samples(self, training: bool) -> bool:
+    def collate_satisfies(self, test: Callable[[Any, list[Any]], bool], training: bool) -> bool:
         function = self.used[training].collate
         if function is None or not self.script.defines("collate"):
             return False
         with contextlib.suppress(LockstepError), self.script.setting_up(), self.used[training].generators.preserved():
-            return mixes(function, self.spread(training, 2 * OTHERS + 1))
+            return test(function, self.spread(training, 2 * OTHERS + 1))
         return False
 
     def read(self, request: Request | StreamRequest) -> Any:

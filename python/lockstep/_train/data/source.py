@@ -124,12 +124,13 @@ class Data:
         if (stream := self.facts["stream"]) and stream["cut"] and not self.settings.eval_samples:
             remedy = "give it a __len__, or set eval.microbatches"
             note(f"{title} seems endless, so its first {stream['samples']} samples are evaluated: {remedy}")
+        explicit = "define it as collate(samples, training)"
+        if self.facts.get("mixing") == "undone":
+            finding("collate", "corrected", f"collate() mixes samples, so each test sample is passed alone: {explicit}")
+        elif self.facts.get("mixing"):
+            finding("collate", "warning", f"collate() mixes samples, and also builds the evaluation batches: {explicit}")
         if self.purpose != "train":
             return
-        if datasets.used[False].collate is getattr(self.script.module, "collate", None) and recipe["split"] != "none":
-            if datasets.mixes_samples(training=False):
-                problem = "collate() mixes samples, and also builds the evaluation batches"
-                finding("collate", "warning", f"{problem}: define it as collate(samples, training)")
         if datasets.order and datasets.order.batched:
             note(
                 "each batch of the sampler is the global batch of one step; the batch settings only give the number of "

@@ -15,7 +15,7 @@ from ..._base.messages import as_error
 from ..._base.patching import replaced
 from ..recipe.script import Script
 from ..seeds import derive
-from .collation import file_collate
+from .collation import file_collate, unmixed
 from .cursor import Cursor, Origin
 from .datamodule import is_datamodule, loader_of
 from .generators import Entropy, SampleGenerators, preserving, state_digest
@@ -65,6 +65,7 @@ class Split:
         self.training, self.guessed = training, guessed
         self.sets: dict[str, Any] = {}  # what the function has returned, if that is several evaluation sets
         self.member = 0  # which of them this is
+        self.unmixes = False  # whether collate() must be kept from mixing its samples
         self.name = call[1]
         self.title = f"{call[0]}('{self.name}')"
         self._open(self._create)
@@ -145,7 +146,8 @@ class Split:
         """The function of the DataLoader, or else of the file. None: default_collate."""
         if self.loader is not None and self.loader.collate_fn is not data.default_collate:
             return self.loader.collate_fn
-        return file_collate(self.script, self.name, self.training)
+        function = file_collate(self.script, self.name, self.training)
+        return functools.partial(unmixed, function) if self.unmixes else function
 
     def twin(self, own_reader: bool) -> Split:
         """The same samples as an evaluation split. Trial passes alone need no reader of their own."""

@@ -1,16 +1,17 @@
 """Reads from the user's source what later steps may do, because the trial passes show only step 0.
 
-The answers decide what the trainer reserves before step 1. A false positive costs memory and communication. A false
-negative ends in an error that names the explicit form (Replica._check_constants).
+The answers decide only what the trainer reserves before step 1. A false positive costs memory and communication. After
+a false negative, Replica and Objective notice what was not reserved, and name the explicit form.
 """
 
 from __future__ import annotations
 
 import ast
 import collections
+import functools
 import inspect
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from ..._base.swallowed import swallowed
@@ -34,7 +35,11 @@ class Foresight(NamedTuple):
 
 
 def names_in(node: ast.AST) -> set[str]:
-    named = (each for each in ast.walk(node) if isinstance(each, (ast.Name, ast.Attribute, ast.FunctionDef)))
+    return names_of(ast.walk(node))
+
+
+def names_of(nodes: Iterable[ast.AST]) -> set[str]:
+    named = (each for each in nodes if isinstance(each, (ast.Name, ast.Attribute, ast.FunctionDef)))
     return {getattr(each, "id", "") or getattr(each, "attr", "") or getattr(each, "name", "") for each in named}
 
 
@@ -42,21 +47,16 @@ def functions_in(node: ast.AST) -> list[ast.FunctionDef]:
     return [each for each in ast.walk(node) if isinstance(each, ast.FunctionDef) and each is not node]
 
 
-def methods_in(tree: ast.AST) -> list[ast.FunctionDef]:
-    classes = (each for each in ast.walk(tree) if isinstance(each, ast.ClassDef))
-    return [each for owner in classes for each in owner.body if isinstance(each, ast.FunctionDef)]
-
-
-def step_functions(tree: ast.AST) -> list[ast.FunctionDef]:
+def step_functions(functions: list[ast.FunctionDef], methods: list[ast.FunctionDef]) -> list[ast.FunctionDef]:
     """Those that a step may call. A call is matched by name alone."""
     by_name = collections.defaultdict(list)
-    for each in functions_in(tree):
+    for each in functions:
         by_name[each.name].append(each)
-    found = by_name["loss"] + [each for each in methods_in(tree) if STEP_METHODS.fullmatch(each.name)]
+    found = by_name["loss"] + [each for each in methods if STEP_METHODS.fullmatch(each.name)]
     found += [hook for each in by_name["optimizer"] + by_name["configure_optimizers"] for hook in functions_in(each)]
     for function in found:  # the list grows
         for name in names_in(function).difference(SET_UP):
-            found += [each for each in by_name[name] if each not in found]
+            found += by_name.pop(name, [])
     return found
 
 
@@ -76,28 +76,39 @@ def flags_set_in(function: ast.FunctionDef) -> Iterator[bool]:
                 yield list(map(ast.unparse, values)) != ["False"]
 
 
-def returns_none(function: ast.FunctionDef) -> bool:
-    """Explicitly. A function that only lacks its return statement is a mistake."""
+def returns_none(function: ast.FunctionDef, others: list[ast.FunctionDef]) -> bool:
+    """Explicitly, or through one of the `others`. A function that only lacks its return statement is a mistake."""
     inner = {node for each in functions_in(function) for node in ast.walk(each)}
-    values = [each.value for each in ast.walk(function) if isinstance(each, ast.Return) and each not in inner]
+    nodes = [each for each in ast.walk(function) if each not in inner]
+    values = [each.value for each in nodes if isinstance(each, ast.Return)]
+    names = {each.id for each in values if isinstance(each, ast.Name)}
+    values += [each.value for each in nodes if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) in names]
     values += [branch for each in values if isinstance(each, ast.IfExp) for branch in (each.body, each.orelse)]
+    called = {ast.unparse(each.func).rpartition(".")[2] for each in values if isinstance(each, ast.Call)}
+    rest = [each for each in others if each is not function]
     last = function.body[-1]
     falls_through = bool(values) and isinstance(last, ast.If) and not last.orelse
-    return falls_through or any(each is None or ast.unparse(each) == "None" for each in values)
+    delegates = any(returns_none(each, rest) for each in rest if each.name in called)
+    return falls_through or delegates or any(each is None or ast.unparse(each) == "None" for each in values)
 
 
+@functools.lru_cache(1)
 def foresee(script: Script) -> Foresight:
     tree = ast.parse(script.source)
     for module in script.local_modules()[1:]:
         with swallowed():  # it may have no source
             tree.body += ast.parse(inspect.getsource(module)).body
-    flags = [flag for each in step_functions(tree) for flag in flags_set_in(each)]
-    losses = [each for each in functions_in(tree) if each.name in ("loss", "training_step")]
-    names = " ".join(names_in(tree))
-    own_step = any(each.name == "step" for each in methods_in(tree)) and COPIES.search(names)
+    nodes = list(ast.walk(tree))
+    functions = [each for each in nodes if isinstance(each, ast.FunctionDef)]
+    members = {each for owner in nodes if isinstance(owner, ast.ClassDef) for each in owner.body}
+    methods = [each for each in functions if each in members]
+    flags = [flag for each in step_functions(functions, methods) for flag in flags_set_in(each)]
+    losses = [each for each in functions if each.name in ("loss", "training_step")]
+    names = " ".join(names_of(nodes))
+    own_step = any(each.name == "step" for each in methods) and COPIES.search(names)
     return Foresight(
         freezes=bool(flags),
         unfreezes=any(flags),
-        skips=any(map(returns_none, losses)),
+        skips=any(returns_none(each, functions) for each in losses),
         acts_between_passes=bool(own_step or STEP_HOOKS.search(names)),
     )

@@ -127,7 +127,7 @@ class Adapter:
         method, task = getattr(self.model, name), self.script.task
         arguments = [batch, self.batch_index(name in self.reading_index) if self.model.training else 0]
         if name == "validation_step":
-            arguments = [batch, task.evaluation_batch, task.evaluation_set]
+            arguments = [batch, task.evaluation_batch] + [task.evaluation_set] * (len(self.script.evaluation_sets) > 1)
         result = method(*arguments[: len(inspect.signature(method).parameters)])
         return result.get("loss") if isinstance(result, Mapping) else result
 
@@ -153,8 +153,17 @@ class Adapter:
                 if is_loss and not any("loss" in each for each in self.logged):
                     self.log("val_loss", returned)
             elif overrides(self.model, name):
-                getattr(self.model, name)()
+                self._call_epoch_hook(name)
         return dict(self.logged)
+
+    def _call_epoch_hook(self, name: str) -> None:
+        """A torchmetrics object that only such a hook updates is meant to span epochs, as the best accuracy so far."""
+        objects = {path: each for path, each in self.model.named_modules() if is_metric_object(each)}
+        unused = [path for path, each in objects.items() if not getattr(each, "update_count", 1)]
+        getattr(self.model, name)()
+        if updated := [path for path in unused if objects[path].update_count]:
+            problem = f"{name}() updates {listing(updated)}, which starts empty in each evaluation"
+            finding("hooks", "warning", f"{problem}: for the best value so far, set eval.best")
 
     def install_hooks(self) -> set[str]:
         """Returns the names of those that will be called. They run once per step, so they can get no microbatch."""

@@ -13,6 +13,7 @@ from torch import nn
 from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.messages import warn
 from ..schedule import Scheduler, unpack
+from ..state.optimizer_objects import OptimizerObjects
 from .script import Script
 
 SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
@@ -64,11 +65,6 @@ def has_modes(optimizer: Any) -> bool:
     return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
 
 
-def numbers_of(optimizer: Any) -> dict[str, Any]:
-    """Some optimizers keep a counter or a flag in an attribute, which state_dict() leaves out."""
-    return {name: value for name, value in vars(optimizer).items() if type(value) in (bool, int, float)}
-
-
 def layout_of(optimizers: list[Any], model: nn.Module) -> list[tuple[str, list[list[str]]]]:
     """A state dict identifies parameters only by their position."""
     names = {each: name for name, each in model.named_parameters()}
@@ -96,19 +92,23 @@ def match_layout(optimizers: list[Any], model: nn.Module, saved: Any) -> None:
         raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
 
 
-def load_states(optimizers: list[Any], saved: Any) -> None:
-    for each, state, numbers in zip(optimizers, saved["optimizers"], saved["numbers"]):
+def load_states(optimizers: list[Any], objects: OptimizerObjects, saved: Any) -> None:
+    for each, state in zip(optimizers, saved["optimizers"]):
         each.load_state_dict(state)
+    for each, numbers in zip(optimizers, saved.get("numbers", ())):  # of release 0.4
         vars(each).update(numbers)
+    if "objects" in saved:
+        objects.load(saved["objects"])
 
 
 def apply_evaluation_mode(script: Script, model: nn.Module, address: int, size: int) -> None:
     """`model` has the training weights of a checkpoint, and the arguments locate the state of its optimizers."""
     saved = read_state(address, size, "cpu")
     optimizers, _ = call_file(script, model)
+    objects = OptimizerObjects(optimizers, model)
     match_layout(optimizers, model, saved)
     for each in filter(has_modes, optimizers):
         each.train()
-    load_states(optimizers, saved)
+    load_states(optimizers, objects, saved)
     for each in filter(has_modes, optimizers):
         each.eval()

@@ -45,11 +45,11 @@ class Trials:
         return hashlib.sha256(repr((self.script.digest, self.script.task.args, facts)).encode()).hexdigest()[:16]
 
     def restore_progress(self, weights: str) -> None:
-        """Outside training, the task has the length of the run and the step of the checkpoint, if there is one."""
+        """Outside training, the task has the run's length, and the step of `weights` or else of the run."""
         task = self.script.task
         task.steps, task.epoch_steps = self.sections.get("length", (0, 0))
-        manifests = Path(weights, "manifest.json"), Path(weights, "checkpoints/latest/manifest.json")
-        manifest = next(filter(Path.is_file, manifests), None)
+        places = [Path(weights), *(Path(each, "checkpoints/latest") for each in (weights, self.script.run) if each)]
+        manifest = next(filter(Path.is_file, (each / "manifest.json" for each in places)), None)
         task.step = json.loads(manifest.read_text())["step"] if manifest else task.steps
 
     def save(self, run: str) -> None:

@@ -1,0 +1,122 @@
+"""Saves an optimizer as the object that it is, because the state_dict() of many leaves something out.
+
+Examples are the momentum of the optimizer that SAM wraps, and counters or tensors in attributes. A *member* is an
+optimizer, or an object with a step() that one holds. Members and the model's tensors are saved as references.
+"""
+
+from __future__ import annotations
+
+import collections
+import copy
+import numbers
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+REFERENCE = "lockstep reference"  # the first of a pair, whose second is a path
+SCALARS = (numbers.Number, str, bytes, type(None))
+TABLES = ("state", "param_groups")  # what state_dict() is made of
+Attributes = dict[str, dict[str, Any]]  # by the path of a member
+
+
+def is_foreign(optimizer: Any) -> bool:
+    return not type(optimizer).__module__.startswith("torch.optim")
+
+
+def is_reference(value: Any) -> bool:
+    return type(value) is tuple and len(value) == 2 and isinstance(value[0], str) and value[0] == REFERENCE
+
+
+def is_container(value: Any) -> bool:
+    return isinstance(value, dict) or type(value) in (list, tuple, set, collections.deque)
+
+
+def leaves_of(value: Any, seen: set[int]) -> Iterator[Any]:
+    if not is_container(value):
+        yield value
+    elif id(value) not in seen:
+        seen.add(id(value))
+        for each in (*value, *value.values()) if isinstance(value, dict) else value:
+            yield from leaves_of(each, seen)
+
+
+def rebuilt(value: Any, replace: Callable[[Any], Any], copies: dict[int, Any]) -> Any:
+    """With replaced leaves. A container that occurs twice is still one, as the param_groups of a wrapper must be."""
+    if is_reference(value) or not is_container(value):
+        return replace(value)
+    if id(value) in copies:
+        return copies[id(value)]
+    if isinstance(value, (tuple, set)):
+        return type(value)(rebuilt(each, replace, copies) for each in value)
+    result = copies[id(value)] = copy.copy(value)
+    result.clear()
+    if isinstance(value, dict):
+        for key, each in value.items():
+            result[rebuilt(key, replace, copies)] = rebuilt(each, replace, copies)
+    else:
+        result.extend(rebuilt(each, replace, copies) for each in value)
+    return result
+
+
+def text_of(value: Any) -> str | None:
+    """None unless it consists of scalars."""
+    return repr(value) if all(isinstance(each, SCALARS) for each in leaves_of(value, set())) else None
+
+
+class OptimizerObjects:
+    """Create it right after the optimizers. What they have not changed since then is not saved."""
+
+    def __init__(self, optimizers: list[Any], model: nn.Module) -> None:
+        self.tensors = dict([*model.named_parameters(), *model.named_buffers()])
+        self.members: dict[str, Any] = {}
+        for number, each in enumerate(optimizers):
+            self._add(f":{number}", each)
+        self.initial = {
+            path: {name: text_of(value) for name, value in vars(each).items()} for path, each in self.members.items()
+        }
+        self.foreign = {f":{number}" for number, each in enumerate(optimizers) if is_foreign(each)}
+        self.platform = str(torch.__version__), next(model.parameters()).device.type
+
+    def _add(self, path: str, member: Any) -> None:
+        if any(member is each for each in self.members.values()):
+            return
+        self.members[path] = member
+        for name, value in vars(member).items():
+            for number, each in enumerate(leaves_of(value, set()) if name not in TABLES else ()):
+                steps = callable(getattr(each, "step", None)) and hasattr(each, "__dict__")
+                if steps and not isinstance(each, (type, nn.Module)):
+                    self._add(f"{path}.{name}.{number}", each)
+
+    def save(self) -> dict[str, Any]:
+        """Shares its tensors with the optimizers, so that a pickle with their state_dict() has them only once."""
+        paths = {id(each): path for path, each in (self.tensors | self.members).items()}
+        weights = {each.data_ptr() for each in self.tensors.values() if each.layout == torch.strided}
+
+        def is_data(leaf: Any) -> bool:
+            if isinstance(leaf, torch.Tensor) and id(leaf) not in paths:  # a view of a weight must remain one
+                return leaf.layout != torch.strided or leaf.data_ptr() not in weights
+            return id(leaf) in paths or isinstance(leaf, SCALARS) or type(leaf).__module__ == "numpy"
+
+        scalars: Attributes = {path: {} for path in self.members}
+        others: Attributes = {path: {} for path in self.members}
+        for path, member in self.members.items():
+            for name, value in vars(member).items():
+                if name not in TABLES and (text := text_of(value)) is not None:
+                    if text != self.initial[path].get(name):
+                        scalars[path][name] = value
+                elif path.partition(".")[0] in self.foreign:
+                    if name in TABLES or all(map(is_data, leaves_of(value, set()))):
+                        others[path][name] = value
+        saved = {"platform": self.platform, "scalars": scalars, "others": others}
+        return dict(rebuilt(saved, lambda leaf: (REFERENCE, paths[id(leaf)]) if id(leaf) in paths else leaf, {}))
+
+    def load(self, saved: dict[str, Any]) -> None:
+        """Call it after load_state_dict(), which alone can adapt tensors to another device or PyTorch release."""
+        objects = self.tensors | self.members
+        exact = saved["platform"] == self.platform and saved["others"].keys() == self.members.keys()
+        for part in ("scalars", "others") if exact else ("scalars",):
+            attributes = rebuilt(saved[part], lambda leaf: objects[leaf[1]] if is_reference(leaf) else leaf, {})
+            for path in attributes.keys() & self.members.keys():
+                vars(self.members[path]).update(attributes[path])

@@ -1,0 +1,224 @@
+"""Searches for departures from the definition: draws a recipe and a way to run it, and compares the results.
+
+LOCKSTEP_DRAWS=FIRST-LAST selects the seeds; every sixth is a LightningModule. `.ci/run recipes` draws 600.
+"""
+
+import contextlib
+import inspect
+import os
+import random
+import runpy
+import shutil
+import sys
+import textwrap
+from types import SimpleNamespace
+
+import pytest
+from conftest import PROGRAM, ROOT
+from harness import BATCH, assert_weights
+from resident import ResidentProject, Residents
+
+sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+from lockstep._train.definition import loop  # noqa: E402
+from lockstep._train.task import Arguments, Task  # noqa: E402
+
+lightning = pytest.importorskip("lightning")
+environments = pytest.importorskip("lightning.fabric.plugins.environments")
+pytestmark = pytest.mark.filterwarnings("ignore")
+FIRST, LAST = map(int, os.environ.get("LOCKSTEP_DRAWS", "0-2").split("-"))
+PARTS = runpy.run_path(str(ROOT / "tests/torch/nets/drawn.py"))
+TOLERANCE = 2e-4
+# Faults of release 0.4, as patches that net.py applies to the package.
+FAULTS = {
+    "closure": "patch(own_optimizer.OwnOptimizer, '_step_one', lambda old, self, i, attach, closure: "
+    "old(self, i, attach, lambda: (closure(), self.optimizers[i].zero_grad())[0]))",
+    "modes": "patch(own_optimizer, 'has_modes', lambda *_: False)",
+    "stream": "task.Task.steps_per_epoch = property(lambda self: self.epoch_steps)",
+    "collate": "patch(split, 'file_collate', lambda old, script, name, training: old(script, name, True))",
+    "batch_idx": "task.Task.evaluation_batch = property(lambda _: 0, lambda *_: None)",
+}
+PATCHING = """
+    import sys
+    def patch(owner, name, new):
+        old = getattr(owner, name)
+        setattr(owner, name, lambda *arguments: new(old, *arguments))
+    frontend = sys.modules.get("lockstep._train.frontend")  # not in the process of the definition
+    if frontend and not hasattr(frontend, "patched"):
+        frontend.patched = True
+        from lockstep._train import own_optimizer, task
+        from lockstep._train.data import split
+        {}
+"""
+
+
+class Departure(AssertionError):
+    """Other results, as opposed to a run that fails."""
+
+
+@pytest.fixture(scope="module")
+def residents(warm_python):
+    with contextlib.closing(Residents(warm_python)) as result:
+        yield result
+
+
+@pytest.fixture
+def project(tmp_path, warm_python, residents):
+    return ResidentProject(tmp_path, warm_python, residents)
+
+
+def draw(seed):
+    choose = (generator := random.Random(seed)).choice
+    drawn = {
+        "seed": seed,
+        "optimizer": choose(list(PARTS["OPTIMIZERS"])),
+        "scheduler": choose(list(PARTS["SCHEDULERS"])),
+        "interval": choose(["step", "epoch"]),
+        "frequency": choose([1, 1, 2]),
+        "data": choose(list(PARTS["DATA"])),
+        "samples": choose([24, 36, 41, 53]),
+        "sets": choose(["one", "stream", "list", "dict"]),
+        "collate": choose([False, True]),
+        "average": choose([False, False, True]),
+        "loss": choose(["mean", "count", "weighted", "epoch", "skips", "unfreezes"]),
+        "metrics": generator.sample(["mean", "count", "function", "not a mean", "torchmetrics"], 2),
+        "steps": (steps := generator.randint(6, 13)),
+        "stop": generator.randint(1, steps - 1),
+        "every": choose([0, 1, 3, 5, "epoch"]),
+        "clip": choose([0, 0, 0.3]),
+        "ranks": [choose([1, 1, 2, 3]) for _ in range(2)],
+        "microbatch": choose([0, 2, 4]),
+        "workers": choose([0, 0, 0, 1]),
+    }
+    if drawn["optimizer"] == "lbfgs":  # with more steps or a changing loss, it amplifies rounding errors
+        drawn.update(steps=3, stop=1 + seed % 2, clip=0, loss="weighted")
+    if drawn["scheduler"] == "plateau":
+        drawn["every"] = drawn["every"] or 2
+    return drawn
+
+
+def settings_of(drawn):
+    every = "eval.every_epochs=1" if drawn["every"] == "epoch" else f"eval.every_steps={drawn['every']}"
+    return [
+        every,
+        f"train.steps={drawn['steps']}",
+        f"train.clip_norm={drawn['clip']}",
+        f"batch.microbatch={drawn['microbatch']}",
+        f"model.torch.workers={drawn['workers']}",
+        f"checkpoint.every_steps={drawn['stop']}",
+        "checkpoint.keep=99",
+        "checkpoint.best=false",
+    ]
+
+
+def evaluations_of_two_runs(project, drawn):
+    """By step: of an uninterrupted run, and then of one that resumes from one of its checkpoints on other ranks."""
+    project.unset("optimizer", "rate")
+    shutil.rmtree(project.path / "run", ignore_errors=True)
+    project.train(*settings_of(drawn), ranks=drawn["ranks"][0])
+    yield evaluations(project)
+    for each in (project.path / "run/checkpoints").iterdir():
+        if each.is_symlink():
+            each.unlink()
+        elif int(each.name.removeprefix("step-")) > drawn["stop"]:
+            shutil.rmtree(each)
+    (project.path / "run/summary.json").unlink()
+    project.resume(ranks=drawn["ranks"][1])
+    assert f" {drawn['stop']} to {drawn['steps']}" in project.log
+    yield evaluations(project)
+
+
+def evaluations(project):
+    return {line["step"]: line["eval"] for line in project.read("run/metrics.jsonl") if line["event"] == "evaluation"}
+
+
+def assert_same(actual, expected, drawn):
+    if actual.keys() != expected.keys():
+        raise Departure(f"evaluated after the steps {list(actual)} instead of {list(expected)} in {drawn}")
+    for step, results in expected.items():
+        for name, value in results.items():
+            if (found := actual[step].get(name)) != pytest.approx(value, rel=TOLERANCE, abs=TOLERANCE):
+                raise Departure(f"{name} is {found} instead of {value} after step {step} of {drawn}")
+
+
+def by_definition(project, drawn):
+    """The evaluations by step. Their results include the weights."""
+    net = SimpleNamespace(**runpy.run_path(str(project.path / "net.py")))
+    task = Task(Arguments(), seed=1, steps=drawn["steps"])
+    batches = loop.loader(net, task, net.dataset("train"), BATCH, training=True)
+    task.epoch_steps = sum(1 for _ in batches)
+    sets = net.dataset("test")
+    sets = sets if isinstance(sets, dict) else dict(zip("01", sets)) if isinstance(sets, list) else {"": sets}
+    whole = {name: next(iter(loop.loader(net, task, each, 1000, training=False))) for name, each in sets.items()}
+    every = task.epoch_steps if drawn["every"] == "epoch" else drawn["every"]
+    results = loop.train(net, task, net.model(task), loop.epochs(batches), whole, every, drawn["clip"])
+    return {task.step: each for each in results if "loss" in each}
+
+
+def compare_recipe(project, seed, fault=""):
+    drawn = draw(seed)
+    project.write(f"DRAW.update({drawn})", "" if drawn["data"] == "sampler" else "del sampler", fault, net="drawn")
+    expected = by_definition(project, drawn)
+    for actual in evaluations_of_two_runs(project, drawn):
+        assert_same(actual, expected, drawn)
+
+
+def by_lightning(project, drawn):
+    evaluated = {}
+
+    class Observer(lightning.Callback):
+        def on_train_epoch_start(self, trainer, _):
+            getattr(trainer.train_dataloader.dataset, "set_epoch", int)(trainer.current_epoch)
+
+        def on_validation_end(self, trainer, _):
+            metrics = trainer.callback_metrics.items()
+            evaluated[trainer.global_step] = {name: each.item() for name, each in metrics if name != "train_loss"}
+
+    net = runpy.run_path(str(project.path / "net.py"))
+    trainer = lightning.Trainer(
+        accelerator="cpu",
+        plugins=environments.LightningEnvironment(),  # or it would start MPI to look for one
+        max_epochs=3,
+        gradient_clip_val=drawn["clip"],
+        num_sanity_val_steps=0,
+        callbacks=[Observer()],
+        **dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False),
+    )
+    trainer.fit(model := net["model"](None), net["datamodule"]())
+    return model, evaluated
+
+
+def compare_module(project, seed, fault=""):
+    drawn = draw(seed)
+    drawn.update(every="epoch", optimizer=["sgd", "adamw", "rmsprop", "nadam", "optimistic"][seed % 5])
+    if drawn["scheduler"] == "plateau":
+        drawn["interval"] = "epoch"
+    module = (ROOT / "tests/torch/nets/drawn_lightning.py").read_text()
+    project.write(f"DRAW.update({drawn})", module, fault, net="drawn")
+    model, expected = by_lightning(project, drawn)
+    drawn.update(steps=max(expected), stop=1 + drawn["stop"] % (max(expected) - 1))
+    for actual in evaluations_of_two_runs(project, drawn):
+        assert_same(actual, expected, drawn)
+    assert_weights(project.weights(), model, TOLERANCE)
+
+
+@pytest.mark.parametrize("seed", [each for each in range(FIRST, LAST + 1) if each % 6])
+def test_a_drawn_recipe_agrees_with_the_plain_loop(project, seed):
+    compare_recipe(project, seed)
+
+
+@pytest.mark.parametrize("seed", [each for each in range(FIRST, LAST + 1) if each % 6 == 0])
+def test_a_drawn_lightning_module_agrees_with_the_trainer(project, seed):
+    compare_module(project, seed)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_search_finds_a_fault_that_is_put_back(project, fault):
+    with pytest.raises(Departure) as departure, contextlib.closing(project.residents):  # which keep the patch
+        for seed in range(100):
+            (compare_recipe if seed % 6 else compare_module)(project, seed, PATCHING.format(FAULTS[fault]))
+    print(f"found in draw {seed}: {departure.value}")
+
+
+def test_the_guide_shows_the_definition():
+    body = inspect.getsource(loop.train).split('"""\n', 1)[1]
+    assert f"```python\n{textwrap.dedent(body)}```" in (ROOT / "docs/guides/recipe.md").read_text()
