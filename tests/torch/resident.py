@@ -60,6 +60,8 @@ class Residents:
         with contextlib.suppress(EOFError, ConnectionError):
             if all(each.poll(TIMEOUT_S) and each.recv() == 0 for each in connections):
                 return True
+        with contextlib.suppress(subprocess.TimeoutExpired):  # a failed command aborts the job
+            self.jobs[ranks][0].wait(5)
         self.jobs[ranks][0].terminate()
         self.stop(ranks)
         return False

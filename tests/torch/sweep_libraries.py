@@ -4,6 +4,7 @@
 """
 
 import collections
+import os
 import re
 import runpy
 from types import SimpleNamespace
@@ -21,7 +22,8 @@ OPTIMIZERS = runpy.run_path(str(ROOT / "tests/torch/nets/library_optimizers.py")
 METRICS = runpy.run_path(str(ROOT / "tests/torch/nets/library_metrics.py"))
 RUN = dict(steps=OPTIMIZERS["STEPS"], stop=7, every=2, clip=0, ranks=[2, 2], microbatch=0, workers=0)
 KINDS = sorted({" ".join(name.split()[:2]) for name in OPTIMIZERS["ITEMS"]})
-GROUP = 16
+GROUP = 12
+SELECTED = os.environ.get("LOCKSTEP_ITEMS", "")  # a regular expression
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -31,6 +33,7 @@ def faults_among(names, fault_of):
     if not names or not (fault := fault_of(names)):
         return {}
     if len(names) == 1:
+        print(f"{names[0]}: {fault}", flush=True)
         return {names[0]: fault}
     return faults_among(names[: len(names) // 2], fault_of) | faults_among(names[len(names) // 2 :], fault_of)
 
@@ -38,7 +41,7 @@ def faults_among(names, fault_of):
 def report(kind, names, working, faults, capsys):
     with capsys.disabled():
         print(f"\n{kind}: {len(working) - len(faults)} of {len(working)} agree")
-        print("  failing in the plain loop:", ", ".join(sorted(set(names) - set(working))) or "none")
+        print("  failing in the plain loop:", ", ".join(sorted(set(names) - set(working))) or "none", flush=True)
     assert not faults, "\n".join(f"{name}: {text}" for name, text in faults.items())
 
 
@@ -70,7 +73,7 @@ def trained_by_definition(names):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_optimizers_and_schedulers(project, kind, capsys):
-    start = torch.nn.utils.parameters_to_vector(OPTIMIZERS["network"]().parameters()).detach()
+    start = OPTIMIZERS["sketch"](OPTIMIZERS["network"]())
 
     def works(name):
         try:
@@ -89,7 +92,7 @@ def test_optimizers_and_schedulers(project, kind, capsys):
 
         return first_fault(project, RUN, differs)
 
-    names = [name for name in OPTIMIZERS["ITEMS"] if name.startswith(kind)]
+    names = [name for name in OPTIMIZERS["ITEMS"] if name.startswith(kind) and re.search(SELECTED, name)]
     working = list(filter(works, names))
     groups = (working[i : i + GROUP] for i in range(0, len(working), GROUP))
     report(kind, names, working, collections.ChainMap(*(faults_among(each, fault_of) for each in groups)), capsys)
@@ -112,6 +115,7 @@ def computed_plainly(name):
 
 def test_metrics(project, capsys):
     names = [name for name in (*METRICS["KINDS"], *METRICS["WRAPPERS"]) if not re.search(METRICS["DOWNLOADS"], name)]
+    names = [name for name in names if re.search(SELECTED, name)]
     expected = {name: found for name in names if (found := computed_plainly(name))}
 
     def fault_of(names):

@@ -141,7 +141,7 @@ def assert_same(actual, expected, drawn):
 
 
 def by_definition(project, drawn):
-    """The evaluations by step. Their results include the weights."""
+    """The evaluations by step. Their results include random projections of the weights."""
     net = SimpleNamespace(**runpy.run_path(str(project.path / "net.py")))
     task = Task(Arguments(), seed=1, steps=drawn["steps"])
     batches = loop.loader(net, task, net.dataset("train"), BATCH, training=True)

@@ -185,4 +185,4 @@ def test_a_metric_that_spans_epochs_gets_a_warning(project):
     project.unset("optimizer", "rate")
     project.train("train.steps=1")
     (warning,) = project.warnings()
-    assert "on_validation_epoch_end() updates 'best', which starts empty in each evaluation" in warning
+    assert "on_validation_epoch_end() updates 'best', which cannot span epochs" in warning

@@ -79,6 +79,28 @@ def test_sharpness_aware_minimisation(project, parameter):
     assert_weights(project.weights(), plain.model)
 
 
+def test_a_wrapper_resumes_with_what_its_state_dict_leaves_out(project):
+    project.write("""
+        class Restarting:  # replaces the optimizer that it wraps, and saves nothing
+            def __init__(self, parameters):
+                self.parameters, self.count = list(parameters), 0
+                self.restart()
+            def restart(self): self.inner = torch.optim.SGD(self.parameters, 0.1, momentum=0.9)
+            param_groups = property(lambda self: self.inner.param_groups)
+            def state_dict(self): return {}
+            def load_state_dict(self, state): pass
+            def zero_grad(self): self.inner.zero_grad()
+            def step(self):
+                self.inner.step()
+                self.count += 1
+                if self.count % 6 == 0: self.restart()
+        def optimizer(model): return Restarting(model.parameters())
+    """)
+    train_in_two_parts(project)
+    plain, optimizer = own_optimizer(project)
+    assert_weights(project.weights(), plain.train(optimizer=optimizer))
+
+
 def test_a_closure_is_rejected_with_local_steps(project):
     project.write(SHARP)
     log = project.train("sync=local_sgd", status=2)
@@ -172,6 +194,19 @@ def test_an_unforeseen_unfreezing_does_not_advise_a_resume(project):
     """)
     log = project.train(status=2)
     assert "'0.bias' became trainable" in log and "start a new run" in log and "resume" not in log.split("hint")[1]
+
+
+def test_the_loss_of_a_frozen_average_is_weighted_by_its_denominator(project):
+    project.write("""
+        class Both(nn.ModuleList):
+            def forward(self, x): return self[0 if self.training else 1](x)
+        def model(task): return Both([network(), network().requires_grad_(False)])
+        def loss(model, batch):
+            return F.cross_entropy(model(batch[0]), batch[1], torch.tensor([1.0, 9, 2], device=batch[1].device))
+    """)
+    summary, plain = project.train("train.steps=1"), Plain(project)
+    plain.model.eval()
+    assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
 def test_a_loss_of_none_skips_the_microbatch_or_the_step(project):

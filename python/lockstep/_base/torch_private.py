@@ -90,7 +90,7 @@ def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
 def has_step_hooks(optimizer: torch.optim.Optimizer) -> bool:
     """Its own, before or after the step, or those for all optimizers."""
     module = sys.modules["torch.optim.optimizer"]
-    own = optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks
+    own = any(getattr(optimizer, f"_optimizer_step_{when}_hooks", None) for when in ("pre", "post"))  # it may be a wrapper
     return bool(own or module._global_optimizer_pre_hooks or module._global_optimizer_post_hooks)
 
 

@@ -263,7 +263,11 @@ class OwnOptimizer:
     def load(self, address: int, size: int) -> None:
         saved = read_state(address, size, on_own_device if self.on_gpu else "cpu")
         match_layout(self.optimizers, self.replica.model, saved)
-        self.schedule.keep_implementation([group for each in saved["optimizers"] for group in each["param_groups"]])
+        tables = (  # the state of a wrapper may have another form
+            state.get("param_groups") or [{} for _ in each.param_groups]
+            for each, state in zip(self.optimizers, saved["optimizers"])
+        )
+        self.schedule.keep_implementation([group for table in tables for group in table])
         with self.parameters.masters():
             load_states(self.optimizers, self.objects, saved)
         if len(saved["used"]) == len(self.used):

@@ -26,6 +26,8 @@ ARGUMENTS = {
     "patience": 0,
     "threshold": 0.9,
     "num_data": 36,
+    "poly_order": 0.5,
+    "num_epochs": STEPS + 1,
     "base_optimizer": optim.Adam,
 }
 
@@ -58,7 +60,7 @@ def any_optimizer(kind, net):
     for parameters in list(net.parameters()), groups:
         try:
             return create(kind, parameters)
-        except ValueError:
+        except Exception:
             continue
     return create(kind, matrices)
 
@@ -127,9 +129,14 @@ def loss(model, batch):
     return sum(nn.functional.cross_entropy(each(batch[0]), batch[1]) for each in model)
 
 
+def sketch(net):
+    """Random projections of the weights, which differ about as much as the weights do."""
+    weights = nn.utils.parameters_to_vector(net.parameters()).detach().cpu()
+    return torch.randn(4, len(weights), generator=torch.Generator().manual_seed(0)) @ weights
+
+
 def metrics(model, batch):
-    weights = (nn.utils.parameters_to_vector(each.parameters()) for each in model)
-    return {f"weights{i}": (lambda rows: rows[0], each[None]) for i, each in enumerate(weights)}
+    return {f"weights{i}": (lambda rows: rows[0], sketch(each)[None]) for i, each in enumerate(model)}
 
 
 def optimizer(model):

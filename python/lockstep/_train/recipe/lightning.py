@@ -162,8 +162,8 @@ class Adapter:
         unused = [path for path, each in objects.items() if not getattr(each, "update_count", 1)]
         getattr(self.model, name)()
         if updated := [path for path in unused if objects[path].update_count]:
-            problem = f"{name}() updates {listing(updated)}, which starts empty in each evaluation"
-            finding("hooks", "warning", f"{problem}: for the best value so far, set eval.best")
+            problem = f"{name}() updates {listing(updated)}, which cannot span epochs here, so its value is wrong"
+            finding("hooks", "warning", f"{problem}: for the best value so far, set eval.best, or {KEEP_TRAINER}")
 
     def install_hooks(self) -> set[str]:
         """Returns the names of those that will be called. They run once per step, so they can get no microbatch."""

@@ -70,14 +70,19 @@ class OptimizerObjects:
 
     def __init__(self, optimizers: list[Any], model: nn.Module) -> None:
         self.tensors = dict([*model.named_parameters(), *model.named_buffers()])
-        self.members: dict[str, Any] = {}
-        for number, each in enumerate(optimizers):
-            self._add(f":{number}", each)
+        self.optimizers = optimizers
+        self._find_members()
         self.initial = {
             path: {name: text_of(value) for name, value in vars(each).items()} for path, each in self.members.items()
         }
         self.foreign = {f":{number}" for number, each in enumerate(optimizers) if is_foreign(each)}
         self.platform = str(torch.__version__), next(model.parameters()).device.type
+
+    def _find_members(self) -> None:
+        """Anew each time, because an optimizer may replace one, as to restart its warm-up."""
+        self.members: dict[str, Any] = {}
+        for number, each in enumerate(self.optimizers):
+            self._add(f":{number}", each)
 
     def _add(self, path: str, member: Any) -> None:
         if any(member is each for each in self.members.values()):
@@ -91,6 +96,7 @@ class OptimizerObjects:
 
     def save(self) -> dict[str, Any]:
         """Shares its tensors with the optimizers, so that a pickle with their state_dict() has them only once."""
+        self._find_members()
         paths = {id(each): path for path, each in (self.tensors | self.members).items()}
         weights = {each.data_ptr() for each in self.tensors.values() if each.layout == torch.strided}
 
@@ -104,7 +110,7 @@ class OptimizerObjects:
         for path, member in self.members.items():
             for name, value in vars(member).items():
                 if name not in TABLES and (text := text_of(value)) is not None:
-                    if text != self.initial[path].get(name):
+                    if text != self.initial.get(path, {}).get(name):
                         scalars[path][name] = value
                 elif path.partition(".")[0] in self.foreign:
                     if name in TABLES or all(map(is_data, leaves_of(value, set()))):
@@ -114,6 +120,7 @@ class OptimizerObjects:
 
     def load(self, saved: dict[str, Any]) -> None:
         """Call it after load_state_dict(), which alone can adapt tensors to another device or PyTorch release."""
+        self._find_members()
         objects = self.tensors | self.members
         exact = saved["platform"] == self.platform and saved["others"].keys() == self.members.keys()
         for part in ("scalars", "others") if exact else ("scalars",):
