@@ -10,10 +10,11 @@ import runpy
 from types import SimpleNamespace
 
 import pytest
+import test_departures
 import torch
 from conftest import ROOT
 from harness import BATCH
-from test_departures import Task, evaluations_of_two_runs, loop, project, residents  # noqa: F401
+from test_departures import Task, evaluations_of_two_runs, loop
 
 from lockstep._train.metrics.values import numbers_in
 from lockstep._train.seeds import derive, seed_host
@@ -25,6 +26,7 @@ KINDS = sorted({" ".join(name.split()[:2]) for name in OPTIMIZERS["ITEMS"]})
 GROUP = 12
 SELECTED = os.environ.get("LOCKSTEP_ITEMS", "")  # a regular expression
 
+project, residents = test_departures.project, test_departures.residents  # fixtures
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 

@@ -151,7 +151,7 @@ def by_definition(project, drawn):
     whole = {name: next(iter(loop.loader(net, task, each, 1000, training=False))) for name, each in sets.items()}
     every = task.epoch_steps if drawn["every"] == "epoch" else drawn["every"]
     results = loop.train(net, task, net.model(task), loop.epochs(batches), whole, every, drawn["clip"])
-    return {task.step: each for each in results if "loss" in each}
+    return dict((task.step, each) for each in results if "loss" in each)
 
 
 def compare_recipe(project, seed, fault=""):

@@ -226,6 +226,16 @@ def test_batch_norm():
         private.check_input_dim(nn.SyncBatchNorm(1), torch.ones(1))
 
 
+@pytest.mark.parametrize("when", ["pre", "post"])
+def test_hooks_around_the_step(when):
+    optimizer = torch.optim.SGD([nn.Parameter(torch.ones(1))], 0.1)
+    for_all = getattr(sys.modules["torch.optim.optimizer"], f"register_optimizer_step_{when}_hook")
+    for register in getattr(optimizer, f"register_step_{when}_hook"), for_all:
+        assert not private.has_step_hooks(optimizer)
+        with register(lambda *_: None):
+            assert private.has_step_hooks(optimizer)
+
+
 def test_step_hooks():
     class Marked(torch.optim.SGD):
         @private.without_step_hooks

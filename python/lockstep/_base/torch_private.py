@@ -88,9 +88,9 @@ def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
 
 
 def has_step_hooks(optimizer: torch.optim.Optimizer) -> bool:
-    """Its own, before or after the step, or those for all optimizers."""
+    """Its own, before or after the step, or those for all optimizers. A wrapper may lack the attributes."""
     module = sys.modules["torch.optim.optimizer"]
-    own = any(getattr(optimizer, f"_optimizer_step_{when}_hooks", None) for when in ("pre", "post"))  # it may be a wrapper
+    own = any(getattr(optimizer, f"_optimizer_step_{when}_hooks", None) for when in ("pre", "post"))
     return bool(own or module._global_optimizer_pre_hooks or module._global_optimizer_post_hooks)
 
 

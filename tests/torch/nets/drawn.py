@@ -1,4 +1,4 @@
-"""The components from which departures.py draws a net.py. DRAW, which it appends, selects among them."""
+"""The components from which test_departures.py draws a net.py. DRAW, which it appends, selects among them."""
 
 import copy
 import random
