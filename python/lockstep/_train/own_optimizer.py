@@ -55,8 +55,8 @@ class OwnOptimizer:
                 each.monitor = each.monitor or best.partition("=")[0]
             if not periodic:
                 warn("ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs or eval.every_steps")
-            elif (names := replica.result_names()) is not None:
-                each.metric_among(names)
+            elif (results := replica.result_names()) is not None:
+                each.metric_among(results)
         self.schedule = Schedule(self.optimizers, schedulers, script.task, runs_ahead=self.on_gpu)
         assert replica.plan
         self.definition = repr((script.digest, script.task.args, replica.plan.steps, replica.plan.steps_per_epoch))

@@ -42,7 +42,7 @@ def collate_with(function: Any, samples: list[Any]) -> Any:
 
 
 def mixes(function: Any, samples: list[Any]) -> bool:
-    """Whether the first of 2 x OTHERS + 1 samples has another row in other company. Sorting and padding do not count."""
+    """Whether the first of 2 x OTHERS + 1 samples has another row in other company. Sorting and padding are fine."""
 
     def floats(company: list[Any], seed: int) -> list[torch.Tensor]:
         seed_host(seed)

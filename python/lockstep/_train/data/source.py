@@ -128,7 +128,8 @@ class Data:
         if self.facts.get("mixing") == "undone":
             finding("collate", "corrected", f"collate() mixes samples, so each test sample is passed alone: {explicit}")
         elif self.facts.get("mixing"):
-            finding("collate", "warning", f"collate() mixes samples, and also builds the evaluation batches: {explicit}")
+            problem = "collate() mixes samples, and also builds the evaluation batches"
+            finding("collate", "warning", f"{problem}: {explicit}")
         if self.purpose != "train":
             return
         if datasets.order and datasets.order.batched:

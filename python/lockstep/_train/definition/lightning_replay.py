@@ -71,7 +71,8 @@ class Observer:
         self.replay.seed_pass(False, self.step)
 
     def on_validation_end(self, trainer: Any, _: Any) -> None:
-        self.trace.add_results(self.step, {key: each for key, each in trainer.callback_metrics.items() if key != "loss"})
+        logged = {key: each for key, each in trainer.callback_metrics.items() if key != "loss"}
+        self.trace.add_results(self.step, logged)
 
 
 def run_trainer(replay: Replay, package: Any, model: Any) -> None:

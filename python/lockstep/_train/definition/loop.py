@@ -28,7 +28,7 @@ def train(
     optimizers, schedulers = unpack(task.given_to(net.optimizer, 1)(model), interval="step")
     frozen = [module for _, module in frozen_in_evaluation(model)] if model.training else []
 
-    def gradients(batch: Any) -> torch.Tensor | None:
+    def gradients(batch: Any) -> Any:
         model.zero_grad()
         loss = mean(task.given_to(net.loss, 2)(model, batch))
         if loss is not None:
@@ -123,7 +123,7 @@ def loader(net: Any, task: Task, dataset: Any, size: int, training: bool) -> Any
     """With data.shuffle=false. `dataset` is a result of dataset(), and `size` is batch.global."""
     if isinstance(dataset, DataLoader):
         return dataset
-    collate = getattr(net, "collate", default_collate)
+    collate: Any = getattr(net, "collate", default_collate)
     knows_split = "training" in inspect.signature(collate).parameters
     return DataLoader(
         dataset,
@@ -134,7 +134,7 @@ def loader(net: Any, task: Task, dataset: Any, size: int, training: bool) -> Any
     )
 
 
-def epochs(batches: DataLoader[Any]) -> Iterator[Any]:
+def epochs(batches: Any) -> Iterator[Any]:
     for epoch in itertools.count():
         for each in batches.dataset, batches.sampler, batches.batch_sampler:
             if hasattr(each, "set_epoch"):
