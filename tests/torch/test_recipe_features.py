@@ -84,6 +84,7 @@ def test_a_wrapper_resumes_with_what_its_state_dict_leaves_out(project):
         class Restarting:  # replaces the optimizer that it wraps, and saves nothing
             def __init__(self, parameters):
                 self.parameters, self.count = list(parameters), 0
+                self.steps = {id(each): 0 for each in self.parameters}
                 self.restart()
             def restart(self): self.inner = torch.optim.SGD(self.parameters, 0.1, momentum=0.9)
             param_groups = property(lambda self: self.inner.param_groups)
@@ -92,6 +93,7 @@ def test_a_wrapper_resumes_with_what_its_state_dict_leaves_out(project):
             def zero_grad(self): self.inner.zero_grad()
             def step(self):
                 self.inner.step()
+                self.steps = {id(each): self.steps[id(each)] + 1 for each in self.parameters}
                 self.count += 1
                 if self.count % 6 == 0: self.restart()
         def optimizer(model): return Restarting(model.parameters())

@@ -16,6 +16,7 @@ import torch
 from torch import nn
 
 REFERENCE = "lockstep reference"  # the first of a pair, whose second is a path
+ID_OF = "id of "  # before a path: some optimizers index their state by id(parameter)
 SCALARS = (numbers.Number, str, bytes, type(None))
 TABLES = ("state", "param_groups")  # what state_dict() is made of
 Attributes = dict[str, dict[str, Any]]  # by the path of a member
@@ -105,6 +106,11 @@ class OptimizerObjects:
                 return leaf.layout != torch.strided or leaf.data_ptr() not in weights
             return id(leaf) in paths or isinstance(leaf, SCALARS) or type(leaf).__module__ == "numpy"
 
+        def referred(leaf: Any) -> Any:
+            if type(leaf) is int and leaf in paths:
+                return REFERENCE, ID_OF + paths[leaf]
+            return (REFERENCE, paths[id(leaf)]) if id(leaf) in paths else leaf
+
         scalars: Attributes = {path: {} for path in self.members}
         others: Attributes = {path: {} for path in self.members}
         for path, member in self.members.items():
@@ -116,12 +122,13 @@ class OptimizerObjects:
                     if name in TABLES or all(map(is_data, leaves_of(value, set()))):
                         others[path][name] = value
         saved = {"platform": self.platform, "scalars": scalars, "others": others}
-        return dict(rebuilt(saved, lambda leaf: (REFERENCE, paths[id(leaf)]) if id(leaf) in paths else leaf, {}))
+        return dict(rebuilt(saved, referred, {}))
 
     def load(self, saved: dict[str, Any]) -> None:
         """Call it after load_state_dict(), which alone can adapt tensors to another device or PyTorch release."""
         self._find_members()
         objects = self.tensors | self.members
+        objects |= {ID_OF + path: id(each) for path, each in objects.items()}
         exact = saved["platform"] == self.platform and saved["others"].keys() == self.members.keys()
         for part in ("scalars", "others") if exact else ("scalars",):
             attributes = rebuilt(saved[part], lambda leaf: objects[leaf[1]] if is_reference(leaf) else leaf, {})
