@@ -57,8 +57,10 @@ def train(
 
 
 def mean(value: Any) -> Any:
-    """Of a loss or a metric, which may be a sum and a count."""
-    return value[0] / value[1] if isinstance(value, (tuple, list)) else value
+    """Of a loss or a metric, which may be a sum and a count. A count of 0 is like None."""
+    if not isinstance(value, (tuple, list)):
+        return value
+    return value[0] / value[1] if value[1] else None
 
 
 def set_mode(training: bool, model: nn.Module, frozen: list[nn.Module], optimizers: list[Any]) -> None:
