@@ -37,6 +37,14 @@ FAULTS = {
     "collate": "patch(split, 'file_collate', lambda old, script, name, training: old(script, name, True))",
     "batch_idx": "task.Task.evaluation_batch = property(lambda _: 0, lambda *_: None)",
 }
+# A draw that lacks the feature cannot show its fault, so the test saves the time to run it.
+USES = {
+    "closure": lambda drawn: drawn["seed"] % 6 and drawn["optimizer"] in ("sharp", "lbfgs"),
+    "modes": lambda drawn: drawn["seed"] % 6 and drawn["optimizer"] == "averaging",
+    "stream": lambda drawn: drawn["data"] == "stream",
+    "collate": lambda drawn: drawn["seed"] % 6 and drawn["collate"],
+    "batch_idx": lambda drawn: drawn["seed"] % 6 == 0,
+}
 PATCHING = """
     import sys
     def patch(owner, name, new):
@@ -198,6 +206,7 @@ def compare_module(project, seed, fault=""):
     drawn.update(steps=max(expected), stop=1 + drawn["stop"] % (max(expected) - 1))
     for actual in evaluations_of_two_runs(project, drawn):
         assert_same(actual, expected, drawn)
+    (project.path / "run.pt").unlink(missing_ok=True)
     assert_weights(project.weights(), model, TOLERANCE)
 
 
@@ -214,7 +223,7 @@ def test_a_drawn_lightning_module_agrees_with_the_trainer(project, seed):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_search_finds_a_fault_that_is_put_back(project, fault):
     with pytest.raises(Departure) as departure, contextlib.closing(project.residents):  # which keep the patch
-        for seed in range(100):
+        for seed in (each for each in range(100) if USES[fault](draw(each))):
             (compare_recipe if seed % 6 else compare_module)(project, seed, PATCHING.format(FAULTS[fault]))
     print(f"found in draw {seed}: {departure.value}")
 
