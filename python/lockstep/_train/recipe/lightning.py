@@ -91,7 +91,7 @@ class Adapter:
         """Has Lightning's signature. Only the results of a validation epoch are reported."""
         if self.model.training:
             return
-        names = [f"val_{name}" if name in ("loss", "samples") else name, *([name + "_epoch"] if on_step else [])]
+        names = [f"val_{name}" if name in ("loss", "samples") else name, *([f"{name}_epoch"] if on_step else [])]
         if self.in_validation_step:
             if on_epoch is False:
                 return
