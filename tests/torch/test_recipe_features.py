@@ -79,6 +79,30 @@ def test_sharpness_aware_minimisation(project, parameter):
     assert_weights(project.weights(), plain.model)
 
 
+def test_a_wrapper_resumes_with_what_its_state_dict_leaves_out(project):
+    project.write("""
+        class Restarting:  # replaces the optimizer that it wraps, and saves nothing
+            def __init__(self, parameters):
+                self.parameters, self.count = list(parameters), 0
+                self.steps = {id(each): 0 for each in self.parameters}
+                self.restart()
+            def restart(self): self.inner = torch.optim.SGD(self.parameters, 0.1, momentum=0.9)
+            param_groups = property(lambda self: self.inner.param_groups)
+            def state_dict(self): return {}
+            def load_state_dict(self, state): pass
+            def zero_grad(self): self.inner.zero_grad()
+            def step(self):
+                self.inner.step()
+                self.steps = {id(each): self.steps[id(each)] + 1 for each in self.parameters}
+                self.count += 1
+                if self.count % 6 == 0: self.restart()
+        def optimizer(model): return Restarting(model.parameters())
+    """)
+    train_in_two_parts(project)
+    plain, optimizer = own_optimizer(project)
+    assert_weights(project.weights(), plain.train(optimizer=optimizer))
+
+
 def test_a_closure_is_rejected_with_local_steps(project):
     project.write(SHARP)
     log = project.train("sync=local_sgd", status=2)
@@ -174,6 +198,19 @@ def test_an_unforeseen_unfreezing_does_not_advise_a_resume(project):
     assert "'0.bias' became trainable" in log and "start a new run" in log and "resume" not in log.split("hint")[1]
 
 
+def test_the_loss_of_a_frozen_average_is_weighted_by_its_denominator(project):
+    project.write("""
+        class Both(nn.ModuleList):
+            def forward(self, x): return self[0 if self.training else 1](x)
+        def model(task): return Both([network(), network().requires_grad_(False)])
+        def loss(model, batch):
+            return F.cross_entropy(model(batch[0]), batch[1], torch.tensor([1.0, 9, 2], device=batch[1].device))
+    """)
+    summary, plain = project.train("train.steps=1"), Plain(project)
+    plain.model.eval()
+    assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
+
+
 def test_a_loss_of_none_skips_the_microbatch_or_the_step(project):
     skipping = """
         def loss(model, batch, task):
@@ -212,19 +249,33 @@ def test_several_validation_sets_are_reported_by_name(project):
 
 
 @pytest.mark.parametrize("parameter, trains", [("training", "training"), ("split", "split == 'train'"), ("_=0", "True")])
-def test_collate_learns_the_split_or_gets_a_warning(project, parameter, trains):
+def test_mixup_in_collate_does_not_reach_the_evaluation(project, parameter, trains):
     project.write(f"""
         def collate(samples, {parameter}):
             x, labels = torch.utils.data.default_collate(samples)
-            return (0.6 * x + 0.4 * x.flip(0) if {trains} else x), labels
+            share, order = torch.rand(()).item() if {trains} else 1.0, torch.randperm(len(x))
+            return share * x + (1 - share) * x[order], labels, labels[order], share
+        def loss(model, batch):
+            output = model(batch[0])
+            return batch[3] * F.cross_entropy(output, batch[1]) + (1 - batch[3]) * F.cross_entropy(output, batch[2])
     """)
-    summary = project.train("train.steps=2")
-    warned = any("collate() mixes samples, and also builds the evaluation" in each for each in project.warnings())
+    summary = project.train("train.steps=2", ranks=2 if trains == "True" else 1)
+    assert ("so each test sample is passed alone" in project.log) == (trains == "True")
     plain = Plain(project)
     plain.model.load_state_dict(project.weights())
-    del plain.net["collate"]
-    unmixed = summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
-    assert warned == (trains == "True") and unmixed != warned
+    del plain.net["collate"], plain.net["loss"]
+    for result in summary["eval"], project.evaluate():
+        assert result["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
+
+
+def test_a_collate_that_normalises_over_the_batch_is_left_as_it_is(project):
+    project.write("""
+        def collate(samples):
+            x, labels = torch.utils.data.default_collate(samples)
+            return x - x.mean(0), labels
+    """)
+    project.train("train.steps=1")
+    assert any("collate() mixes samples, and also builds the evaluation" in each for each in project.warnings())
 
 
 def test_a_schedule_per_epoch_advances_when_a_stream_starts_again(project):
