@@ -43,7 +43,7 @@ function(lockstep_torch_group group names)
 endfunction()
 
 # A group's name starts with its route: see `./test.sh --route`.
-lockstep_torch_group(base "search|torch_private|old_.*|swallowed")
+lockstep_torch_group(base "search|torch_private.*|old_.*|swallowed")
 lockstep_torch_group(loop "own_loop|horovod_calls")
 lockstep_torch_group(run.supervision "run_supervision")
 lockstep_torch_group(run "run.*")

@@ -1,7 +1,6 @@
 """Each private name of PyTorch in _base/torch_private.py has a test here, and no other module uses such a name."""
 
 import ast
-import importlib
 import inspect
 import re
 import sys
@@ -89,7 +88,8 @@ def test_the_search_finds_private_names(source):
 
 def test_every_name_of_the_module_is_tested():
     defined = set(re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", MODULE.read_text(), re.M))
-    tested = set(re.findall(r"\bprivate\.(\w+)", Path(__file__).read_text()))
+    files = Path(__file__).parent.glob("test_torch_private*.py")
+    tested = set(re.findall(r"\bprivate\.(\w+)", "".join(each.read_text() for each in files)))
     assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
 
 
@@ -280,56 +280,6 @@ def test_loader_iterator():
     assert isinstance(iterator, private.LoaderIterator)
     assert getattr(iter(torch.utils.data.DataLoader(range(5), 3)), private.NEXT_INDICES)() == [0, 1, 2]
     assert private.batch_epoch(iter(torch.utils.data.DataLoader(range(5), None))) is None
-
-
-# torch.compile
-
-
-def test_compiled_wrapper():
-    graphs = []
-    module = nn.Linear(1, 1)
-    module.forward = lambda x: x + 1
-    compiled = torch.compile(module, backend=lambda graph, _: graphs.append(graph) or graph)
-    compiled(torch.ones(1))
-    assert graphs and private.is_dynamo_imported() and private.compiled_wrapper_class() is type(compiled)
-    assert private.original_module(compiled) is module
-    assert next(compiled.named_parameters())[0] == private.COMPILED_PREFIX + "weight"
-
-
-def test_uncompiled_function_is_not_traced():
-    importlib.import_module("torch._dynamo").reset()  # PyTorch 2.1 warns about a second backend
-    graphs = []
-    function = private.uncompiled(lambda x: x + 1)
-    assert torch.compile(lambda x: function(x), backend=lambda graph, _: graphs.append(graph) or graph)(torch.ones(1))
-    assert not graphs
-
-
-def test_state_of_the_compiler():
-    assert torch.compile(lambda x: x + private.is_compiling(), backend="eager")(torch.zeros(1)) == 1
-    assert not private.is_compiling() and not private.compiles_backward()
-    assert isinstance(torch.compile(nn.Identity(), backend="eager"), private.dynamo_wrapper_class())
-    if RECENT:
-        with torch._dynamo.compiled_autograd._enable(lambda graph: graph):
-            assert private.compiles_backward()
-
-
-def test_callback_before_compiling():
-    dynamo, calls = importlib.import_module("torch._dynamo"), []
-    dynamo.reset()
-    private.before_compiling(lambda: calls.append("callback"))
-    torch.compile(lambda x: x - 1, backend=lambda graph, _: calls.append("backend") or graph)(torch.ones(1))
-    dynamo.reset()
-    assert calls == ["callback", "backend"] or not RECENT
-
-
-def test_limits_of_recompilation():
-    config = importlib.import_module("torch._dynamo.config")
-    names = ["recompile_limit", "accumulated_recompile_limit"] if RECENT else ["cache_size_limit"]
-    before = [getattr(config, name) for name in names]
-    private.allow_recompiles(3)
-    after = [getattr(config, name) for name in names]
-    private.allow_recompiles(-3)
-    assert after == [each + 3 for each in before]
 
 
 # torch.distributed

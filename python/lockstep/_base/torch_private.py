@@ -1,4 +1,4 @@
-"""Every private name of PyTorch that Lockstep uses. tests/torch/test_torch_private.py has a test for each.
+"""Every private name of PyTorch that Lockstep uses. tests/torch/test_torch_private*.py has a test for each.
 
 Names that only one feature needs are looked up when it runs, so that a new PyTorch cannot break the other features.
 """

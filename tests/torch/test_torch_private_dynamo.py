@@ -1,0 +1,62 @@
+"""The private names of torch.compile; see test_torch_private.py."""
+
+import importlib
+import sys
+
+import pytest
+import torch
+from conftest import PROGRAM
+from torch import nn
+
+sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+from lockstep._base import torch_private as private  # noqa: E402
+
+pytestmark = pytest.mark.basic
+RECENT = torch.__version__ >= "2.16"  # earlier versions may lack the names of optional features
+
+
+def test_compiled_wrapper():
+    graphs = []
+    module = nn.Linear(1, 1)
+    module.forward = lambda x: x + 1
+    compiled = torch.compile(module, backend=lambda graph, _: graphs.append(graph) or graph)
+    compiled(torch.ones(1))
+    assert graphs and private.is_dynamo_imported() and private.compiled_wrapper_class() is type(compiled)
+    assert private.original_module(compiled) is module
+    assert next(compiled.named_parameters())[0] == private.COMPILED_PREFIX + "weight"
+
+
+def test_uncompiled_function_is_not_traced():
+    importlib.import_module("torch._dynamo").reset()  # PyTorch 2.1 warns about a second backend
+    graphs = []
+    function = private.uncompiled(lambda x: x + 1)
+    assert torch.compile(lambda x: function(x), backend=lambda graph, _: graphs.append(graph) or graph)(torch.ones(1))
+    assert not graphs
+
+
+def test_state_of_the_compiler():
+    assert torch.compile(lambda x: x + private.is_compiling(), backend="eager")(torch.zeros(1)) == 1
+    assert not private.is_compiling() and not private.compiles_backward()
+    assert isinstance(torch.compile(nn.Identity(), backend="eager"), private.dynamo_wrapper_class())
+    if RECENT:
+        with torch._dynamo.compiled_autograd._enable(lambda graph: graph):
+            assert private.compiles_backward()
+
+
+def test_callback_before_compiling():
+    dynamo, calls = importlib.import_module("torch._dynamo"), []
+    dynamo.reset()
+    private.before_compiling(lambda: calls.append("callback"))
+    torch.compile(lambda x: x - 1, backend=lambda graph, _: calls.append("backend") or graph)(torch.ones(1))
+    dynamo.reset()
+    assert calls == ["callback", "backend"] or not RECENT
+
+
+def test_limits_of_recompilation():
+    config = importlib.import_module("torch._dynamo.config")
+    names = ["recompile_limit", "accumulated_recompile_limit"] if RECENT else ["cache_size_limit"]
+    before = [getattr(config, name) for name in names]
+    private.allow_recompiles(3)
+    after = [getattr(config, name) for name in names]
+    private.allow_recompiles(-3)
+    assert after == [each + 3 for each in before]
