@@ -136,6 +136,7 @@ lockstep_library(
       schema/class_labels.cpp
       schema/hdf5_dataset.cpp
       schema/layout.cpp
+      schema/boxes/original_rows.cpp
       schema/boxes/read_boxes.cpp
       schema/read_inputs.cpp
       schema/stacked_tensor.cpp

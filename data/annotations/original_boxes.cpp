@@ -1,9 +1,6 @@
 #include "data/annotations/original_boxes.h"
 
 #include <algorithm>
-#include <cmath>
-
-#include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "data/annotations/annotations.h"
@@ -11,46 +8,6 @@
 
 namespace lockstep::data {
 namespace {
-
-Error malformed_originals(const std::string& where) {
-  return {Fault::data, fmt::format("the original annotations in {} do not fit the dataset", where),
-          "import the images again"};
-}
-
-/// Calls visit(sample, values) for each row of a dataset with one row per image.
-template <class T, class Visit>
-void each_original_row(const Hdf5Array& array, std::int64_t samples, const Visit& visit) {
-  constexpr std::int64_t kMostValues = 1 << 20;
-  const Shape& shape = array.storage().shape;
-  if (shape.rank() < 2 || shape[0] != samples || shape.count() > samples * kMostValues)
-    throw malformed_originals(array.where());
-  const std::int64_t each = samples > 0 ? shape.count() / samples : 0;
-  const std::int64_t block = kMostValues / std::max<std::int64_t>(1, each);
-  for (std::int64_t first = 0; first < samples; first += block) {
-    const std::int64_t count = std::min(block, samples - first);
-    std::vector<T> values(static_cast<std::size_t>(count * each));
-    array.read_rows(first, count, flat(std::span(values)));
-    for (std::int64_t i = 0; i < count; ++i)
-      visit(first + i, std::span<const T>(values).subspan(static_cast<std::size_t>(i * each),
-                                                          static_cast<std::size_t>(each)));
-  }
-}
-
-/// Returns the list of `ignored` to which a box with this mark belongs.
-std::vector<LabelledBox>& list_of_mark(IgnoredBoxes& ignored, float mark) {
-  return mark == kDifficultMark ? ignored.difficult : ignored.crowds;
-}
-
-/// Calls visit(sample, box, mark) for each box.
-template <class Visit>
-void each_marked_box(const Hdf5Array& boxes, std::int64_t samples, std::int64_t classes, const Visit& visit) {
-  each_original_row<float>(boxes, samples, [&](std::int64_t sample, std::span<const float> row) {
-    for (; std::ssize(row) >= kOriginalBoxColumns && row[4] != -1; row = row.subspan(kOriginalBoxColumns)) {
-      if (!(row[4] >= 0 && row[4] < static_cast<float>(classes))) throw malformed_originals(boxes.where());
-      visit(sample, LabelledBox{row[0], row[1], row[2], row[3], static_cast<std::int32_t>(row[4])}, row[5]);
-    }
-  });
-}
 
 void read_original_images(const Hdf5File& file, const std::string& group, std::int64_t classes,
                           std::span<OriginalImage> images) {
@@ -96,22 +53,6 @@ std::optional<OriginalBoxes> read_original_boxes(const Dataset& set) {
     original.class_of_category.emplace(line.substr(space + 1), static_cast<std::int32_t>(label));
   }
   return original;
-}
-
-std::vector<IgnoredBoxes> read_ignored_boxes(const Dataset& set) {
-  const std::string group = set.fact(kOriginalGroup), path = group + "/" + kIgnoredBoxes;
-  std::vector<IgnoredBoxes> all;
-  if (!group.starts_with('/')) return all;
-  for (const FileRange& range : set.files()) {
-    const Hdf5File file = Hdf5File::open(range.path);
-    if (!file.has_group(group) || !file.has_dataset(path)) continue;
-    all.resize(static_cast<std::size_t>(set.size()));
-    each_marked_box(file.dataset(path), range.count, set.classes(),
-                    [&](std::int64_t sample, const LabelledBox& box, float mark) {
-                      list_of_mark(all[static_cast<std::size_t>(range.first + sample)], mark).push_back(box);
-                    });
-  }
-  return all;
 }
 
 }  // namespace lockstep::data

@@ -2,8 +2,8 @@
 
 #include <utility>
 
-#include "data/annotations/original_boxes.h"
 #include "data/loader/store_images.h"
+#include "data/schema/boxes/original_rows.h"
 #include "data/schema/tensor_access.h"
 
 namespace lockstep::data {

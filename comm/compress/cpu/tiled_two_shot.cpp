@@ -9,7 +9,7 @@
 namespace lockstep::comm {
 namespace {
 
-constexpr std::int64_t kPayloadAlignment = 64;
+constexpr std::int64_t kTiledWireAlignment = 64;
 
 }  // namespace
 
@@ -47,7 +47,7 @@ void TiledTwoShot::run(const Step& step, FlatSpan scratch, Collectives& collecti
 TiledTwoShot::Wires TiledTwoShot::wires_in(FlatSpan scratch) {
   const auto ranks = std::ssize(chunks_);
   const std::int64_t longest = std::ranges::max(chunks_, {}, &Range::count).count;
-  const std::int64_t room = round_up(codec_.payload(longest), kPayloadAlignment);
+  const std::int64_t room = round_up(codec_.payload(longest), kTiledWireAlignment);
   FlatSpan wire{scratch.data, static_cast<std::int64_t>(scratch.bytes()), Dtype::u8};
   if (wire.count < 2 * ranks * room) {
     if (wire_.span.count == 0) wire_ = make_array(Device{}, Dtype::u8, 2 * ranks * room);
