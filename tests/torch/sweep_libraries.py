@@ -23,6 +23,7 @@ OPTIMIZERS = runpy.run_path(str(ROOT / "tests/torch/nets/library_optimizers.py")
 METRICS = runpy.run_path(str(ROOT / "tests/torch/nets/library_metrics.py"))
 RUN = dict(steps=OPTIMIZERS["STEPS"], stop=7, every=2, clip=0, ranks=[2, 2], microbatch=0, workers=0)
 KINDS = sorted({" ".join(name.split()[:2]) for name in OPTIMIZERS["ITEMS"]})
+REJECTED = ("MinMaxMetric", "Running", "RunningMean", "RunningSum")  # test_recipe_features.py shows the error
 GROUP = 12
 SELECTED = os.environ.get("LOCKSTEP_ITEMS", "")  # a regular expression
 
@@ -135,7 +136,7 @@ def test_metrics(project, capsys):
 
         return first_fault(project, RUN | dict(steps=2, stop=1, every=1), differs)
 
-    working = list(expected)
+    working = [name for name in expected if name not in REJECTED]
     groups = (working[i : i + GROUP] for i in range(0, len(working), GROUP))
     faults = collections.ChainMap(*(faults_among(each, fault_of) for each in groups))
-    report("torchmetrics", names, working, faults, capsys)
+    report("torchmetrics", set(names).difference(REJECTED), working, faults, capsys)

@@ -229,6 +229,14 @@ def test_a_loss_of_none_skips_the_microbatch_or_the_step(project):
     assert_weights(project.weights(), plain.model)
 
 
+@pytest.mark.parametrize("metric", ["RunningSum()", "MinMaxMetric(torchmetrics.SumMetric())"])
+def test_a_metric_with_a_history_is_rejected_before_step_1(project, metric):
+    pytest.importorskip("torchmetrics")
+    project.write(f"import torchmetrics\ndef metrics(model, batch): return dict(x=(torchmetrics.{metric}, batch[1]))")
+    log = project.train(status=2)
+    assert "depends on earlier batches or evaluations" in log and "1/20" not in log
+
+
 def test_several_validation_sets_are_reported_by_name(project):
     project.write("""
         def dataset(split):

@@ -40,6 +40,15 @@ def is_metric_object(value: Any) -> bool:
     return library is not None and issubclass(type(value), (library.Metric, library.MetricCollection))
 
 
+def reject_history(name: str, metric: nn.Module) -> None:
+    """The value of these wrappers depends on the sequence of their calls, which differs between ranks."""
+    wrappers = sys.modules["torchmetrics"].wrappers
+    kinds = tuple(getattr(wrappers, each) for each in ("Running", "MinMaxMetric") if hasattr(wrappers, each))
+    if found := [type(each).__name__ for each in metric.modules() if isinstance(each, kinds)]:
+        message = f"the metric '{name}' is a {found[0]}, which depends on earlier batches or evaluations"
+        raise LockstepError(message, "return the metric that it wraps; for the best value so far, set eval.best")
+
+
 def leaves_of(metric: nn.Module) -> dict[str, Any]:
     return {path: each for path, each in metric.named_modules() if is_metric_object(each) and has_state(each)}
 
@@ -240,6 +249,7 @@ class MetricObjects:
 
     def add(self, name: str, metric: Any, arguments: tuple[Any, ...], usage: Usage) -> None:
         """For an object that metrics() has returned, alone or with the arguments of an update."""
+        reject_history(name, metric)
         leaves = self.keys_of(name, metric, own_totals=bool(arguments))
         if arguments:
             for each in filter(is_metric_object, metric.modules()):
