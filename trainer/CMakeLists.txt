@@ -100,10 +100,10 @@ lockstep_library(
           run/signals.cpp
           run/state_kinds.cpp
           run/step_engine.cpp
-          run/step_observers.cpp
+          run/observers/step_observers.cpp
           run/stop_request.cpp
           run/time_limit.cpp
-          run/trace_window.cpp
+          run/observers/trace_window.cpp
           run/training.cpp
           run/training_job.cpp
           run/workload.cpp
@@ -202,7 +202,7 @@ lockstep_sources(
   lockstep_trainer diagnosis
   PROFILE general
   SOURCES diagnosis/monitor.cpp diagnosis/rank_probe.cpp diagnosis/remedies.cpp diagnosis/totals.cpp diagnosis/verdict.cpp
-          run/diagnosis_observer.cpp)
+          run/observers/diagnosis_observer.cpp)
 lockstep_sources(lockstep_trainer threaded PROFILE openmp SOURCES device/cpu/updater.cpp)
 
 # Step kernels and optimizers on CUDA.

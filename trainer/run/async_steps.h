@@ -5,7 +5,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "trainer/run/step_observers.h"
+#include "trainer/run/observers/step_observers.h"
 #include "trainer/run/stop_request.h"
 #include "trainer/sync/async/asynchronous_rule.h"
 #include "trainer/sync/async/protocol.h"

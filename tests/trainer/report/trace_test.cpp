@@ -9,7 +9,7 @@
 #include <set>
 
 #include "tests/support/tiny_run.h"
-#include "trainer/run/trace_window.h"
+#include "trainer/run/observers/trace_window.h"
 
 namespace lockstep::trainer::trace_test {
 namespace {

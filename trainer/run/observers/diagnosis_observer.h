@@ -3,7 +3,7 @@
 
 #include <memory>
 
-#include "trainer/run/step_observers.h"
+#include "trainer/run/observers/step_observers.h"
 
 namespace lockstep::trainer {
 

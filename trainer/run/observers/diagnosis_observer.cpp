@@ -1,4 +1,4 @@
-#include "trainer/run/diagnosis_observer.h"
+#include "trainer/run/observers/diagnosis_observer.h"
 
 #include <algorithm>
 #include <chrono>

@@ -1,4 +1,4 @@
-#include "trainer/run/trace_window.h"
+#include "trainer/run/observers/trace_window.h"
 
 #include <algorithm>
 #include <filesystem>

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "core/device/trace.h"
-#include "trainer/run/step_observers.h"
+#include "trainer/run/observers/step_observers.h"
 
 namespace lockstep::trainer {
 

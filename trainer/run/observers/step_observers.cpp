@@ -1,6 +1,6 @@
 // To add a per-step statistic, derive from StepObserver as NoiseScaleObserver does, and list the class in
 // make_step_observers() below. RunLog::statistic() stores its values in metrics.jsonl and TensorBoard.
-#include "trainer/run/step_observers.h"
+#include "trainer/run/observers/step_observers.h"
 
 #include <algorithm>
 #include <string>
@@ -11,8 +11,8 @@
 #include "core/system/host_name.h"
 #include "trainer/report/exchange_cost.h"
 #include "trainer/report/noise_scale.h"
-#include "trainer/run/diagnosis_observer.h"
-#include "trainer/run/trace_window.h"
+#include "trainer/run/observers/diagnosis_observer.h"
+#include "trainer/run/observers/trace_window.h"
 #include "trainer/step/straggler.h"
 
 namespace lockstep::trainer {
