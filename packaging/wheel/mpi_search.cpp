@@ -210,6 +210,10 @@ MpiLibrary choose_mpi_library(const fs::path& prefix) {
   Candidates all;
   const Family required = required_family();
   if (required != Family::unknown) search_beside(parent_launcher(), "belongs to the launcher", all);
+  // Open MPI loads its components from there, so no other installation could start. pip's mpirun sets it.
+  if (const fs::path home = variable("OPAL_PREFIX"); required == Family::open_mpi && !home.empty())
+    for (const char* directory : kLibraryDirectories)
+      search_directory(home / directory, required, "found through OPAL_PREFIX", all);
   if (all.empty()) all = search_all(prefix);
   const auto chosen = std::ranges::find_if(
       all, [&](const Candidate& each) { return required == Family::unknown || each.family == required; });

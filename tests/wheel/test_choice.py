@@ -73,6 +73,12 @@ def test_launcher_wins_over_a_module(run, module, mpi, library):
     assert choice(run(launchers(mpi) / "mpiexec", "-n", 1, *rank)) == (library.resolve(), "belongs to the launcher")
 
 
+@pytest.mark.parametrize(("mpi", "library"), [("openmpi", OPEN_MPI), ("mpich", MPICH), ("pip", FROM_PIP)])
+def test_launcher_is_matched_when_a_container_hides_its_process(run, mpi, library):
+    rank = ["unshare", "--pid", "--fork", "--mount-proc", PROGRAM, "--version"]
+    assert choice(run(launchers(mpi) / "mpiexec", "-n", 1, *rank))[0] == library.resolve()
+
+
 def test_process_manager_of_srun_selects_the_family(run):
     assert choice(run(PROGRAM, "--version", PMI_RANK=0))[0] == MPICH.resolve()
     assert choice(run(PROGRAM, "--version", PMIX_RANK=0, PATH=with_path(launchers("mpich"))))[0] == OPEN_MPI.resolve()
