@@ -60,7 +60,7 @@ LOCKSTEP_INLINE void dot_rows(const float* m, const float* q, std::int64_t facto
     const std::int64_t count = std::min(kDotPanel, whole - first);
     std::int64_t j = 0;
     for (; j + kAtOnce <= factors; j += kAtOnce) {
-      prefetch(m + kRows * (stride + first) + j * kRows * count / factors, kAtOnce * kRows * count / factors);
+      prefetch(m + kRows * (stride + first) + j * kRows * count / factors, count * kAtOnce * kRows / factors);
       add_to_lanes<kLanes, kRows, kAtOnce>(m + first, q + j * stride + first, stride, count, lanes, j);
     }
     if (j < factors)
