@@ -107,7 +107,8 @@ class ShortRun {
   void step(float rate, float poison = 0) {
     const std::span<float> gradients = gradients_.span.as<float>();
     for (const Slot& slot : layout_.slots()) {
-      const auto first = pool().begin() + 1009 * step_ + 30011 * rank_ + slot.offset % 4999;
+      const auto first =
+          pool().begin() + std::int64_t{1009} * step_ + std::int64_t{30011} * rank_ + slot.offset % 4999;
       write_slot(slot, gradients_.span, {first, static_cast<std::size_t>(slot.shape.count())});
     }
     const std::int32_t skip = poison != 0 ? 1 : 0;
