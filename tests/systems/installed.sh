@@ -163,7 +163,7 @@ try_pip() {
   logged "$work/from-wheel/bin/pip" install --no-index "$(find "$work/cache" -name 'lockstep-*.whl')"
   local environment
   for environment in "$work/environment" "$work/from-wheel"; do
-    [ "$(find "$environment" -name 'liblockstep*' | wc -l)" -eq 1 ]
+    [ "$(find "$environment" -name 'liblockstep.so*' | wc -l)" -eq 1 ]
     import_with "$environment" "$environment/bin/python" -I # which has no PyTorch
     example_with "$environment"
   done
