@@ -69,7 +69,9 @@ def violations(small: Phases, large: Phases) -> list[str]:
         limits = {
             "messages": 2.5 * before["messages"],
             "sent": 2.5 * before["sent"] + 128 * added,
-            "heap": before["heap"] + 1024 * added,  # loose: the peak depends on how threads interleave
+            # Loose: the peak depends on how threads interleave. For the diagnosis, rank 0 also keeps about 150 bytes
+            # per rank for each of up to 21 recent intervals, and a slower run has more of them.
+            "heap": before["heap"] + 4096 * added,
             "files": before["files"] + (added if phase == "checkpoint with residuals" else 0),
         }
         found += [
