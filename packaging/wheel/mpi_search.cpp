@@ -97,14 +97,17 @@ void search_directory(const fs::path& directory, Family family, const std::strin
   }
 }
 
+void search_prefix(const fs::path& prefix, Family family, const std::string& reason, Candidates& found) {
+  for (const char* directory : kLibraryDirectories)
+    search_directory(prefix / directory, family, reason, found);
+}
+
 /// The libraries in the prefix of PREFIX/bin/`launcher`.
 void search_beside(const fs::path& launcher, const std::string& reason, Candidates& found) {
   std::error_code missing;
   const fs::path program = fs::canonical(launcher, missing);
   if (missing) return;
-  for (const char* directory : kLibraryDirectories)
-    search_directory(program.parent_path().parent_path() / directory, family_by_name(kLaunchers, program),
-                     reason, found);
+  search_prefix(program.parent_path().parent_path(), family_by_name(kLaunchers, program), reason, found);
 }
 
 /// The libraries that ldconfig knows. Every format of its cache stores their paths as C strings.
@@ -212,8 +215,7 @@ MpiLibrary choose_mpi_library(const fs::path& prefix) {
   if (required != Family::unknown) search_beside(parent_launcher(), "belongs to the launcher", all);
   // Open MPI loads its components from there, so no other installation could start. pip's mpirun sets it.
   if (const fs::path home = variable("OPAL_PREFIX"); required == Family::open_mpi && !home.empty())
-    for (const char* directory : kLibraryDirectories)
-      search_directory(home / directory, required, "found through OPAL_PREFIX", all);
+    search_prefix(home, required, "found through OPAL_PREFIX", all);
   if (all.empty()) all = search_all(prefix);
   const auto chosen = std::ranges::find_if(
       all, [&](const Candidate& each) { return required == Family::unknown || each.family == required; });
