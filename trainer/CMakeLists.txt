@@ -88,6 +88,7 @@ lockstep_library(
           report/tensorboard.cpp
           run/async_steps.cpp
           run/checkpointer.cpp
+          run/last_exchange.cpp
           run/diagnose.cpp
           run/early_stopping.cpp
           run/no_sync_steps.cpp

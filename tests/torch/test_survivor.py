@@ -19,6 +19,18 @@ KILL = """
             os.kill(os.getpid(), signal.SIGKILL)
         return F.cross_entropy(model(batch[0]), batch[1])
 """
+KILL_IN_STEP_7 = """
+    import signal, time
+
+    def loss(model, batch, task=None):
+        if task and task.step == 7:
+            open(f"arrived-{RANK}", "w").close()
+            while os.path.exists(f"kill-{RANK}"):
+                if all(os.path.exists(f"arrived-{rank}") for rank in range(3)):
+                    os.kill(os.getpid(), signal.SIGKILL)
+                time.sleep(0.01)
+        return F.cross_entropy(model(batch[0]), batch[1])
+"""
 OWN_OPTIMIZER = """
     def optimizer(model, task):
         made = torch.optim.AdamW(model.parameters(), 0.01)
@@ -28,8 +40,8 @@ COMPRESS = "compress={{name: {}, min_elements: 16, exact_steps: 2}}"
 FOREVER = 1_000_000
 
 
-def survive(project, victim, *settings):
-    """Trains on three ranks until `victim` kills itself, and returns the step that a survivor saved."""
+def kill(project, victim, *settings):
+    """Trains on three ranks until `victim` kills itself, and returns the log."""
     version = subprocess.run(["mpirun", "--version"], capture_output=True, text=True, check=True).stdout
     if "HYDRA" in version:
         recovery = ["-disable-auto-cleanup"]
@@ -42,6 +54,12 @@ def survive(project, victim, *settings):
         ["sh", "-c", '"$@"; true', "sh", "mpirun", "--bind-to", "none", "-n", 3, *recovery, *command], project.path
     )
     (project.path / f"kill-{victim}").unlink()
+    return log
+
+
+def survive(project, victim, *settings):
+    """Returns the step that a survivor saved."""
+    log = kill(project, victim, *settings)
     saved = re.search(r"rank (\d) saved step (\d+) alone", log)
     assert saved and int(saved[1]) != victim, log
     outcome = json.loads((project.path / "run/outcome.json").read_text())
@@ -53,7 +71,7 @@ def survive(project, victim, *settings):
     ("victim", "own_optimizer", "settings", "steps"),
     [
         (0, False, [COMPRESS.format("powersgd")], range(6, 8)),
-        (1, True, [COMPRESS.format("int8"), "sync={name: diloco, period: 3, diloco: {momentum: 0.3}}"], range(5, 9)),
+        (1, True, [COMPRESS.format("int8"), "sync={name: diloco, period: 3, diloco: {momentum: 0.3}}"], range(3, 9)),
         (0, True, ["sync={name: hybrid, hybrid: {asynchronous: true, sizes: [2, 1], staleness: 1}}"], range(3, 20)),
         # Local steps send nothing, yet the survivors stop long before the end of the period.
         (2, False, [f"sync={{name: local_sgd, period: {FOREVER}}}"], range(1, FOREVER // 2)),
@@ -69,3 +87,18 @@ def test_survivor_saves_and_the_run_resumes(project, victim, own_optimizer, sett
     summary = project.resume(f"train.steps={saved + 20}", ranks=3 if victim == 1 else 2)
     assert f"saved step {saved} alone" in project.log and f"{saved} to {saved + 20}" in project.log
     assert summary["eval"]["accuracy"] > 0.65
+
+
+@pytest.mark.parametrize(
+    ("settings", "saved_step"),
+    [(["sync={name: local_sgd, period: 5}"], 5), (["sync={name: slowmo, period: 5}", "checkpoint={every_steps: 6, background: false}"], 6)],
+    ids=["local_sgd", "newer_checkpoint"],
+)
+def test_local_steps_are_repeated_so_the_run_equals_an_undisturbed_one(project, settings, saved_step):
+    project.write(KILL_IN_STEP_7)
+    settings = [*settings, "train.ema=0.9"]
+    log = kill(project, 1, *settings)
+    assert re.search(rf"checkpoints/step-{saved_step}, \d step\(s\) behind", log), log
+    resumed = project.resume("train.steps=20", *settings, ranks=3)
+    undisturbed = project.train("train.steps=20", *settings, ranks=3, run="undisturbed")
+    assert resumed["parameter_hash"] == undisturbed["parameter_hash"]

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "core/hash.h"
+#include "core/system/host_clock.h"
 #include "core/system/log.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/manifest.h"
@@ -45,9 +46,15 @@ std::string age_text(const std::string& place) {
 }
 
 /// What a run loses when all ranks resume from this rank's replica after `step` steps.
-std::string lost_text(const RunContext& run, std::int64_t step, bool concurrent) {
+std::string lost_text(const RunContext& run, std::int64_t step, SavedAlone when) {
   const StepEngine& engine = *run.engine;
   const SyncTraits& rule = engine.traits();
+  const bool exchanged = when == SavedAlone::at_exchange;
+  const bool servers = rule.asynchronous || std::ranges::count(rule.transfers, SyncTransfer::Route::owners,
+                                                               &SyncTransfer::route) > 0;
+  if (exchanged && !servers && !engine.out_of_sync() && !engine.compression().any())
+    return fmt::format("rank {} saved step {} alone, the last exchange, when all replicas were equal",
+                       run.control.rank(), step);
   std::string text = fmt::format(
       "rank {} saved step {} alone, so a run that resumes from it is no longer bitwise identical to an "
       "uninterrupted one",
@@ -56,22 +63,22 @@ std::string lost_text(const RunContext& run, std::int64_t step, bool concurrent)
   const auto add = [&](bool applies, const std::string& loss) {
     if (applies) text += std::exchange(separator, "; ") + loss;
   };
-  add(rule.local(), "all ranks continue from its replica");
-  add(rule.local() && !rule.asynchronous,
+  add(rule.local(), exchanged ? "all ranks continue from its replica and optimizer state of the last exchange"
+                              : "all ranks continue from its replica");
+  add(rule.local() && !rule.asynchronous && !exchanged,
       "the updates of other replicas that it had not received are dropped, and their samples are not "
       "repeated");
   add(rule.asynchronous,
       "the updates in flight or in reserve (at most two per group) are dropped, and their samples are "
       "skipped");
-  add(rule.asynchronous ||
-          std::ranges::count(rule.transfers, SyncTransfer::Route::owners, &SyncTransfer::route) > 0,
-      "the parameter servers restart from that replica, without their momentum");
+  add(servers, "the parameter servers restart from that replica, without their momentum");
   add(engine.delay() > 0 && step > rule.warmup_steps,
       fmt::format(
           "the gradients in flight (up to {} step(s)) are dropped, and their samples are not repeated",
           engine.delay()));
   add(engine.compression().options().any(), "compression residuals restart at zero");
-  add(concurrent && engine.compression().any(), "the compressor's momenta and factors, if any, are reset");
+  add(when != SavedAlone::after_failure && engine.compression().any(),
+      "the compressor's momenta and factors, if any, are reset");
   return text;
 }
 
@@ -95,7 +102,10 @@ Checkpointer::Checkpointer(RunContext& run)
       every_s_(60 * run.config.section("checkpoint").real("every_minutes")),
       adaptive_(run.control.size() > 1 && !run.survivors_save() &&
                 !run.config.section("checkpoint").given("every_minutes")),
-      background_(run.config.section("checkpoint").boolean("background")) {}
+      background_(run.config.section("checkpoint").boolean("background")),
+      last_exchange_(
+          run.survivors_save() && !run.engine->keeps_one_model() ? run.engine->exchange_interval() : 0,
+          run.replica.store().all_parameters().canonical_count(), now_s) {}
 
 bool Checkpointer::due() const {
   return run_.control.rank() == 0 && every_s_ > 0 && !writing_ &&
@@ -137,21 +147,22 @@ Checkpoint Checkpointer::gather(const Progress& at, bool periodic, StateMap shar
   return checkpoint;
 }
 
-Checkpoint Checkpointer::gather_alone(const Progress& at, bool concurrent) const {
+Checkpoint Checkpointer::gather_alone(const Progress& at, SavedAlone when, StateMap::Entries spare) const {
   StepEngine& engine = *run_.engine;
+  const bool failed = when == SavedAlone::after_failure;
   Checkpoint checkpoint{.step = at.done,
                         .fingerprint = hash_text(run_.config.fingerprint()),
-                        .shared = {.borrows = !concurrent},
+                        .shared = {.spare = std::move(spare), .borrows = failed},
                         .periodic = true};
   StateWriter shared(checkpoint.shared);
   if (engine.saves_exactly()) {
     engine.save(shared);
   } else {
     checkpoint.step = engine.save_alone(shared);
-    // The compressor changes its state during the backward pass, which nothing can pause.
+    // The compressor changes its state during the backward pass, and save_alone() would disturb later steps.
     StateWriter compression(checkpoint.mine, "compression");
-    if (!concurrent) engine.compression().save_alone(compression);
-    shared.text(kLostKey, lost_text(run_, checkpoint.step, concurrent));
+    if (failed) engine.compression().save_alone(compression);
+    shared.text(kLostKey, lost_text(run_, checkpoint.step, when));
   }
   add_run_state(at, checkpoint);
   shared.scope("progress").integer("rescued", 1);
@@ -260,12 +271,36 @@ void Checkpointer::write_alone(const Progress& at, const Checkpoint& checkpoint)
                                           run_.control.rank(), run_.control.size()));
 }
 
+void Checkpointer::after_step(double seconds) {
+  last_exchange_.after_step(seconds);
+  const int trainers = run_.control.size() - run_.engine->traits().server_ranks;
+  if (!keeps_exchange(run_.progress.done) || run_.control.rank() >= trainers) return;
+  last_exchange_.keep([&](StateMap::Entries spare) {
+    run_.compute->synchronize();
+    return gather_alone(run_.progress, SavedAlone::at_exchange, std::move(spare));
+  });
+}
+
+/// Returns false if the current replica must be saved instead.
+bool Checkpointer::return_to_exchange() {
+  Progress& progress = run_.progress;
+  const std::optional<Checkpoint>& copy = last_exchange_.copy();
+  const std::int64_t step = std::max(progress.saved, copy ? copy->step : 0);
+  if (!last_exchange_.is_worth_returning(step, progress.done)) return false;
+  if (!copy || step == progress.saved) return true;
+  write_alone(progress, *copy);
+  progress.saved = step;
+  lost_ = lost_suffix(copy->shared);
+  return true;
+}
+
 bool Checkpointer::save_alone() noexcept {
   Progress& progress = run_.progress;
   const auto is_new = [&](std::int64_t step) { return step > std::max<std::int64_t>(progress.saved, 0); };
   if (run_.engine->saves_exactly() && !is_new(progress.done)) return true;
   try {
-    const Checkpoint checkpoint = gather_alone(progress, false);
+    if (return_to_exchange()) return true;
+    const Checkpoint checkpoint = gather_alone(progress, SavedAlone::after_failure);
     if (!is_new(checkpoint.step)) return true;
     write_alone(progress, checkpoint);
     progress.saved = progress.done = checkpoint.step;
@@ -315,7 +350,8 @@ std::string Checkpointer::save_concurrently(Progress at) noexcept {
     const bool newer =
         run_.survivors_save() && run_.engine->between_updates(kPatience, [&](std::int64_t done) {
           at.done = done;
-          if (done > at.saved || run_.engine->traits().asynchronous) checkpoint = gather_alone(at, true);
+          if (done > at.saved || run_.engine->traits().asynchronous)
+            checkpoint = gather_alone(at, SavedAlone::during_steps);
         });
     if (newer && checkpoint.step > std::max<std::int64_t>(at.saved, 0)) {
       write_alone(at, checkpoint);

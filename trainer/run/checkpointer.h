@@ -15,6 +15,7 @@
 
 #include "core/error.h"
 #include "trainer/checkpoint/checkpoint.h"
+#include "trainer/run/last_exchange.h"
 #include "trainer/run/run_context.h"
 
 namespace lockstep::trainer {
@@ -25,6 +26,9 @@ enum class SaveReason : std::uint8_t {
   scheduled,  ///< by checkpoint.every_steps or checkpoint.best
   last,       ///< a write error fails the run
 };
+
+/// When a rank gathers a checkpoint without the others.
+enum class SavedAlone : std::uint8_t { after_failure, during_steps, at_exchange };
 
 /// Seconds between periodic checkpoints: `every_s`, extended so that saving takes at most 5 % of the time.
 /// `adaptive` shortens it until saving takes 1 %, for runs in which no survivor can save.
@@ -50,6 +54,12 @@ class Checkpointer {
   void poll();
   /// Call after finish_writing(). Adds the evaluation result to this step's checkpoint, if there is one.
   void add_evaluation();
+  /// Whether the first `steps` steps end with an exchange to which a survivor may return (last_exchange.h).
+  [[nodiscard]] bool keeps_exchange(std::int64_t steps) const { return last_exchange_.is_after(steps); }
+  /// Call after each step, which took `seconds`. After such an exchange, no other step may be in flight.
+  void after_step(double seconds);
+  /// Call before the replicas are averaged for a checkpoint.
+  void discard_exchange() { last_exchange_.discard(); }
   /// Saves from this rank alone after an error that left the weights intact, once the streams are idle. Needs
   /// RunContext::survivors_save(). Returns false if the write fails.
   [[nodiscard]] bool save_alone() noexcept;
@@ -80,9 +90,10 @@ class Checkpointer {
   };
   /// Gathers this rank's part of a collective checkpoint. `shared_map`: see StateMap.
   [[nodiscard]] Checkpoint gather(const Progress& at, bool periodic, StateMap shared_map) const;
-  /// Gathers a whole checkpoint from this replica; its step may differ from `at.done`. If `concurrent`, steps
-  /// are running.
-  [[nodiscard]] Checkpoint gather_alone(const Progress& at, bool concurrent) const;
+  /// Gathers a whole checkpoint from this replica; its step may differ from `at.done`.
+  [[nodiscard]] Checkpoint gather_alone(const Progress& at, SavedAlone when,
+                                        StateMap::Entries spare = {}) const;
+  [[nodiscard]] bool return_to_exchange();
   void add_run_state(const Progress& at, Checkpoint& checkpoint) const;
   [[nodiscard]] KeepRule keep_rule(const Progress& at) const;
   void write_alone(const Progress& at, const Checkpoint& checkpoint) const;
@@ -98,6 +109,7 @@ class Checkpointer {
   double every_s_;
   bool adaptive_;
   bool background_;
+  LastExchange last_exchange_;
   double save_s_ = 0, prepare_s_ = 0;
   double blocked_s_ = 0;
   std::string lost_;          ///< by the checkpoint of a rescue

@@ -68,7 +68,8 @@ class TrainingLoop {
       run_asynchronous_steps(boundary);
     } else {
       while (may_start() || engine_.in_flight() > 0) {
-        if (may_start() && engine_.in_flight() < most_in_flight)
+        if (may_start() &&
+            engine_.in_flight() < (checkpointer_.keeps_exchange(progress_.next) ? 1 : most_in_flight))
           start_step(progress_.next);
         else
           finish_step(engine_.collect());
@@ -114,6 +115,7 @@ class TrainingLoop {
     run_.log->step({result, seconds, run_.take_data_wait_s(), stop_.time_left_s()});
     early_stopping_.after_step(progress_, run_.loader->waited_s(), checkpointer_.blocked_s());
     for (const auto& observer : observers_) observer->after_step(result, seconds);
+    checkpointer_.after_step(seconds);
   }
 
   /// The next step after which an evaluation or a checkpoint is scheduled, or else the last step.
@@ -160,6 +162,7 @@ class TrainingLoop {
   void average_replicas() {
     progress_.wire_bytes += engine_.drain();
     throw_if_module_failed(progress_.done - 1);
+    checkpointer_.discard_exchange();
     if (engine_.out_of_sync()) {
       // A rank may have seen a NaN since the ranks last communicated.
       if (run_.control.any(first_nonfinite_.has_value())) recover_from_nonfinite(progress_.done - 1);

@@ -98,6 +98,9 @@ void expect_no_garbage(const StateMap& state) {
   }
 }
 
+/// Whether the note is that of a checkpoint from the last exchange.
+bool has_returned(const std::string& lost) { return lost.find("last exchange") != std::string::npos; }
+
 class Survivor : public testing::TestWithParam<Case> {
  protected:
   Survivor() { write_tiny_images(scratch_.file("images.h5")); }
@@ -192,7 +195,7 @@ class Survivor : public testing::TestWithParam<Case> {
     for (const char* scope : {"compression/residual", "compression/owner", "replica"})
       EXPECT_FALSE(reader.scope(scope).any()) << scope;
     if (row.has("servers")) expect_no_repeated_ticket(run, reader, step);
-    if (step % row.period > row.overlap && step < kSteps) {
+    if (has_returned(reader.text(kLostKey)) || (step % row.period > row.overlap && step < kSteps)) {
       EXPECT_TRUE(is_undisturbed(saved, step));
       EXPECT_FALSE(step > 1 && is_undisturbed(saved, step + 1));  // after step 1, delayed rules idle
     }
@@ -219,8 +222,11 @@ TEST_P(Survivor, saves_a_valid_replica_from_which_the_run_resumes) {
     const bool killed = i == 1 || (outage.rank == 3 && row.has("servers"));
     const std::int64_t done = train_with(config, outage, run, killed);
     const std::int64_t step = newest_step(checkpoints_of(run)).value_or(0);
-    EXPECT_GE(step, done - row.slack);
-    const bool alone = step > 0 && read_shared_state(run).entries.contains(kLostKey);
+    const StateMap shared = step > 0 ? read_shared_state(run) : StateMap();
+    const bool alone = shared.entries.contains(kLostKey);
+    // Other ranks may complete an exchange that fails on the rank that saves.
+    const bool returned = alone && has_returned(StateReader(shared).text(kLostKey));
+    EXPECT_GE(step, done - row.slack - (returned ? row.period : 0));
     EXPECT_TRUE(alone || row.has("asynchronous"));  // whose groups may not have started, or be at a barrier
     if (!alone) continue;
     const std::string lost = check_checkpoint(run, step);
@@ -231,7 +237,8 @@ TEST_P(Survivor, saves_a_valid_replica_from_which_the_run_resumes) {
   const int ranks = row.kept.empty() ? row.ranks - 1 : row.ranks;
   const Outcome resumed =
       run_recorded(scratch_.path(), settings(), ranks, {.run_directory = rescued, .resume = true}, record);
-  EXPECT_TRUE(record.noted("alone, so a run that resumes from it is no longer bitwise identical"));
+  EXPECT_TRUE(record.noted("alone, so a run that resumes from it is no longer bitwise identical") ||
+              (row.has("slowmo") && record.noted("when all replicas were equal")));
   EXPECT_EQ(resumed.end.steps, kSteps);
   EXPECT_LT(resumed.last_loss, calm.last_loss + 1);
 }
