@@ -13,6 +13,12 @@ import torch
 
 from . import abi, torch_private
 
+VALUES_PER_CALL = 1 << 15  # on the CPU, a pass over this many takes about as long as a PyTorch call
+
+
+def _is_like(gradient: torch.Tensor, flat: torch.Tensor) -> bool:
+    return (gradient.dtype, gradient.device, gradient.layout) == (flat.dtype, flat.device, flat.layout)
+
 
 def _real(gradient: torch.Tensor) -> torch.Tensor:
     dense = gradient.to_dense()
@@ -66,9 +72,15 @@ class Bucket:
 
     def unpack(self, gradients: Mapping[str, torch.Tensor], factor: float | torch.Tensor) -> None:
         """Writes the bucket times `factor` into those of its gradients that are given. It becomes undefined."""
+        names = [name for name in self.names if name in gradients]
+        if self.flat.is_cpu and self.flat.numel() > len(names) * VALUES_PER_CALL:
+            if all(_is_like(gradients[name], self.flat) for name in names):
+                with torch_private.without_autograd():
+                    for name in names:
+                        torch.mul(self.views[name], factor, out=gradients[name])
+                return
         self.flat.mul_(factor)
         # Some versions of PyTorch convert all tensors as if they had the type of the first.
-        names = [name for name in self.names if name in gradients]
         types = {gradients[name].dtype for name in names}
         for dtype in types:
             group = names if len(types) == 1 else [name for name in names if gradients[name].dtype == dtype]
