@@ -249,6 +249,22 @@ def test_the_remedy_for_communication_follows_where_ranks_wait(scripts, own_ms, 
     assert remedy in scripts.log
 
 
+def test_a_job_that_compresses_is_not_advised_to_compress(scripts):
+    scripts.write(
+        VIRTUAL,
+        PLAIN.replace("DDP(Net())", "DDP(net)").replace("model =", "net = Net()\nnet.layers.append(nn.Linear(4, 8192))\nmodel ="),
+        """
+        from lockstep._base.exchange import Exchange
+        call = Exchange.call
+        Exchange.call = lambda self, name, *rest: spend(33 * (name == "finish")) and call(self, name, *rest)
+        train(loader(25))
+        """,
+    )
+    scripts.run("--set", "compress.name=int8", ranks=2)
+    assert verdict(scripts) == ("communication", None)
+    assert "Remedy: gradient accumulation" in scripts.log
+
+
 def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):
     scripts.write(
         DDP_SCRIPT,

@@ -158,6 +158,10 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Contex
     return _context
 
 
+def is_applied() -> bool:
+    return _context is not None and bool(_context.averages)
+
+
 def after_step(step: int) -> None:
     if _context is not None and step == EXPECTED_BY_STEP:
         _context.warn_if_unused()

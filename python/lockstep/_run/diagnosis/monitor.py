@@ -16,6 +16,7 @@ from torch.optim import Optimizer
 
 from ..._base.library import check, library
 from ..._base.torch_private import ddp_comm_hooks
+from .. import compression
 from ..groups import Groups
 from ..progress import Progress
 from ..run_directory import RunDirectory
@@ -95,7 +96,7 @@ class Monitor:
             threads=1 if on_gpu else torch.get_num_threads(),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
-            gradient_values=sum(each.numel() for each in gradients),
+            gradient_values=0 if compression.is_applied() else sum(each.numel() for each in gradients),
             reductions_per_step=max(self.waits.reductions, 1) if len(models) == 1 else 1,
         )
         if gradients:  # as a ring all-reduce sends them
