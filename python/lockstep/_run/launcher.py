@@ -76,6 +76,7 @@ class Launcher:
             self.log = StepLog(self.directory.path, self.groups.world, options, self.progress)
         except OSError as raised:
             self.directory.abort(as_error(raised, CONFIG))
+        self.directory.flush_metrics = self.log.flush
 
     def run(self) -> int:
         self.guarded(self.install)
@@ -161,6 +162,8 @@ class Launcher:
         is_rank = os.getpid() == self.groups.world.process and threading.current_thread() is threading.main_thread()
         if is_rank and not self.ended.is_set() and self.accept(status):
             status = self.end()
+        elif is_rank:
+            self.log.flush()
         exits.exit_at_once(status)
 
     def exchange_rounds(self) -> None:
@@ -172,6 +175,7 @@ class Launcher:
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
             self.ended.wait(INTERVAL_S)
+            self.log.flush()  # before the next round, which may wait for another rank
         self.all_ended.set()
 
     def store_rounds(self) -> None:

@@ -89,6 +89,7 @@ class RunDirectory:
         self.step = 0
         self.report_loss: Callable[[], None] = lambda: None  # of steps, after a stop
         self.announce_end: Callable[[], None] = lambda: None  # to the other ranks, before an abort
+        self.flush_metrics: Callable[[], None] = lambda: None  # before an abort
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
@@ -195,6 +196,7 @@ class RunDirectory:
     def _becomes_reporter(self) -> bool:
         self.aborting.acquire()  # any other thread that fails waits for the end of the process
         flush_streams()
+        self.flush_metrics()
         try:
             Path(self.path, f".reporter-{self.launch}").touch(exist_ok=False)
         except OSError as error:

@@ -1,6 +1,7 @@
 """Writes metrics.jsonl and summary.json of a script's run, on rank 0.
 
 The host runs ahead of a GPU, so steps on one are timed with CUDA events, and logged once the GPU has passed them.
+A supervising thread writes the lines, so that the training thread never waits for the file system.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import json
 import math
 import random
 import statistics
+import threading
 import time
 from array import array
 from pathlib import Path
@@ -75,6 +77,8 @@ class StepLog:
         # The end of a step is a host time in seconds, or a CUDA event.
         self.pending: collections.deque[tuple[dict[str, object], Any, Scalar]] = collections.deque()
         self.last_end: tuple[object, Any] = (None, None)
+        self.unwritten: collections.deque[dict[str, object]] = collections.deque()
+        self.writing = threading.Lock()
         self.board = TensorBoard(self.directory) if options.tensorboard and world.place.rank == 0 else None
         self.file = open(self.directory / "metrics.jsonl", "ab", buffering=0) if world.place.rank == 0 else None
 
@@ -92,13 +96,13 @@ class StepLog:
             end = vars(torch.cuda)["Event"](enable_timing=True)
             end.record(torch.cuda.current_stream(device))
         self.pending.append((line, (device, end), loss))
-        self._write_finished()
+        self._queue_finished()
         if step == 1:
             self.facts = dict(device=device.type, backend=_backend(device), threads=torch.get_num_threads())
         if self.options.steps:  # as in a scaling study
             self.inputs.after_step(step)
 
-    def _write_finished(self, wait: bool = False) -> None:
+    def _queue_finished(self, wait: bool = False) -> None:
         while self.pending and self.file is not None:
             line, (device, end), loss = self.pending[0]
             if device.type == "cuda" and wait:
@@ -111,19 +115,23 @@ class StepLog:
                 self._keep(step_ms)
             self.last_end = self.pending.popleft()[1]
             line.update(self.progress.loss_field(line["step"], loss))
-            self._write(line)
+            self.unwritten.append(line)
 
-    def _write(self, line: dict[str, object]) -> None:
-        if self.board is not None:
-            self.board.lines.append(line)
-        if self.file is not None:
-            with contextlib.suppress(OSError):  # a full disk must not end the training
-                self.file.write(json.dumps(line).encode() + b"\n")
+    def flush(self) -> None:
+        """On any thread."""
+        with self.writing:
+            lines = [self.unwritten.popleft() for _ in range(len(self.unwritten))]
+            if self.board is not None:
+                self.board.lines.extend(lines)
+            if lines and self.file is not None and not self.file.closed:
+                with contextlib.suppress(OSError):  # a full disk must not end the training
+                    self.file.write("".join(json.dumps(line) + "\n" for line in lines).encode())
 
     def exchange(self, group: Group, last: bool = False) -> None:
         """Collective, in each round of supervision."""
         if line := self.progress.exchange(group, last):
-            self._write(line)
+            self.unwritten.append(line)
+        self.flush()
         if self.board is not None:
             self.board.write()
 
@@ -135,7 +143,7 @@ class StepLog:
 
     def close(self, status: str, fields: dict[str, object]) -> None:
         """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
-        self._write_finished(wait=True)
+        self._queue_finished(wait=True)
         self.exchange(self.world, last=True)
         progress = self.progress.summary(self.world, statistics.median(self.times_ms) if self.times_ms else None)
         if self.file is None:
