@@ -11,6 +11,7 @@
 #include "comm/transport/mpi_options.h"
 #include "comm/worlds.h"
 #include "core/error.h"
+#include "core/system/launcher.h"
 
 namespace lockstep::api {
 namespace {
@@ -52,7 +53,12 @@ lockstep_context* context_of(MPI_Comm ranks) {
 
 /// Starts MPI with these options, unless it is running.
 lockstep_context* context_of_world(comm::MpiOptions options) {
-  if (mpi_is_running()) return context_of(MPI_COMM_WORLD);
+  if (mpi_is_running()) {
+    int ranks = 1;
+    MPI_Comm_size(MPI_COMM_WORLD, &ranks);
+    check_launch(read_launch(), ranks);
+    return context_of(MPI_COMM_WORLD);
+  }
   options.stack_traces = false;
   return context_with(comm::make_mpi_world(nullptr, nullptr, options), MPI_COMM_WORLD);
 }

@@ -267,9 +267,13 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv) {
 }
 
 std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions& options) {
-  if (is_initialised_for_threads())
-    return std::make_unique<MpiWorld>(options, duplicate_communicator(MPI_COMM_WORLD));
   const Launch launch = read_launch();  // MPI_Init sets variables of its own
+  int ranks = 1;
+  if (is_initialised_for_threads()) {
+    MPI_Comm_size(MPI_COMM_WORLD, &ranks);
+    check_launch(launch, ranks);
+    return std::make_unique<MpiWorld>(options, duplicate_communicator(MPI_COMM_WORLD));
+  }
   std::optional<Watchdog> timeout;
   if (options.start_s > 0)
     timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options); });
@@ -277,7 +281,6 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
   int provided = MPI_THREAD_SINGLE;
   check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");
   MPI_Comm_set_errhandler(MPI_COMM_WORLD, MPI_ERRORS_RETURN);
-  int ranks = 1;
   MPI_Comm_size(MPI_COMM_WORLD, &ranks);
   try {
     check_launch(launch, ranks);

@@ -91,3 +91,12 @@ assert not hvd.is_initialized()
 hvd.init()
 assert hvd.size() == world.allreduce(1) == 3"""
     without_torch(code, tmp_path, ranks=3)
+
+
+@pytest.mark.parametrize(
+    "variables", [{"SLURM_STEP_NUM_TASKS": "2"}, {"TORCHELASTIC_RUN_ID": "1", "RANK": "0", "WORLD_SIZE": "2"}]
+)
+def test_a_launcher_that_does_not_fit_mpi_is_found_after_mpi4py_has_started_it(tmp_path, variables):
+    pytest.importorskip("mpi4py")
+    code = "import sys; sys.modules['torch'] = None; from mpi4py import MPI; import lockstep; lockstep.init()"
+    assert "but MPI sees 1 rank(s)" in launch([sys.executable, "-c", code], tmp_path, status=1, env=variables)
