@@ -1,10 +1,11 @@
 """A LightningModule trains as under Lightning's own Trainer."""
 
 import runpy
+import sys
 
 import pytest
 import torch
-from conftest import DEVICE
+from conftest import DEVICE, launch
 from harness import BATCH, SEED, assert_weights
 
 lightning = pytest.importorskip("lightning")
@@ -186,3 +187,26 @@ def test_a_metric_that_spans_epochs_gets_a_warning(project):
     project.train("train.steps=1")
     (warning,) = project.warnings()
     assert "on_validation_epoch_end() updates 'best', which cannot span epochs" in warning
+
+
+def test_the_search_for_generators_finds_those_of_a_datamodule_but_none_of_the_interpreter(tmp_path):
+    code = """
+import random, sys, types
+from pathlib import Path
+from lockstep._train.data.datamodule import define_dataset
+from lockstep._train.data.generators import find_generators
+
+class Samples:
+    def __init__(self): self.order = random.Random(1)
+    def train_dataloader(self): pass
+
+class Script:
+    module, datamodule, unrelated = types.SimpleNamespace(datamodule=Samples), None, random.Random(2)
+    def defines(self, name): return False
+    def call_with_task(self, name): return Samples()
+
+define_dataset(script := Script())
+script.module.dataset("train")
+print([each.path for each in find_generators(Path.cwd(), function=script.module.dataset)])
+"""
+    assert "['function.module.order']" in launch([sys.executable, "-c", code], tmp_path)

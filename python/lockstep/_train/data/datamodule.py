@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Any
 
 from ..._base.library import LockstepError
@@ -22,9 +23,15 @@ def define_dataset(script: Script) -> None:
     if script.defines("dataset") or not (callable(given) or is_datamodule(given)):
         return
 
+    # The search for generators follows this closure. It must find the module, but the script leads to every object.
+    hidden: Any = weakref.proxy(script)
+    module = None
+
     def dataset(_: str) -> Any:
+        nonlocal module
         is_instance = is_datamodule(given) and not isinstance(given, type)
-        return script.datamodule or (given if is_instance else script.call_with_task("datamodule"))
+        module = hidden.datamodule or (given if is_instance else hidden.call_with_task("datamodule"))
+        return module
 
     vars(script.module)["dataset"] = dataset
 
