@@ -116,9 +116,16 @@ TEST(Patience, long_wait_sleeps_instead_of_spinning) {
     patience.pause();
     ++pauses;
   }
-  patience.renew();
   EXPECT_LT(pauses, 20'000) << "spinning for 50 ms would take far more";
-  EXPECT_GT(pauses, 10);
+  const auto pauses_briefly = [&] {
+    const auto start = std::chrono::steady_clock::now();
+    patience.pause();
+    return std::chrono::steady_clock::now() - start < std::chrono::milliseconds(5);
+  };
+  int attempts = 1000;  // a busy machine lengthens any of them
+  while (attempts > 0 && !pauses_briefly()) --attempts;
+  EXPECT_GT(attempts, 0);
+  patience.renew();
 }
 
 }  // namespace
