@@ -16,11 +16,13 @@ namespace lockstep::cli {
 namespace {
 
 /// PyTorch has no caching allocator on the CPU. By default glibc returns its tensors to the kernel and faults
-/// them in again in every step, and small cached blocks keep the freed ones from merging. Tensors of 8 MiB or
-/// more would leave large holes in the heap, so they get transparent huge pages instead.
-constexpr const char* kMallocTunables =
-    "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:"
-    "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=8388608:glibc.malloc.trim_threshold=1073741824";
+/// them in again in every step, and small cached blocks keep the freed ones from merging. The largest tensors
+/// would leave holes in the heap, so they get transparent huge pages instead.
+std::string malloc_tunables(int heap_block_mib) {
+  return "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:glibc.malloc.hugetlb=1:"
+         "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=" +
+         std::to_string(heap_block_mib << 20);
+}
 
 }  // namespace
 
@@ -46,7 +48,7 @@ void exec_python(const PythonCommand& command) {
                 "install with `cmake --install`, the .deb or pip instead of copying the executable");
   std::vector<std::string> words{command.python, package / "lockstep/_launch.py", program_path()};
   words.insert(words.end(), command.arguments.begin(), command.arguments.end());
-  if (command.on_cpu) ::setenv("GLIBC_TUNABLES", kMallocTunables, 0);
+  if (command.on_cpu) ::setenv("GLIBC_TUNABLES", malloc_tunables(command.heap_block_mib).c_str(), 0);
   trainer::hand_over_signals();
   replace_process(words);
   throw Error(Fault::config, "cannot run '" + command.python + "': " + std::strerror(errno),

@@ -21,6 +21,7 @@ struct PythonCommand {
   std::string setting;                 ///< the setting or option that selects it, for errors
   std::vector<std::string> arguments;  ///< of python/lockstep/_launch.py, from the command's name on
   bool on_cpu = false;                 ///< tunes malloc for PyTorch's CPU tensors
+  int heap_block_mib = 8;              ///< with `on_cpu`: malloc maps larger blocks anew each time
 };
 
 /// Replaces this process with Python, and passes on a stop signal that has arrived. Throws Fault::config.

@@ -153,7 +153,9 @@ int run_script(Context& context) {
   exec_python({.python = path_word(*words, "python"),
                .setting = "--python",
                .arguments = arguments,
-               .on_cpu = !may_have_accelerator()});
+               .on_cpu = !may_have_accelerator(),
+               // A script allocates its gradients in every step. Under torchrun, glibc's limit grows to this.
+               .heap_block_mib = 32});
 }
 
 }  // namespace
