@@ -146,6 +146,7 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
     log = step_log.StepLog(tmp_path, world, options, step_log.Progress(None, 0, 0))
     for step in range(1, 6):
         log.record(step, SimpleNamespace(param_groups=groups))
+    log.flush()  # as the supervising thread does
     assert not waits and len((tmp_path / "metrics.jsonl").read_text().splitlines()) == 3
     log.close("done", {})
     lines = map(json.loads, (tmp_path / "metrics.jsonl").read_text().splitlines())
