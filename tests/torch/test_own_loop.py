@@ -100,3 +100,17 @@ def test_a_launcher_that_does_not_fit_mpi_is_found_after_mpi4py_has_started_it(t
     pytest.importorskip("mpi4py")
     code = "import sys; sys.modules['torch'] = None; from mpi4py import MPI; import lockstep; lockstep.init()"
     assert "but MPI sees 1 rank(s)" in launch([sys.executable, "-c", code], tmp_path, status=1, env=variables)
+
+
+def test_small_and_large_gradients_leave_a_bucket_with_the_same_bits(tmp_path):
+    code = """
+import torch
+from lockstep._base.buckets import VALUES_PER_CALL, Bucket
+for size in 7, 4 * VALUES_PER_CALL:
+    for factor in 1 / 3, torch.tensor(1 / 3):
+        memory, gradients = torch.randn(size), {"weight": torch.empty(size)}
+        expected = memory * factor
+        Bucket(gradients, [memory.data_ptr()], memory.device).unpack(gradients, factor)
+        assert torch.equal(gradients["weight"], expected), size
+"""
+    launch([sys.executable, "-c", code], tmp_path)
