@@ -16,7 +16,10 @@
 
 namespace lockstep::jobs {
 
-void print_warning(const std::string& text) { std::fprintf(stderr, "warning: %s\n", readable(text).c_str()); }
+void print_warning(const std::string& text) {
+  const char* const prefix = "warning: ";  // the notes of a run plan may already have it
+  std::fprintf(stderr, "%s%s\n", text.starts_with(prefix) ? "" : prefix, readable(text).c_str());
+}
 
 void report_findings(const JobFindings& findings, const slurm::Job& job, bool strict) {
   std::ranges::for_each(findings.warnings, print_warning);
