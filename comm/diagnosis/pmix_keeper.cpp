@@ -1,4 +1,5 @@
 #include "comm/diagnosis/pmix_keeper.h"
+#include "core/system/launcher.h"
 #include "core/system/subprocess.h"
 
 #include <arpa/inet.h>
@@ -43,9 +44,8 @@ bool is_connected_to(int descriptor, const std::string& uri) {
 }  // namespace
 
 void keep_pmix_connection() {
-  const char* const job = std::getenv("PMIX_NAMESPACE");
   const char* const uri = std::getenv("PMIX_SERVER_URI2");  // also set by later versions
-  if (job == nullptr || uri == nullptr || !std::string(job).starts_with("slurm.pmix.")) return;
+  if (uri == nullptr || !is_under_slurm_pmix()) return;
   const std::vector<int> descriptors = open_descriptors();
   const auto connection =
       std::ranges::find_if(descriptors, [&](int each) { return is_connected_to(each, uri); });
@@ -59,7 +59,8 @@ void keep_pmix_connection() {
                                               {STDERR_FILENO, Subprocess::kDevNull}};
   for (const int other : descriptors)  // peers must see this rank's other connections close
     if (other > kKept) redirects.push_back({other, Subprocess::kClosed});
-  const Subprocess keeper({"/bin/sh", "-c", kKeeperScript}, {.redirects = redirects, .own_group = false});
+  // The wrapper of `-n` kills the process group of a dead rank.
+  const Subprocess keeper({"/bin/sh", "-c", kKeeperScript}, {.redirects = redirects, .own_group = true});
   if (keeper.start_error() != 0) ::close(input[1]);
   ::close(input[0]);
 }

@@ -5,7 +5,10 @@
 namespace lockstep::comm {
 
 /// Call after MPI_Init. Under `srun --mpi=pmix`, starts an idle shell that holds the connection open if this
-/// process dies. The shell ends with the job step. Does nothing under other launchers, or on failure.
+/// process dies. Does nothing under other launchers, or on failure.
+///
+/// With proctrack/cgroup, Slurm kills the shell when the last task on its node exits, and may then wait a
+/// second before it stops the plugin. The wrapper of a rank must therefore outlive the rescue.
 void keep_pmix_connection();
 
 }  // namespace lockstep::comm

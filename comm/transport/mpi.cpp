@@ -55,6 +55,8 @@ class MpiTransport final : public HostTransport {
   void move(std::span<const Send> sends, std::span<const Recv> receives,
             const Operation& operation) override {
     const Deadline deadline(deadline_s());
+    // MPI may abort a sender to a lost rank.
+    if (job_->watch.hopeless(id_) && job_->watch.loss()) expire(operation, deadline, {});
     Requests requests(comm_, signature_of(position_in(operation, true, type_of(sends, receives))),
                       piece_bytes_);
     for (const Recv& each : receives) requests.receive(each);

@@ -124,6 +124,10 @@ int reserved_cores(const Variables& variable) {
   return local_ranks * cores <= node_cores ? cores : 1;
 }
 
+bool is_under_slurm_pmix(const Variables& variable) {
+  return text(variable, "PMIX_NAMESPACE").starts_with("slurm.pmix.");
+}
+
 std::optional<SlurmJob> read_slurm_job(const Variables& variable) {
   SlurmJob job{.id = text(variable, "SLURM_JOB_ID"),
                .name = text(variable, "SLURM_JOB_NAME"),

@@ -35,6 +35,9 @@ void check_launch(const Launch& launch, int ranks_of_mpi);
 /// more ranks than the node has such reservations.
 [[nodiscard]] int reserved_cores(const Variables& variable = environment_variable);
 
+/// Whether `srun --mpi=pmix` started this process.
+[[nodiscard]] bool is_under_slurm_pmix(const Variables& variable = environment_variable);
+
 /// The Slurm job that this process runs in.
 struct SlurmJob {
   std::string id;     ///< "1234", as passed to scontrol and scancel

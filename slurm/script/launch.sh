@@ -11,6 +11,8 @@ outcome() { [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^$1=//p" "$run/.
 # With proctrack/cgroup, Slurm signals only this shell. It forwards each signal and also writes it to the stop file, which rank 0 polls.
 # Until the rank has installed its handlers it ignores these signals, and so does a container runtime that would die of them.
 # A background command would ignore SIGINT and lose its standard input. That needs a descriptor which the launcher does not use (PMI_FD).
+# Under srun --mpi=pmix, the exit of a node's last task can kill the whole step (comm/diagnosis/pmix_keeper.h). After a failure, this
+# shell therefore stays while another rank is alive and may still save.
 # shellcheck disable=SC2016
 rank=(sh -c 'export LOCKSTEP_STOP_FILE="$0.stop"
   forward() { kill -s $1 $!; [ -s "$0.stop" ] || echo $1 >>"$0.stop"; interrupted=1; }
@@ -28,6 +30,11 @@ rank=(sh -c 'export LOCKSTEP_STOP_FILE="$0.stop"
   if cat "/sys/fs/cgroup$group/memory.events" "/sys/fs/cgroup/memory$group/memory.oom_control" 2>/dev/null | grep -q "^oom_kill [1-9]"; then
     [ -z "$group" ] || echo "lockstep: the job exceeded its memory limit on $(uname -n): raise --mem, or use fewer data loader workers" >&2
   fi
+  case ${PMIX_NAMESPACE:-} in slurm.pmix.*) true >"$0.ended-$SLURM_PROCID" ;; *) exit $code ;; esac
+  left=900
+  while set -- "${0%/*}"/.rescue-* && [ -e "$1" ] && set -- "$0".ended-* && [ $# -lt $SLURM_STEP_NUM_TASKS ] && [ $((left -= 1)) -gt 0 ]; do
+    sleep 1
+  done
   exit $code')
 
 # Passes a stop request on to the ranks. Only a change of the stop file counts, so it is touched until ranks that are still starting see it.

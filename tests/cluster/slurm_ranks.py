@@ -31,8 +31,8 @@ def salloc(options: str, inner: str = "") -> str:
     return f"echo in | salloc --quiet {options} {inner} ./job.sh 2>&1"
 
 
-def stop(name: str, kill: str) -> str:
-    return STOP.format(train=TRAIN, name=name, kill=kill)
+def stop(name: str, kill: str, options: str = "") -> str:
+    return STOP.format(train=f"{TRAIN} {options}", name=name, kill=kill)
 
 
 # Name, allocation, command, and the sorted lines of SHOW.
@@ -48,6 +48,9 @@ LAYOUTS = [
     ("in a step of one task", salloc("-n1 -c4 --gres=gpu:2", "srun"), "-n 2", ["n1 2 2 0", "n1 2 2 3"]),
 ]
 TWO_NODES = "-N2 --ntasks-per-node=1"
+# The survivor notices the loss only after its step.
+SLOW_SURVIVOR = "--set debug.step_ms=2500 --set sync.name=local_sgd --set sync.period=50"
+KILLED = ["code=137", "rank 1 on n2 was killed", "latest"]
 THREE_STEPS = f"{TRAIN} -n 2 --steps 3; echo code=$?"
 TRAINED = ["ranks +2 ", "code=0"]
 ON_TERMINAL = 'script -qec "srun -N2 --ntasks-per-node=1 --pty ./job.sh" /dev/null'
@@ -59,7 +62,8 @@ OUTCOMES = [
     ("an error", batch(TWO_NODES), "$L train none.yaml -n 2; echo code=$?", ["config error", "code=2"]),
     ("SIGINT", batch(TWO_NODES), stop("int", "kill -INT $!"), ["code=75", "SIGINT", "latest"]),
     ("SIGTERM", salloc(TWO_NODES), stop("term", "kill -TERM $!"), ["code=75", "SIGTERM", "latest"]),
-    ("a killed rank", batch(TWO_NODES), stop("killed", VICTIM), ["code=137", "rank 1 on n2 was killed", "latest"]),
+    ("a killed rank", batch(TWO_NODES), stop("killed", VICTIM), KILLED),
+    ("a killed rank and a slow survivor", batch(TWO_NODES), stop("killed-slow", VICTIM, SLOW_SURVIVOR), KILLED),
 ]
 
 

@@ -7,6 +7,10 @@ The jobs save only when they are stopped. CMakeLists.txt runs this with several 
 """
 
 import argparse
+import contextlib
+import os
+import signal
+import subprocess
 import sys
 import threading
 import time
@@ -15,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from slurm_rows import HOME, LAB, MINE, PATIENCE_S, Job, Row, judge, prepare, submit, until, user
+from slurm_rows import HOME, LAB, MINE, PATIENCE_S, Job, Row, judge, prepare, ranks_of, submit, until, user
 
 SLOW = "--set debug.step_ms=500 --set checkpoint.every_minutes=10"
 # It neither replaces itself with the command nor passes signals on.
@@ -102,6 +106,34 @@ def not_requeued(launcher: str) -> str:
     return said
 
 
+def add_worker(job: Job, rank: int) -> None:
+    """Adds a large process to the rank's cgroup, like a data loader worker. Slurm waits a second for it to die."""
+    for members in LAB.glob(f"cgroup/**/job_{job.number}/step_*/**/cgroup.procs"):
+        with contextlib.suppress(FileNotFoundError):  # a step has ended
+            if str(rank) in members.read_text().split():
+                code = "import time; memory = b'x' * 2**28; print(flush=True); time.sleep(60)"
+                worker = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE)
+                worker.stdout.readline()
+                members.write_text(str(worker.pid))
+                return
+
+
+def loses_ranks(victims: int, launcher: str) -> str:
+    """Each node has one rank. Between the exchanges of a local rule, a survivor notices the loss only after its step."""
+    job = submit(launcher, f"{SLOW} --set debug.step_ms=3000 --set sync.name=local_sgd --set sync.period=50")
+    until("the first step", job.steps)
+    ranks = ranks_of(job)
+    add_worker(job, ranks[0])
+    done = job.steps()
+    until("the start of a step", lambda: job.steps() > done)
+    for rank in ranks[:victims]:
+        os.kill(rank, signal.SIGKILL)
+    until("a relaunch", lambda: "relaunch 1" in job.log(), 30)
+    said = next(line for line in job.log().splitlines() if "relaunch 1" in line)
+    assert ("from step-" in said) == (victims == 1), said
+    return said
+
+
 def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
     script = partial(runs_script, lockstep)
     container = f"--apptainer {HOME}/q.yaml --setup 'PATH={HOME}/bin:$PATH'"
@@ -119,6 +151,8 @@ def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
         Row("settings", "--export=NONE", partial(trains, usr1, options="--export=NONE")),
         Row("settings", "a read-only home", partial(trains, usr1, options=read_only), ("srun",)),
         Row("settings", "a job that must not be requeued", not_requeued, ("srun",)),
+        Row("settings", "the only rank of a node is killed", partial(loses_ranks, 1)),
+        Row("settings", "all ranks are killed", partial(loses_ranks, 2), ("srun",)),
         Row("preemption", "preemption", partial(trains, preempt)),
         Row("preemption", "preemption in that container", partial(trains, preempt, options=container), ("srun",)),
     ]

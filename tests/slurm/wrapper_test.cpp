@@ -42,6 +42,25 @@ TEST_F(Wrapper, keeps_standard_input_and_the_descriptors_of_the_launcher) {
       launch("read a; read -u 9 b; read -u 3 c; [ $a$b$c = 123 ] && exit 3; exit 2", "<<<1 9<<<2 3<<<3"), 3);
 }
 
+/// Rank 1 of the step fails. Each `sleep` of its wrapper adds a line to `waits`, and the third runs `then`.
+TEST_F(Wrapper, outlives_a_failed_rank_under_slurm_pmix_while_another_rank_may_save) {
+  const auto waits = [&](const std::string& pmix_namespace, const std::string& then) {
+    tool("rank", "touch runs/q-7/.rescue-5-1; : >../waits; exit 3");
+    tool("sleep",
+         "[ $SLURM_PROCID ] || exec /bin/sleep 0.02\necho >>../waits; (($(wc -l <../waits) < 3)) || " + then);
+    EXPECT_EQ(
+        run({.name = "q"}, "CODE=0",
+            R"(record running; while [ "$1" != sh ]; do shift; done; SLURM_PROCID=1 SLURM_STEP_NUM_TASKS=2 )"
+            "PMIX_NAMESPACE=" +
+                pmix_namespace + R"( exec "${@:1:4}" rank)"),
+        3);
+    return read_all(place("waits")).size();
+  };
+  EXPECT_EQ(waits("slurm.pmix.7.0", "rm runs/q-7/.rescue-*"), 3);
+  EXPECT_EQ(waits("slurm.pmix.7.0", "touch ${LOCKSTEP_STOP_FILE%.stop}.ended-0"), 3);
+  EXPECT_EQ(waits("prterun-n1-5@1", "rm runs/q-7/.rescue-*"), 0);
+}
+
 /// The files are those that Slurm's cgroup/v1 and cgroup/v2 plugins read.
 TEST_F(Wrapper, reports_a_rank_that_exceeded_the_memory_limit) {
   const std::string group = "/slurm/job_7/step_0/task_0";

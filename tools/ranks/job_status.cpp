@@ -16,6 +16,7 @@ std::string JobStatus::add(const RankReport& report) {
     return "";
   }
   ++ended_;
+  if (all_ended() && (patience_s_ || report.kind == Kind::killed)) patience_s_ = 0;  // no survivor is left
   const bool killed = report.kind == Kind::killed;
   const int code = killed ? 128 + report.value : report.value;
   const bool is_first = exit_code_ == 0 || exit_code_ == trainer::kStoppedExitCode;

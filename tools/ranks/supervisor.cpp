@@ -179,7 +179,8 @@ class Supervisor {
   /// Kills the ranks that still run. What the launcher then prints about them is of no use.
   void end_job() {
     if (std::exchange(ending_, true)) return;
-    const bool ended_by_itself = launcher_.exit_code() || (status_.all_ended() && has_remote_ranks_);
+    const bool ended_by_itself =
+        launcher_.exit_code() || (status_.all_ended() && has_remote_ranks_ && status_.fatal_signal() == 0);
     muted_ = !ended_by_itself;
     for (const Wrapper& wrapper : wrappers_) ::shutdown(wrapper.socket, SHUT_WR);
     if (launch_.is_srun) launcher_.signal(SIGTERM);

@@ -7,14 +7,18 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <chrono>
 #include <csignal>
 #include <cstdlib>
 #include <cstring>
+#include <thread>
 
 #include "core/error.h"
 #include "core/system/host_name.h"
+#include "core/system/launcher.h"
 #include "core/system/subprocess.h"
 #include "core/system/wrapped_rank.h"
+#include "tools/ranks/job_status.h"
 #include "tools/ranks/signal_queue.h"
 #include "trainer/run/signals.h"
 
@@ -69,6 +73,8 @@ class RankWrapper {
     report(killed ? Kind::killed : aborted_ ? Kind::aborted : Kind::exited, value);
     const bool stopped =
         !killed && !aborted_ && value == trainer::kStoppedExitCode;  // no failure for a launcher
+    if (killed && is_under_slurm_pmix())  // the supervisor ends the step; see comm/diagnosis/pmix_keeper.h
+      std::this_thread::sleep_for(std::chrono::duration<double>(JobStatus::kSurvivors_s));
     if (!attachment_) return killed ? 128 + value : stopped ? 0 : value;
     // Until the supervisor ends the job, the launcher must not see an exit: it would kill the other ranks.
     for (char ignored = 0; ::read(attachment_->socket, &ignored, 1) > 0;) continue;

@@ -60,5 +60,14 @@ TEST(JobStatus, keeps_the_cause_and_lets_survivors_save) {
   EXPECT_EQ(status.exit_code(), 137);
 }
 
+TEST(JobStatus, does_not_wait_when_no_survivor_is_left) {
+  for (const Kind first : {Kind::killed, Kind::exited}) {
+    JobStatus status(2);
+    static_cast<void>(status.add({first, 0, first == Kind::killed ? SIGKILL : 0}));
+    static_cast<void>(status.add({Kind::killed, 1, SIGKILL}));
+    EXPECT_EQ(status.patience_s(), 0);
+  }
+}
+
 }  // namespace
 }  // namespace lockstep::ranks::messages_test
