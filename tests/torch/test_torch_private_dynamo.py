@@ -34,6 +34,18 @@ def test_uncompiled_function_is_not_traced():
     assert not graphs
 
 
+def test_skipped_frame_starts_no_graph_but_its_callee_does():
+    importlib.import_module("torch._dynamo").reset()
+    graphs = []
+
+    def inner(x):
+        return x.cos()
+
+    outer = private.skip_own_frame(lambda x: inner(x.sin()))
+    torch.compile(outer, backend=lambda graph, _: graphs.append(graph) or graph)(torch.ones(1))
+    assert [("sin" in each.code, "cos" in each.code) for each in graphs] == [(False, True)]
+
+
 def test_state_of_the_compiler():
     assert torch.compile(lambda x: x + private.is_compiling(), backend="eager")(torch.zeros(1)) == 1
     assert not private.is_compiling() and not private.compiles_backward()

@@ -157,6 +157,12 @@ def uncompiled(function: F) -> F:
     return disable(function)
 
 
+def skip_own_frame(function: F) -> F:
+    """Dynamo, which must have been imported, will not start a graph in this function. It may still inline it."""
+    sys.modules["torch._dynamo.eval_frame"].skip_code(function.__code__)
+    return function
+
+
 def is_dynamo_imported() -> bool:
     return "torch._dynamo" in sys.modules
 

@@ -87,7 +87,8 @@ class Phases:
         DataLoader.__iter__ = uncompiled(self._timed_loading(DataLoader.__iter__))  # type: ignore[method-assign]
         Optimizer.state_dict = self._saving(Optimizer.state_dict)  # type: ignore[method-assign]
         if (wrapper := torch_private.dynamo_wrapper_class()) is not None:
-            wrapper.__call__ = self._watched_call(wrapper.__call__)
+            # Compiled code calls such wrappers too: those of torch.compiler.disable(module).
+            wrapper.__call__ = torch_private.skip_own_frame(self._watched_call(wrapper.__call__))
         torch_private.before_compiling(self._stop_expecting)  # or the graph would be guarded on the hook
         self._expect_forward()
 
