@@ -151,6 +151,22 @@ def test_loss_is_that_of_the_applied_gradients_or_absent(scripts):
 
 
 @pytest.mark.basic
+def test_steps_are_counted_if_the_model_is_compiled_before_the_optimizer_exists(scripts):
+    scripts.write(
+        """
+        import torch
+        net = torch.compile(torch.nn.Linear(1, 1), backend="eager")
+        optimizer = torch.optim.AdamW(net.parameters())
+        for _ in range(3):
+            net(torch.ones(1)).backward()
+            optimizer.step()
+        """
+    )
+    scripts.run()
+    assert scripts.read("summary.json")["steps"] == 3
+
+
+@pytest.mark.basic
 def test_samples_are_those_of_all_ranks_without_evaluation(scripts):
     scripts.write(DDP_SCRIPT, LOADERS)
     scripts.run(ranks=2)

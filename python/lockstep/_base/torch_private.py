@@ -163,6 +163,27 @@ def skip_own_frame(function: F) -> F:
     return function
 
 
+def keep_step_hooks_when_compiling() -> None:
+    """Before PyTorch 2.3, the first torch.compile() stops the optimizers of torch.optim from calling step hooks."""
+    if torch.__version__ >= "2.3":
+        return
+    from torch._dynamo.eval_frame import TorchPatcher
+
+    patch = TorchPatcher.patch
+    classes = [each for each in vars(torch.optim).values() if isinstance(each, type) and hasattr(each, "step")]
+
+    def patch_and_restore() -> None:
+        hooked = {each: each.step for each in classes if getattr(each.step, "hooked", False)}
+        patch()
+        for each in classes:
+            if each in hooked:
+                each.step = hooked[each]
+            else:  # its first instance will add the hooks
+                vars(each.step).pop("hooked", None)
+
+    TorchPatcher.patch = staticmethod(patch_and_restore)  # type: ignore[method-assign, assignment]
+
+
 def is_dynamo_imported() -> bool:
     return "torch._dynamo" in sys.modules
 

@@ -14,7 +14,7 @@ import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
-from .._base.torch_private import uncompiled
+from .._base.torch_private import keep_step_hooks_when_compiling, uncompiled
 
 CREATES_STATE = "torch.distributed.checkpoint.state_dict"
 
@@ -59,6 +59,7 @@ class Steps:
                 self.count += 1
                 after(self.count, optimizer)
 
+        keep_step_hooks_when_compiling()
         register_optimizer_step_pre_hook(uncompiled(before_step))
         register_optimizer_step_post_hook(uncompiled(after_step))
 
