@@ -5,7 +5,7 @@ import sys
 
 import pytest
 import torch
-from conftest import PROGRAM
+from conftest import PROGRAM, launch
 from torch import nn
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
@@ -44,6 +44,26 @@ def test_skipped_frame_starts_no_graph_but_its_callee_does():
     outer = private.skip_own_frame(lambda x: inner(x.sin()))
     torch.compile(outer, backend=lambda graph, _: graphs.append(graph) or graph)(torch.ones(1))
     assert [("sin" in each.code, "cos" in each.code) for each in graphs] == [(False, True)]
+
+
+HOOKED_STEPS = """
+import torch
+from lockstep._base import torch_private as private
+from torch.optim.optimizer import register_optimizer_step_post_hook
+private.keep_step_hooks_when_compiling()
+stepped, weights = [], [torch.ones(1, requires_grad=True)]
+register_optimizer_step_post_hook(lambda optimizer, *_: stepped.append(optimizer))
+optimizers = [torch.optim.SGD(weights, 0.1), torch.optim.RAdam(weights)]
+torch.compile(lambda x: x, backend="eager")
+optimizers += [torch.optim.SGD(weights, 0.1), torch.optim.Adam(weights)]
+for each in optimizers:
+    each.step()
+assert stepped == optimizers, stepped
+"""
+
+
+def test_step_hooks_outlast_the_first_compilation(tmp_path):
+    launch([sys.executable, "-c", HOOKED_STEPS], tmp_path)
 
 
 def test_state_of_the_compiler():
