@@ -184,6 +184,7 @@ def missed_rank(launcher: str) -> str:
     os.kill(victim, 9)
     until("the end of the other ranks", lambda: not ranks_of(job), 20)
     took = time.monotonic() - begun
+    until("the launcher's output", lambda: "was lost" in job.log(), 10)
     said = re.search(rf"rank \d+ was lost: its process {victim} on n\d terminated unexpectedly", job.log())
     assert said, f"nobody tells of process {victim}"
     return f"ended after {took:.1f} s; {said[0]}"
