@@ -31,6 +31,9 @@ target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANG_AND_ID:CXX,GN
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 13)
   # g++ 12 mistakes inlined std::string assignments for overlapping copies (GCC bug 105329).
   target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Wno-restrict>)
+elseif(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
+  # g++ 16 reports an ordinary lambda that calls through a constexpr function pointer, such as vectorised<>.
+  target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-Wno-invalid-constexpr>)
 endif()
 # Clang warns of every LOCKSTEP_IVDEP loop that it has unrolled or left scalar.
 target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANG_AND_ID:CXX,Clang,IntelLLVM>:-Wno-pass-failed>)
