@@ -1,4 +1,4 @@
-// lockstep check MODEL.py | CONFIG.yaml [--set key=value]... [--ranks N]
+// lockstep check MODEL.py | CONFIG.yaml [--set key=value]... [-n N]
 // lockstep check [OPTION...] -- train.py [ARGUMENT...]
 #include <unistd.h>
 
@@ -33,10 +33,10 @@ cxxopts::Options check_usage() {
       "error.\n");
   options.positional_help("MODEL.py | CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
   options.add_options()  //
-      ("config", "Python file with a PyTorch model, config file, or name of a bundled recipe",
+      ("config", "Python file with a PyTorch model, config file, or name of a bundled config",
        cxxopts::value<std::string>())                                                                 //
       ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())  //
-      ("ranks",
+      ("n,ranks",
        "number of ranks of the real run, which determines the batch sizes; the check uses one process. "
        "A script runs on this many ranks, and on 2 without the option",
        cxxopts::value<int>()->default_value("1"))  //
@@ -72,7 +72,7 @@ void detach_from_launcher() {
 int run_check(Context& context) {
   const std::vector<std::string> all(context.argv(), context.argv() + context.argc());
   auto separator = std::ranges::find(all, "--");
-  if (all.end() - separator == 2 && !is_script_command({all.back()})) separator = all.end();  // a recipe
+  if (all.end() - separator == 2 && !is_script_command({all.back()})) separator = all.end();  // a config
   const auto words =
       parse_words(check_usage(), Context(static_cast<int>(separator - all.begin()), context.argv()));
   if (!words) return 0;
@@ -83,7 +83,7 @@ int run_check(Context& context) {
     check_script(*words, {separator + 1, all.end()});
   }
   if (words->count("config") > 0 && is_training_script((*words)["config"].as<std::string>()))
-    throw Error(Fault::config, "'" + (*words)["config"].as<std::string>() + "' is a script, not a recipe",
+    throw Error(Fault::config, "'" + (*words)["config"].as<std::string>() + "' is a script, not a model file",
                 "put the script and its arguments after `--`");
   reject_script_check_options(*words);
   const Config config = load_config(*words);

@@ -19,10 +19,10 @@ void add_script_check_options(cxxopts::Options& options) {
   options.add_options("Script")  //
       ("checkpoints",
        "the directory in which the script saves; the check hides its contents (default: detected)",
-       cxxopts::value<std::string>()->default_value(""))                                         //
-      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))   //
-      ("steps", "send the stop signal in this step", cxxopts::value<int>()->default_value("7"))  //
-      ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"));
+       cxxopts::value<std::string>()->default_value(""))                                        //
+      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
+      ("steps", "send the stop signal in this step", cxxopts::value<int>()->default_value("7"));
+  add_python_option(options, "Script");
 }
 
 void reject_script_check_options(const cxxopts::ParseResult& words) {
@@ -57,15 +57,17 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
   static_cast<void>(script::with_script_settings(script::default_loop_config(), overrides_of(words)));
   static_cast<void>(script::restart_arguments(words["on-restart"].as<std::string>()));
   // The fields of Request in python/lockstep/_run/check/trial.py.
-  const nlohmann::json request{{"program", program_path().string()},
-                               {"mpirun", ranks::prepare_mpirun(comm::mpi_library())},
-                               {"python", path_word(words, "python")},
-                               {"settings", overrides_of(words)},
-                               {"ranks", words.count("ranks") > 0 ? words["ranks"].as<int>() : 0},
-                               {"steps", words["steps"].as<int>()},
-                               {"checkpoints", path_word(words, "checkpoints")},
-                               {"on_restart", words["on-restart"].as<std::string>()},
-                               {"suggestion", script::RestartAdvice(command, ".").suggestion()}};
+  const nlohmann::json request{
+      {"program", program_path().string()},
+      {"redirect_library", require_installed("lib/liblockstep_redirect.so").string()},
+      {"has_mpirun", ranks::is_installed(slurm::own_mpirun(comm::mpi_library()).mpirun)},
+      {"python", path_word(words, "python")},
+      {"settings", overrides_of(words)},
+      {"ranks", words.count("ranks") > 0 ? words["ranks"].as<int>() : 0},
+      {"steps", words["steps"].as<int>()},
+      {"checkpoints", path_word(words, "checkpoints")},
+      {"on_restart", words["on-restart"].as<std::string>()},
+      {"suggestion", script::RestartAdvice(command, ".").suggestion()}};
   std::vector<std::string> arguments{"check-script", request.dump()};
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   exec_python({.python = path_word(words, "python"), .setting = "--python", .arguments = arguments});

@@ -88,7 +88,7 @@ std::string config_word(const cxxopts::ParseResult& words) {
                 "check --run-dir, or pass a config to start a new run there");
   }
   throw Error(Fault::config, "no config file given",
-              "pass a config file, a bundled recipe such as quickstart, or the config.yaml of a run");
+              "pass a config file, a bundled config such as quickstart, or the config.yaml of a run");
 }
 
 ConfigSource config_source(const cxxopts::ParseResult& words) {

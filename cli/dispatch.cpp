@@ -63,7 +63,7 @@ void print_overview() {
   std::printf(
       "lockstep %s: data-parallel training over MPI\n\n"
       "usage: lockstep COMMAND ...               one process\n"
-      "       lockstep COMMAND -n 4 ...          four ranks, for train, run and bench\n"
+      "       lockstep COMMAND -n 4 ...          four ranks, for train, run, check, eval, bench and doctor\n"
       "       mpirun -n 4 lockstep COMMAND ...   the same with your own mpirun or srun\n\n"
       "commands:\n",
       LOCKSTEP_VERSION);
@@ -73,7 +73,7 @@ void print_overview() {
   std::string recipes;
   for (const std::string& name : recipe_names()) recipes += (recipes.empty() ? "" : ", ") + name;
   std::printf(
-      "\nbundled recipes: %s\n\n"
+      "\nbundled configs: %s\n\n"
       "Run `lockstep COMMAND --help` for options and `lockstep --version` for build details.\n"
       "To get started, run `lockstep train quickstart -n 2`.\n",
       recipes.c_str());

@@ -11,6 +11,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/system/output.h"
 #include "slurm/bad_nodes.h"
@@ -34,9 +35,10 @@ cxxopts::Options doctor_usage() {
   cxxopts::Options options(
       "lockstep doctor",
       "Runs health checks before a job: ranks, cores, GPUs, network, disks, data and time.\n"
-      "Launch it like the job itself, under mpirun or srun. Exits with code 77 if the job should not "
-      "start.\n");
+      "Launch it like the job itself: with -n, or under mpirun or srun.\n"
+      "Exits with code 77 if the job should not start.\n");
   options.positional_help("[CONFIG.yaml]").show_positional_help();
+  add_ranks_option(options);
   options.add_options()                                                                                  //
       ("config", "also check the dataset of this config", cxxopts::value<std::string>())                 //
       ("s,set", "override a config setting (KEY=VALUE)", cxxopts::value<std::vector<std::string>>())     //
@@ -214,6 +216,7 @@ int run_doctor(Context& context) {
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
+  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
   Report report(launch, path_word(*words, "json"), path_word(*words, "verdict"));
   // Where all ranks hang the first should speak before another ends the job.
   doctor::TimeLimit watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),

@@ -7,6 +7,7 @@
 
 #include "cli/command.h"
 #include "cli/config_file.h"
+#include "cli/ranks/ranks_option.h"
 #include "cli/trained_model.h"
 #include "data/hdf5/output_file.h"
 #include "tools/report/escape.h"
@@ -27,6 +28,7 @@ cxxopts::Options eval_usage() {
                            "Evaluates a model on the config's evaluation split, sharded across the ranks.\n");
   options.positional_help("RUN | CONFIG.yaml --weights FILE | DATA.h5 --detections FILE")
       .show_positional_help();
+  add_ranks_option(options);
   options.add_options()  //
       ("config", "run directory, checkpoint, or config that defines the model and the dataset",
        cxxopts::value<std::string>())  //
@@ -101,6 +103,7 @@ int run_eval(Context& context) {
   const auto words = parse_words(eval_usage(), context);
   if (!words) return 0;
   if (words->count("detections") > 0) return context.works_alone() ? run_eval_of_detections(*words) : 0;
+  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
   const auto [config, weights, run, note, learned] =
       find_trained_model(context, *words, trainer::ModelUse::Purpose::evaluate);
   const std::string predictions = path_word(*words, "predictions");

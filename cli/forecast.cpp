@@ -69,7 +69,8 @@ cxxopts::Options forecast_usage() {
     std::string meaning(setting.meaning);
     if (*setting.fallback != 0 && setting.key != "compute-ms")
       meaning += " (default: " + std::string(setting.fallback) + ")";
-    add(std::string(setting.key), meaning, cxxopts::value<std::string>());
+    add((setting.key == "ranks" ? "n," : "") + std::string(setting.key), meaning,
+        cxxopts::value<std::string>());
   }
   add("links", "also show the efficiency at lower and higher network bandwidths");
   add("json", "also write the forecast to this JSON file", cxxopts::value<std::string>()->default_value(""));

@@ -1,12 +1,17 @@
 #include "cli/installation.h"
 
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
 #include <vector>
 
+#include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/subprocess.h"
+#include "tools/ranks/launch_command.h"
 #include "trainer/external/python.h"
 #include "trainer/run/signals.h"
 #include "trainer/setup/placement.h"
@@ -24,6 +29,21 @@ std::string malloc_tunables(int heap_block_mib) {
          std::to_string(heap_block_mib << 20);
 }
 
+constexpr const char* kDefaultPython = "python3";
+
+/// Those that python/lockstep/_launch.py tries if `python` lacks PyTorch. A user's own mpirun may have put
+/// its prefix before the active environment in PATH, and pip's commands also work without activation.
+std::vector<std::string> other_interpreters(const std::string& python) {
+  if (python != kDefaultPython) return {};
+  std::vector<std::string> found;
+  for (const char* name : {"VIRTUAL_ENV", "CONDA_PREFIX"})
+    if (const char* const prefix = environment_variable(name))
+      found.push_back(std::string(prefix) + "/bin/" + python);
+  found.push_back(program_path().replace_filename(python));
+  std::erase_if(found, [](const std::string& each) { return !ranks::is_installed(each); });
+  return found;
+}
+
 }  // namespace
 
 std::filesystem::path program_path() {
@@ -32,25 +52,39 @@ std::filesystem::path program_path() {
   return std::filesystem::read_symlink("/proc/self/exe", unknown);
 }
 
-std::filesystem::path shared_directory(const std::string& name) {
+std::filesystem::path find_installed(const std::string& name) {
   const std::filesystem::path directory = program_path().parent_path();
   std::error_code unknown;
-  for (const std::filesystem::path& prefix : {directory.parent_path(), directory})
-    if (std::filesystem::is_directory(prefix / "share/lockstep" / name, unknown))
-      return prefix / "share/lockstep" / name;
+  for (const std::filesystem::path& prefix : {directory, directory.parent_path()})
+    if (std::filesystem::exists(prefix / name, unknown)) return prefix / name;
   return {};
 }
 
+std::filesystem::path require_installed(const std::string& name) {
+  if (std::filesystem::path found = find_installed(name); !found.empty()) return found;
+  throw Error(Fault::config, "the installation of '" + program_path().string() + "' lacks " + name,
+              "install with `cmake --install`, the .deb or pip instead of copying the executable");
+}
+
+void add_python_option(cxxopts::Options& options, const std::string& group) {
+  options.add_options(group)("python", "the interpreter",
+                             cxxopts::value<std::string>()->default_value(kDefaultPython));
+}
+
 void exec_python(const PythonCommand& command) {
-  const std::filesystem::path package = shared_directory("python");
-  if (package.empty())
-    throw Error(Fault::config, "the Python package of '" + program_path().string() + "' is missing",
-                "install with `cmake --install`, the .deb or pip instead of copying the executable");
-  std::vector<std::string> words{command.python, package / "lockstep/_launch.py", program_path()};
+  std::vector<std::string> words{
+      command.python, require_installed("share/lockstep/python") / "lockstep/_launch.py", program_path()};
   words.insert(words.end(), command.arguments.begin(), command.arguments.end());
   if (command.on_cpu) ::setenv("GLIBC_TUNABLES", malloc_tunables(command.heap_block_mib).c_str(), 0);
+  const std::vector<std::string> others = other_interpreters(command.python);
+  if (!others.empty())
+    ::setenv("LOCKSTEP_OTHER_PYTHONS", fmt::format("{}", fmt::join(others, "\n")).c_str(), 1);
   trainer::hand_over_signals();
   replace_process(words);
+  for (const std::string& other : others) {
+    words.front() = other;
+    replace_process(words);
+  }
   throw Error(Fault::config, "cannot run '" + command.python + "': " + std::strerror(errno),
               "install Python and PyTorch (python3 -m pip install torch), or set " + command.setting +
                   " to an interpreter that has PyTorch");

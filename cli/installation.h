@@ -1,6 +1,7 @@
-// Locates the files of this installation, and restarts a command under Python for PyTorch models.
+// Locates the files of this installation, chooses the Python interpreter, and restarts a command under it.
 #pragma once
 
+#include <cxxopts.hpp>
 #include <filesystem>
 #include <string>
 #include <vector>
@@ -13,8 +14,13 @@ namespace lockstep::cli {
 /// The `lockstep` executable, even if the process is Python.
 [[nodiscard]] std::filesystem::path program_path();
 
-/// share/lockstep/`name` in the prefix or the build directory; empty if it is missing.
-[[nodiscard]] std::filesystem::path shared_directory(const std::string& name);
+/// `name`, such as "share/lockstep/configs", below the prefix or the build directory; empty if it is missing.
+[[nodiscard]] std::filesystem::path find_installed(const std::string& name);
+/// The same, but throws Fault::config if it is missing.
+[[nodiscard]] std::filesystem::path require_installed(const std::string& name);
+
+/// Adds --python, for exec_python().
+void add_python_option(cxxopts::Options& options, const std::string& group);
 
 struct PythonCommand {
   std::string python;                  ///< the interpreter
@@ -24,7 +30,9 @@ struct PythonCommand {
   int heap_block_mib = 8;              ///< with `on_cpu`: malloc maps larger blocks anew each time
 };
 
-/// Replaces this process with Python, and passes on a stop signal that has arrived. Throws Fault::config.
+/// Replaces this process with Python, and passes on a stop signal that has arrived. Every command starts
+/// Python in this way. The default interpreter is the python3 on PATH. If that one lacks PyTorch, it is that
+/// of the active virtual or conda environment, or of the one that holds Lockstep. Throws Fault::config.
 [[noreturn]] void exec_python(const PythonCommand& command);
 
 /// Does nothing for built-in models. Otherwise replaces the process with Python, which runs the command again

@@ -1,4 +1,4 @@
-// Finds bundled recipes by name, so that `lockstep train quickstart` works in any directory. They are located
+// Finds bundled configs by name, so that `lockstep train quickstart` works in any directory. They are located
 // relative to the executable (PREFIX/bin/lockstep, PREFIX/share/lockstep/configs), so the prefix is
 // relocatable.
 #pragma once
@@ -8,16 +8,16 @@
 
 namespace lockstep::cli {
 
-/// The names of the bundled recipes, sorted.
+/// The names of the bundled configs, sorted.
 [[nodiscard]] std::vector<std::string> recipe_names();
 
 struct Recipe {
   std::string file;
-  std::string note;  ///< for the user, if a local file overrides the bundled recipe of the same name
+  std::string note;  ///< for the user, if a local file overrides the bundled config of the same name
 };
 
 /// Resolves a config argument. A path is used as is; a bare name ("quickstart") means NAME.yaml in the
-/// current directory, else the bundled recipe. Throws Fault::config, suggesting the closest name.
+/// current directory, else the bundled config. Throws Fault::config, suggesting the closest name.
 [[nodiscard]] Recipe find_recipe(const std::string& word);
 
 }  // namespace lockstep::cli

@@ -44,9 +44,12 @@ cxxopts::Options script_run_usage() {
       ("steps", "end the script after this many optimizer steps",
        cxxopts::value<std::int64_t>())  //
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
-       cxxopts::value<std::string>()->default_value("lockstep"))                              //
-      ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"))  //
-      ("h,help", "show this help");
+       cxxopts::value<std::string>()->default_value("lockstep"));
+  add_python_option(options, "");
+  options.add_options()("h,help", "show this help");
+  options.add_options("lockstep check (internal)")  //
+      ("python-variable", "NAME=VALUE for Python, but not for the launcher",
+       cxxopts::value<std::vector<std::string>>());
   // Only for the help: split_run_arguments() has taken them.
   options.add_options("torchrun")                                                         //
       ("nproc-per-node", "like -n, but on one node", cxxopts::value<std::string>(), "N")  //
@@ -134,6 +137,14 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"accelerator", may_have_accelerator()}};
 }
 
+void set_python_variables(const cxxopts::ParseResult& words) {
+  if (words.count("python-variable") == 0) return;
+  for (const std::string& each : words["python-variable"].as<std::vector<std::string>>()) {
+    const std::size_t equals = each.find('=');
+    ::setenv(each.substr(0, equals).c_str(), each.substr(equals + 1).c_str(), 1);
+  }
+}
+
 int run_script(Context& context) {
   const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
   const script::RunArguments given = script::split_run_arguments(
@@ -150,6 +161,7 @@ int run_script(Context& context) {
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   undo_default_binding();
   context.begin_run(path_word(*words, "run-dir"));
+  set_python_variables(*words);
   exec_python({.python = path_word(*words, "python"),
                .setting = "--python",
                .arguments = arguments,

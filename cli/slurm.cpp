@@ -31,7 +31,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr auto kNoCheckpointsNote =
-    "note: the job ends after three starts without a new checkpoint, and looks for those in the run "
+    "note: the job ends after three launches without a new checkpoint, and looks for those in the run "
     "directory "
     "($LOCKSTEP_RUN_DIR); if the script saves them elsewhere, add --checkpoints DIR\n";
 

@@ -44,7 +44,7 @@ cxxopts::Options slurm_usage() {
       "Options not listed here are passed to sbatch.\n");
   options.positional_help("[SBATCH OPTIONS] CONFIG.yaml | --run-dir RUN | -- SCRIPT.py [ARGUMENT...]");
   auto add = options.add_options();
-  add("config", "config file or name of a bundled recipe; must come first", cxxopts::value<std::string>());
+  add("config", "config file or name of a bundled config; must come first", cxxopts::value<std::string>());
   add("s,set", "override a config setting, e.g. --set train.epochs=20",
       cxxopts::value<std::vector<std::string>>());
   add("submit", "submit the job");

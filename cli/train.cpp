@@ -37,7 +37,7 @@ cxxopts::Options train_usage() {
   add_ranks_option(options);
   options.add_options()  //
       ("config",
-       "config file, Python file with a PyTorch model, or name of a bundled recipe, e.g. quickstart; "
+       "config file, Python file with a PyTorch model, or name of a bundled config, e.g. quickstart; "
        "optional with --resume",
        cxxopts::value<std::string>())  //
       ("s,set", "override a config setting, e.g. --set optimizer.name=adamw",

@@ -5,7 +5,7 @@ model: {name: detector, detector: {channels: [16, 32, 48]}}
 loss: {name: detection, detection: {reconstruction: 1}}
 data:
   files: [data/weather_boxes.h5]
-  generate: weather  # remove this line if you copy the recipe for your own data
+  generate: weather  # remove this line if you copy the config for your own data
   generate_with: {task: boxes}
   shift_axes: [-1]  # longitude is periodic
 sync: {name: hybrid, hybrid: {asynchronous: true, groups: 2}}

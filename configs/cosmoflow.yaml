@@ -1,6 +1,6 @@
 # CosmoFlow (MLPerf HPC): four cosmological parameters from a volume of dark matter, with five 3 x 3 x 3 convolutions.
 # The benchmark publishes TFRecord files. Convert them to HDF5 files with x [N, 128, 128, 128, 4], the particle counts,
-# and y [N, 4]. The benchmark's target is a mean absolute error of 0.124; this recipe has not been trained on its data, and the
+# and y [N, 4]. The benchmark's target is a mean absolute error of 0.124; this config has not been trained on its data, and the
 # batch size and learning rate are starting points.
 # soft_cap 1.2 is the final 1.2 tanh, with its argument divided by 1.2.
 #   build/release/lockstep train configs/cosmoflow.yaml -n 4

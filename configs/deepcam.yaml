@@ -1,5 +1,5 @@
 # Segmentation of tropical cyclones and atmospheric rivers with a U-Net, on data in the layout of DeepCAM (MLPerf HPC): one file per
-# sample, with climate/data [768, 1152, 16] and climate/labels_0 [768, 1152]. The benchmark's own model is DeepLabv3+. This recipe has
+# sample, with climate/data [768, 1152, 16] and climate/labels_0 [768, 1152]. The benchmark's own model is DeepLabv3+. This config has
 # not been trained on its data; the batch size and learning rate are starting points.
 #   build/release/lockstep train configs/deepcam.yaml -n 4
 model: {name: unet, unet: {channels: 32, levels: 4}}

@@ -1,4 +1,4 @@
-# Fashion-MNIST with a multi-layer perceptron (256-128-100): the smallest recipe that uses real data.
+# Fashion-MNIST with a multi-layer perceptron (256-128-100): the smallest config that uses real data.
 #   git clone --depth 1 https://github.com/zalandoresearch/fashion-mnist
 #   build/release/lockstep data import idx --input fashion-mnist/data/fashion --output build/data/fashion.h5
 #   build/release/lockstep train configs/fashion_mlp.yaml -n 2

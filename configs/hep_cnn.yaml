@@ -1,7 +1,7 @@
 # The physics classifier of "Deep Learning at 15PF" (Kurth et al., 2017), with the four convolutional blocks of NERSC's
 # hep_cnn_benchmark: signal or background, from detector images. The files hold data [N, 3, 224, 224] and label [N]; NERSC provides
 # them to its users on request.
-# All events count equally here: the weights per event are not used. This recipe has not been trained on that data, and the batch
+# All events count equally here: the weights per event are not used. This config has not been trained on that data, and the batch
 # size and learning rate are starting points.
 #   build/release/lockstep train configs/hep_cnn.yaml -n 4
 model:

@@ -4,7 +4,7 @@
 model: cnn
 data:
   files: [build/data/weather.h5]
-  generate: weather  # remove this line if you copy the recipe for your own data
+  generate: weather  # remove this line if you copy the config for your own data
 batch: {global: 64}
 train: {epochs: 8}
 rate: {peak: 0.05, warmup_steps: 50}

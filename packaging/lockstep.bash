@@ -29,7 +29,7 @@ _lockstep() {
       *" data import" | *" data generate") words=$("$program" data --help 2>/dev/null | _lockstep_names "lockstep data $second") ;;
       *) # The first word of a command that takes a recipe.
         if [ "$COMP_CWORD" -eq $((${#command[@]} + 1)) ] && "$program" "${command[@]}" --help 2>/dev/null | grep -qF CONFIG.yaml; then
-          words=$("$program" --help 2>/dev/null | sed -n 's/^bundled recipes: //p' | tr -d ,)
+          words=$("$program" --help 2>/dev/null | sed -n 's/^bundled configs: //p' | tr -d ,)
           # The shell offers files only if nothing else matches, so a recipe would hide models with the same prefix.
           if compgen -W "$words" -- "$current" >/dev/null; then
             while read -r word; do COMPREPLY+=("$word"); done < <(compgen -f -- "$current" | grep -E '\.(py|yaml)$')

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cstdlib>
 #include <filesystem>
+#include <utility>
 
 #include "slurm/site.h"
 
@@ -44,6 +45,17 @@ std::string loaded_library_file() {
   return dladdr(dlsym(RTLD_DEFAULT, "PMPI_Init"), &symbol) != 0 ? symbol.dli_fname : "";
 }
 
+std::vector<std::string> srun_words(const JobLauncher& launcher, const RankLayout& layout) {
+  std::vector<std::string> words{"srun"};
+  for (const auto& [option, value] : {std::pair{"--mpi=", launcher.mpi},
+                                      {"--ntasks=", layout.ranks},
+                                      {"--nodes=", layout.nodes},
+                                      {"--ntasks-per-node=", layout.ranks_per_node},
+                                      {"--cpus-per-task=", layout.cpus_per_rank}})
+    if (!value.empty()) words.push_back(option + value);
+  return words;
+}
+
 }  // namespace
 
 JobLauncher own_mpirun(const std::string& library) { return mpirun_of({library, loaded_library_file()}); }
@@ -70,6 +82,23 @@ JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher, co
     return {.mpi = requested.empty() ? best : requested, .mpi_is_set = mpi != "auto"};
   }
   return mpirun_of(site);
+}
+
+std::vector<std::string> launcher_words(const JobLauncher& launcher, const RankLayout& layout) {
+  if (launcher.kind == JobLauncher::Kind::srun) return srun_words(launcher, layout);
+  std::vector<std::string> words{launcher.mpirun, "-n", layout.ranks};
+  const std::string &per_node = layout.ranks_per_node, &cpus = layout.cpus_per_rank;
+  if (launcher.kind == JobLauncher::Kind::hydra) {
+    if (!per_node.empty()) words.insert(words.end(), {"-ppn", per_node});
+    return words;
+  }
+  // By default, Open MPI would confine a rank, its threads and its data loader workers to one core.
+  if (cpus.empty() && std::getenv("OMPI_MCA_hwloc_base_binding_policy") == nullptr)
+    words.insert(words.end(), {"--bind-to", "none"});
+  const std::string mapping = per_node.empty() ? "slot" : "ppr:" + per_node + ":node";
+  if (!cpus.empty() || !per_node.empty())
+    words.insert(words.end(), {"--map-by", mapping + (cpus.empty() ? ":OVERSUBSCRIBE" : ":PE=" + cpus)});
+  return words;
 }
 
 }  // namespace lockstep::slurm

@@ -1,6 +1,8 @@
-// Chooses how a batch script starts its ranks, from the linked MPI library and the site's Slurm.
+// Chooses the launcher from the linked MPI library and the site's Slurm, and writes its command line. `-n`,
+// `lockstep check`, scaling studies and batch scripts all start their ranks with that command line.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -34,5 +36,21 @@ struct MpiSite {
 /// `launcher` and `mpi` are the settings of those names; either may be "auto".
 [[nodiscard]] JobLauncher choose_launcher(const MpiSite& site, const std::string& launcher,
                                           const std::string& mpi);
+
+/// Where the ranks run. The fields are text, so that a batch script can pass its variables. An empty field is
+/// left to the launcher.
+struct RankLayout {
+  std::string ranks = {};
+  std::string nodes = {};  ///< for srun; the others fill nodes with `ranks_per_node`
+  std::string ranks_per_node = {};
+  std::string cpus_per_rank = {};  ///< Open MPI binds each rank to that many cores, and otherwise not at all
+};
+
+/// The launcher and its options, up to the program. An empty `launcher.mpi` omits srun's --mpi.
+[[nodiscard]] std::vector<std::string> launcher_words(const JobLauncher& launcher, const RankLayout& layout);
+
+/// Open MPI's mpirun puts its own prefix first in these variables, which could select another Python. Each
+/// rank must get the user's values back.
+inline constexpr std::array kSearchPathVariables{"PATH", "LD_LIBRARY_PATH"};
 
 }  // namespace lockstep::slurm

@@ -244,8 +244,21 @@ std::string study_script(const Job& job, Script& script) {
   return script.text();
 }
 
+/// Defines the functions with which the launcher's part of the script builds its command.
+void add_launcher_words(JobLauncher::Kind kind, Script& script) {
+  std::string words, paths;
+  for (const std::string& word : launcher_words({.kind = kind, .mpi = "$mpi", .mpirun = "$mpirun"},
+                                                {.ranks = "$ranks", .cpus_per_rank = "$cpus"}))
+    words += word.find('$') == std::string::npos ? " " + word : " \"" + word + '"';
+  script.line("add_launcher() { launch+=(" + words.substr(1) + "); }");
+  if (kind != JobLauncher::Kind::open_mpi) return;
+  for (const std::string name : kSearchPathVariables) paths += " " + name + "=\"${" + name + ":-}\"";
+  script.line("add_search_paths() { launch+=(env" + paths + "); }", "mpirun puts its own prefix first");
+}
+
 /// `command` is the part that defines what the ranks run.
 void add_supervision(JobLauncher::Kind launcher, const char* command, Script& script) {
+  add_launcher_words(launcher, script);
   if (launcher == JobLauncher::Kind::srun) {
     script.raw(script_parts::kSrun);
   } else {

@@ -13,7 +13,6 @@
 #include "core/excerpt.h"
 #include "slurm/launcher.h"
 #include "slurm/sweep.h"
-#include "tools/ranks/launch_command.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::cli {
@@ -43,29 +42,24 @@ bool has_option(const std::vector<std::string>& options, std::initializer_list<c
 
 /// Adds what `srun` needs, unless the user gave it.
 void complete_srun(scaling::RankLauncher& srun) {
-  std::vector<std::string>& options = srun.options;
+  const std::vector<std::string>& options = srun.options;
   // By default it would spread even a few ranks over all nodes.
-  const char* const ranks = std::getenv("SLURM_NTASKS_PER_NODE");
-  if (ranks != nullptr && !has_option(options, {"-N", "--nodes", "-w", "--nodelist", "--ntasks-per-node"}))
-    srun.ranks_per_node = static_cast<int>(std::strtol(ranks, nullptr, 10));
-  if (!has_option(options, {"--mpi"}))
-    options.push_back(
-        "--mpi=" + slurm::choose_launcher(slurm::inspect_mpi_site(comm::mpi_library()), "srun", "auto").mpi);
+  if (!has_option(options, {"-N", "--nodes", "-w", "--nodelist", "--ntasks-per-node"}))
+    srun.ranks_per_node = slurm_count("SLURM_NTASKS_PER_NODE");
+  srun.launcher = has_option(options, {"--mpi"})
+                      ? slurm::JobLauncher{.mpi = ""}
+                      : slurm::choose_launcher(slurm::inspect_mpi_site(comm::mpi_library()), "srun", "auto");
   // Since Slurm 22.05, it does not inherit this from the job.
-  const char* const cores = std::getenv("SLURM_CPUS_PER_TASK");
-  if (cores != nullptr && !has_option(options, {"-c", "--cpus-per-task"}))
-    options.push_back("--cpus-per-task=" + std::string(cores));
+  if (!has_option(options, {"-c", "--cpus-per-task"}))
+    srun.cores_per_rank = slurm_count("SLURM_CPUS_PER_TASK");
 }
 
 scaling::RankLauncher starter_of(const cxxopts::ParseResult& words) {
   const std::string launcher = text_of(words, "launcher");
   if (launcher != "mpirun" && launcher != "srun")
     throw unknown_name("launcher", launcher, {"mpirun", "srun"});
-  scaling::RankLauncher starter{.program = launcher, .command = {program_path()}};
-  if (launcher == "mpirun") {
-    starter.program = ranks::prepare_mpirun(comm::mpi_library());
-    starter.options = {"--bind-to", "none"};
-  }
+  scaling::RankLauncher starter{.launcher = slurm::own_mpirun(comm::mpi_library()),
+                                .command = {program_path()}};
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) starter.options.push_back(word);
   if (launcher == "srun") complete_srun(starter);
@@ -142,6 +136,11 @@ void refuse_batches(const std::vector<std::string>& settings) {
 
 }  // namespace
 
+int slurm_count(const char* variable) {
+  const char* const value = environment_variable(variable);
+  return value == nullptr ? 0 : static_cast<int>(std::strtol(value, nullptr, 10));
+}
+
 cxxopts::Options scale_usage() {
   cxxopts::Options options(
       "lockstep scale",
@@ -153,8 +152,8 @@ cxxopts::Options scale_usage() {
       "{ranks_per_node}; and {run_dir}, an empty directory for each launch.\n");
   options.positional_help("CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
   options.add_options()                                                                     //
-      ("config", "config file or name of a bundled recipe", cxxopts::value<std::string>())  //
-      ("ranks", "rank counts, e.g. 1,2,4; the smallest is the baseline",
+      ("config", "config file or name of a bundled config", cxxopts::value<std::string>())  //
+      ("n,ranks", "rank counts, e.g. 1,2,4; the smallest is the baseline",
        cxxopts::value<std::string>()->default_value("1,2"))  //
       ("mode",
        "scaling mode: strong (fixed global batch size), weak (fixed batch size per rank) or both (default: "
@@ -166,8 +165,8 @@ cxxopts::Options scale_usage() {
   add_forecast_options(options);
   add_launch_options(options);
   add_node_options(options);
-  options.add_options("Script")                                                               //
-      ("python", "the interpreter", cxxopts::value<std::string>()->default_value("python3"))  //
+  add_python_option(options, "Script");
+  options.add_options("Script")  //
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
        cxxopts::value<std::string>()->default_value("lockstep"));
   options.parse_positional({"config"});
@@ -182,7 +181,7 @@ scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& 
                          .minutes = words["minutes"].as<double>()};
   if (rounds.folder.empty()) rounds.folder = "runs/" + slurm::folder_name(name) + "-scaling";
   rounds.local_only =
-      rounds.launcher.program != "srun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
+      text_of(words, "launcher") != "srun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
   rounds.seeds = words["seeds"].as<int>();
   if (rounds.seeds < 1)
     throw Error(Fault::config, "--seeds must be at least 1", "use --timing-only for no training");

@@ -18,6 +18,9 @@ namespace lockstep::cli {
 /// The functions below throw Fault::config for invalid arguments.
 /// How launches are started and repeated; `name` is the name of the config.
 [[nodiscard]] scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
+/// The number at the start of that variable of Slurm; 0 if it is not set.
+[[nodiscard]] int slurm_count(const char* variable);
+
 /// "mpirun --hostfile hosts": the launcher with the options that were given.
 [[nodiscard]] std::string launcher_text(const cxxopts::ParseResult& words);
 [[nodiscard]] std::optional<double> min_efficiency_of(const cxxopts::ParseResult& words);

@@ -87,11 +87,6 @@ SplitCommand split_scale_command(const Context& context, bool of_script) {
   return split;
 }
 
-int slurm_count(const char* variable) {
-  const char* const value = environment_variable(variable);
-  return value == nullptr ? 0 : static_cast<int>(std::strtol(value, nullptr, 10));
-}
-
 void refuse_unsupported(const cxxopts::ParseResult& job_words) {
   for (const auto& [option, hint] : {std::pair{"array", "compare settings with --sweep"},
                                      {"run-dir", "choose the directory of the study with --output"},
@@ -247,23 +242,12 @@ void place_on_nodes(const ScaleRequest& request, scaling::Rounds& rounds) {
   if (request.jobs.nodes.empty()) return;
   const cxxopts::ParseResult& words = request.words;
   scaling::RankLauncher& starter = rounds.launcher;
-  starter.placement = request.launcher.kind;
+  starter.fills_nodes = true;
   starter.ranks_per_node = request.jobs.ranks_per_node;
-  starter.cores_per_rank = std::max(1, slurm_count("SLURM_CPUS_PER_TASK"));
   rounds.local_only = false;
-  if (request.launcher.kind != slurm::JobLauncher::Kind::srun) {
-    starter.program = request.launcher.mpirun;
-  } else if (request.launcher.mpi_is_set) {
-    starter.options.push_back("--mpi=" + request.launcher.mpi);
-  }
-  if (request.launcher.kind == slurm::JobLauncher::Kind::open_mpi) {
-    starter.options.erase(starter.options.begin(), starter.options.begin() + 2);  // --bind-to none
-    // mpirun puts its own prefix first in these paths, which could select another Python.
-    starter.prefix = {"env"};
-    for (const char* variable : {"PATH", "LD_LIBRARY_PATH"})
-      if (const char* const value = environment_variable(variable))
-        starter.prefix.push_back(fmt::format("{}={}", variable, value));
-  }
+  const bool srun = request.launcher.kind == slurm::JobLauncher::Kind::srun;
+  if (!srun || request.launcher.mpi_is_set) starter.launcher = request.launcher;
+  if (!srun) starter.cores_per_rank = std::max(1, slurm_count("SLURM_CPUS_PER_TASK"));
   if (words.count("container") > 0) {
     const auto& container = words["container"].as<ArgumentList>();
     const auto command =

@@ -18,7 +18,7 @@ namespace {
 /// A recipe that lists 10,000 data files of 100 letters is as large.
 constexpr InputKind kConfigFile{.fault = Fault::config,
                                 .what = "the config",
-                                .hint = "check the path; `lockstep --help` lists the bundled recipes",
+                                .hint = "check the path; `lockstep --help` lists the bundled configs",
                                 .most_bytes = 1 << 20};
 
 /// How a job is submitted is no part of a run: with another time limit it is the same run.

@@ -4,9 +4,12 @@ Any Python 3 must be able to parse this file, so that an old one gets a clear er
 """
 
 import contextlib
+import importlib.util
 import json
 import os
+import shlex
 import signal
+import subprocess
 import sys
 import time
 
@@ -42,20 +45,29 @@ def reject(problem: str, hint: str) -> None:
     sys.exit(2)
 
 
-def require_torch(program: str, setting: str) -> None:
+def try_other_interpreters(interpreters: str) -> None:
+    """Starts again with the first one that has PyTorch, if any has. cli/installation.cpp lists them, one per line."""
+    probe = "import importlib.util, sys; sys.exit(sys.hexversion < 0x03090000 or not importlib.util.find_spec('torch'))"
+    for python in interpreters.splitlines():
+        if subprocess.call([python, "-c", probe], stdin=subprocess.DEVNULL) == 0:
+            os.execv(python, [python] + sys.argv)
+
+
+def require_torch(setting: str) -> None:
+    others = os.environ.pop("LOCKSTEP_OTHER_PYTHONS", "")
+    is_old = sys.hexversion < 0x03090000
+    if is_old or not importlib.util.find_spec("torch"):
+        try_other_interpreters(others)
     other = "set %s to an interpreter that has it" % setting
-    if sys.hexversion < 0x03090000:
+    if is_old:
         reject("'%s' is older than Python 3.9" % sys.executable, "install a newer Python with PyTorch, or " + other)
     import lockstep  # noqa: F401  (preloads the C++ runtime of a conda build)
 
-    hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (sys.executable, other)
+    hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (shlex.quote(sys.executable), other)
     try:
         import torch
     except (ImportError, OSError) as error:
-        environment = os.path.dirname(os.path.dirname(program))
-        if os.path.exists(environment + "/pyvenv.cfg") and not os.path.samefile(environment, sys.prefix):
-            hint = "activate the environment with `source %s/bin/activate`, %s" % (environment, hint)
-        reject("'%s' cannot import PyTorch: %s" % (sys.executable, error), hint)
+        reject("'%s' cannot import PyTorch: %s" % (sys.executable, error), "activate its environment, " + hint)
     if not hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
         reject("PyTorch 2.1 or newer is needed, but '%s' has %s" % (sys.executable, torch.__version__), hint)
 
@@ -79,7 +91,7 @@ def main() -> None:
     package = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
     # First, so that PyTorch gets its own NCCL, cuDNN and OpenMP.
-    require_torch(sys.argv[1], "--python" if runs_script or checks_script else "model.torch.python")
+    require_torch("--python" if runs_script or checks_script else "model.torch.python")
 
     from lockstep._base.library import LockstepError
 

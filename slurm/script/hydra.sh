@@ -3,7 +3,8 @@
 
 # Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
 prepare_launch() {
-  # If a rank fails, the others must live on to save a checkpoint. The ranks would inherit the binding of their proxy.
-  launch=("${shield[@]}" SLURM_CPU_BIND=none "$mpirun" -n "$ranks" -disable-auto-cleanup)
+  launch=("${shield[@]}" SLURM_CPU_BIND=none) # the ranks would inherit the binding of their proxy
+  add_launcher
+  launch+=(-disable-auto-cleanup) # after a failure, the other ranks must live on to save a checkpoint
   [ -z "$subset" ] || launch+=(-hosts "$(commas "${active[@]}")" -ppn "$per_node")
 }

@@ -19,7 +19,7 @@ require_progress() {
     exit 78
   fi
   if [ "$starts" -ge 3 ] && [ "$(progress)" = "$before" ]; then
-    say "no new checkpoint after three starts: not requeuing; $no_progress_hint"
+    say "no new checkpoint after three launches: not requeuing; $no_progress_hint"
     exit 78
   fi
 }

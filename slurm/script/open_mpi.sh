@@ -12,9 +12,9 @@ fi
 
 # Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
 prepare_launch() {
-  # PE: bind each rank to all of its cores. -n: without it, some Open MPI 5 versions start only one rank per PE slots.
-  launch=("${shield[@]}" "$agent" "$mpirun" -n "$ranks" --map-by "slot:PE=$cpus" "${recovery[@]}")
+  launch=("${shield[@]}" "$agent")
+  add_launcher
+  launch+=("${recovery[@]}")
   [ -z "$subset" ] || launch+=(--host "$(commas "${active[@]/%/:$per_node}")")
-  # mpirun puts its own prefix first in these paths, which could select another Python.
-  launch+=(env PATH="$PATH" LD_LIBRARY_PATH="${LD_LIBRARY_PATH:-}")
+  add_search_paths
 }

@@ -3,8 +3,9 @@
 
 # Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
 prepare_launch() {
-  # If a rank or node fails, the others must live on to save a checkpoint. srun does not inherit --cpus-per-task from sbatch.
-  launch=(srun --mpi="$mpi" --ntasks="$ranks" --cpus-per-task="$cpus" --kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}")
+  launch=()
+  add_launcher
+  launch+=(--kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}") # after a failure, the other ranks must live on to save a checkpoint
   [ -z "$subset" ] || launch+=(--nodes="${#active[@]}" --nodelist="$(commas "${active[@]}")")
 }
 # A crashed node keeps stale PMIx sockets, named by job and step ID, and step IDs restart at 0 after a requeue.

@@ -58,7 +58,7 @@ TEST(ReadyRecipes, own_file_of_the_name_wins_and_is_said) {
   const Ran ran = shell(own + "$L train quickstart --dry-run");
   expect_refused(
       ran, 3,
-      {"no file 'mine.h5'", "note: 'quickstart.yaml' in the current directory overrides the bundled recipe"});
+      {"no file 'mine.h5'", "note: 'quickstart.yaml' in the current directory overrides the bundled config"});
   const Ran other = shell(kMade + "mkdir quickstart\n$L train quickstart --dry-run");
   EXPECT_EQ(other.code, 0) << other.output;
   EXPECT_FALSE(holds(other.output, "note:"));

@@ -18,7 +18,9 @@ class ScaleCommand : public ProgramTest {
   /// A study of one launch on one rank, whose launcher prefixes every line and then runs `ending`.
   [[nodiscard]] Ran scale_with_prefix(const std::string& ending, const std::string& options = "") const {
     write_text(file("srun"),
-               "#!/bin/bash\nshift 3\n$MPI -n 1 \"$@\" 2>&1 | sed 's/^/[1,0]<stdout>:/'\n" + ending);
+               "#!/bin/bash\nwhile [[ $1 == -* ]]; do shift; done\n$MPI -n 1 \"$@\" 2>&1 | sed "
+               "'s/^/[1,0]<stdout>:/'\n" +
+                   ending);
     return shell("chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; " +
                  scale("--ranks 1 --repeat 1 --launcher srun --launcher-options=--mpi=none " + options));
   }
@@ -65,7 +67,7 @@ TEST_F(ScaleCommand, what_training_would_refuse_is_refused_before_the_first_laun
 }
 
 TEST_F(ScaleCommand, srun_gets_the_plugin_of_the_linked_mpi) {
-  write_text(file("srun"), "#!/bin/sh\n[ $1 != --mpi=list ] || exec echo pmi2 pmix\necho got $3; exit 1\n");
+  write_text(file("srun"), "#!/bin/sh\n[ $1 != --mpi=list ] || exec echo pmi2 pmix\necho got $1; exit 1\n");
   const std::string path = "chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; ";
   const std::string study = scale("--ranks 1 --repeat 1 --launcher srun");
   const bool pmix = holds(shell("$L --version").output, "Open MPI") ||
@@ -76,27 +78,26 @@ TEST_F(ScaleCommand, srun_gets_the_plugin_of_the_linked_mpi) {
 
 /// Only Slurm has `srun`: here a script takes its words, keeps them, and starts the ranks.
 TEST_F(ScaleCommand, starts_ranks_by_srun_on_as_few_nodes_as_hold_them) {
-  write_text(file("srun"), "#!/bin/bash\nprintf '%s ' \"$@\" >> " + file("words") +
-                               "\nfor word; do shift; [[ $word == --mpi=* || $word == --nodes=* || $word == "
-                               "--cpus-per-task=* ]] || set -- "
-                               "\"$@\" \"$word\"; done\n"
-                               "unset SLURM_NTASKS_PER_NODE; exec $MPI \"$@\"\n");
+  write_text(file("srun"),
+             "#!/bin/bash\nprintf '%s ' \"$@\" >> " + file("words") +
+                 "\nwhile [[ $1 == -* ]]; do [[ $1 != --ntasks=* ]] || ranks=${1#*=}; shift; done\n"
+                 "unset SLURM_NTASKS_PER_NODE; exec $MPI -n $ranks \"$@\"\n");
   const std::string job =
       "chmod +x " + file("srun") + "; PATH=" + file("") + ":$PATH; export SLURM_NTASKS_PER_NODE=";
   const std::string words = "--repeat 1 --launcher srun --launcher-options '--mpi=pmix";
   run(job + "2; " + scale("--ranks 1,4 " + words + "'"));
   EXPECT_EQ(launches(), 2U);
-  EXPECT_PRED2(holds, text_of(file("words")), "-n 1 --nodes=1 --mpi=pmix ");
-  EXPECT_PRED2(holds, text_of(file("words")), "-n 4 --nodes=2 --mpi=pmix ");
+  EXPECT_PRED2(holds, text_of(file("words")), "--ntasks=1 --nodes=1 --mpi=pmix ");
+  EXPECT_PRED2(holds, text_of(file("words")), "--ntasks=4 --nodes=2 --mpi=pmix ");
   run(job + "1; " + scale("--ranks 2 " + words + " --nodes=1'", "own"));
   EXPECT_PRED2(holds, text_of(file("words")), "--mpi=pmix --nodes=1 ");
-  EXPECT_FALSE(holds(text_of(file("words")), "-n 2 --nodes="));
+  EXPECT_FALSE(holds(text_of(file("words")), "--ntasks=2 --nodes="));
   run("export SLURM_CPUS_PER_TASK=3; " + job + "1; " + scale("--ranks 1 " + words + "'", "cores"));
-  EXPECT_PRED2(holds, text_of(file("words")), "--mpi=pmix --cpus-per-task=3 ");
+  EXPECT_PRED2(holds, text_of(file("words")), "--cpus-per-task=3 --mpi=pmix ");
   run("export SLURM_CPUS_PER_TASK=3; " + job + "1; " +
       scale("--ranks 1 " + words + " --cpus-per-task=2'", "fewer"));
   EXPECT_PRED2(holds, text_of(file("words")), "--mpi=pmix --cpus-per-task=2 ");
-  EXPECT_FALSE(holds(text_of(file("words")), "--cpus-per-task=2 --cpus"));
+  EXPECT_FALSE(holds(text_of(file("words")), "--cpus-per-task=3 --mpi=pmix --cpus"));
 }
 
 TEST_F(ScaleCommand, sweeps_settings_within_its_time_and_forecasts_from_them) {

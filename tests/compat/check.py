@@ -31,7 +31,7 @@ def names_in(help_text: str) -> set[str]:
     names = {name for pair in options for name in pair if name}
     if "usage: lockstep" in help_text:
         names.update(re.findall(r"^(?: {2}| {9})([a-z]\w+) ", help_text, re.MULTILINE))
-    for recipes in re.findall(r"^bundled recipes: (.*)$", help_text, re.MULTILINE):
+    for recipes in re.findall(r"^bundled (?:recipes|configs): (.*)$", help_text, re.MULTILINE):
         names.update(recipes.split(", "))
     return names
 

@@ -8,6 +8,7 @@
 #include <functional>
 #include <numeric>
 #include <sstream>
+#include <utility>
 
 #include "comm/transport/processors.h"
 #include "core/error.h"
@@ -25,14 +26,6 @@ constexpr int kMostRanksPerCore = 64;
 constexpr const char* kDefaultPath = "/usr/bin:/bin";
 
 int own_cores() { return std::max(1, comm::count(comm::own_processors())); }
-
-bool is_in_path(const std::string& program) {
-  const char* const path = environment_variable("PATH");
-  std::istringstream directories(path != nullptr ? path : kDefaultPath);
-  for (std::string directory; std::getline(directories, directory, ':');)
-    if (::access(directory.append("/").append(program).c_str(), X_OK) == 0) return true;
-  return false;
-}
 
 std::optional<std::string> value_of_variable(const std::string& name) {
   const char* const value = environment_variable(name.c_str());
@@ -90,7 +83,8 @@ LaunchCommand plan_on_this_node(const RankRequest& request, const std::string& l
     throw Error(Fault::config,
                 std::to_string(ranks) + " ranks are too many for " + std::to_string(own_cores()) + " core(s)",
                 "start fewer, or use several nodes (docs/guides/clusters.md)");
-  LaunchCommand command = mpirun_command(ranks, slurm::own_mpirun(library));
+  LaunchCommand command = launch_command(slurm::own_mpirun(library), ranks);
+  share_cores(command);
   if (allocation) stay_on_this_node(command, *allocation);
   return command;
 }
@@ -105,7 +99,27 @@ int most_cpus_per_rank(const std::vector<int>& cpus, int ranks) {
   return each;
 }
 
+/// The words that run the next ones with these changes.
+std::vector<std::string> env_command(const Environment& changes) {
+  if (changes.empty()) return {};
+  std::vector<std::string> words{"env"};
+  for (const auto& [name, value] : changes)
+    if (!value) words.insert(words.end(), {"-u", name});
+  for (const auto& [name, value] : changes)
+    if (value) words.push_back(name + "=" + *value);
+  return words;
+}
+
 }  // namespace
+
+bool is_installed(const std::string& program) {
+  if (program.find('/') != std::string::npos) return ::access(program.c_str(), X_OK) == 0;
+  const char* const path = environment_variable("PATH");
+  std::istringstream directories(path != nullptr ? path : kDefaultPath);
+  for (std::string directory; std::getline(directories, directory, ':');)
+    if (::access(directory.append("/").append(program).c_str(), X_OK) == 0) return true;
+  return false;
+}
 
 void change_environment(const Environment& changes) {
   for (const auto& [name, value] : changes)
@@ -115,25 +129,21 @@ void change_environment(const Environment& changes) {
 LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocation, int gpus,
                            const std::string& mpi_type) {
   const int nodes = one_node ? 1 : std::min(ranks, static_cast<int>(allocation.cpus.size()));
-  // A failed rank does not end the step: the survivors save a checkpoint first.
-  LaunchCommand command{.ranks = ranks,
-                        .words = {"srun", "--mpi=" + mpi_type, "--ntasks=" + std::to_string(ranks),
-                                  "--nodes=" + std::to_string(nodes), "--kill-on-bad-exit=0", "--wait=0",
-                                  "--export=ALL", "--input=0"},
-                        .is_srun = true};
-  std::vector<std::string>& words = command.words;
+  slurm::RankLayout layout{.nodes = std::to_string(nodes)};
   std::vector<int> cpus(allocation.cpus.begin(), allocation.cpus.begin() + nodes);
   const bool alike = std::ranges::min(cpus) == std::ranges::max(cpus);
   if (ranks % nodes == 0 && (alike || ranks == gpus * nodes)) {
-    words.push_back("--ntasks-per-node=" + std::to_string(ranks / nodes));
+    layout.ranks_per_node = std::to_string(ranks / nodes);
     std::ranges::fill(cpus, std::ranges::min(cpus));
   }
   int each = most_cpus_per_rank(cpus, ranks);
   if (allocation.cpus_per_task > 0) each = std::min(each, allocation.cpus_per_task);
-  if (each > 0)
-    words.push_back("--cpus-per-task=" + std::to_string(each));
-  else
-    words.emplace_back("--overcommit");
+  if (each > 0) layout.cpus_per_rank = std::to_string(each);
+  LaunchCommand command = launch_command({.mpi = mpi_type}, ranks, layout);
+  std::vector<std::string>& words = command.words;
+  // A failed rank does not end the step: the survivors save a checkpoint first.
+  words.insert(words.end(), {"--kill-on-bad-exit=0", "--wait=0", "--export=ALL", "--input=0"});
+  if (each == 0) words.emplace_back("--overcommit");
   // Every rank must see all GPUs of its node.
   if (allocation.gpus_per_task && gpus > 0) words.push_back("--gpus-per-node=" + std::to_string(gpus));
   if (allocation.step_tasks > 0) words.emplace_back("--overlap");
@@ -147,42 +157,47 @@ LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocatio
   return command;
 }
 
-LaunchCommand mpirun_command(int ranks, const slurm::JobLauncher& mpirun) {
-  LaunchCommand command{.ranks = ranks, .words = {mpirun.mpirun, "-n", std::to_string(ranks)}};
+LaunchCommand launch_command(const slurm::JobLauncher& launcher, int ranks, slurm::RankLayout layout) {
+  layout.ranks = std::to_string(ranks);
+  LaunchCommand command{.ranks = ranks,
+                        .words = slurm::launcher_words(launcher, layout),
+                        .is_srun = launcher.kind == slurm::JobLauncher::Kind::srun};
+  if (command.is_srun) return command;
   // Each library ignores the variables of the others.
   std::map<std::string, std::string> defaults{{"PATH", kDefaultPath},
                                               {"OMPI_ALLOW_RUN_AS_ROOT", "1"},
                                               {"OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1"},
                                               {"OMPI_MCA_rmaps_base_oversubscribe", "1"},
                                               {"PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"}};
-  if (ranks > own_cores())
-    defaults.insert({{"OMPI_MCA_mpi_yield_when_idle", "1"},
-                     {"MPIR_CVAR_CH4_PROGRESS_THROTTLE", "1"},
-                     {"MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT", "256"}});
   // Open MPI looks for ssh even if it starts nothing on another node.
-  if (!is_in_path("ssh"))
+  if (!is_installed("ssh"))
     defaults.insert({{"OMPI_MCA_plm_rsh_agent", "/bin/false"}, {"PRTE_MCA_plm_ssh_agent", "/bin/false"}});
   for (const auto& [name, value] : defaults)
     if (!value_of_variable(name)) command.of_launcher[name] = value;
-  // By default, Open MPI would confine a rank, its threads and its data loader workers to one core.
-  if (mpirun.kind == slurm::JobLauncher::Kind::open_mpi &&
-      !value_of_variable("OMPI_MCA_hwloc_base_binding_policy"))
-    command.words.insert(command.words.end(), {"--bind-to", "none"});
-  // mpirun puts its own prefix first in these paths, which could select another Python.
-  for (const char* name : {"PATH", "LD_LIBRARY_PATH"}) command.of_ranks[name] = value_of_variable(name);
+  for (const char* name : slurm::kSearchPathVariables) command.of_ranks[name] = value_of_variable(name);
   return command;
 }
 
-std::string prepare_mpirun(const std::string& library) {
-  const LaunchCommand command = mpirun_command(1, slurm::own_mpirun(library));
-  change_environment(command.of_launcher);
-  return command.words.front();
+void share_cores(LaunchCommand& command) {
+  if (command.ranks <= own_cores()) return;
+  for (const auto& [name, value] : {std::pair{"OMPI_MCA_mpi_yield_when_idle", "1"},
+                                    {"MPIR_CVAR_CH4_PROGRESS_THROTTLE", "1"},
+                                    {"MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT", "256"}})
+    if (!value_of_variable(name)) command.of_launcher[name] = value;
+}
+
+std::vector<std::string> command_line(const LaunchCommand& launch, const std::vector<std::string>& program) {
+  std::vector<std::string> words;
+  for (const auto& part :
+       {env_command(launch.of_launcher), launch.words, env_command(launch.of_ranks), program})
+    words.insert(words.end(), part.begin(), part.end());
+  return words;
 }
 
 LaunchCommand plan_launch(const RankRequest& request, const std::string& library) {
   const std::optional<Allocation> allocation = read_allocation();
   // A step with one task, such as a container or `srun --pty bash`, already holds what the ranks may use.
-  if (!allocation || allocation->step_tasks == 1 || !is_in_path("srun"))
+  if (!allocation || allocation->step_tasks == 1 || !is_installed("srun"))
     return plan_on_this_node(request, library, allocation);
   const slurm::JobLauncher launcher =
       slurm::choose_launcher(slurm::inspect_mpi_site(library), "auto", "auto");
@@ -200,12 +215,9 @@ LaunchCommand plan_launch(const RankRequest& request, const std::string& library
     if (::isatty(STDOUT_FILENO) != 0) command.words.emplace_back("--unbuffered");  // prompts, progress bars
     return command;
   }
-  LaunchCommand command = mpirun_command(ranks, launcher);
-  const std::string per_node = std::to_string((ranks + nodes - 1) / nodes);
-  if (launcher.kind == slurm::JobLauncher::Kind::hydra)
-    command.words.insert(command.words.end(), {"-ppn", per_node});
-  else
-    command.words.insert(command.words.end(), {"--map-by", "ppr:" + per_node + ":node:OVERSUBSCRIBE"});
+  LaunchCommand command =
+      launch_command(launcher, ranks, {.ranks_per_node = std::to_string((ranks + nodes - 1) / nodes)});
+  share_cores(command);
   command.of_launcher["SLURM_CPU_BIND"] = "none";  // the ranks would inherit the binding of their daemon
   return command;
 }

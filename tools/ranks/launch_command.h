@@ -1,4 +1,5 @@
-// The launcher's command for `-n N`: srun in a Slurm allocation, otherwise the mpirun of the MPI library.
+// The launcher's command and environment. For `-n N`, the launcher is srun in a Slurm allocation, and
+// otherwise the mpirun of the MPI library.
 #pragma once
 
 #include <map>
@@ -39,10 +40,19 @@ struct LaunchCommand {
 [[nodiscard]] LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocation, int gpus,
                                          const std::string& mpi_type);
 
-/// Starts unbound ranks, also as root, without ssh and with more ranks than cores.
-[[nodiscard]] LaunchCommand mpirun_command(int ranks, const slurm::JobLauncher& mpirun);
+/// An mpirun also works as root, without ssh and with more ranks than cores, and its ranks get the search
+/// paths of this process.
+[[nodiscard]] LaunchCommand launch_command(const slurm::JobLauncher& launcher, int ranks,
+                                           slurm::RankLayout layout = {});
 
-/// For commands that add their own options: returns that mpirun, and sets its variables in this process.
-[[nodiscard]] std::string prepare_mpirun(const std::string& library);
+/// If the ranks outnumber the cores of this node, makes waiting ranks yield instead of polling.
+void share_cores(LaunchCommand& command);
+
+/// One command line that starts `program` on the ranks, for a caller that waits for the launcher itself.
+[[nodiscard]] std::vector<std::string> command_line(const LaunchCommand& launch,
+                                                    const std::vector<std::string>& program);
+
+/// Whether execvp() would find it.
+[[nodiscard]] bool is_installed(const std::string& program);
 
 }  // namespace lockstep::ranks

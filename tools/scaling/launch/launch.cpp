@@ -15,6 +15,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/subprocess.h"
+#include "tools/ranks/launch_command.h"
 #include "tools/scaling/study.h"
 #include "trainer/report/run_files.h"
 
@@ -57,15 +58,14 @@ int await(Subprocess& child, const trainer::SignalWatch& signals, bool checkpoin
   return child.wait();
 }
 
-std::vector<std::string> placement_options(const RankLauncher& launcher, int ranks) {
-  if (launcher.ranks_per_node <= 0) return {};
+slurm::RankLayout study_layout(const RankLauncher& launcher, int ranks) {
+  slurm::RankLayout layout;
+  if (launcher.cores_per_rank > 0) layout.cpus_per_rank = std::to_string(launcher.cores_per_rank);
+  if (launcher.ranks_per_node <= 0) return layout;
   const int each = std::min(ranks, launcher.ranks_per_node);
-  const std::string nodes = "--nodes=" + std::to_string((ranks + each - 1) / each),
-                    count = std::to_string(each);
-  if (!launcher.placement) return {nodes};
-  if (launcher.placement == slurm::JobLauncher::Kind::srun) return {nodes, "--ntasks-per-node=" + count};
-  if (launcher.placement == slurm::JobLauncher::Kind::hydra) return {"-ppn", count};
-  return {"--map-by", "ppr:" + count + ":node:PE=" + std::to_string(launcher.cores_per_rank)};
+  layout.nodes = std::to_string((ranks + each - 1) / each);
+  if (launcher.fills_nodes) layout.ranks_per_node = std::to_string(each);
+  return layout;
 }
 
 /// Any other exit code is a script's if the ranks `recorded` it, and otherwise the launcher's own.
@@ -97,16 +97,22 @@ Error launch_error(int code, const trainer::RunOutcome& outcome, int ranks, cons
 std::vector<std::string> command_line(const RankLauncher& launcher, int ranks,
                                       const std::vector<std::string>& arguments,
                                       const std::string& error_file) {
-  std::vector<std::string> all{launcher.program, "-n", std::to_string(ranks)};
-  // Set by each rank, because launchers differ in which variables they pass to other nodes.
-  const std::vector<std::string> with_error_file{"sh", "-c", R"(export LOCKSTEP_ERROR_FILE="$0"; exec "$@")",
-                                                 error_file};
-  for (const auto& part : {placement_options(launcher, ranks), launcher.options, launcher.prefix,
-                           with_error_file, launcher.command, arguments})
-    all.insert(all.end(), part.begin(), part.end());
-  if (launcher.checkpoints && launcher.program != "srun" && std::getenv("SLURM_JOB_ID") != nullptr)
-    all.insert(all.begin(), {"sh", "-c", kShieldLauncher, "sh"});
-  return all;
+  ranks::LaunchCommand launch =
+      ranks::launch_command(launcher.launcher, ranks, study_layout(launcher, ranks));
+  std::vector<std::string>& words = launch.words;
+  if (!ranks::is_installed(words.front()))
+    throw Error(Fault::config, "cannot run '" + excerpt(words.front()) + "': " + std::strerror(ENOENT),
+                "install it or load its module; --launcher takes mpirun or srun");
+  if (!launch.is_srun && !launcher.fills_nodes && launcher.options.empty()) ranks::share_cores(launch);
+  words.insert(words.end(), launcher.options.begin(), launcher.options.end());
+  if (launcher.checkpoints && !launch.is_srun && std::getenv("SLURM_JOB_ID") != nullptr)
+    words.insert(words.begin(), {"sh", "-c", kShieldLauncher, "sh"});
+  launch.of_ranks["LOCKSTEP_ERROR_FILE"] = error_file;
+  // env would take a program with '=' in its path for a variable.
+  std::vector<std::string> program{"sh", "-c", R"(exec "$@")", "sh"};
+  for (const auto& part : {launcher.prefix, launcher.command, arguments})
+    program.insert(program.end(), part.begin(), part.end());
+  return ranks::command_line(launch, program);
 }
 
 }  // namespace
@@ -126,10 +132,6 @@ void run_launch(const RankLauncher& launcher, int ranks, const std::vector<std::
       {.redirects = {
            {STDOUT_FILENO, output}, {STDERR_FILENO, output}, {STDIN_FILENO, Subprocess::kDevNull}}});
   ::close(output);
-  if (child.start_error() != 0)
-    throw Error(Fault::config,
-                "cannot run '" + excerpt(launcher.program) + "': " + std::strerror(child.start_error()),
-                "install it or load its module; --launcher takes mpirun or srun");
   const int code = await(child, signals, launcher.checkpoints);
   if (code == 0 || !signals.name().empty()) return;
   // error.json has the error that the ranks printed. The launcher may have killed them before that.

@@ -10,15 +10,14 @@
 
 namespace lockstep::scaling {
 
-/// The launcher, "mpirun" or "srun", and its arguments other than the rank count.
+/// How the launches of a study start their ranks.
 struct RankLauncher {
-  std::string program;
-  std::vector<std::string> options;
+  slurm::JobLauncher launcher;
+  std::vector<std::string> options = {};  ///< the user's, which follow Lockstep's own
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;
-  /// Set for --nodes: the launcher places exactly `ranks_per_node` ranks on each node.
-  std::optional<slurm::JobLauncher::Kind> placement = {};
-  int cores_per_rank = 1;                 ///< to which Open MPI binds a rank, with `placement`
+  bool fills_nodes = false;  ///< for --nodes: the launcher places exactly `ranks_per_node` ranks on each node
+  int cores_per_rank = 0;    ///< 0 leaves them to the launcher
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
   std::vector<std::string> command = {};  ///< starts `lockstep`, perhaps in a container
   bool checkpoints = false;               ///< on a stop request, the ranks get time to save a checkpoint

@@ -9,7 +9,6 @@ import contextlib
 import json
 import os
 import shutil
-import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -18,8 +17,8 @@ from pathlib import Path
 
 import torch
 
-from ..._base.library import LockstepError, find_library
 from .confinement import DIRECTORY_VARIABLE
+from .descendants import adopt_orphans, children, kill_descendants
 from .journal import WRITE, Access, Journal, Record, is_checkpoint_file
 from .probe import PLAN_VARIABLE, Plan
 
@@ -38,7 +37,8 @@ class Request:
     """The command line of `lockstep check`, from cli/check_script.cpp."""
 
     program: str
-    mpirun: str  # of the MPI library
+    redirect_library: str
+    has_mpirun: bool
     python: str
     settings: list[str]
     ranks: int  # 0: chosen by the check
@@ -51,7 +51,7 @@ class Request:
 
 @dataclass
 class Launch:
-    """What one start of the script has done."""
+    """What one launch of the script has done."""
 
     code: int
     outcome: Record  # outcome.json
@@ -87,10 +87,9 @@ class Trials:
         self.ranks = ranks
         self.trial = directory / "trial"
         self.hidden: set[Path] = set()  # the user's files that the script does not see
-        library = (find_library() or Path("lib/none")).with_name(REDIRECT_LIBRARY)
-        if not library.exists():
-            raise LockstepError(f"'{library}' is missing", "build or install Lockstep again")
-        (directory / REDIRECT_LIBRARY).symlink_to(library)  # LD_PRELOAD cannot have blanks
+        self.inherited = children()  # such as the `tee` of a shell's process substitution
+        (directory / REDIRECT_LIBRARY).symlink_to(request.redirect_library)  # LD_PRELOAD cannot have blanks
+        adopt_orphans()
 
     def expand(self, argument: str) -> str:
         return argument.replace("{tmp}", str(self.trial / "out"))
@@ -123,26 +122,25 @@ class Trials:
         preloaded = [str(self.directory / REDIRECT_LIBRARY), os.environ.get("LD_PRELOAD", "")]
         variables = {
             "LD_PRELOAD": ":".join(filter(None, preloaded)),
-            "LOCKSTEP_ERROR_FILE": self.directory / "error.json",
             "SLURM_RESTART_COUNT": restarts,
             DIRECTORY_VARIABLE: self.directory,
             PLAN_VARIABLE: json.dumps(plan),
         }
-        options = [f"--python={request.python}", f"--run-dir={self.trial}/run"]
+        options = [f"--ranks={self.ranks}", f"--python={request.python}", f"--run-dir={self.trial}/run"]
+        options += [f"--python-variable={name}={value}" for name, value in variables.items()]
         options += [f"--set={each}" for each in request.settings]
         options += [f"--steps={steps}"] if steps else []
         options += [f"--checkpoints={checkpoints}"] if checkpoints else []
         options += [f"--on-restart={request.on_restart}"] if request.on_restart else []
-        launcher = [request.mpirun, "-n", str(self.ranks), "--bind-to", "none"] if self.ranks > 1 else []
-        rank = ["env", *(f"{name}={value}" for name, value in variables.items()), request.program, "run"]
-        return [*launcher, *rank, *map(self.expand, [*options, "--", *request.command])]
+        return [request.program, "run", *map(self.expand, [*options, "--", *request.command])]
 
     def _environment(self) -> dict[str, str]:
         """Without the allocation: the ranks must stay on this node, and the script must not requeue the user's job."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
         kept.pop("LOCKSTEP_STOP_FILE", None)
         caches = {name: str(self.directory / "cache" / name) for name in COMPILER_CACHES}
-        return {**DEFAULTS, **kept, **caches, "TMPDIR": str(self.trial / "tmp"), "WANDB_MODE": "disabled"}
+        files = {"TMPDIR": str(self.trial / "tmp"), "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json")}
+        return {**DEFAULTS, **kept, **caches, **files, "WANDB_MODE": "disabled"}
 
     def launch(self, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
         """`steps` ends the script early. `checkpoints` replaces the directory of the request."""
@@ -163,7 +161,9 @@ class Trials:
         try:
             timeout = _wait(process, journals, log)
         finally:
-            _end(process)
+            process.kill()
+            process.wait()
+            kill_descendants(spared=self.inherited)
         outcome = next(filter(None, map(_read_json, results)), {})
         lines = log.read_text(errors="replace").splitlines()
         return Launch(process.returncode, outcome, lines, [each.update() for each in journals], timeout)
@@ -193,16 +193,7 @@ def _wait(process: subprocess.Popen[bytes], journals: list[Journal], log: Path) 
     return ""
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
-    """Kills the session, because the ranks have process groups of their own and may have left children."""
-    for name in filter(str.isdigit, os.listdir("/proc")):
-        with contextlib.suppress(OSError):
-            if os.getsid(int(name)) == process.pid:
-                os.kill(int(name), signal.SIGKILL)
-    process.wait()
-
-
 def default_ranks(request: Request) -> int:
     """Two ranks show faults that one cannot, but they cannot share a GPU."""
     one_gpu = torch.cuda.device_count() == 1
-    return 1 if one_gpu or shutil.which(request.mpirun) is None else 2
+    return 1 if one_gpu or not request.has_mpirun else 2

@@ -10,7 +10,6 @@ import json
 import os
 import re
 import shlex
-import shutil
 import signal
 import statistics
 import tempfile
@@ -27,9 +26,9 @@ from .report import Report, shown
 from .trial import Launch, Request, Trials, default_ranks
 
 AWAIT_SAVE_S = 15.0  # of training, for a periodic checkpoint
-COMPARE_S = 2.0  # of training after the restart, within these numbers of steps:
+COMPARE_S = 10.0  # of training after the restart, within these numbers of steps:
 FEWEST_COMPARED, MOST_COMPARED = 3, 20
-MOST_ATTEMPTS = 5  # of a first start
+MOST_ATTEMPTS = 5  # of a first launch
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 REMOTE_OUTPUT = re.compile(r"(?:^| )(\S*(?:out|save|ckpt|checkpoint|root|log)[\w.-]*)[ =]((?!file:)\w+://\S+)")
 
@@ -40,7 +39,7 @@ def check_script(options: str, command: list[str]) -> int:
     if remote := REMOTE_OUTPUT.search(" ".join(["--checkpoints", request.checkpoints, *command])):
         hint = f"for the check, pass a local directory instead, as in {remote[1]} {{tmp}}/out"
         raise LockstepError(f"the output to {remote[2]} cannot be redirected", hint)
-    if request.ranks > 1 and shutil.which(request.mpirun) is None:
+    if request.ranks > 1 and not request.has_mpirun:
         raise LockstepError(f"--ranks {request.ranks} needs mpirun", "add it to PATH, or pass --ranks 1")
     try:
         for number in STOP_SIGNALS:
@@ -77,7 +76,7 @@ class Verdict:
         trials.hidden = existing.named_checkpoints(request)
 
     def run(self) -> int:
-        launch = self.first_start(Plan(signal_at=self.request.steps))
+        launch = self.first_launch(Plan(signal_at=self.request.steps))
         ranks = self.trials.ranks
         self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
         if hidden := sorted(map(shown, self.trials.hidden)):
@@ -86,7 +85,7 @@ class Verdict:
             self.check_restart(stopped)
         return self.report.verdict()
 
-    def first_start(self, plan: Plan) -> Launch:
+    def first_launch(self, plan: Plan) -> Launch:
         """Repeats the launch until it is that of a new job, and long enough for the signal."""
         trials = self.trials
         for _ in range(MOST_ATTEMPTS):
@@ -139,7 +138,7 @@ class Verdict:
         elif launch.failed:
             hint = "the check runs on this machine: pass arguments that fit it, or --ranks 1"
             if self.trials.hidden:
-                hint = "a first start must work without these files; move a resume argument to --on-restart"
+                hint = "a first launch must work without these files; move a resume argument to --on-restart"
             self.report.error("training", launch, hint)
         elif not launch.event("signal_at"):
             self.report.error_code = CONFIG
@@ -152,7 +151,7 @@ class Verdict:
         return False
 
     def await_periodic_checkpoint(self) -> Launch | None:
-        launch = self.first_start(Plan(await_save_s=AWAIT_SAVE_S))
+        launch = self.first_launch(Plan(await_save_s=AWAIT_SAVE_S))
         if launch.failed:
             self.report.error("training", launch)
         elif _last_save(launch) > 0 and launch.event("signal_at"):
