@@ -103,6 +103,10 @@ use_conda() {
   # The prefix is recorded because an environment does not work after a move.
   record=$(printf '%s\n' "prefix $conda_prefix" "mpi $mpi" "cuda $cuda" "packages ${packages[*]}")
   [ "$record" != "$(cat "$conda_record" 2>/dev/null)" ] || return 0
+  if [[ $conda_prefix == *[[:space:]]* ]]; then
+    echo "conda-forge's compiler does not work below a path with a space. Move the checkout to a path without one."
+    return 1
+  fi
   # After `conda init` the command is a shell function, and a variable holds the executable.
   for tool in micromamba mamba "${MAMBA_EXE:-}" conda "${CONDA_EXE:-}"; do
     tool=$(type -P "$tool") || continue

@@ -4,6 +4,12 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 work=$(pwd -P)/build/manylinux
+if [[ $work == *[[:space:]]* ]]; then # conda-forge's compiler does not work below such a path
+  if [ ! -L "$work" ] || [ ! -O "$work" ]; then
+    mkdir -p build && rm -rf "$work" && ln -s "$(mktemp -d /var/tmp/lockstep-wheel.XXXXXX)" "$work"
+  fi
+  work=$(readlink "$work")/manylinux
+fi
 conda=$work/conda
 stb=${STB_IMAGE_H:-/usr/include/stb/stb_image.h}
 

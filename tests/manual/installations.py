@@ -27,7 +27,8 @@ CHECKOUT = HOME / "lockstep"
 SCRATCH = LAB / "scratch"
 FIXTURES = LAB / "fixtures"
 PACKAGES = LAB / "packages"
-KEPT = ("lockstep", ".cache", "micromamba")
+CONDA = LAB / "conda"  # outside the home, because conda-forge's compiler cannot have a space in its path
+KEPT = ("lockstep", ".cache")
 NETWORK = re.compile(r"(?i)((https?|no)_proxy|SSL_CERT_\w+|\w+_CA_BUNDLE|PIP_(CERT|INDEX_URL|DEFAULT_TIMEOUT)|HF_HUB_\w+)")
 SIDE_DOORS = re.compile(r"OMPI_|PRTE_|MPIR_|LOCKSTEP_|PYTHON|LD_")
 COMPILER_CACHE = {
@@ -60,12 +61,16 @@ def prepare_lab(directory: Path) -> None:
     directory.chmod(0o755)
     mount(directory, LAB)
     call("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
-    HOME.mkdir(exist_ok=True)
-    call("rm", "-rf", SCRATCH, FIXTURES, *(each for each in give_to_user(HOME).iterdir() if each.name not in KEPT))
+    for own in HOME, CONDA:
+        own.mkdir(exist_ok=True)
+        give_to_user(own)
+    call("rm", "-rf", SCRATCH, FIXTURES, CONDA / "envs", *(each for each in HOME.iterdir() if each.name not in KEPT))
     SCRATCH.mkdir()
     shutil.copytree(ROOT / "tests/manual/fixtures", FIXTURES)
     shutil.copytree(ROOT / "examples", FIXTURES / "examples")
     mount(Path(sysconfig.get_path("purelib")), PACKAGES)
+    # The user cannot write bytecode there, and each rank would compile PyTorch's modules again.
+    call("env", "-i", sys.executable, "-c", "import torch._dynamo, torch.distributed.optim, torchvision")
 
 
 def copy_checkout() -> None:
@@ -116,6 +121,7 @@ def install(installation: str, build: Path | None, log: TextIO) -> dict[str, str
     """Returns the user's environment afterwards. With `build`, that build takes the place of ./quickstart.sh."""
     login = {name: value for name, value in os.environ.items() if NETWORK.fullmatch(name)}
     login.update(HOME=str(HOME), USER="nobody", SHELL="/bin/bash", LANG="C.UTF-8", PATH="/usr/local/bin:/usr/bin:/bin")
+    login["MAMBA_ROOT_PREFIX"] = str(CONDA)
     cache = COMPILER_CACHE if shutil.which("ccache") else {}
     if build:
         copy_build(build)

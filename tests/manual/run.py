@@ -100,9 +100,13 @@ class Trial:
         return 1 - skipped / max(len(code) - gpu, 1)
 
 
+def read_pages(names: list[str]) -> list[Page]:
+    paths = [ROOT / each for each in names] or [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/*.md"))]
+    return [Page.read(ROOT, str(each.relative_to(ROOT))) for each in paths]
+
+
 def run(arguments: argparse.Namespace, lab: Path) -> bool:
-    names = arguments.pages or ["README.md", *sorted(ROOT.glob("docs/guides/*.md"))]
-    pages = [Page.read(ROOT, str((ROOT / name).relative_to(ROOT))) for name in names]
+    pages = read_pages(arguments.pages)
     build = arguments.build and arguments.build.resolve()
     prepare_lab(lab)
     trial = Trial(arguments.installation, build)
