@@ -50,9 +50,9 @@ def call(*command: str | Path) -> str:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def mount(source: Path, target: Path) -> None:
+def mount(source: Path, target: Path, options: str = "bind") -> None:
     target.mkdir(exist_ok=True)
-    call("mount", "--bind", source, target)
+    call("mount", "-o", options, source, target)
 
 
 def prepare_lab(directory: Path) -> None:
@@ -68,7 +68,7 @@ def prepare_lab(directory: Path) -> None:
     SCRATCH.mkdir()
     shutil.copytree(ROOT / "tests/manual/fixtures", FIXTURES)
     shutil.copytree(ROOT / "examples", FIXTURES / "examples")
-    mount(Path(sysconfig.get_path("purelib")), PACKAGES)
+    mount(Path(sysconfig.get_path("purelib")), PACKAGES, "bind,ro")
     # The user cannot write bytecode there, and each rank would compile PyTorch's modules again.
     call("env", "-i", sys.executable, "-c", "import torch._dynamo, torch.distributed.optim, torchvision")
 

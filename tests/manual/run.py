@@ -34,6 +34,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--build", type=Path, help="for `source`: use this finished build instead of building again")
     parser.add_argument("--jobs", type=int, default=2, help="pages that run at the same time")
     parser.add_argument("--lab", type=Path, default=Path("/var/tmp/lockstep-manual"), help="keeps the user's builds")
+    parser.add_argument("--in-namespaces", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.build and arguments.installation != "source":
         parser.error("--build applies only to the installation `source`")
@@ -105,10 +106,10 @@ def read_pages(names: list[str]) -> list[Page]:
     return [Page.read(ROOT, str(each.relative_to(ROOT))) for each in paths]
 
 
-def run(arguments: argparse.Namespace, lab: Path) -> bool:
+def run(arguments: argparse.Namespace) -> bool:
     pages = read_pages(arguments.pages)
     build = arguments.build and arguments.build.resolve()
-    prepare_lab(lab)
+    prepare_lab(arguments.lab)
     trial = Trial(arguments.installation, build)
     with ThreadPoolExecutor(arguments.jobs) as pool:
         results = list(pool.map(trial.passes, sorted(pages, key=lambda page: not page.uses_slurm)))
@@ -117,23 +118,28 @@ def run(arguments: argparse.Namespace, lab: Path) -> bool:
     return all(results)
 
 
+def run_in_namespaces(arguments: argparse.Namespace) -> int:
+    """No mount and no process outlasts them. The shell is their first process, which collects orphans."""
+    with contextlib.ExitStack() as stack:
+        lab = arguments.lab
+        if arguments.build:
+            lab = stack.enter_context(tempfile.TemporaryDirectory(prefix="lockstep-manual-", dir="/var/tmp"))
+        else:
+            fcntl.flock(stack.enter_context(open(f"{lab}.lock", "w")), fcntl.LOCK_EX)
+        command = [sys.executable, *sys.argv, f"--lab={lab}", "--in-namespaces"]
+        return subprocess.call([*NAMESPACES, "sh", "-c", '"$@"; exit $?', "sh", *command])
+
+
 def main() -> int:
     arguments = parse_arguments()
     if os.geteuid() != 0 or not shutil.which("sbatch"):
         sys.exit("the manual's test needs root, and Debian's slurm-wlm, munge, python3-venv and rsync")
-    if os.getpid() > 2:  # the shell is the first process, which collects orphans
-        return subprocess.call([*NAMESPACES, "sh", "-c", '"$@"; exit $?', "sh", sys.executable, *sys.argv])
-    with contextlib.ExitStack() as stack:
-        lab = arguments.lab
-        if arguments.build:
-            lab = Path(tempfile.mkdtemp(prefix="lockstep-manual-", dir="/var/tmp"))
-            stack.callback(subprocess.call, ["rm", "-rf", lab])
-        else:
-            fcntl.flock(stack.enter_context(open(f"{lab}.lock", "w")), fcntl.LOCK_EX)
-        try:
-            return 0 if run(arguments, lab) else 1
-        except PageError as error:
-            sys.exit(f"FAILED: {error}")
+    if not arguments.in_namespaces:
+        return run_in_namespaces(arguments)
+    try:
+        return 0 if run(arguments) else 1
+    except PageError as error:
+        sys.exit(f"FAILED: {error}")
 
 
 if __name__ == "__main__":
