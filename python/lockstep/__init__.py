@@ -16,6 +16,7 @@ from ._loop.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_s
 _old_paths.install()
 
 HorovodInternalError = LockstepError
+"""Horovod's name for `LockstepError`."""
 
 _TORCH_MODULES = (
     "._base.reduction",

@@ -99,9 +99,17 @@ def _synchronised(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
 
 
 class SyncBatchNorm(nn.SyncBatchNorm):
-    """Horovod's name. Unlike nn.SyncBatchNorm, it uses Lockstep even if torch.distributed is initialised."""
+    """Batch normalisation with the statistics of all ranks, on CPUs and GPUs.
+
+    It takes the arguments of `torch.nn.SyncBatchNorm`. Unlike that class, it communicates through Lockstep even if
+    `torch.distributed` is initialised.
+    """
 
     def forward(self, input: torch.Tensor) -> torch.Tensor:
+        """Returns the normalised input. In training mode, it is collective, and so is its backward pass.
+
+        In evaluation mode, on one rank and before `init()`, it is ordinary batch normalisation.
+        """
         running = current()
         if self.training and running is not None and running.synchronises_norm:
             return _synchronised(self, input)

@@ -22,10 +22,16 @@ class Compressor(str):
 
 
 class Compression:
-    """Horovod's names for two of Lockstep's compressors."""
+    """Horovod's values for the `compression` argument.
+
+    A collective also accepts your own object with Horovod's `compress()` and `decompress()` methods.
+    `DistributedOptimizer` does not, but it accepts the names of Lockstep's other compressors.
+    """
 
     none = Compressor("none")
+    """Sends tensors without compression."""
     fp16 = Compressor("fp16")
+    """Sends floating-point tensors as float16."""
 
 
 def compressor(compression: Any) -> Any:

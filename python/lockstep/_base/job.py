@@ -66,7 +66,11 @@ def begin(new: Job) -> None:
 
 
 def shutdown() -> None:
-    """Waits for all ranks and disconnects them. It runs automatically at exit."""
+    """Collective. Waits for all ranks, without a timeout, and disconnects them.
+
+    It runs automatically when the process exits. It does nothing before `init()`, in a `DataLoader` worker and under
+    `lockstep train`.
+    """
     global _current
     if _current is not None and _current.context and _current.active:
         _current.close()
@@ -75,14 +79,23 @@ def shutdown() -> None:
 
 
 def is_initialized() -> bool:
+    """Returns whether this process belongs to a job.
+
+    That is the case between `init()` and `shutdown()`, also in `DataLoader` workers, and always under `lockstep train`.
+    """
     return current() is not None
 
 
 def rank() -> int:
+    """Returns the rank of this process, from 0 to `size() - 1`.
+
+    Under `lockstep train`, each rank evaluates as if it were alone, so the result is 0 during an evaluation.
+    """
     return job().visible_place().rank
 
 
 def size() -> int:
+    """Returns the number of ranks. Under `lockstep train`, the result is 1 during an evaluation."""
     return job().visible_place().size
 
 
@@ -94,9 +107,13 @@ def _local_place() -> Place:
 
 
 def local_rank() -> int:
-    """The index of this rank among those of its node."""
+    """Returns the index of this rank among the ranks of its node. Use it to select a GPU.
+
+    Under `lockstep train`, it raises `LockstepError` if several ranks have been launched but have not connected yet.
+    """
     return _local_place().local_rank
 
 
 def local_size() -> int:
+    """Returns the number of ranks on this node. It raises `LockstepError` in the same case as `local_rank()`."""
     return _local_place().local_size

@@ -14,13 +14,20 @@ CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, UNFIT = 2, 3, 4, 5, 6, 77  # in
 
 
 class LockstepError(RuntimeError):
-    """An error with a hint on how to fix it. `status` is the exit code that the command would have."""
+    """The error that Lockstep raises, for example after a timeout or when the ranks call different collectives.
+
+    Its text is the message followed by the hint. Many errors about an invalid argument are also a `ValueError`, as in
+    Horovod.
+    """
 
     def __init__(self, message: str, hint: str = "", status: int = CONFIG) -> None:
         super().__init__(message, hint, status)
         self.message = message
+        """A description of the problem."""
         self.hint = hint
+        """Advice on how to fix the problem. It may be empty."""
         self.status = status
+        """The exit code that the `lockstep` command has for this kind of error."""
 
     def __str__(self) -> str:
         return f"{self.message}\n  hint: {self.hint}" if self.hint else self.message

@@ -18,10 +18,16 @@ _ALONE = -2  # the key of the group that has only this rank
 
 
 class ProcessSet:
-    """Ranks, or this rank's mpi4py communicator. The job holds the connection, so a model may copy or pickle a set."""
+    """A subset of the ranks, for the `process_set` argument of the collectives and of `DistributedOptimizer`.
+
+    `ranks_or_comm` is a list of ranks, or an mpi4py communicator that contains this rank. Anything else raises
+    `ValueError`. Register the set with `add_process_set()` or `init()` before you use it. A set can be copied and
+    pickled, so a model may hold one.
+    """
 
     def __init__(self, ranks_or_comm: Any) -> None:
         self.mpi_comm = ranks_or_comm if hasattr(ranks_or_comm, "py2f") else None
+        """The mpi4py communicator from which the set was created, or None."""
         self._ranks: list[int] | None = None
         self._id = _NOT_ADDED
         if self.mpi_comm is None:
@@ -32,22 +38,28 @@ class ProcessSet:
 
     @property
     def process_set_id(self) -> int | None:
-        """None unless the set has been added."""
+        """The ID of the set, or None if it is not registered. The global set has the ID 0."""
         running = current()
         return self._id if self._id == 0 or (running is not None and self._id in running.groups) else None
 
     @property
     def ranks(self) -> list[int] | None:
+        """The sorted ranks of the set. For a communicator, it is None until the set is registered."""
         return list(range(size())) if self._id == 0 and current() is not None else self._ranks
 
     def included(self) -> bool | None:
+        """Returns whether this rank is in the set, or None if the ranks of the set are not known yet."""
         return None if (ranks := self.ranks) is None else rank() in ranks
 
     def size(self) -> int | None:
+        """Returns the number of ranks in the set, or None if the set is not registered."""
         return None if self.process_set_id is None else len(self.ranks or ())
 
     def rank(self) -> int | None:
-        """The index of this rank in the set."""
+        """Returns the index of this rank in the set, or None if the set is not registered.
+
+        Raises `ValueError` if this rank is not in the set.
+        """
         return None if self.process_set_id is None else self._group().visible_place().rank
 
     def _group(self) -> Group:
@@ -63,11 +75,17 @@ class ProcessSet:
 
 
 global_process_set = ProcessSet([])
+"""The `ProcessSet` of all ranks. It is always registered."""
 global_process_set._id = 0
 
 
 def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
-    """Collective over all ranks, including those outside the set."""
+    """Collective over all ranks, including those outside the set. Registers a process set and returns it.
+
+    `process_set` is a `ProcessSet` or a list of ranks. A set that is already registered is returned without
+    communication. Raises `ValueError` if a rank does not exist, and `LockstepError` under `lockstep train`, which has
+    no process sets.
+    """
     added = process_set if isinstance(process_set, ProcessSet) else ProcessSet(process_set)
     running = job()
     if added.process_set_id is not None:
@@ -92,7 +110,10 @@ def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
 
 
 def remove_process_set(process_set: ProcessSet) -> bool:
-    """Collective over the ranks of the set. Returns False for the global set and for one that has not been added."""
+    """Collective over the ranks of the set. Unregisters the set and frees its connection.
+
+    Returns True if the set was removed, and False for the global set and for a set that is not registered.
+    """
     if not (key := process_set.process_set_id):
         return False
     if (group := job().groups[key]) is not None:
@@ -118,7 +139,10 @@ def optimizer_group(process_set: ProcessSet | None) -> Group:
 
 
 def barrier(process_set: ProcessSet | None = None) -> None:
-    """Also completes the asynchronous collectives that all of its ranks have called."""
+    """Collective. Blocks until all ranks have called it.
+
+    It also completes the asynchronous collectives that all of these ranks have called.
+    """
     group = group_of(process_set)
     if group.requests.pending:
         group.requests.start_round(blocked=False)
@@ -126,11 +150,11 @@ def barrier(process_set: ProcessSet | None = None) -> None:
 
 
 def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None) -> T:
-    """Returns the root's object, which must be picklable."""
+    """Collective. Returns the `obj` of `root_rank` on all ranks. That object must be picklable."""
     group = group_of(process_set)
     return group.broadcast_object(obj, group.index_of(root_rank))
 
 
 def allgather_object(obj: T, name: str | None = None, process_set: ProcessSet | None = None) -> list[T]:
-    """Returns the objects of all ranks, in rank order."""
+    """Collective. Returns a list with the `obj` of every rank, in rank order. The objects must be picklable."""
     return group_of(process_set).allgather_object(obj)

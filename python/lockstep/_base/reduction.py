@@ -24,6 +24,11 @@ class ReduceOp(enum.Enum):
 
 
 Average, Sum, Min, Max, Product, Adasum = ReduceOp
+"""The reduction operations, for the `op` argument.
+
+`Min` and `Max` do not support complex or sparse tensors, and `Product` does not support sparse ones. `Adasum` exists
+only so that Horovod scripts can refer to it: passing it as `op` raises `ValueError`.
+"""
 # The library itself only adds.
 FOLDS: dict[ReduceOp, Callable[..., torch.Tensor]] = {Min: torch.amin, Max: torch.amax, Product: torch.prod}
 

@@ -74,10 +74,15 @@ def _is_requested(rank: int) -> bool:
 
 
 def should_stop() -> bool:
-    """Collective. Whether any rank has received SIGTERM, SIGUSR1 or SIGUSR2; the same on all ranks.
+    """Collective. Returns True on all ranks once any rank has received SIGTERM, SIGUSR1 or SIGUSR2.
 
-    A change of the file $LOCKSTEP_STOP_FILE counts as such a signal. Without `lockstep run`, it watches for both from
-    its first call on, and communicates through lockstep.init() or torch.distributed.
+    Call it after each step. If it returns True, save a checkpoint and exit. A change of the file `$LOCKSTEP_STOP_FILE`
+    counts as such a signal.
+
+    Under `lockstep run`, it needs no `init()`. Under another launcher, it watches for the signals and the file from its
+    first call on, and communicates through the connection of `init()` or else through `torch.distributed`. Signal
+    handlers that the script installed before that call still run. Raises `LockstepError` under `lockstep train`, which
+    stops by itself.
     """
     if supervisor is not None:
         return supervisor()

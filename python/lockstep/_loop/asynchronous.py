@@ -63,10 +63,11 @@ def _start(
 
 @uncompiled
 def poll(handle: int) -> bool:
-    """Whether synchronize() would return at once.
+    """Returns whether the operation has completed, so that `synchronize()` would return at once.
 
-    Only the first poll of a handle never blocks. Later ones must make progress for a loop that waits for True, so they
-    wait until the other ranks are in a collective too.
+    The first call for a handle never blocks. Later calls make progress, so that a loop that waits for True ends: they
+    block until the other ranks are in a collective too. Raises `ValueError` if the handle is unknown or has already
+    been passed to `synchronize()`.
     """
     if (found := _handles.get(handle)) is None:
         raise ArgumentError(f"{handle!r} is not a handle, or has already been synchronized")
@@ -78,7 +79,10 @@ def poll(handle: int) -> bool:
 
 @uncompiled
 def synchronize(handle: int) -> Any:
-    """Waits for an asynchronous call and returns its result. As in Horovod, a second call returns None."""
+    """Blocks until an asynchronous collective has completed, and returns its result or raises its error.
+
+    As in Horovod, a second call with the same handle returns None.
+    """
     if not isinstance(handle, int):
         raise ArgumentError(f"{handle!r} is not a handle", "call the result of sparse_allreduce_async() itself")
     if (found := _handles.pop(handle, None)) is None:
@@ -100,6 +104,10 @@ def allreduce_async(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> int:
+    """Collective. Queues `allreduce()` and returns a handle for `synchronize()`.
+
+    Unlike in `allreduce()`, an integer tensor keeps its type.
+    """
     how = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
     return _start("allreduce", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how))
 
@@ -113,6 +121,10 @@ def allreduce_async_(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> int:
+    """Collective. Queues `allreduce_()` and returns a handle for `synchronize()`.
+
+    The result is in `tensor` once `synchronize()` has returned. An integer tensor keeps its type, also for an average.
+    """
     how = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
     return _start("allreduce", name, process_set, [tensor], lambda x: tensor.copy_(reduce_with_gradient(x, *how)))
 
@@ -120,7 +132,10 @@ def allreduce_async_(
 def sparse_allreduce_async(
     tensor: torch.Tensor, name: str | None = None, op: ReduceOp = Average, process_set: ProcessSet | None = None
 ) -> Callable[[], torch.Tensor]:
-    """Returns a function that waits for the result."""
+    """Collective. Queues the all-reduce of a sparse tensor, and returns a function instead of a handle.
+
+    Call that function without arguments to wait for the result.
+    """
     return functools.partial(synchronize, allreduce_async(tensor, name=name, op=op, process_set=process_set))
 
 
@@ -133,6 +148,7 @@ def grouped_allreduce_async(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> int:
+    """Collective. Queues `grouped_allreduce()` and returns a handle for `synchronize()`."""
     how = average, name, None, op, prescale_factor, postscale_factor, process_set
     return _start("grouped_allreduce", name, process_set, tensors, lambda *x: grouped_allreduce(x, *how))
 
@@ -146,6 +162,10 @@ def grouped_allreduce_async_(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> int:
+    """Collective. Queues `grouped_allreduce_()` and returns a handle for `synchronize()`.
+
+    The results are in `tensors` once `synchronize()` has returned.
+    """
     listed = list(tensors)
     how = average, name, None, op, prescale_factor, postscale_factor, process_set
 
@@ -156,16 +176,19 @@ def grouped_allreduce_async_(
 
 
 def allgather_async(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> int:
+    """Collective. Queues `allgather()` and returns a handle for `synchronize()`."""
     return _start("allgather", name, process_set, [tensor], lambda x: allgather(x, name, process_set))
 
 
 def grouped_allgather_async(tensors: Tensors, name: str | None = None, process_set: ProcessSet | None = None) -> int:
+    """Collective. Queues `grouped_allgather()` and returns a handle for `synchronize()`."""
     return _start("grouped_allgather", name, process_set, tensors, lambda *x: grouped_allgather(x, name, process_set))
 
 
 def broadcast_async(
     tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
 ) -> int:
+    """Collective. Queues `broadcast()` and returns a handle for `synchronize()`."""
     source = as_initialised(tensor, root_rank)
     return _start("broadcast", name, process_set, [source], lambda x: broadcast(x, root_rank, name, process_set))
 
@@ -173,6 +196,10 @@ def broadcast_async(
 def broadcast_async_(
     tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
 ) -> int:
+    """Collective. Queues `broadcast_()` and returns a handle for `synchronize()`.
+
+    The result is in `tensor` once `synchronize()` has returned.
+    """
     source = as_initialised(tensor, root_rank)
     how = root_rank, name, process_set
     return _start("broadcast", name, process_set, [source], lambda x: tensor.copy_(broadcast(x, *how)))
@@ -184,7 +211,10 @@ def alltoall_async(
     name: str | None = None,
     process_set: ProcessSet | None = None,
 ) -> int:
-    """Its result always includes the number of rows from each rank."""
+    """Collective. Queues `alltoall()` and returns a handle for `synchronize()`.
+
+    The result is always a pair of the received tensor and the number of rows from each rank, even without `splits`.
+    """
     counts = row_counts(tensor, splits, group_of(process_set).visible_place().size)
     given = splits.clone() if isinstance(splits, torch.Tensor) else counts
     return _start("alltoall", name, process_set, [tensor], lambda x: alltoall(x, given, name, process_set))
@@ -198,6 +228,7 @@ def reducescatter_async(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> int:
+    """Collective. Queues `reducescatter()` and returns a handle for `synchronize()`."""
     how = Reduction(op, prescale_factor, postscale_factor), group_of(process_set)
     return _start("reducescatter", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how, scatter=True))
 
@@ -210,5 +241,6 @@ def grouped_reducescatter_async(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> int:
+    """Collective. Queues `grouped_reducescatter()` and returns a handle for `synchronize()`."""
     how = name, None, op, process_set, prescale_factor, postscale_factor
     return _start("grouped_reducescatter", name, process_set, tensors, lambda *x: grouped_reducescatter(x, *how))

@@ -35,7 +35,10 @@ def _broadcast(tensor: torch.Tensor, root_rank: int, group: Group, label: str = 
 def broadcast(
     tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
 ) -> torch.Tensor:
-    """Returns a copy of the root's tensor. Differentiable."""
+    """Collective. Returns a copy of the `tensor` of `root_rank`. The call is differentiable.
+
+    All ranks must pass a tensor of the same shape and type.
+    """
     group = group_of(process_set)
     return differentiable(
         tensor,
@@ -47,7 +50,7 @@ def broadcast(
 def broadcast_(
     tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
 ) -> torch.Tensor:
-    """The in-place version of broadcast(). Not differentiable."""
+    """Collective. Overwrites `tensor` with that of `root_rank` and returns it. It is not differentiable."""
     with torch.no_grad():
         return tensor.copy_(_broadcast(tensor, root_rank, group_of(process_set)))
 
@@ -55,7 +58,11 @@ def broadcast_(
 def broadcast_parameters(
     params: Mapping[str, Any] | Iterable[Any], root_rank: int = 0, process_set: ProcessSet | None = None
 ) -> None:
-    """Overwrites the tensors of a state_dict(), named_parameters() or parameters() with those of the root."""
+    """Collective. Overwrites the tensors in `params` with those of `root_rank`.
+
+    `params` is the result of a module's `state_dict()`, `named_parameters()` or `parameters()`. Raises `LockstepError`
+    if an entry is not a dense tensor.
+    """
     items: list[Any] = sorted(params.items()) if isinstance(params, Mapping) else list(params)
     group = group_of(process_set)
     group.call("barrier", f"broadcast_parameters with {len(items)} entries".encode())
@@ -83,6 +90,9 @@ def copy_optimizer_state(optimizer: torch.optim.Optimizer, root: int, group: Gro
 def broadcast_optimizer_state(
     optimizer: torch.optim.Optimizer, root_rank: int = 0, model: object = None, process_set: ProcessSet | None = None
 ) -> None:
-    """Loads the root's state_dict(), including its hyperparameters, on all other ranks. `model` is not needed."""
+    """Collective. Loads the optimizer's `state_dict()` from `root_rank` on all other ranks.
+
+    That includes the hyperparameters. `model` is accepted for Horovod scripts and is ignored.
+    """
     group = group_of(process_set)
     copy_optimizer_state(optimizer, group.index_of(root_rank), group)

@@ -34,9 +34,10 @@ def allreduce(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> torch.Tensor:
-    """Returns the average over all ranks, or the result of another op. Differentiable.
+    """Collective. Returns the element-wise average of `tensor` over all ranks, or the result of another `op`.
 
-    Without scale factors, integers give a float64 average and an int64 sum.
+    The call is differentiable, and accepts sparse COO tensors. Without scale factors, an integer tensor gives a float64
+    average or an int64 sum. In all other cases, the result has the type of the input.
     """
     op = chosen_op(average, op)
     widens = op in (Average, Sum) and prescale_factor == postscale_factor == 1
@@ -53,7 +54,10 @@ def allreduce_(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> torch.Tensor:
-    """The in-place version of allreduce(). Not differentiable."""
+    """Collective. Stores the result of `allreduce()` in `tensor` and returns `tensor`. It is not differentiable.
+
+    Raises `LockstepError` for the average of an integer tensor, unless a scale factor is given.
+    """
     with torch.no_grad():
         result = allreduce(tensor, average, name, None, op, prescale_factor, postscale_factor, process_set)
         if is_integer(tensor) and not is_integer(result):
@@ -63,7 +67,10 @@ def allreduce_(
 
 @uncompiled
 def allgather(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> torch.Tensor:
-    """Concatenates the tensors of all ranks along the first dimension, in which they may differ. Differentiable."""
+    """Collective. Returns the tensors of all ranks, concatenated along the first dimension in rank order.
+
+    The tensors may differ in their first dimension, and a scalar counts as one row. The call is differentiable.
+    """
     return gather_with_gradient(torch.atleast_1d(tensor), group_of(process_set))
 
 
@@ -77,7 +84,11 @@ def reducescatter(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> torch.Tensor:
-    """This rank's rows of the all-reduce. The first ranks get one more if they divide unevenly. Differentiable."""
+    """Collective. Reduces `tensor` over all ranks, splits the result by rows, and returns this rank's part.
+
+    If the rows do not divide evenly, the first ranks get one more. The call is differentiable. Raises `ValueError` for
+    a scalar.
+    """
     reduction = Reduction(op, prescale_factor, postscale_factor)
     return reduce_with_gradient(tensor, reduction, group_of(process_set), compression, scatter=True)
 
@@ -114,9 +125,12 @@ def alltoall(
     name: str | None = None,
     process_set: ProcessSet | None = None,
 ) -> Any:
-    """Sends splits[r] rows to rank r, or equally many to all, and concatenates those that arrive. Differentiable.
+    """Collective. Sends `splits[r]` consecutive rows of `tensor` to each rank r, and concatenates the rows that arrive.
 
-    With `splits`, it returns that tensor and the number of rows from each rank.
+    Without `splits`, every rank gets the same number of rows, and the call returns the received tensor. With `splits`,
+    it returns a pair: that tensor, and a tensor with the number of rows from each rank. The call is differentiable.
+
+    Raises `ValueError` if the rows do not divide evenly, or if `splits` does not fit the ranks and the rows.
     """
     group = group_of(process_set)
     sent = row_counts(tensor, splits, group.visible_place().size)
@@ -152,7 +166,11 @@ def grouped_allreduce(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> list[torch.Tensor]:
-    """One all-reduce for all dense tensors of the same type and device. Differentiable."""
+    """Collective. All-reduces each of `tensors` and returns a list of the results. The call is differentiable.
+
+    Dense tensors of the same type and device share one all-reduce. Unlike in `allreduce()`, integer tensors keep their
+    type.
+    """
     reduction = Reduction(chosen_op(average, op), prescale_factor, postscale_factor)
     group = group_of(process_set)
     results = _matched(tensors, "grouped_allreduce", process_set)
@@ -179,7 +197,10 @@ def grouped_allreduce_(
     postscale_factor: float = 1.0,
     process_set: ProcessSet | None = None,
 ) -> list[torch.Tensor]:
-    """The in-place version of grouped_allreduce(). Not differentiable."""
+    """Collective. Stores the results of `grouped_allreduce()` in `tensors` and returns them as a list.
+
+    It is not differentiable.
+    """
     listed = list(tensors)
     with torch.no_grad():
         results = grouped_allreduce(listed, average, name, None, op, prescale_factor, postscale_factor, process_set)
@@ -190,6 +211,7 @@ def grouped_allreduce_(
 def grouped_allgather(
     tensors: Tensors, name: str | None = None, process_set: ProcessSet | None = None
 ) -> list[torch.Tensor]:
+    """Collective. Applies `allgather()` to each of `tensors` and returns a list of the results."""
     listed = _matched(tensors, "grouped_allgather", process_set, first_dimension=1)
     return [allgather(each, name, process_set) for each in listed]
 
@@ -204,6 +226,7 @@ def grouped_reducescatter(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> list[torch.Tensor]:
+    """Collective. Applies `reducescatter()` to each of `tensors` and returns a list of the results."""
     listed = _matched(tensors, "grouped_reducescatter", process_set)
     return [
         reducescatter(each, name, compression, op, process_set, prescale_factor, postscale_factor) for each in listed

@@ -21,10 +21,18 @@ def init(
     *,
     settings: Mapping[str, object] | None = None,
 ) -> None:
-    """Connects all ranks, or those of an mpi4py communicator. Further calls without arguments do nothing.
+    """Collective. Connects all ranks, or only those of the mpi4py communicator `comm`.
 
-    It connects nothing under `lockstep train` and in DataLoader workers, which already belong to a job.
-    Horovod's process_sets="dynamic" has no effect, because add_process_set() always works.
+    - `process_sets` lists process sets to register. Horovod's value `"dynamic"` is accepted and has no effect, because
+      `add_process_set()` works at any time.
+    - `settings` maps setting keys to values, as in `{"run.deadline_s": 600}`. It overrides the settings of
+      `lockstep run --set`.
+
+    Afterwards, an uncaught exception or a nonzero `sys.exit()` on one rank aborts all ranks. `torch.nn.SyncBatchNorm`
+    communicates through Lockstep unless `torch.distributed` is initialised.
+
+    A second call without arguments does nothing, and one with `comm` or `settings` raises `LockstepError`. Under
+    `lockstep train` and in `DataLoader` workers, the process already belongs to a job, so nothing is connected.
     """
     _connect(comm, settings)
     if process_sets is not None and str(process_sets).lower() != "dynamic":

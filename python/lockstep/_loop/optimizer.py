@@ -32,14 +32,25 @@ def _component(kind: str, text: str | None) -> dict[str, object]:
 
 
 class DistributedOptimizer(torch.optim.Optimizer):
-    """Extends `optimizer` in place and returns it, so that LR schedulers can be created before or afterwards.
+    """Collective. Makes `optimizer` average the gradients over all ranks before each update.
 
-    `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are accepted for Horovod scripts
-    and have no effect: any number of backward passes may precede a step, and gradients are always sent in buckets.
-    With a `process_set`, its first rank takes the place of rank 0, and ranks outside it train alone.
+    It extends `optimizer` in place and returns it, so a learning-rate scheduler can be created before or afterwards.
+    The result cannot be copied or pickled; save its `state_dict()` instead.
 
-    Collective. As with DDP, all ranks start from rank 0's weights, and there is a warning if they drift apart later.
-    `check_replicas=False` turns both off.
+    - `named_parameters` gives the parameters their names, which messages and `compress.rules` use.
+    - `compression` selects a compressor, as in `"int8"`, `"topk:density=0.01"` or `Compression.fp16`.
+    - `op` is `Average` or `Sum`.
+    - `sparse_as_dense` converts sparse gradients to dense ones before they are sent.
+    - With a `process_set`, its first rank takes the place of rank 0, and each rank outside the set trains alone.
+    - `algorithm` selects an all-reduce algorithm, as in `"ring"` or `"ring:segment=65536"`.
+    - `settings` maps further setting keys to values, as in `{"exchange.overlap": False}`.
+    - With `check_replicas`, all ranks start from the weights of rank 0, as with DDP, and Lockstep warns if the weights
+      drift apart later.
+    - `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are accepted for Horovod
+      scripts and have no effect. Any number of backward passes may precede a step, and gradients are always sent in
+      buckets.
+
+    Raises `LockstepError` if `optimizer` is already distributed, or if an argument or a setting is invalid.
     """
 
     _reducer: Reducer
@@ -85,20 +96,26 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._reducer = Reducer(optimizer, names, op, settings=chosen, group=group, sparse_as_dense=sparse_as_dense)
         self._replicas = Replicas(self._reducer, dict(pairs), enabled=check_replicas)
         self.process_set = process_set or global_process_set
+        """The `ProcessSet` that was passed to the constructor, or else `global_process_set`."""
         self.backward_passes_per_step = backward_passes_per_step
+        """The value that was passed to the constructor. It has no effect on training."""
 
     def set_backward_passes_per_step(self, passes: int) -> None:
+        """Sets the attribute `backward_passes_per_step`, which has no effect on training."""
         self.backward_passes_per_step = passes
 
     def synchronize(self) -> None:
-        """Collective. Averages the gradients now, for example to clip them. step() does not average them again."""
+        """Collective. Averages the gradients now, for example so that you can clip them.
+
+        The next `step()` does not average them again.
+        """
         self._reducer.averaged = None
         self._reducer.synchronize("synchronize()")
         self._replicas.check()
 
     @contextlib.contextmanager
     def skip_synchronize(self) -> Iterator[None]:
-        """In this block, step() uses the gradients as they are and does not communicate."""
+        """Returns a context manager in which `step()` uses the gradients as they are and does not communicate."""
         before = self._skips_synchronize
         self._skips_synchronize = True
         try:
@@ -108,7 +125,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     @torch_private.without_step_hooks
     def step(self, *arguments: Any, **options: Any) -> Any:
-        """Collective. With a closure, the gradients and the loss are averaged after each evaluation."""
+        """Collective. Averages the gradients, calls the original optimizer's `step()` and returns its result.
+
+        With a closure, the gradients and the loss are averaged after each call of the closure.
+        """
         return self._run_step(super().step, *arguments, **options)
 
     def _run_step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
@@ -142,6 +162,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         return self._reducer.allreduce(loss.detach()) if isinstance(loss, torch.Tensor) else loss
 
     def zero_grad(self, *arguments: Any, **options: Any) -> None:
+        """Resets the gradients with the original optimizer's `zero_grad()`."""
         self._reducer.averaged = None
         super().zero_grad(*arguments, **options)
 
@@ -154,17 +175,23 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     @property
     def bytes_sent(self) -> int:
-        """The bytes that this rank has sent for gradient buckets."""
+        """The total number of bytes that this rank has sent for gradient buckets."""
         self._reducer.group.require_active()
         exchange = self._reducer.exchange
         return self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
 
     def compression_state_dict(self) -> dict[str, Any]:
-        """Collective, unlike state_dict(). Returns the bucket order and the error-feedback residuals of all ranks."""
+        """Collective. Returns the bucket order and the error-feedback residuals of all ranks.
+
+        They are not part of `state_dict()`, which is not collective. Save both to resume a compressed run exactly.
+        """
         return self._reducer.state_dict()
 
     def load_compression_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Collective. If the number of ranks has changed, every rank gets the mean residual."""
+        """Collective. Restores the result of `compression_state_dict()`.
+
+        If the number of ranks has changed, every rank gets the mean of the saved residuals.
+        """
         self._reducer.load_state_dict(state)
 
     def __reduce__(self) -> NoReturn:

@@ -26,22 +26,26 @@ def _cross_ranks() -> list[int]:
 
 
 def cross_rank() -> int:
-    """The index of this rank among those with the same local rank."""
+    """Returns the index of this rank among the ranks that have the same local rank.
+
+    On several nodes, it works only in the main process of your own training loop, and raises `LockstepError` elsewhere.
+    The same applies to `cross_size()` and `is_homogeneous()`.
+    """
     return _cross_ranks().index(job().visible_place().rank)
 
 
 def cross_size() -> int:
-    """The number of nodes that have this local rank."""
+    """Returns the number of nodes that have a rank with the same local rank as this one."""
     return len(_cross_ranks())
 
 
 def is_homogeneous() -> bool:
-    """Whether all nodes have the same number of ranks."""
+    """Returns whether all nodes have the same number of ranks."""
     return len({each.local_size for each in _places()}) == 1
 
 
 def nccl_built() -> int:
-    """NCCL's version code, as in Horovod, or False."""
+    """Returns NCCL's version code, as in Horovod, or False if Lockstep was built without NCCL."""
     version = c_int(0)
     if hasattr(library(), "ncclGetVersion"):  # the search includes the dependencies of the library
         library().ncclGetVersion(byref(version))
@@ -49,6 +53,7 @@ def nccl_built() -> int:
 
 
 def cuda_built() -> bool:
+    """Returns whether Lockstep was built with CUDA."""
     return bool(nccl_built())  # a CUDA build always has NCCL
 
 
@@ -61,4 +66,6 @@ def _no() -> bool:
 
 
 mpi_built = mpi_enabled = mpi_threads_supported = _yes
+"""These functions take no arguments and always return True."""
 gloo_built = gloo_enabled = ccl_built = ddl_built = rocm_built = _no
+"""These functions take no arguments and always return False."""

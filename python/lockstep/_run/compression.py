@@ -210,8 +210,12 @@ class Replicas:
 
 
 def compress_replicas(model: torch.nn.Module) -> None:
-    """Collective, after fully_shard() with a mesh of replicas and shards. Applies the compressor of
-    `lockstep run --set compress.name=...` between the replicas. Without one, it does nothing."""
+    """Collective. Compresses the gradients that the replicas of an FSDP2 model exchange (HSDP).
+
+    Call it after `fully_shard()` with a two-dimensional mesh of replicas and shards. It applies the compressor of
+    `lockstep run --set compress.name=NAME`, and does nothing without one. It warns if the model has no replicas, and
+    raises `LockstepError` if the FSDP2 of this PyTorch release has no `set_custom_all_reduce()`.
+    """
     if _context is None:
         return
     layers: list[Any] = list(filter(torch_private.is_fsdp_layer, model.modules()))

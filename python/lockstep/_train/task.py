@@ -36,18 +36,31 @@ class Arguments(dict[str, Any]):
 
 @dataclass
 class Task:
-    """What model(task) receives. Shapes are those of one sample; unknown values are empty or 0."""
+    """The `task` argument of the functions in a model file. It describes the data and the progress of the run.
+
+    Lockstep creates this object and keeps it up to date. A value that is not known yet is empty or 0.
+    """
 
     args: Arguments
+    """The values of the setting `model.torch.args`, readable as `task.args["width"]` or `task.args.width`."""
     seed: int
+    """The value of the setting `run.seed`."""
     input: tuple[int, ...] = ()
+    """The shape of the input of one sample."""
     target: tuple[int, ...] = ()
+    """The shape of the target of one sample."""
     classes: int = 0
+    """The number of classes."""
     class_names: list[str] = field(default_factory=list)
-    step: int = 0  # how many steps precede the current pass
-    steps: int = 0  # of the whole run
-    evaluation_set: int = 0  # the number of the one that is being evaluated, if dataset() returns several
-    evaluation_batch: int = 0  # the number of the current microbatch in it
+    """The names of the classes, if the dataset that `dataset()` returns has them."""
+    step: int = 0
+    """The number of steps that were completed before the current forward pass."""
+    steps: int = 0
+    """The number of steps in the whole run."""
+    evaluation_set: int = 0
+    """The index of the validation set that is being evaluated, if `dataset()` returns several."""
+    evaluation_batch: int = 0
+    """The index of the current microbatch in the validation set that is being evaluated."""
     epoch_steps: int = 0  # steps_per_epoch as far as it is known
     # For a stream without a length, which is counted only if the recipe depends on epochs. None: it is too long.
     count_epoch: Callable[[], int | None] | None = None
@@ -55,6 +68,10 @@ class Task:
 
     @property
     def steps_per_epoch(self) -> int:
+        """The number of steps in one epoch.
+
+        For a stream without a length, the first use counts the samples of the stream.
+        """
         if count := self.count_epoch:
             self.count_epoch = None
             steps = count()
@@ -63,6 +80,7 @@ class Task:
 
     @property
     def epoch(self) -> int:
+        """The current epoch, from 0. It stays 0, with a warning, if a stream without a length is too long to count."""
         epoch = self.step // self.steps_per_epoch if self.steps_per_epoch else 0
         if self.epoch_unknown:
             warn(f"the epoch stays 0, because {UNCOUNTED}: give it a __len__")
@@ -74,7 +92,7 @@ class Task:
 
     @property
     def epochs(self) -> int:
-        """The last one may be incomplete."""
+        """The number of epochs in the whole run. The last one may be incomplete."""
         return -(-self.steps // (self.steps_per_epoch or 1))
 
     def given_to(self, function: Callable[..., Any], arguments: int) -> Callable[..., Any]:
