@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the manual: its links, every mention of a page, the source paths that it cites, and its size.
+"""Checks the manual: its links, every mention of a page, the paths and commits that it cites, and each guide's size.
 
 docs.py ROOT        prints the problems of that tree, and fails if there are any
 docs.py --controls  shows on a temporary tree that each check finds its mistake
@@ -17,8 +17,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
-MAX_PROSE_BYTES = 270_000
-GENERATED_PAGE = "docs/reference/settings.md"
+INDEX = "docs/README.md"
+GUIDES = "docs/guides/"
+MAX_GUIDE_BYTES = 12_000  # a guide is read from top to bottom; the other pages are for look-up and have no limit
 SOURCE_GUIDES = ("docs/architecture.md", "CONTRIBUTING.md")
 OUTPUT_DIRECTORIES = ("build", "runs")
 # These tests name pages that exist only in their temporary trees.
@@ -34,6 +35,7 @@ URL = re.compile(r"\b[a-z][a-z0-9+]*://[^\s\"')>]+|\bmailto:\S+")
 MENTION = re.compile(r"(?<![\w.-])docs/[\w/-]*(?:\\?\.\w+)*(?:#[\w-]+)?")
 SOURCE_PATH = re.compile(r"(?:\./)?([\w.-]+/[\w./-]*|[\w-]+\.sh)")
 SOURCE_SUFFIXES = (".h", ".hpp", ".cpp", ".cu", ".cuh", ".py", ".sh", ".cmake", "/")
+HEXADECIMAL = re.compile(r"\b[0-9a-f]{7,40}\b")
 
 
 def list_files(root: Path) -> list[str]:
@@ -131,14 +133,40 @@ def check_source_paths(tree: Tree) -> Iterator[str]:
                     yield from tree.check_target(place(name, span), re.sub(r"(?<=/)(\w+_)?x\.cpp$", "", path))
 
 
+def check_index(tree: Tree) -> Iterator[str]:
+    if INDEX not in tree.pages:
+        yield f"{INDEX}, the index of the manual, does not exist"
+        return
+    linked = {INDEX} | {path for _, path, _ in tree.links(INDEX)}
+    yield from (f"{INDEX} does not link to {name}" for name in tree.pages if name not in linked)
+
+
+def own_commits(root: Path, words: list[str]) -> set[str]:
+    """The words that name a commit of this repository. Without its history, there are none."""
+    if not (root / ".git").exists():
+        return set()
+    command = ["git", "-C", str(root), "cat-file", "--batch-check=%(objecttype)"]
+    try:
+        types = subprocess.run(command, input="\n".join(words), check=True, capture_output=True, text=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        return set()
+    return {word for word, kind in zip(words, types.splitlines()) if kind == "commit"}
+
+
+def check_commits(tree: Tree) -> Iterator[str]:
+    """Users know releases. Commits of other projects may be cited, and the CHANGELOG gives that of each release."""
+    found = [(name, match) for name in ("README.md", *tree.pages) for match in HEXADECIMAL.finditer(tree.prose[name])]
+    commits = own_commits(tree.root, [match[0] for _, match in found])
+    for name, match in found:
+        if match[0] in commits:
+            yield f"{place(name, match)}: {match[0]} is a commit of Lockstep: cite a release instead"
+
+
 def check_pages(tree: Tree) -> Iterator[str]:
-    size = sum((tree.root / name).stat().st_size for name in tree.pages if name != GENERATED_PAGE)
-    if size > MAX_PROSE_BYTES:
-        yield f"docs/ has {size} bytes of prose, more than {MAX_PROSE_BYTES}: drop a topic that nobody looks up"
-    linked = {path for _, path, _ in tree.links("README.md")}
     for name in tree.pages:
-        if name not in linked:
-            yield f"README.md does not link to {name}"
+        size = (tree.root / name).stat().st_size
+        if name.startswith(GUIDES) and size > MAX_GUIDE_BYTES:
+            yield f"{name} has {size} bytes, more than {MAX_GUIDE_BYTES}: split it, or move details to the reference"
         titles = [level for level, _ in HEADING.findall(tree.prose[name])].count("#")
         if titles != 1:
             yield f"{name} has {titles} H1 headings instead of one"
@@ -146,7 +174,7 @@ def check_pages(tree: Tree) -> Iterator[str]:
 
 def find_problems(root: Path) -> list[str]:
     tree = Tree(root)
-    checks = (check_links, check_mentions, check_source_paths, check_pages)
+    checks = (check_links, check_mentions, check_source_paths, check_index, check_commits, check_pages)
     return [problem for check in checks for problem in check(tree)]
 
 
@@ -154,6 +182,7 @@ def find_problems(root: Path) -> list[str]:
 VALID_TREE = {
     ".gitignore": "/build/\n/runs/\n",
     "README.md": "[a](docs/architecture.md) [b](docs/guides/use.md#the-run_dir-option-1) ![c](docs/plot.png)\n",
+    INDEX: "# Manual\n[a](architecture.md) [b](guides/use.md#use), tested with nanoGPT `3adf61e`\n",
     "CONTRIBUTING.md": "`./test.sh -R X`, `core/`, `core/x.cpp`, `build/release/a.sh`, `HEAD/loss`, `[](a)`\n",
     "docs/architecture.md": "# Design\n`core/a.cpp` [up](#design) [web](https://example.org/docs/gone.md)\n",
     "docs/guides/use.md": "# Use\n## The `run_dir` option\n## The `run_dir` option\n```sh\n# [](comment)\n```\n",
@@ -180,21 +209,27 @@ MISTAKES = [
     ("docs/architecture.md", "`core/b.cpp`", "core/b.cpp does not exist"),
     ("docs/architecture.md", "`gone/x.cpp`", "gone/ does not exist"),
     ("CONTRIBUTING.md", "`./gone.sh --all`", "gone.sh does not exist"),
-    ("docs/new.md", "# New", "README.md does not link to docs/new.md"),
+    ("docs/new.md", "# New", "docs/README.md does not link to docs/new.md"),
     ("docs/architecture.md", "# Second", "has 2 H1 headings"),
-    ("docs/architecture.md", " " * MAX_PROSE_BYTES, "bytes of prose, more than"),
+    ("docs/guides/use.md", " " * MAX_GUIDE_BYTES, "bytes, more than 12000"),
 ]
+GIT_IDENTITY = ("-c", "user.name=Test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")
 
 
-def expect(additions: dict[str, str], problem: str | None, git: bool = False) -> None:
+def expect(additions: dict[str, str], problem: str | None, git: bool = False, without: str = "") -> None:
+    """With `git`, the tree is committed, and {commit} in an addition becomes the abbreviated hash of that commit."""
     with tempfile.TemporaryDirectory() as directory:
-        for name in {**VALID_TREE, **additions}:
+        for name in {*VALID_TREE, *additions} - {without}:
             path = Path(directory, name)
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(VALID_TREE.get(name, "") + additions.get(name, ""))
         if git:
             subprocess.run(["git", "init", "-q", directory], check=True)
             subprocess.run(["git", "-C", directory, "add", "."], check=True)
+            subprocess.run(["git", "-C", directory, *GIT_IDENTITY, "commit", "-qnm", "Add the tree"], check=True)
+            commit = subprocess.check_output(["git", "-C", directory, "rev-parse", "--short", "HEAD"], text=True)
+            for path in (Path(directory, name) for name in additions):
+                path.write_text(path.read_text().replace("{commit}", commit.strip()))
         found = find_problems(Path(directory))
     as_expected = len(found) == 1 and problem in found[0] if problem else not found
     if not as_expected:
@@ -205,13 +240,17 @@ def run_controls() -> None:
     expect({}, None)
     for name, text, problem in MISTAKES:
         expect({name: text}, problem)
-    expect({"README.md": "[a](docs/new.md)", "docs/new.md": "## New"}, "has 0 H1 headings")
-    long = "\n" * MAX_PROSE_BYTES
-    expect({"README.md": f"[a]({GENERATED_PAGE})", GENERATED_PAGE: "# Settings" + long, "docs/plot.png": long}, None)
+    expect({INDEX: "[a](new.md)", "docs/new.md": "## New"}, "has 0 H1 headings")
+    expect({"README.md": "[a](docs/new.md)", "docs/new.md": "# New"}, "does not link to docs/new.md")
+    expect({}, "the index of the manual, does not exist", without=INDEX)
+    expect({"docs/guides/use.md": " " * (MAX_GUIDE_BYTES - len(VALID_TREE["docs/guides/use.md"]))}, None)
+    expect({"docs/architecture.md": " " * MAX_GUIDE_BYTES, "docs/guides/plot.svg": " " * 2 * MAX_GUIDE_BYTES}, None)
     expect({".git": "gitdir: gone", "a.md": "[a](gone.md)"}, "gone.md does not exist")
     if shutil.which("git"):
         expect({"a.md": "[a](gone.md)"}, "gone.md does not exist", git=True)
         expect({"a.md": "[a](gone.md)", ".gitignore": "a.md"}, None, git=True)
+        expect({"docs/architecture.md": "Measured at `{commit}`."}, "is a commit of Lockstep", git=True)
+        expect({"CHANGELOG.md": "Commit {commit}."}, None, git=True)
 
 
 if __name__ == "__main__":
