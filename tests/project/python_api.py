@@ -32,7 +32,7 @@ OPENING = """\
 <!-- Generated from the docstrings by: LOCKSTEP_WRITE_DOCS=1 tests/project/python_api.py . -->
 
 This page lists the public names of the package `lockstep`. Most of them follow Horovod's API for PyTorch, and serve
-[your own training loop](../guides/own-loop.md). An [existing script](../guides/scripts.md) needs at most
+[your own training loop](../guides/own-loop.md). An [existing script](../guides/scripts.md) usually needs only
 [`should_stop()`](#should_stop), and a [model file](net-file.md) receives a [`Task`](#task).
 
 A function that is marked *collective* must be called by all ranks, in the same order. In general, it raises
