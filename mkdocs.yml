@@ -1,0 +1,82 @@
+# The manual as a website, in build/site: `.ci/run site`, or `mkdocs serve` with the tools of packaging/site/requirements.txt.
+site_name: Lockstep
+site_description: Data-parallel training of neural networks over MPI
+site_dir: build/site
+use_directory_urls: false # so that the pages also open without a web server; the search needs one
+hooks: [packaging/site/hook.py]
+
+theme:
+  name: material
+  custom_dir: packaging/site/theme
+  font: false # the site loads nothing from other hosts
+  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
+extra_css: [theme.css]
+
+plugins:
+  - search:
+      separator: '[\s\-.,:=/()\[\]"`]+' # so that "deadline_s" finds run.deadline_s
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: { permalink: true, toc_depth: 3 }
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Overview: README.md
+  - Run a script:
+      - guides/tutorial-script.md
+      - guides/scripts.md
+      - guides/checking-scripts.md
+      - guides/own-loop.md
+  - Train a net.py:
+      - guides/tutorial-net.md
+      - guides/pytorch.md
+      - guides/recipe.md
+  - Train a built-in model:
+      - guides/tutorial-built-in.md
+      - guides/training.md
+      - guides/importing-data.md
+      - guides/scientific-data.md
+      - guides/weights.md
+  - Installation and clusters:
+      - guides/install.md
+      - guides/clusters.md
+      - guides/failures.md
+      - guides/troubleshooting.md
+  - Performance:
+      - guides/performance.md
+      - guides/scaling.md
+  - Reference:
+      - reference/glossary.md
+      - reference/settings.md
+      - reference/python-api.md
+      - reference/python.md
+      - reference/net-file.md
+      - reference/models.md
+      - reference/data-format.md
+      - reference/importers.md
+      - reference/weight-files.md
+      - reference/run-files.md
+      - reference/slurm.md
+      - reference/collectives.md
+      - reference/compression.md
+      - reference/synchronisation.md
+      - reference/scaling.md
+      - reference/library.md
+      - reference/building.md
+      - reference/limits.md
+      - status.md
+  - Benchmarks:
+      - benchmarks/training.md
+      - benchmarks/communication.md
+      - benchmarks/large-jobs.md
+  - Development:
+      - architecture.md
+      - source/CONTRIBUTING.md
+      - source/CHANGELOG.md

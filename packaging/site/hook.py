@@ -1,0 +1,128 @@
+"""An MkDocs hook that makes pages written for GitHub work as a website.
+
+The files and directories outside docs/ that a page links to become pages under source/, so the site needs no public
+repository. Headings get GitHub's anchors, and lists may be nested with two spaces.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files, InclusionLevel
+
+DOCS = "docs/"
+SOURCE = "source/"
+IN_NAVIGATION = ("CONTRIBUTING.md", "CHANGELOG.md")
+NOT_LISTED = ("build", "runs", "__pycache__", ".git", ".cache")
+IMAGES = (".gif", ".jpg", ".png", ".svg")
+LANGUAGES = {".cu": "cpp", ".cuh": "cpp", ".h": "cpp", ".sbatch": "sh", ".txt": "text", ".yml": "yaml"}
+UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n"
+
+# Code blocks and code spans match first, so that their contents stay unchanged.
+MARKUP = re.compile(
+    r"^[ \t]*(?P<fence>`{3,}|~{3,}).*?^[ \t]*(?P=fence)[ \t]*$|`[^`\n]+`"
+    r"|(?P<opening>\]\(|^\[[^\]^\n]+\]: +)(?P<target>[^\s<>)#:]+)(?P<anchor>#[^\s)]*)?(?=[\s)]|\Z)"
+    r"|^(?P<nested>  )(?=- )",
+    re.MULTILINE | re.DOTALL,
+)
+
+
+def is_text(path: Path) -> bool:
+    return path.suffix not in IMAGES and b"\0" not in path.read_bytes()
+
+
+def listing(root: Path, name: str) -> str:
+    """A directory as a page. Its links are relative to the parent directory, where the page is."""
+    entries = sorted(each for each in (root / name).iterdir() if each.name not in NOT_LISTED)
+    links = [f"- [`{each.name}{'/' * each.is_dir()}`]({quote(f'{Path(name).name}/{each.name}')})" for each in entries]
+    return f"{UNSEARCHED}# `{name}/`\n\n" + "\n".join(links) + "\n"
+
+
+def source_page(root: Path, name: str) -> str:
+    path = root / name
+    text = path.read_text(encoding="utf-8", errors="replace")
+    fence = "`" * max(map(len, ["``", *re.findall("`+", text)])) + "`"
+    language = "sh" if re.match(r"#!.*sh\n", text) else LANGUAGES.get(path.suffix, path.suffix[1:] or "text")
+    return f"{UNSEARCHED}# `{name}`\n\n{fence}{language}\n{text.rstrip()}\n{fence}\n"
+
+
+class Site:
+    """Adds linked files to the site. A `name` is a path in the repository, and a `uri` is a path in the site."""
+
+    def __init__(self, files: Files, config: MkDocsConfig) -> None:
+        self.files = files
+        self.config = config
+        self.root = Path(config.config_file_path).resolve().parent
+
+    def add(self, name: str) -> str:
+        """Returns the URI of a file or directory, after adding it and everything that it links to."""
+        if name.startswith(DOCS):
+            return name.removeprefix(DOCS)
+        path = self.root / name
+        is_page = path.is_dir() or is_text(path)
+        uri = SOURCE + name + (".md" if is_page and path.suffix != ".md" else "")
+        if self.files.get_file_from_path(uri) is not None:
+            return uri
+        file = File.generated(self.config, uri, content=b"", inclusion=InclusionLevel.NOT_IN_NAV)
+        self.files.append(file)  # first, because pages may link to each other
+        if path.is_dir():
+            file.content_string = self.convert(listing(self.root, name), name, uri)
+        elif path.suffix == ".md":
+            file.content_string = self.convert(path.read_text(encoding="utf-8"), name, uri)
+        elif is_page:
+            file.content_string = source_page(self.root, name)
+        else:
+            file.content_bytes = path.read_bytes()
+        return uri
+
+    def convert(self, markdown: str, name: str, uri: str) -> str:
+        """Links without a target in the repository stay as they are, so that MkDocs reports them."""
+
+        def replace(match: re.Match[str]) -> str:
+            if match["nested"]:
+                return match["nested"] * 2
+            if not match["target"]:
+                return match[0]
+            target = posixpath.normpath(posixpath.join(posixpath.dirname(name), unquote(match["target"])))
+            if target == "." or target.startswith(("..", "/")) or not (self.root / target).exists():
+                return match[0]
+            link = posixpath.relpath(self.add(target), posixpath.dirname(uri) or ".")
+            anchor = match["anchor"] if target.endswith(".md") else ""  # source pages have no line anchors
+            return f"{match['opening']}{quote(link)}{anchor or ''}"
+
+        return MARKUP.sub(replace, markdown)
+
+
+def github_anchors() -> Callable[[str, str], str]:
+    """The `slugify` function for one page. Repeated anchors end with -1, -2, ..."""
+    used: set[str] = set()
+
+    def slugify(title: str, separator: str) -> str:
+        slug = anchor = re.sub(r"[^\w -]", "", title.lower()).replace(" ", separator)
+        repeats = 0
+        while anchor in used:
+            repeats += 1
+            anchor = f"{slug}-{repeats}"
+        used.add(anchor)
+        return anchor
+
+    return slugify
+
+
+def on_files(files: Files, config: MkDocsConfig) -> Files:
+    site = Site(files, config)
+    for page in list(files.documentation_pages()):
+        page.content_string = site.convert(page.content_string, DOCS + page.src_uri, page.src_uri)
+    for name in IN_NAVIGATION:
+        site.add(name)
+    return files
+
+
+def on_page_markdown(markdown: str, config: MkDocsConfig, **_: object) -> str:
+    config.mdx_configs["toc"]["slugify"] = github_anchors()
+    return markdown
