@@ -2,7 +2,7 @@
 # shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
 # ---- The job: launch until training is complete.
-# Counts consecutive starts without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
+# Counts consecutive launches without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
 count_start() {
   local last=1 old=''
   before=$(progress) starts=1

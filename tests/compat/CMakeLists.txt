@@ -21,7 +21,7 @@ foreach(program compat_collectives compat_fit_line)
 endforeach()
 
 # The python3 on PATH when the tests run, which may be another environment than when CMake ran.
-foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Release_92be6e0c Programs Controls
+foreach(suite Release_bb44092 Release_36d80bb Release_c98c6eed Release_92be6e0c Release_1a2e608a Programs Controls
               PyTorch_run PyTorch_own_loop PyTorch_recipe PyTorch_script)
   string(TOLOWER compat.${suite} test)
   add_test(NAME ${test} COMMAND env python3 ${CMAKE_CURRENT_SOURCE_DIR}/check.py ${suite} --program $<TARGET_FILE:lockstep>

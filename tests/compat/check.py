@@ -160,6 +160,20 @@ class Release_92be6e0c(Release_c98c6eed):
     commit = "92be6e0c"
 
 
+class Release_1a2e608a(Release):
+    """Only its new formats are stored."""
+
+    commit = "1a2e608a"
+
+    def test_commands_and_options_remain(self) -> None:
+        self.check_help()
+
+    def test_status_of_a_script_is_shown(self) -> None:
+        self.assertRegex(self.lockstep("watch", "--once", "script_run"), r"(?s)Loss +0\.006269.*Verdict +communication")
+        self.lockstep("report", "script_run")
+        self.assertIn("<svg", (self.work / "script_run/report.html").read_text())
+
+
 class Programs(Release):
     directory = "programs"
 
@@ -231,6 +245,13 @@ class PyTorch_script(PyTorch):
         self.assert_close(re.findall(r"^loss (.*)", output, re.MULTILINE)[0], *self.expected("script"))
         self.assertEqual(self.summary("runs/script")["steps"], 6)
         self.assertTrue(metrics.read_text().startswith(stored))
+
+    def test_restart_record_is_read(self) -> None:
+        """`lockstep run` would silently ignore one that it cannot read."""
+        record = Path(arguments.build, "releases/1a2e608a/script_run/.start.json")
+        code = "import json, sys; from lockstep._run.repeats import Start; Start(**json.load(open(sys.argv[1])))"
+        package = str(Path(arguments.program).parent / "share/lockstep/python")
+        self.execute(self.python, "-c", code, record, PYTHONPATH=package)
 
 
 class Controls(Release):

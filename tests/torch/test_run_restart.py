@@ -162,7 +162,7 @@ def test_crashing_starts_that_repeat_each_other_are_reported_in_the_fourth(scrip
 
 
 LOSSES = {
-    "never": ("train('')", "5 steps are lost, because the script saved no checkpoint in this start"),
+    "never": ("train('')", "5 steps are lost, because the script saved no checkpoint in this launch"),
     "earlier": ("train('out/last.pt')", "2 steps are lost, because the script saved no checkpoint when it was stopped"),
     "numpy": ("import numpy; train('out/last.npy', lambda path: numpy.save(path, 1))", "2 steps are lost"),
     "interrupted": ("train('out/last.pt', end=signal.SIGINT)", "2 steps are lost"),

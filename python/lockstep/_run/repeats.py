@@ -171,7 +171,7 @@ class Repeats:
     def _chain(self) -> str:
         if self.start.repeats < MOST_REPEATS:
             return ""
-        return f"{self.start.repeats + 1} starts in a row have repeated the same steps; {self.advice}"
+        return f"{self.start.repeats + 1} launches in a row have repeated the same steps; {self.advice}"
 
     def _replays(self, previous: Start) -> bool:
         return _is_replay(previous.trajectory, self.start.trajectory)
@@ -193,7 +193,7 @@ class Repeats:
             verdict = ""
         elif written and (self._replays(self.previous) or (began_anew and same_names)):
             verdict = (
-                "this start repeated the steps of the previous one instead of resuming from its checkpoint; "
+                "this launch repeated the steps of the previous one instead of resuming from its checkpoint; "
                 + self.advice
             )
         self._write(VERDICT_FILE, verdict)

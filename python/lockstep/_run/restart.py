@@ -79,6 +79,6 @@ class Restart:
         if lost == 0:
             return
         steps = "1 step is" if lost == 1 else f"{lost} steps are"
-        when = "in this start" if lost == self.saves.steps else "when it was stopped"
+        when = "in this launch" if lost == self.saves.steps else "when it was stopped"
         cause = f"the script saved no checkpoint {when}"
         self.directory.note(f"warning: {steps} lost, because {cause}; {self.saves.advice}")
