@@ -58,8 +58,8 @@ class Reader:
     def wait(self, block: Block) -> None:
         """A reader waits for the jobs before the next block, or only for the condition of an `await` marker."""
         if condition := block.markers.get("await"):
-            hopeless = f"{HAS_JOBS} || {condition} || {{ {JOB_LOGS}; return 1; }}; " if self.slurm else ""
-            self.shell.run(f"until {condition}; do {hopeless}sleep 0.2; done", block.place)
+            hopeless = f"{HAS_JOBS} || ready || {{ {JOB_LOGS}; return 1; }}; " if self.slurm else ""
+            self.shell.run(f"ready() {{ {condition}; }}; until ready; do {hopeless}sleep 0.2; done", block.place)
         else:
             self.wait_for_jobs(block.place, "COMPLETED|CANCELLED")
 
