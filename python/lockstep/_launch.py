@@ -50,6 +50,9 @@ def try_other_interpreters(interpreters: str) -> None:
     probe = "import importlib.util, sys; sys.exit(sys.hexversion < 0x03090000 or not importlib.util.find_spec('torch'))"
     for python in interpreters.splitlines():
         if subprocess.call([python, "-c", probe], stdin=subprocess.DEVNULL) == 0:
+            if is_rank_zero():
+                note = "lockstep: using '%s', because '%s' has no usable PyTorch\n" % (python, sys.executable)
+                os.write(2, os.fsencode(note))
             os.execv(python, [python] + sys.argv)
 
 

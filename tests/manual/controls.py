@@ -58,6 +58,7 @@ class Output(unittest.TestCase):
             ("ranks 2 on n1\nloss 12.5, 0.1, 3 s\n...\nhash 0123456789abcdef", []),
             ("ranks ... n1\nloss ...", []),
             ("ranks 2 on n7", ["n7"]),
+            ("ranks 2 in the rack", ["/in.*/"]),
             ("loss 1, 2, 4 s", ["numbers"]),
         ]:
             self.assertIsNone(missing_line(shown, self.PRINTED, varying), shown)

@@ -130,8 +130,8 @@ class Page:
 
 
 def line_pattern(line: str, varying: list[str]) -> re.Pattern[str]:
-    texts = [" ".join(each.split()) for each in varying if each != "numbers"] + ["..."]
-    wildcards = "|".join(map(re.escape, sorted(texts, key=len, reverse=True)))
+    texts = sorted((each for each in [*varying, "..."] if each != "numbers"), key=len, reverse=True)
+    wildcards = "|".join(each[1:-1] if re.fullmatch("/.+/", each) else re.escape(" ".join(each.split())) for each in texts)
     numbers = ANY_NUMBER if "numbers" in varying else MEASURED
     pieces = re.split(f"( ?(?:{wildcards}) ?)|({numbers})", " ".join(line.split()))
     pattern = ""
