@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# installed.sh BUILD [PART...]: installs the program as users do, and each time runs the quickstart on two ranks in an empty folder.
-# It also imports the Python package, trains examples/fno if the python3 on PATH has PyTorch, and builds examples/cpp against the prefix.
+# installed.sh BUILD [PART...]: what tests/manual does not test of the installations: the Debian package, the contents of a prefix, where
+# the Python package finds its library, examples/fno and examples/cpp, and pip's choice of CUDA.
 #
 #   BUILD    a finished build folder, such as build/release
 #   PART     all of these when none is named:
@@ -26,17 +26,6 @@ export OMPI_MCA_rmaps_base_oversubscribe=1 PRTE_MCA_rmaps_default_mapping_policy
 
 # What a user types first, with one epoch instead of eight and a deadline.
 quickstart='timeout -k 9 900 mpirun -n 2 --bind-to none lockstep train quickstart --run-dir run --set train.epochs=1'
-
-# quickstart_with FOLDER: runs it in an empty folder, with FOLDER first in the path.
-# shellcheck disable=SC2030
-quickstart_with() {
-  local empty
-  empty=$(mktemp -d -p "$work")
-  (cd "$empty" && PATH=$1:$PATH && [ "$(command -v lockstep)" = "$1/lockstep" ] && $quickstart >log 2>&1) ||
-    { cat "$empty/log"; return 1; }
-  grep '^eval ' "$empty/log"
-  [ -f "$empty/run/summary.json" ]
-}
 
 # logged COMMAND...: prints its output only if it fails.
 logged() { "$@" >"$work/log" 2>&1 || { tail -60 "$work/log"; return 1; }; }
@@ -74,10 +63,8 @@ try_prefix() {
   cmake --install "$build" --prefix "$work/first" >"$work/log" || { cat "$work/log"; return 1; }
   mv "$work/first" "$work/moved"
   [ -z "$(find "$work/moved/share/lockstep" -type l -o -name __pycache__)" ]
-  quickstart_with "$work/moved/bin"
   library_with "$work/moved"
   import_with "$work/moved" env "PYTHONPATH=$work/moved/share/lockstep/python" python3
-  example_with "$work/moved"
   MANPATH=$work/moved/share/man man -w lockstep 2>/dev/null || echo "there is no man here: the page was not looked up"
 }
 
@@ -142,7 +129,6 @@ try_deb() {
 pip_chooses_cuda() {
   command -v nvcc >/dev/null || { echo "no nvcc: pip's choice of CUDA is not checked, because it would download the toolkit"; return; }
   git clone -q "$source" "$work/with-gpu"
-  # shellcheck disable=SC2031
   PATH=$source/tests/support/mock_gpu:$PATH logged "$work/environment/bin/pip" wheel -v -w "$work/with-gpu/wheel" "$work/with-gpu" \
     --config-settings=build.targets=lockstep_hot_headers --config-settings=install.components=none
   grep 'CUDA build: .*architectures 89,' "$work/log"
@@ -158,14 +144,12 @@ try_pip() {
   # take from Python. pip keeps the wheel in its cache if the URL names a commit and the package.
   CC=cc CXX=c++ TMPDIR=$work CCACHE_BASEDIR=$work CCACHE_NOHASHDIR=1 logged env -u PIP_NO_CACHE_DIR \
     "$work/environment/bin/pip" install --cache-dir "$work/cache" "git+file://$source@$(git -C "$source" rev-parse HEAD)#egg=lockstep"
-  quickstart_with "$work/environment/bin"
   python3 -m venv "$work/from-wheel"
   logged "$work/from-wheel/bin/pip" install --no-index "$(find "$work/cache" -name 'lockstep-*.whl')"
   local environment
   for environment in "$work/environment" "$work/from-wheel"; do
     [ "$(find "$environment" -name 'liblockstep.so*' | wc -l)" -eq 1 ]
     import_with "$environment" "$environment/bin/python" -I # which has no PyTorch
-    example_with "$environment"
   done
   pip_chooses_cuda
   "$work/environment/bin/pip" show lockstep | sed -n '/^\(Name\|Version\|License\)/p'
