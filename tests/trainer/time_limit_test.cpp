@@ -5,9 +5,9 @@
 
 #include <cmath>
 #include <filesystem>
-#include <thread>
 
 #include "core/error.h"
+#include "tests/support/virtual_clock.h"
 #include "tests/trainer/recorded_run.h"
 #include "trainer/builtin/config_schema.h"
 
@@ -29,7 +29,8 @@ TEST(Duration, reads_units_and_clock) {
 }
 
 TEST(TimeLimit, leaves_time_for_steps_and_saves) {
-  TimeLimit limit(Clock::now() + std::chrono::seconds(100));
+  const VirtualClock clock;
+  TimeLimit limit(host_time() + std::chrono::seconds(100));
   limit.plan_for({.step_s = 5, .save_s = 30});  // 3 steps, 2 saves and 10 s: 85 s
   EXPECT_EQ(limit.reached(), "");
   limit.plan_for({.step_s = 5, .save_s = 40});
@@ -39,12 +40,12 @@ TEST(TimeLimit, leaves_time_for_steps_and_saves) {
   EXPECT_EQ(none.reached(), "");
 }
 
-/// Of a hundred equal steps, after each of which the clock stands where `seconds_a_step` puts it.
+/// Each step takes 5 ms.
 std::string told_after_20_steps(TimeLimit& limit, std::int64_t steps) {
   std::string told;
   Progress at;
   for (at.done = 1; at.done <= 20; ++at.done) {
-    std::this_thread::sleep_for(std::chrono::milliseconds(5));
+    spend_s(5e-3);
     const std::string now = limit.shortfall(at, steps);
     EXPECT_TRUE(now.empty() || told.empty()) << "told twice";
     told += now;
@@ -53,11 +54,12 @@ std::string told_after_20_steps(TimeLimit& limit, std::int64_t steps) {
 }
 
 TEST(TimeLimit, tells_once_that_the_job_is_shorter_than_the_run) {
-  TimeLimit limit(Clock::now() + std::chrono::seconds(2));
+  const VirtualClock clock;
+  TimeLimit limit(host_time() + std::chrono::seconds(2));
   const std::string told = told_after_20_steps(limit, 1'000'000);
   EXPECT_NE(told.find("will not finish within the time limit"), std::string::npos) << told;
   EXPECT_NE(told.find(" of 1000000"), std::string::npos) << told;
-  TimeLimit ample(Clock::now() + std::chrono::seconds(2));
+  TimeLimit ample(host_time() + std::chrono::seconds(2));
   EXPECT_EQ(told_after_20_steps(ample, 22), "");
 }
 

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <limits>
 
+#include "core/system/host_clock.h"
 #include "core/system/slurm_queue.h"
 
 namespace lockstep::trainer {
@@ -29,14 +30,14 @@ Clock::duration seconds(double count) {
 /// Converts Unix time to the steady clock.
 Clock::time_point at_wall_clock(std::int64_t second) {
   const auto left = std::chrono::system_clock::from_time_t(second) - std::chrono::system_clock::now();
-  return Clock::now() + std::chrono::duration_cast<Clock::duration>(left);
+  return host_time() + std::chrono::duration_cast<Clock::duration>(left);
 }
 
 }  // namespace
 
 double TimeLimit::left_s() const {
   if (end_ == Clock::time_point::max()) return std::numeric_limits<double>::infinity();
-  return std::chrono::duration<double>(end_ - Clock::now()).count();
+  return std::chrono::duration<double>(end_ - host_time()).count();
 }
 
 void TimeLimit::plan_for(const Pace& pace) noexcept {
@@ -53,10 +54,10 @@ std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
   if (warned_ || std::isinf(left_s())) return {};
   if (counted_from_ < 0) {
     counted_from_ = at.done;
-    began_ = Clock::now();
+    began_ = host_time();
   }
   const std::int64_t counted = at.done - counted_from_;
-  const double elapsed = std::chrono::duration<double>(Clock::now() - began_).count();
+  const double elapsed = std::chrono::duration<double>(host_time() - began_).count();
   if (counted < kEstimateSteps || elapsed < kEstimateShare * left_s()) return {};
   const double wanted = seconds_left(elapsed, counted_from_, at.done, steps), usable = left_s() - needed_s_;
   if (wanted <= usable) return {};
@@ -71,11 +72,11 @@ std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
 Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job) {
   auto end = Clock::time_point::max();
   const std::string limit = run.text("time_limit");
-  if (!limit.empty()) end = Clock::now() + seconds(duration_s(limit, run.where("time_limit")));
+  if (!limit.empty()) end = host_time() + seconds(duration_s(limit, run.where("time_limit")));
   if (!job) return end;
   std::optional<std::int64_t> reported = job->end;
   if (!reported ||
-      at_wall_clock(*reported) <= Clock::now()) {  // a limit may have been raised since the job began
+      at_wall_clock(*reported) <= host_time()) {  // a limit may have been raised since the job began
     if (const auto record = query_slurm_job(job->id)) reported = record->end;
   }
   return reported ? std::min(end, at_wall_clock(*reported)) : end;

@@ -1,11 +1,10 @@
 #include "trainer/step/straggler.h"
 
 #include <algorithm>
-#include <chrono>
-#include <thread>
 #include <utility>
 
 #include "core/random.h"
+#include "core/system/host_clock.h"
 
 namespace lockstep::trainer {
 
@@ -44,8 +43,7 @@ double Straggler::delay(std::int64_t step, Stream& compute, double load) {
   }
   if (pause_s_ > 0 && step >= pause_step_ && slow_in(pause_step_)) seconds += std::exchange(pause_s_, 0);
   if (factor_ != 1) slept_.push_back({step, seconds, load});
-  if (seconds > 0)
-    compute.host([seconds] { std::this_thread::sleep_for(std::chrono::duration<double>(seconds)); });
+  if (seconds > 0) compute.host([seconds] { spend_s(seconds); });
   return seconds;
 }
 

@@ -1,5 +1,6 @@
-// Whole runs with batch.balance. The straggler is so slow that the split must change; the results that are
-// compared do not depend on when or how it does.
+// Whole runs with batch.balance. On the virtual clock, a microbatch takes the straggler ten times as long as
+// the other ranks, whatever else the machine is doing.
+#include "tests/support/virtual_clock.h"
 #include "tests/trainer/external/branch_run.h"
 #include "tests/trainer/saved_runs.h"
 
@@ -24,6 +25,7 @@ class BalancedRun : public SavedRuns {
     EXPECT_LT(distance(floats(name, ""), floats(name + " even", "")), tolerance) << name;
   }
 
+  const VirtualClock clock_;
   const Overrides base_{"batch.global=24", "train.steps=24", "rate.peak=0.01", "sync.delayed.warmup_steps=2",
                         "sync.bounded_staleness.warmup_steps=2"};
 };
@@ -85,13 +87,15 @@ TEST_F(BalancedRun, a_nan_is_attributed_to_the_rank_that_computed_it) {
   EXPECT_TRUE(noted(": rank 1: ") || noted(": rank 2: ")) << notes;
 }
 
-class BalancedModule : public branch::BranchRun {};
+class BalancedModule : public branch::BranchRun {
+  const VirtualClock clock_;
+};
 
 TEST_F(BalancedModule, counts_its_labels_in_forward_with_the_same_result) {
   for (const std::string rule : {"bulk", "bounded_staleness"}) {
     const Overrides base{"sync.name=" + rule, "train.steps=24"};
     run(rule + " even", 2, base);
-    EXPECT_LT(run(rule, 2, base + kBalanced).end.split.at(0), 4);
+    EXPECT_EQ(run(rule, 2, base + kBalanced).end.split, (std::vector<std::int64_t>{1, 7})) << rule;
     EXPECT_LT(branch::weight_distance(weights(rule), weights(rule + " even")), 1e-4) << rule;
   }
 }

@@ -1,11 +1,11 @@
 // The artificially slow rank of experiments.
 #include <gtest/gtest.h>
 
-#include <chrono>
 #include <vector>
 
 #include "core/device/stream.h"
 #include "tests/support/untouched_stream.h"
+#include "tests/support/virtual_clock.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/step/straggler.h"
 
@@ -66,6 +66,7 @@ TEST(Straggler, leaves_other_ranks_alone) {
 }
 
 TEST(Straggler, by_turns_slows_one_rank_a_step) {
+  const VirtualClock clock;
   const Config config = Config::parse(
       "{model: mlp}", "slow.yaml", {"debug.straggler_rank=-2", "debug.step_ms=1", "debug.straggler_factor=9"},
       config_schema());
@@ -75,16 +76,17 @@ TEST(Straggler, by_turns_slows_one_rank_a_step) {
     int late = 0;
     for (int rank = 0; rank < 3; ++rank) {
       Straggler each(config.section("debug"), rank, 3);
-      const auto start = std::chrono::steady_clock::now();
+      double began_s = 0, ended_s = 0;
+      compute->host([&] { began_s = now_s(); });
       each.delay(step, *compute);
+      compute->host([&] { ended_s = now_s(); });
       compute->synchronize();
-      const std::chrono::duration<double> took = std::chrono::steady_clock::now() - start;
-      EXPECT_GE(took.count(), 1e-3);
-      const bool slept_more = took.count() >= 9e-3;
+      const bool slept_more = ended_s - began_s > 5e-3;
+      EXPECT_NEAR(ended_s - began_s, slept_more ? 9e-3 : 1e-3, 1e-6);
       late += slept_more ? 1 : 0;
       slow[static_cast<std::size_t>(rank)] += slept_more ? 1 : 0;
     }
-    EXPECT_GE(late, 1);
+    EXPECT_EQ(late, 1);
   }
   for (const double times : slow) EXPECT_GT(times, 0);
 }

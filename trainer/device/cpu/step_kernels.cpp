@@ -4,6 +4,7 @@
 #include <cstddef>
 #include <utility>
 
+#include "core/system/host_clock.h"
 #include "trainer/device/cpu/kernels.h"
 
 namespace lockstep::trainer {
@@ -43,9 +44,7 @@ void poison(StepTail* tail, const std::int64_t* nonfinite, Stream& stream) {
 }
 
 std::int64_t now_ns() {
-  return std::chrono::duration_cast<std::chrono::nanoseconds>(
-             std::chrono::steady_clock::now().time_since_epoch())
-      .count();
+  return std::chrono::duration_cast<std::chrono::nanoseconds>(host_time().time_since_epoch()).count();
 }
 
 void begin_wait(StepScalars* scalars, Stream& stream) {
