@@ -43,9 +43,14 @@ class Patience {
   static Patience without_spinning() { return {kSpin * 0, kYield}; }
 
   void pause() {
+    pause([](std::chrono::nanoseconds duration) { std::this_thread::sleep_for(duration); });
+  }
+  /// The same, with a function that sleeps.
+  template <class Sleep>
+  void pause(const Sleep& sleep) {
     using namespace std::chrono_literals;
     constexpr auto kLongest = 200us;  // lets a kernel socket buffer of 256 KiB keep a 10 Gbit/s link busy
-    if (!spin_or_yield()) std::this_thread::sleep_for(std::min<std::chrono::nanoseconds>(nap(), kLongest));
+    if (!spin_or_yield()) sleep(std::min<std::chrono::nanoseconds>(nap(), kLongest));
   }
   /// For who has a better way to sleep: false when it is time to, for a nap().
   [[nodiscard]] bool spin_or_yield() const {

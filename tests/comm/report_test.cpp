@@ -117,15 +117,9 @@ TEST(Patience, long_wait_sleeps_instead_of_spinning) {
     ++pauses;
   }
   EXPECT_LT(pauses, 20'000) << "spinning for 50 ms would take far more";
-  const auto pauses_briefly = [&] {
-    const auto start = std::chrono::steady_clock::now();
-    patience.pause();
-    return std::chrono::steady_clock::now() - start < std::chrono::milliseconds(5);
-  };
-  int attempts = 1000;  // a busy machine lengthens any of them
-  while (attempts > 0 && !pauses_briefly()) --attempts;
-  EXPECT_GT(attempts, 0);
-  patience.renew();
+  std::chrono::nanoseconds slept{};
+  patience.pause([&](std::chrono::nanoseconds duration) { slept = duration; });
+  EXPECT_EQ(slept, std::chrono::microseconds(200)) << "no sleep is longer, however long the wait";
 }
 
 }  // namespace
