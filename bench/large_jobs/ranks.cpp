@@ -19,6 +19,7 @@
 #include "comm/worlds.h"
 #include "core/system/log.h"
 #include "data/hdf5/hdf5_file.h"
+#include "tests/support/virtual_clock.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/recipe/recipe.h"
 
@@ -180,6 +181,7 @@ int main(int argc, char** argv) try {
   } else if (arguments.size() == 2) {
     large_jobs::run_rank(*comm::make_mpi_world(&argc, &argv), arguments[0], arguments[1]);
   } else {
+    const VirtualClock clock;  // the diagnosis exchanges and keeps more records in a slower run
     comm::run_ranks_as_threads(std::stoi(arguments[2]), [&](comm::World& world) {
       large_jobs::start_new_meter();
       large_jobs::run_rank(*large_jobs::metered(world), arguments[0], arguments[1]);

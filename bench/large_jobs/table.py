@@ -69,9 +69,9 @@ def violations(small: Phases, large: Phases) -> list[str]:
         limits = {
             "messages": 2.5 * before["messages"],
             "sent": 2.5 * before["sent"] + 128 * added,
-            # Loose: the peak depends on how threads interleave. For the diagnosis, rank 0 also keeps about 150 bytes
-            # per rank for each of up to 21 recent intervals, and a slower run has more of them.
-            "heap": before["heap"] + 4096 * added,
+            # The peak depends on how threads interleave. On the virtual clock, the run has the fewest intervals of the
+            # diagnosis. In a long run, rank 0 keeps up to 21 of them, with about 150 bytes per rank in each.
+            "heap": before["heap"] + 1024 * added,
             "files": before["files"] + (added if phase == "checkpoint with residuals" else 0),
         }
         found += [
