@@ -47,7 +47,7 @@ function(lockstep_add_cases test program labels filter)
   add_test(${test} "${program}" "--gtest_filter=${filter}")
   # A test counts as skipped only if all its cases were, and nothing follows that list: no failure and no sanitizer report.
   set_tests_properties(
-    ${test} PROPERTIES LABELS "${labels}" TIMEOUT 1200 SKIP_REGULAR_EXPRESSION
+    ${test} PROPERTIES LABELS "${labels}" TIMEOUT ${lockstep_timeout} SKIP_REGULAR_EXPRESSION
                        "\\[  PASSED  \\] 0 tests.\n\\[  SKIPPED \\] [0-9]+ tests?, listed below:\n(\\[  SKIPPED \\] [^\n]*\n)+$")
 endfunction()
 

@@ -1,5 +1,8 @@
 # How tests are compiled and registered: one GoogleTest program per directory, one CTest test per suite.
 
+# A timeout only guards against hangs. The longest test must meet it on a machine that is ten times slower than an idle one.
+set(LOCKSTEP_TEST_TIMEOUT 7200 CACHE STRING "Seconds after which CTest ends a test")
+
 # Test code is not optimised: it takes longer to compile than to run. For the same reason AddressSanitizer builds omit some checks of the
 # tests' own pointers and locals. The libraries under test keep all of them.
 # Assertions contain __FILE__, which must be the same in every checkout for a compiler cache to share the objects.
@@ -79,6 +82,7 @@ function(lockstep_test name)
   target_link_libraries(test_${name} PRIVATE GTest::gtest_main)
   set(script "${CMAKE_CURRENT_BINARY_DIR}/test_${name}_suites.cmake")
   file(GENERATE OUTPUT "${script}" CONTENT "include([[${PROJECT_SOURCE_DIR}/cmake/LockstepSuites.cmake]])
+set(lockstep_timeout ${LOCKSTEP_TEST_TIMEOUT})
 lockstep_add_suites(${name} [[$<TARGET_FILE:test_${name}>]] [[${arg_LABELS}]])\n")
   set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES "${script}")
 endfunction()
@@ -94,7 +98,7 @@ function(lockstep_mpi_properties test ranks)
     ${test}
     PROPERTIES
       LABELS "mpi;${ARGN}"
-      TIMEOUT 300
+      TIMEOUT ${LOCKSTEP_TEST_TIMEOUT}
       PROCESSORS ${ranks}
       ENVIRONMENT
       "${mpi_environment};OMPI_MCA_pml=ob1;OMPI_MCA_btl=^tcp,ofi,openib,uct;OMP_NUM_THREADS=1;OMPI_MCA_orte_tmpdir_base=${CMAKE_CURRENT_BINARY_DIR}/${test}"

@@ -8,7 +8,7 @@ function(lockstep_torch_test test device label)
   add_test(NAME ${test} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run.sh ${ARGN})
   lockstep_mpi_properties(${test} 1)
   # These are the longest tests, so they start first.
-  set_tests_properties(${test} PROPERTIES LABELS ${label} SKIP_RETURN_CODE 77 TIMEOUT 1200 COST 200)
+  set_tests_properties(${test} PROPERTIES LABELS ${label} SKIP_RETURN_CODE 77 COST 200)
   set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT LOCKSTEP_PROGRAM=$<TARGET_FILE:lockstep> LOCKSTEP_DEVICE=${device})
 endfunction()
 
