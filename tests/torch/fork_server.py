@@ -8,6 +8,7 @@ import atexit
 import contextlib
 import ctypes
 import fcntl
+import gc
 import marshal
 import multiprocessing
 import os
@@ -61,6 +62,7 @@ def run_script(client):
 def serve(listener):
     import torch  # noqa: F401
 
+    gc.freeze()  # otherwise each fork's collections would visit, and so copy, all objects of these modules
     clients = {}
     listener.settimeout(0.02)
     while multiprocessing.parent_process().is_alive():
