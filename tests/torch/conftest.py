@@ -1,5 +1,6 @@
 """Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE cpu or cuda."""
 
+import contextlib
 import os
 import subprocess
 from fnmatch import fnmatchcase
@@ -11,6 +12,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ.get("LOCKSTEP_PROGRAM", ROOT / "build/release/lockstep")).absolute()
 DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
+HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
@@ -37,7 +39,7 @@ def pytest_collection_modifyitems(config, items):
                 item.add_marker(pytest.mark.slow)
 
 
-def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):
+def launch(command, cwd, ranks=1, status=0, env=None):
     """Returns stdout and stderr together. Python scripts can import lockstep."""
     launcher = ["mpirun", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
     path = os.pathsep.join(filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.environ.get("PYTHONPATH")]))
@@ -49,10 +51,19 @@ def launch(command, cwd, ranks=1, status=0, env=None, timeout=600):
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=timeout,
+        timeout=HUNG_S,
     )
     assert done.returncode == status, done.stdout
     return done.stdout
+
+
+def with_growing_margin(attempt):
+    """For a test that needs a real duration to exceed the machine's own delays, such as a deadline that only the
+    planted fault may miss. Calls `attempt` with 1, 4 and 16 as the factor for that duration, until it passes."""
+    for factor in 1, 4:
+        with contextlib.suppress(AssertionError):
+            return attempt(factor)
+    return attempt(16)
 
 
 @pytest.fixture

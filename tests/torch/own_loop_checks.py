@@ -181,7 +181,7 @@ def check_overlap():
     optimizer = hvd.DistributedOptimizer(optim.SGD(model.parameters(), 0.1), algorithm="ring")
     loss(model, 0, [RANK]).backward()
     optimizer.step()
-    before, limit = optimizer.bytes_sent, time.monotonic() + 60
+    before, limit = optimizer.bytes_sent, time.monotonic() + 600
 
     def wait_for_traffic(_):
         while len(RANKS) > 1 and optimizer.bytes_sent == before:

@@ -11,7 +11,7 @@ from torch.testing import assert_close
 import lockstep as hvd
 
 DEVICE, EXAMPLE = sys.argv[1:]
-hvd.init(settings={"exchange.first_bucket_mib": 0.001, "exchange.bucket_mib": 0.005, "run.deadline_s": 100})
+hvd.init(settings={"exchange.first_bucket_mib": 0.001, "exchange.bucket_mib": 0.005, "run.deadline_s": 900})
 RANK, RANKS = hvd.rank(), range(hvd.size())
 torch.backends.cudnn.enabled = False  # it would use TF32
 warnings.filterwarnings("error", message=".*(gradients were modified|optimizer.step|check_replicas)")

@@ -13,7 +13,7 @@ from multiprocessing.connection import Client, Listener
 from conftest import PROGRAM
 from harness import Project
 
-TIMEOUT_S = 300
+TIMEOUT_S = 1800
 
 
 def serve(address):

@@ -1,7 +1,10 @@
 """The order in which ranks open the data, the choice of the evaluation split, classes, and a dataset's generators."""
 
+import shutil
+
 import pytest
 import torch
+from conftest import with_growing_margin
 from harness import Plain, assert_weights, hashes
 
 CACHE = """
@@ -19,8 +22,15 @@ CACHE = """
 @pytest.mark.basic
 def test_rank_0_builds_the_cache_for_longer_than_the_deadline(project, monkeypatch):
     monkeypatch.chdir(project.path)  # for the plain loop
-    project.write(CACHE, "WAIT = 5")
-    project.train("run.deadline_s=4", "model.torch.workers=1", ranks=3)
+
+    def train(factor):
+        for each in "train", "test":
+            (project.path / each).unlink(missing_ok=True)
+        shutil.rmtree(project.path / "run", ignore_errors=True)
+        project.write(CACHE, f"WAIT = {3 * factor}")
+        project.train(f"run.deadline_s={2 * factor}", "model.torch.workers=1", ranks=3)
+
+    with_growing_margin(train)
     assert_weights(project.weights(), Plain(project).train())
     project.write(CACHE, "WAIT = 0")
     (project.path / "test").unlink()

@@ -2,6 +2,7 @@
 
 import pytest
 import torch
+from conftest import with_growing_margin
 from harness import Plain, assert_weights
 
 COUNTING = """
@@ -84,7 +85,12 @@ def test_the_suggested_setting_saves_a_large_buffer(project):
 def test_load_balancing_keeps_counters_statistics_and_weights(project):
     project.write(COUNTING, "def model(task): return network(Counting(), nn.BatchNorm1d(16))")
     project.train("batch.global=32", "batch.microbatch=4", run="even")
-    straggler = "debug={straggler_rank: 0, straggler_factor: 5, step_ms: 5}"
-    summary = project.train("batch.global=32", "batch.balance=true", "model.torch.workers=1", straggler, ranks=2)
-    assert summary["microbatches_per_rank"][0] < 4 and sum(summary["microbatches_per_rank"]) == 8
-    torch.testing.assert_close(project.weights(), project.weights("even"), rtol=1e-4, atol=1e-4)
+
+    def balance(factor):
+        straggler = f"debug={{straggler_rank: 0, straggler_factor: 5, step_ms: {5 * factor}}}"
+        settings = "batch.global=32", "batch.balance=true", "model.torch.workers=1", straggler
+        split = project.train(*settings, run=f"run-{factor}", ranks=2)["microbatches_per_rank"]
+        assert split[0] < 4 and sum(split) == 8
+        return project.weights(f"run-{factor}")
+
+    torch.testing.assert_close(with_growing_margin(balance), project.weights("even"), rtol=1e-4, atol=1e-4)

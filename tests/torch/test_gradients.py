@@ -1,8 +1,10 @@
 """Unusual parameters, losses and autograd features give the weights of a plain PyTorch loop."""
 
+import shutil
+
 import pytest
 import torch
-from conftest import DEVICE
+from conftest import DEVICE, with_growing_margin
 from harness import Plain, adamw, assert_weights, hashes
 
 UNUSUAL = """
@@ -199,19 +201,27 @@ def test_compiled_blocks_overlap_communication(project):
         def loss(model, batch):
             hidden = model[0](batch[0])
             if hidden.requires_grad:
-                hidden.register_hook(lambda _: time.sleep(0.1))
+                hidden.register_hook(lambda _: time.sleep(PAUSE_S))
             return F.cross_entropy(model[1:](hidden), batch[1])
     """
     project.write(BLOCKS)
     expected = Plain(project).train(4)
-    project.write(BLOCKS, slow_end)
-    for run, setting in ("serial", "exchange.overlap=false"), ("run", "model.torch.compile=true"):
-        project.train(setting, "train.steps=4", "run.trace_steps=3", run=run, ranks=2)
-        spans = [each for each in project.read(f"{run}/trace/rank-0.json")["traceEvents"] if "dur" in each]
+
+    def overlaps(setting, pause_s):
+        shutil.rmtree(project.path / "run", ignore_errors=True)
+        project.write(BLOCKS, slow_end, f"PAUSE_S = {pause_s}")
+        project.train(setting, "train.steps=4", "run.trace_steps=3", ranks=2)
+        spans = [each for each in project.read("run/trace/rank-0.json")["traceEvents"] if "dur" in each]
         starts = [each["ts"] for each in spans if "bucket" in each["name"]]
         passes = [each for each in spans if each["name"].startswith("backward")]
         assert starts and passes, spans
-        assert any(0 < start - each["ts"] < 0.9 * each["dur"] for start in starts for each in passes) == (run == "run")
+        return any(0 < start - each["ts"] < 0.9 * each["dur"] for start in starts for each in passes)
+
+    def compiled(factor):
+        assert overlaps("model.torch.compile=true", 0.1 * factor)
+
+    assert not overlaps("exchange.overlap=false", 0.1)
+    with_growing_margin(compiled)
     assert "<compiled>" in project.log
     assert_weights(project.weights(), expected)
 

@@ -12,7 +12,7 @@ CHECKS = Path(__file__).with_name("own_loop_checks.py")
 
 def without_torch(code, directory, ranks=2, status=0):
     prelude = "import os, sys, time; sys.modules['torch'] = None; import lockstep as hvd\n"
-    return launch([sys.executable, "-c", prelude + code], directory, ranks, status, timeout=120)
+    return launch([sys.executable, "-c", prelude + code], directory, ranks, status)
 
 
 def run_checks(script, directory, ranks):
@@ -37,12 +37,12 @@ def test_import_loads_neither_torch_nor_the_library(tmp_path):
 
 
 def test_exception_on_one_rank_ends_busy_ranks(tmp_path):
-    output = without_torch("hvd.init(); 1 / 0 if hvd.rank() else time.sleep(600)", tmp_path, status=1)
+    output = without_torch("hvd.init(); 1 / 0 if hvd.rank() else time.sleep(3600)", tmp_path, status=1)
     assert output.count("Traceback") == 1 and "rank 1 is aborting the job: uncaught ZeroDivisionError" in output
 
 
 def test_failure_exit_ends_busy_ranks_unless_it_is_caught(tmp_path):
-    without_torch("hvd.init(); sys.exit(3) if hvd.rank() else time.sleep(600)", tmp_path, status=3)
+    without_torch("hvd.init(); sys.exit(3) if hvd.rank() else time.sleep(3600)", tmp_path, status=3)
     without_torch("hvd.init()\ntry: sys.exit(3)\nexcept SystemExit as error: assert error.code == 3", tmp_path)
 
 
@@ -53,7 +53,7 @@ def test_exit_on_one_rank_fails_the_next_collective(tmp_path):
 
 def test_deadline_applies_to_collectives_but_not_to_exit(tmp_path):
     start = "hvd.init(settings={'run.deadline_s': 0.1}); "
-    output = without_torch(start + "time.sleep(600 * hvd.rank()); hvd.barrier()", tmp_path, status=1)
+    output = without_torch(start + "time.sleep(3600 * hvd.rank()); hvd.barrier()", tmp_path, status=1)
     assert "not all ranks reached barrier" in output
     without_torch(start + "time.sleep(0.5 * hvd.rank())", tmp_path)
 
@@ -69,7 +69,7 @@ def test_spawned_worker_belongs_to_its_rank(method, tmp_path):
     (tmp_path / "loop.py").write_text(f"""import multiprocessing, sys
 sys.modules["torch"] = None
 import lockstep as hvd
-hvd.init(settings={{"run.deadline_s": 60}})
+hvd.init(settings={{"run.deadline_s": 600}})
 def place():
     return hvd.rank(), hvd.size(), hvd.local_rank()
 if __name__ == "__main__":
@@ -77,7 +77,7 @@ if __name__ == "__main__":
         print(hvd.allgather_object(pool.apply(place) == place()))
         try: pool.apply(hvd.barrier)
         except hvd.LockstepError as error: print(error)""")
-    output = launch([sys.executable, "loop.py"], tmp_path, 3, timeout=120)
+    output = launch([sys.executable, "loop.py"], tmp_path, 3)
     assert output.count("[True, True, True]") == output.count("a spawned process cannot communicate") == 3
 
 

@@ -145,7 +145,7 @@ def test_rank_without_labels_takes_part_in_backward(project):
 @pytest.mark.parametrize("place", ["before", "after", "backward"])
 def test_error_on_one_rank_saves_the_finished_steps(project, place):
     project.write(CONTRASTIVE, failing("TASK.step == 3", place))
-    log = project.train(ranks=3, status=2, timeout=120)
+    log = project.train(ranks=3, status=2)
     assert log.count("Traceback") == 1 and "rank 1" in log and "ValueError: deliberate" in log
     project.write(CONTRASTIVE)
     assert_weights(project.weights(), Plain(project).train(3))
@@ -154,7 +154,7 @@ def test_error_on_one_rank_saves_the_finished_steps(project, place):
 @pytest.mark.parametrize("place", ["model", "before"])
 def test_error_before_the_first_collective_ends_all_ranks(project, place):
     project.write(CONTRASTIVE, failing("True", place))
-    assert "ValueError: deliberate" in project.train(ranks=3, status=2, timeout=120)
+    assert "ValueError: deliberate" in project.train(ranks=3, status=2)
 
 
 def test_error_in_the_dataset_of_one_rank_keeps_its_exit_code(project):
@@ -167,13 +167,13 @@ def test_error_in_the_dataset_of_one_rank_keeps_its_exit_code(project):
         return Broken(*pairs(split))
     """
     project.write(NORMALISED, broken)
-    assert "ZeroDivisionError" in project.train(ranks=3, status=3, timeout=120)
+    assert "ZeroDivisionError" in project.train(ranks=3, status=3)
 
 
 def test_lost_rank_is_noticed_before_the_deadline(project):
     project.write(CONTRASTIVE, failing("TASK.step == 3 and os._exit(9)", "before"))
     with pytest.raises(AssertionError, match="step +1/20"):  # the exit code depends on the launcher
-        project.train("run.deadline_s=1000", ranks=3, timeout=120)
+        project.train("run.deadline_s=3600", ranks=3)
 
 
 def test_skipped_collective_is_reported(project):
@@ -189,7 +189,7 @@ def test_skipped_collective_is_reported(project):
         return F.cross_entropy(model(batch[0]), batch[1])
     """
     project.write(CONTRASTIVE, skipping)
-    log = project.train(ranks=2, status=2, timeout=120)
+    log = project.train(ranks=2, status=2)
     assert "mismatched collectives" in log and "rank 1: the end of the forward" in log
 
 
@@ -209,7 +209,7 @@ def test_accumulation_warns_and_survives_the_diagnosis_of_nan(project):
     MARK = 0.125
     """
     project.write(CONTRASTIVE, poisoned)
-    project.train("batch.microbatch=3", "train.steps=4", "train.on_nonfinite=skip", ranks=2, timeout=120)
+    project.train("batch.microbatch=3", "train.steps=4", "train.on_nonfinite=skip", ranks=2)
     assert "covers only the 6 samples" in project.log and "skipped step 2: rank 0" in project.log
 
 
@@ -225,4 +225,4 @@ def test_accumulation_warns_and_survives_the_diagnosis_of_nan(project):
 )
 def test_ranks_that_do_not_run_together_get_a_remedy(project, code, setting, remedy):
     project.write(code)
-    assert remedy in project.train(setting, ranks=2, status=2, timeout=120)
+    assert remedy in project.train(setting, ranks=2, status=2)

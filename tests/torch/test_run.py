@@ -101,7 +101,8 @@ def test_script_with_its_own_port_serves_its_own_store(scripts):
         import socket, lockstep, torch.distributed as dist
         lockstep.init()
         with socket.create_server(("127.0.0.1", 0)) as free:
-            port = lockstep.broadcast_object(free.getsockname()[1])
+            port = free.getsockname()[1]
+        port = lockstep.broadcast_object(port)  # after it is closed, because another rank binds it
         rank = 1 - lockstep.rank()
         dist.init_process_group("gloo", init_method=f"tcp://127.0.0.1:{port}", rank=rank, world_size=2)
         dist.broadcast_object_list(found := [lockstep.rank()], src=0)
@@ -117,7 +118,7 @@ def test_workers_with_their_own_port_serve_their_own_store(scripts, start):
         f"""
         import datetime, os, socket, torch.distributed as dist, torch.multiprocessing as mp
         def work(rank):
-            dist.init_process_group("gloo", rank=rank, world_size=1, timeout=datetime.timedelta(seconds=20))
+            dist.init_process_group("gloo", rank=rank, world_size=1, timeout=datetime.timedelta(seconds=900))
             print("the worker has a group")
         if __name__ == "__main__":
             with socket.create_server(("127.0.0.1", 0)) as free:

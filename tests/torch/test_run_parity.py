@@ -47,7 +47,7 @@ def work(status):
     sys.exit(status)
 if __name__ == "__main__":
     context = multiprocessing.get_context("{}")
-    for target, argument, action in (work, 3, "is_alive"), (time.sleep, 60, "terminate"):
+    for target, argument, action in (work, 3, "is_alive"), (time.sleep, 3600, "terminate"):
         process = context.Process(target=target, args=[argument])
         process.start()
         time.sleep(0.3)
@@ -113,7 +113,7 @@ CASES = {
         say(subprocess.run(command).returncode, os.system("exit 4"), os.popen("echo 5").read().strip())
         say(os.waitpid(os.posix_spawnp("sh", command, os.environ), 0)[1], os.spawnvp(os.P_WAIT, "sh", command))
         for number in signal.SIGTERM, signal.SIGINT:
-            child = subprocess.Popen(["sleep", "60"])
+            child = subprocess.Popen(["sleep", "3600"])
             child.send_signal(number)
             say(child.wait())
         """
@@ -130,7 +130,7 @@ CASES = {
         dist.barrier(other)
         if rank == 1:
             work = dist.all_reduce(value := torch.ones(1), async_op=True)
-        attempt(lambda: (work.wait(timedelta(seconds=60 * rank)), value.item()))
+        attempt(lambda: (work.wait(timedelta(seconds=900 * rank)), value.item()))
         """),
         ranks=2,
         warm=True,
@@ -208,10 +208,10 @@ def test_script_behaves_as_under_torchrun(scripts, name):
     (scripts.path / "torchrun.py").write_text(TORCHRUN)
     worker = ["--no-python", scripts.python] if case.warm else []
     options = [f"--nproc-per-node={case.ranks}", "--standalone", "--local-addr=127.0.0.1", "--monitor-interval=0.1"]
-    log = launch([scripts.python, "torchrun.py", *options, *worker, "train.py"], scripts.path, timeout=120)
+    log = launch([scripts.python, "torchrun.py", *options, *worker, "train.py"], scripts.path)
     status = int(found[1]) if (found := re.search(r"worker status (\d+)", log)) else 0
     expected = observe(scripts, log, case.ranks)
     assert status or any(expected), log
 
-    scripts.run(ranks=case.ranks, status=case.status or status, timeout=120)
+    scripts.run(ranks=case.ranks, status=case.status or status)
     assert observe(scripts, scripts.log, case.ranks) == expected, scripts.log

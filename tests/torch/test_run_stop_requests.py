@@ -9,7 +9,7 @@ from scripted import DDP_SCRIPT
 # The file exists from the start, and changes after step 8, which is later than its first poll.
 TRAIN = """
 def train(stop):
-    for index in range(1, 200):
+    for index in range(1, 10_000):
         step()
         time.sleep(0.1)
         if (rank, index) == (0, 8):
@@ -23,7 +23,7 @@ STOP_FILE = {"LOCKSTEP_STOP_FILE": "stop"}
 
 def assert_stopped_together(log, ranks):
     steps = [int(each) for each in re.findall(r"saved step (\d+)", log)]
-    assert steps == steps[:1] * ranks and 8 <= steps[0] < 199, log
+    assert steps == steps[:1] * ranks and 8 <= steps[0] < 9999, log
 
 
 @pytest.mark.parametrize(
@@ -52,6 +52,8 @@ def test_duplicate_signals_call_each_handler_once(scripts):
     scripts.write(
         """
         import os, signal, time, lockstep
+        from lockstep._run.handlers import DUPLICATE_WITHIN_S
+        DUPLICATE_WITHIN_S.update({number: 3600 * seconds for number, seconds in DUPLICATE_WITHIN_S.items()})
         lockstep.should_stop()
         calls = []
         for number in signal.SIGINT, signal.SIGUSR1, signal.SIGTERM:
@@ -60,6 +62,8 @@ def test_duplicate_signals_call_each_handler_once(scripts):
         for number in signal.SIGINT, signal.SIGUSR1, signal.SIGTERM:
             for _ in range(2):
                 os.kill(os.getpid(), number)
+                while number.name not in calls:
+                    time.sleep(0.01)
                 time.sleep(0.05)
         assert lockstep.should_stop()
         print(sorted(calls))

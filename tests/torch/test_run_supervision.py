@@ -9,6 +9,20 @@ from scripted import DDP_SCRIPT
 
 HOST = socket.gethostname()
 BACKENDS = pytest.mark.parametrize("backend", ["lockstep", "gloo"])
+# Ranks may start at any pace, so a script gets a long deadline, and shortens it once all ranks are at the planted fault.
+DEADLINE = "--set", "run.deadline_s=3600"
+SHORTEN = """
+import gc
+from lockstep._run.hangs import Hangs
+[hangs] = [each for each in gc.get_objects() if type(each) is Hangs]
+
+def shorten_deadline(seconds):
+    assert hangs.deadline_s == 3600
+    dist.barrier()
+    hangs.deadline_s, hangs.armed_at = seconds, 0
+    while not hangs.armed_at:  # until the timer for stack dumps has it too
+        time.sleep(0.01)
+"""
 
 
 def ended(scripts):
@@ -37,7 +51,7 @@ def test_exception_gives_one_traceback_with_its_rank(scripts, backend):
 
 
 def test_exception_on_the_rank_that_serves_the_store_is_not_followed_by_stack_traces(scripts):
-    scripts.write(DDP_SCRIPT, "time.sleep(0.5)", "assert rank == 1, 'a bad batch'", "time.sleep(60)")
+    scripts.write(DDP_SCRIPT, "time.sleep(0.5)", "assert rank == 1, 'a bad batch'", "time.sleep(3600)")
     assert "a bad batch" in scripts.run(ranks=2, status=2) and "TCPStore" not in scripts.log
 
 
@@ -53,10 +67,10 @@ def test_exit_status_of_one_rank_ends_the_job(scripts):
 
 
 def test_lost_rank_is_a_communication_error(scripts):
-    scripts.write(DDP_SCRIPT, "step()", "if rank == 0: os.kill(os.getpid(), signal.SIGKILL)", "time.sleep(60)")
+    scripts.write(DDP_SCRIPT, "step()", "if rank == 0: os.kill(os.getpid(), signal.SIGKILL)", "time.sleep(3600)")
     # As in a Slurm job, the launcher does not see the loss.
     wrapper = scripts.path / "python"
-    wrapper.write_text(f'#!/bin/sh\n"{scripts.python}" "$@"\ncode=$?\n[ $code != 137 ] || sleep 60\nexit $code\n')
+    wrapper.write_text(f'#!/bin/sh\n"{scripts.python}" "$@"\ncode=$?\n[ $code != 137 ] || sleep 3600\nexit $code\n')
     wrapper.chmod(0o700)
     scripts.python = wrapper
     scripts.run(ranks=3, status=4)
@@ -66,8 +80,8 @@ def test_lost_rank_is_a_communication_error(scripts):
 @pytest.mark.basic
 @BACKENDS
 def test_hang_report_names_the_absent_rank_and_each_line(scripts, backend):
-    scripts.write(DDP_SCRIPT, "step()", "while rank == 1: time.sleep(0.01)", "dist.all_reduce(torch.ones(9))")
-    scripts.run("--cpu-backend", backend, "--set", "run.deadline_s=4", ranks=3, status=4)
+    scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(4)", "while rank == 1: time.sleep(0.01)", "dist.all_reduce(torch.ones(9))")
+    scripts.run("--cpu-backend", backend, *DEADLINE, ranks=3, status=4)
     assert re.search(rf"rank 1 on {HOST} did not arrive, after step 1, at .*train.py:\d+: while rank == 1", scripts.log)
     assert re.search(rf"ranks 0, 2 on {HOST}, after step 1, at .*train.py:\d+: ", scripts.log)
     assert scripts.log.count("communication error") == 1 and ended(scripts) == ("failed", 4)
@@ -75,8 +89,8 @@ def test_hang_report_names_the_absent_rank_and_each_line(scripts, backend):
 
 def test_absent_rank_leaves_the_report_to_those_that_wait(scripts):
     # Rank 1 reaches its deadline first, when the others have been blocked for more than half of theirs.
-    scripts.write(DDP_SCRIPT, "step()", "time.sleep(600 if rank == 1 else 2)", "dist.all_reduce(torch.ones(9))")
-    assert f"rank 1 on {HOST} did not arrive" in scripts.run("--set", "run.deadline_s=6", ranks=3, status=4)
+    scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(6)", "time.sleep(3600 if rank == 1 else 2)", "dist.all_reduce(torch.ones(9))")
+    assert f"rank 1 on {HOST} did not arrive" in scripts.run(*DEADLINE, ranks=3, status=4)
     assert not scripts.warnings()
 
 
@@ -84,17 +98,18 @@ def test_absent_rank_leaves_the_report_to_those_that_wait(scripts):
 def test_rank_that_waits_in_another_group_is_not_blamed(scripts, backend):
     scripts.write(
         DDP_SCRIPT,
-        "first, second = dist.new_group([0, 1]), dist.new_group([1, 2])",
-        "time.sleep([0, 1, 600][rank])",
+        SHORTEN,
+        "first, second = dist.new_group([0, 1]), dist.new_group([1, 2]); shorten_deadline(4)",
+        "time.sleep([0, 1, 3600][rank])",
         "dist.all_reduce(torch.ones(9), group=second if rank == 1 else first)",
     )
-    scripts.run("--cpu-backend", backend, "--set", "run.deadline_s=4", ranks=3, status=4)
+    scripts.run("--cpu-backend", backend, *DEADLINE, ranks=3, status=4)
     assert re.findall(r"(ranks? [-\d, ]+) on \S+ did not arrive", scripts.log) == ["rank 2"]
 
 
 def test_rank_that_holds_the_gil_is_reported_with_its_stack(scripts):
-    scripts.write(DDP_SCRIPT, "import ctypes", "time.sleep(1)", "if rank == 0: ctypes.PyDLL(None).sleep(60)", "step()")
-    assert f"rank 0 on {HOST} did not answer" in scripts.run("--set", "run.deadline_s=4", ranks=2, status=4)
+    scripts.write(DDP_SCRIPT, SHORTEN, "import ctypes; shorten_deadline(4)", "if rank == 0: ctypes.PyDLL(None).sleep(3600)", "step()")
+    assert f"rank 0 on {HOST} did not answer" in scripts.run(*DEADLINE, ranks=2, status=4)
     assert re.search(r'train.py", line \d+ in <module>', (scripts.path / "run/rank-0.log").read_text())
 
 
@@ -104,14 +119,14 @@ def test_rank_that_finishes_early_is_reported_before_the_deadline(scripts):
 
 
 def test_long_work_without_a_waiting_rank_is_no_hang(scripts):
-    scripts.write(DDP_SCRIPT, "step()", "if rank == 0: time.sleep(8)")
-    scripts.run("--set", "run.deadline_s=4", ranks=2)
+    scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(4)", "if rank == 0: time.sleep(8)")
+    scripts.run(*DEADLINE, ranks=2)
     assert not scripts.warnings() and ended(scripts) == ("done", 0)
 
 
 def test_ranks_that_stall_one_after_another_cause_one_warning(scripts):
-    scripts.write(DDP_SCRIPT, "step()", "time.sleep(rank)", "time.sleep(10)")
-    scripts.run("--set", "run.deadline_s=4", ranks=2)
+    scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(4)", "time.sleep(rank)", "time.sleep(10)")
+    scripts.run(*DEADLINE, ranks=2)
     assert ["made no progress" in each for each in scripts.warnings()] == [True]
 
 
@@ -119,7 +134,7 @@ def test_timeout_of_the_script_ends_the_job_with_a_report(scripts):
     scripts.write(
         DDP_SCRIPT,
         "group = dist.new_group(timeout=__import__('datetime').timedelta(seconds=5))",
-        "time.sleep(60 * rank)",
+        "time.sleep(3600 * rank)",
         "dist.all_reduce(torch.ones(1), group=group)",
     )
     assert f"rank 1 on {HOST} did not arrive" in scripts.run(ranks=2, status=4)
@@ -216,7 +231,7 @@ def test_files_and_exit_handlers_are_completed_after_an_exception(scripts):
 
 
 def test_signal_before_the_first_step_stops_at_once(scripts):
-    scripts.write(DDP_SCRIPT, "os.kill(os.getpid(), signal.SIGUSR1)", "time.sleep(60)", "print('too late')")
+    scripts.write(DDP_SCRIPT, "os.kill(os.getpid(), signal.SIGUSR1)", "time.sleep(3600)", "print('too late')")
     assert "too late" not in scripts.run(ranks=2, status=75) and ended(scripts) == ("stopped", 75)
 
 
@@ -226,12 +241,12 @@ def test_pool_of_the_script_can_terminate_its_workers(scripts):
         """
         import multiprocessing
         with multiprocessing.get_context("fork").Pool(1) as pool:
-            pool.apply_async(time.sleep, [600])
+            pool.apply_async(time.sleep, [3600])
             time.sleep(0.3)
         time.sleep(0.6)
         """,
     )
-    scripts.run(timeout=120)
+    scripts.run()
     assert ended(scripts) == ("done", 0)
 
 

@@ -14,7 +14,7 @@ import time
 import unicodedata
 
 import pytest
-from conftest import PROGRAM
+from conftest import HUNG_S, PROGRAM
 from scripted import DDP_SCRIPT
 
 PHASES = dict(data=5, forward=10, backward=20, wait=12, optimizer=2, other=1)
@@ -69,7 +69,7 @@ def watch(tmp_path):
 
     def run(*arguments, columns=80, status=0):
         env = {**os.environ, "PATH": str(tmp_path / "bin"), "COLUMNS": str(columns), "LC_ALL": "C.UTF-8"}
-        ended = subprocess.run([PROGRAM, "watch", *arguments], cwd=tmp_path, env=env, capture_output=True, timeout=100)
+        ended = subprocess.run([PROGRAM, "watch", *arguments], cwd=tmp_path, env=env, capture_output=True, timeout=HUNG_S)
         assert ended.returncode == status, ended.stderr
         return (ended.stderr if status else ended.stdout).decode()
 
@@ -151,7 +151,7 @@ def test_job_id(watch, tmp_path):
 def test_terminal_is_redrawn_after_a_resize_and_restored(tmp_path, key, status):
     def read_until(pattern, text=b""):
         while not re.search(pattern, text):
-            assert select.select([outer], [], [], 100)[0], text
+            assert select.select([outer], [], [], HUNG_S)[0], text
             text += os.read(outer, 65536)
 
     def resize(columns):
@@ -170,7 +170,7 @@ def test_terminal_is_redrawn_after_a_resize_and_restored(tmp_path, key, status):
         read_until(rb"D{19}F")
         os.write(outer, key)
         read_until(rb"\x1b\[\?25h\x1b\[\?1049l")
-        assert process.wait(100) == status and termios.tcgetattr(inner) == before
+        assert process.wait(HUNG_S) == status and termios.tcgetattr(inner) == before
     finally:
         process.kill()
         os.close(outer)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from conftest import PROGRAM
+from conftest import HUNG_S, PROGRAM
 from harness import Plain, adamw, assert_weights, hashes, overrides
 
 STATEFUL = """
@@ -89,7 +89,7 @@ PAUSING = """
 
 
 def wait_until(condition):
-    deadline = time.monotonic() + 200
+    deadline = time.monotonic() + HUNG_S
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.02)

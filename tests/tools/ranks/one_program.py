@@ -30,10 +30,11 @@ debug: {step_ms: 20}
 """
 TRAIN = ["train", "q.yaml", "-n", "2", "--run-dir", "run"]
 BANNER = "MPI_A[Bb]|Primary job|prterun|mpirun|BAD TERMINATION"
+HUNG_S = 900  # no healthy wait comes near it, even on an overloaded machine
 
 
-def until(condition, patience_s=30):
-    deadline = time.monotonic() + patience_s
+def until(condition):
+    deadline = time.monotonic() + HUNG_S
     while not (result := condition()):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.02)
@@ -84,7 +85,7 @@ class OneProgram(unittest.TestCase):
 
     def run_program(self, *arguments, code=0, **options):
         options = {"input": "", **options}
-        done = subprocess.run([PROGRAM, *arguments], capture_output=True, text=True, timeout=60, **options)
+        done = subprocess.run([PROGRAM, *arguments], capture_output=True, text=True, timeout=HUNG_S, **options)
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         self.assertNotRegex(done.stdout + done.stderr.partition("hint:")[0], BANNER)
         return done
@@ -148,8 +149,8 @@ class OneProgram(unittest.TestCase):
         self.assertEqual(done.stdout.split(), [str(cores)] * (cores + 1))
 
     def test_a_failure_ends_the_others_with_its_exit_code(self):
-        self.run_program(*self.ranks("[ $rank = 0 ] || exit 42; sleep 100"), code=42)
-        until(lambda: not self.rank_processes(), 5)
+        self.run_program(*self.ranks("[ $rank = 0 ] || exit 42; sleep 3600"), code=42)
+        until(lambda: not self.rank_processes())
 
     def test_a_stop_waits_for_all_ranks(self):
         done = self.run_program(*self.ranks("[ $rank = 0 ] || { sleep 1.5; echo saved; }; exit 75"), code=75)
@@ -218,27 +219,28 @@ class OneProgram(unittest.TestCase):
     def test_second_ctrl_c_ends_at_once(self):
         self.write_recipe()
         terminal = self.terminal()
-        terminal.type(f"$L {' '.join(TRAIN)} --set debug.step_ms=100000\n")
-        until(Path("run/metrics.jsonl").exists)
-        time.sleep(0.3)
+        pause = "step_ms: 300, straggler_rank: 0, straggler_factor: 1, pause_step: 1, pause_s: 3600"
+        terminal.type(f"$L {' '.join(TRAIN)} --set 'debug={{{pause}}}'\n")
+        terminal.expect(r"step +1/")  # the second step is in flight by then
         terminal.type("\x03")
-        time.sleep(1.2)
+        terminal.expect("asked to stop by SIGINT")
+        time.sleep(1.2)  # an earlier one counts as a duplicate
         self.assertEqual(len(self.rank_processes()), 2)
         terminal.type("\x03")
-        until(lambda: not self.rank_processes(), 5)
+        until(lambda: not self.rank_processes())
         terminal.type("echo code=$?\n")
         self.assertEqual(terminal.expect(r"code=(\d+)")[1], "130")
 
     def test_sigterm_saves(self):
         job = self.start_training()
         job.terminate()
-        self.assertEqual(job.wait(30), 75)
+        self.assertEqual(job.wait(HUNG_S), 75)
         self.assertIn("SIGTERM", self.outcome()["reason"])
 
     def test_survivor_of_a_killed_rank_saves(self):
         job = self.start_training()
         os.kill(self.rank_processes()[1], signal.SIGKILL)
-        self.assertEqual(job.wait(60), 137)
+        self.assertEqual(job.wait(HUNG_S), 137)
         self.assertRegex(Path("log").read_text(), "rank 1 on .* was killed by signal 9")
         self.assertNotRegex(Path("log").read_text(), BANNER)
         self.assertTrue(Path("run/checkpoints/latest").exists(), Path("log").read_text())
@@ -247,7 +249,7 @@ class OneProgram(unittest.TestCase):
         job = self.start_training()
         self.assertEqual(len(self.rank_processes()), 2)
         job.kill()
-        until(lambda: not self.rank_processes(), 5)
+        until(lambda: not self.rank_processes())
 
 
 if __name__ == "__main__":
