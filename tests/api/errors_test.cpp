@@ -4,6 +4,7 @@
 #include <thread>
 
 #include "tests/api/fixture.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::api_test::errors_test {
 namespace {
@@ -72,10 +73,11 @@ TEST_F(Library, invalid_options_are_rejected) {
 TEST_F(Library, timeout_returns_and_installs_no_signal_handler) {
   if (context_.size() == 1) return;
   should_stop_ = [&](std::int64_t steps) {
-    if (last_rank() && steps == 1) std::this_thread::sleep_for(std::chrono::seconds(4));
+    if (last_rank() && steps == 1) eventually([] { return std::filesystem::exists("expired"); });
     return false;
   };
   expect_error(LOCKSTEP_ERROR_COMMUNICATION, "rank", {"run.deadline_s=2"});
+  std::ofstream("expired") << "";
   for (int number = SIGRTMIN; number <= SIGRTMAX; ++number) EXPECT_EQ(std::signal(number, SIG_DFL), SIG_DFL);
 }
 
@@ -89,7 +91,7 @@ TEST_F(Library, lost_lock_returns_without_saving) {
     std::this_thread::sleep_for(std::chrono::milliseconds(100));
     return false;
   };
-  expect_error(LOCKSTEP_ERROR_BUSY, "taken over", {"train.steps=600"});
+  expect_error(LOCKSTEP_ERROR_BUSY, "taken over", {"train.steps=9000"});
   EXPECT_FALSE(std::filesystem::exists("run/checkpoints"));
   EXPECT_PRED2(contains, file_text("run/outcome.json"), "running");
 }

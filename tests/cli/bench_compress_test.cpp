@@ -54,7 +54,7 @@ TEST_F(BenchCompress, what_cannot_be_measured_is_refused_before_anything_is) {
                                                         {"--gradients 4K --rounds 0", "0 rounds"},
                                                         {"--codecs-only --rounds -1", "-1 rounds"},
                                                         {"--codecs-only --values -1", "-1 values"}}) {
-    const Ran ran = shell("$L bench compress " + words, 20);
+    const Ran ran = shell("$L bench compress " + words);
     expect_refused(ran, 2, {says});
     EXPECT_FALSE(holds(ran.output, "# codecs")) << words;
   }

@@ -93,7 +93,7 @@ TEST_F(Bench, compressors_are_measured_beside_the_exact_sum) {
   EXPECT_PRED2(holds, run("$L bench allreduce --compress bf16 --max 8 -n 1"),
                "compressed average of f32: 1 ranks");
   for (const char* words : {"--compress int9", "--compress int8 --beside", "--compress int8 --type bf16"})
-    expect_refused(shell(std::string("$L bench allreduce --max 8 ") + words, 20), 2, {});
+    expect_refused(shell(std::string("$L bench allreduce --max 8 ") + words), 2, {});
 }
 
 TEST_F(Bench, sizes_run_from_min_to_max_by_the_factor) {
@@ -119,7 +119,7 @@ TEST_F(Bench, costs_are_those_of_the_named_schedules) {
 
 TEST_F(Bench, impossible_options_are_refused_before_anything_is_timed) {
   for (const char* words : {"--min 1M --max 1K", "--factor 1", "--iterations 0", "--type u8"})
-    expect_refused(shell(std::string("$L bench allreduce ") + words, 20), 2, {});
+    expect_refused(shell(std::string("$L bench allreduce ") + words), 2, {});
   expect_refused(shell("$L bench allreduce --max 8 -n 1 --json /nowhere/b.json"), 2,
                  {"/nowhere/b.json", "--json"});
 }
@@ -127,7 +127,7 @@ TEST_F(Bench, impossible_options_are_refused_before_anything_is_timed) {
 TEST_F(Bench, sizes_are_numbers_with_a_unit_and_nothing_else) {
   for (const char* size :
        {"1.2.3M", ".", "K", "", "8M8", "-8", "8 M", "99999999999G", "8T", "1e3", "nan", "inf", "0x10"})
-    expect_refused(shell("$L bench allreduce --schedule ring -n 1 --max '" + std::string(size) + "'", 20), 2,
+    expect_refused(shell("$L bench allreduce --schedule ring -n 1 --max '" + std::string(size) + "'"), 2,
                    {"'" + std::string(size) + "' is not a size"});
 }
 

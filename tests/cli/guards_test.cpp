@@ -13,9 +13,9 @@ namespace fs = std::filesystem;
 
 class Guards : public ProgramTest {
  protected:
-  /// Within 2.5 GB of address space and ten seconds, on a busy machine.
+  /// Within 2.5 GB of address space and ten seconds of processor time.
   [[nodiscard]] static Ran limited(const std::string& words) {
-    return shell("ulimit -v 2500000; $L " + words, 10);
+    return shell("ulimit -v 2500000 -t 10; $L " + words);
   }
   void expect_kept(const std::string& name, const std::string& command, int code,
                    const std::string& reason) const {

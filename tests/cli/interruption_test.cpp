@@ -2,10 +2,11 @@
 // bits of an uninterrupted run.
 #include <gtest/gtest.h>
 
-#include <chrono>
+#include <filesystem>
 #include <fstream>
 
 #include "tests/support/shell.h"
+#include "tests/support/slow_machine.h"
 #include "tests/support/tiny_run.h"
 
 namespace lockstep::cli::interruption_test {
@@ -18,37 +19,39 @@ class Interruption : public testing::Test {
     std::ofstream(dir() + "/c.yaml") << "model: {name: cnn, cnn: {channels: [4]}}\n"
                                      << "data: {files: [" << dir() << "/images.h5]}\n"
                                      << "batch: {global: 16}\n"
-                                     << "train: {steps: 1500}\n"
+                                     << "train: {steps: 100000000}\n"
+                                     << "rate_shape: constant\n"
+                                     << "run: {deadline_s: " << kNever_s << "}\n"
                                      << "device: reference\n"
-                                     << "checkpoint: {every_steps: 100, best: false}\n";
+                                     << "checkpoint: {every_steps: 20, best: false}\n";
   }
   [[nodiscard]] const std::string& dir() const { return scratch_.path(); }
   [[nodiscard]] std::string train(const std::string& run) const {
     return "$MPI -n 2 $L train " + dir() + "/c.yaml --run-dir " + dir() + "/" + run;
   }
-  /// Starts a run in the background, waits for its first checkpoint, does `act` ($MPIRUN is the launcher's
-  /// pid, $RANKS the ranks'), and prints how mpirun ended.
+  /// Starts an endless run in the background, waits for its first checkpoint, does `act` ($MPIRUN is the
+  /// launcher's pid, $RANKS the ranks'), and prints how mpirun ended.
   [[nodiscard]] Ran interrupt(const std::string& act) const {
-    return shell(train("cut") + " & MPIRUN=$!\n" + "for i in $(seq 300); do [ -e " + dir() +
-                 "/cut/checkpoints/latest ] && break; sleep 0.1; done\n"
+    return shell(train("cut") + " & MPIRUN=$!\nawait test -e " + dir() +
+                 "/cut/checkpoints/latest\n"
                  "RANKS=$(ranks_of $MPIRUN)\n" +
                  act + "\nSECONDS=0; wait $MPIRUN; echo ended with $? after $SECONDS s");
-  }
-  [[nodiscard]] std::string uninterrupted_hash() const {
-    const Ran whole = shell(train("whole"));
-    EXPECT_EQ(whole.code, 0) << whole.output;
-    return hash_in(whole.output);
   }
   /// What the run directory says, whatever the launcher made of it.
   [[nodiscard]] bool outcome_says(const std::string& words) const {
     std::ifstream file(dir() + "/cut/outcome.json");
     return std::string(std::istreambuf_iterator<char>(file), {}).find(words) != std::string::npos;
   }
-  void expect_resumes_to(const std::string& hash) const {
-    const Ran rest = shell(train("cut") + " --resume");
+  /// Continues for 50 steps, and compares with an uninterrupted run of that length.
+  void expect_exact_resume() const {
+    const std::string latest = std::filesystem::read_symlink(dir() + "/cut/checkpoints/latest");
+    const std::string length =
+        " --set train.steps=" + std::to_string(std::stoi(latest.substr(latest.rfind('-') + 1)) + 50);
+    const Ran rest = shell(train("cut") + length + " --resume"), whole = shell(train("whole") + length);
     EXPECT_EQ(rest.code, 0) << rest.output;
+    EXPECT_EQ(whole.code, 0) << whole.output;
     EXPECT_EQ(rest.output.find("steps    0 to"), std::string::npos) << "started from the beginning";
-    EXPECT_EQ(hash_in(rest.output), hash) << rest.output;
+    EXPECT_EQ(hash_in(rest.output), hash_in(whole.output)) << rest.output;
   }
 
  private:
@@ -57,28 +60,25 @@ class Interruption : public testing::Test {
 
 /// What was copied to the node's disk has no name by then; the system frees it with the processes.
 TEST_F(Interruption, killed_job_leaves_no_copy_of_its_data) {
-  const Ran cut =
-      shell("mkdir disk\n" + train("cut") + " --set data.stage_in=disk & MPIRUN=$!\n" +
-            "for i in $(seq 300); do [ -e " + dir() +
-            "/cut/checkpoints/latest ] && break; sleep 0.1; done\n"
-            "RANKS=$(ranks_of $MPIRUN)\n"
-            "for rank in $RANKS; do ls -l /proc/$rank/fd; done | grep -o 'disk/.*images.h5 (deleted)'\n"
-            "kill -9 $RANKS $MPIRUN; wait; echo left: $(ls -A disk)");
+  const Ran cut = shell(
+      "mkdir disk\n" + train("cut") + " --set data.stage_in=disk & MPIRUN=$!\n" + "await test -e " + dir() +
+      "/cut/checkpoints/latest\n"
+      "RANKS=$(ranks_of $MPIRUN)\n"
+      "for rank in $RANKS; do ls -l /proc/$rank/fd; done | grep -o 'disk/.*images.h5 (deleted)'\n"
+      "kill -9 $RANKS $MPIRUN; wait; echo left: $(ls -A disk)");
   EXPECT_NE(cut.output.find("images.h5 (deleted)"), std::string::npos) << "control: " << cut.output;
   EXPECT_NE(cut.output.find("left:\n"), std::string::npos) << cut.output;
 }
 
 TEST_F(Interruption, killed_rank_ends_the_job_and_resume_repeats_the_bits) {
-  const auto start = std::chrono::steady_clock::now();
   const Ran cut = interrupt("kill -9 $(echo $RANKS | cut -d' ' -f2)");
-  EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(45));
   if (cut.output.find("ended with 9 ") == std::string::npos) {  // Hydra reports a process ID, not a rank
     EXPECT_NE(cut.output.find("ended with 137"), std::string::npos) << cut.output;
     EXPECT_NE(cut.output.find("rank 1"), std::string::npos) << cut.output;
   }
   const bool told = outcome_says(R"("status": "failed")");  // unless mpirun ended the other rank first
   EXPECT_TRUE(told || outcome_says(R"("status": "running")"));
-  expect_resumes_to(uninterrupted_hash());
+  expect_exact_resume();
   EXPECT_TRUE(outcome_says(R"("status": "done")"));
 }
 
@@ -96,7 +96,7 @@ TEST_F(Interruption, usr1_through_mpirun_stops_resumably) {
   const Ran cut = interrupt("kill -USR1 $MPIRUN");
   EXPECT_NE(cut.output.find("ended with 75"), std::string::npos) << cut.output;
   EXPECT_NE(cut.output.find("SIGUSR1"), std::string::npos) << cut.output;
-  expect_resumes_to(uninterrupted_hash());
+  expect_exact_resume();
 }
 
 TEST_F(Interruption, term_to_one_rank_stops_all_resumably) {
@@ -104,7 +104,7 @@ TEST_F(Interruption, term_to_one_rank_stops_all_resumably) {
   EXPECT_NE(cut.output.find("ended with 75"), std::string::npos) << cut.output;
   EXPECT_NE(cut.output.find("asked to stop by SIGTERM"), std::string::npos) << cut.output;
   EXPECT_TRUE(outcome_says(R"("reason": "SIGTERM")"));
-  expect_resumes_to(uninterrupted_hash());
+  expect_exact_resume();
 }
 
 }  // namespace

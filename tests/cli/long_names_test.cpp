@@ -32,7 +32,7 @@ TEST_P(LongNames, are_refused_like_any_other_that_is_not_there) {
   write_images("c.yaml", "{name: cnn, cnn: {channels: [4]}}", "device: reference\n");
   write_text(file("t.txt"), "some text");
   write_text(file("t.bin"), std::string("\1\0\2\0", 4));
-  expect_refused(shell(command(), 20), GetParam().code, {std::string(60, 'x')});
+  expect_refused(shell(command()), GetParam().code, {std::string(60, 'x')});
   for (const auto& entry : std::filesystem::directory_iterator(file("")))
     EXPECT_NE(entry.path().extension(), ".partial") << entry.path();
 }

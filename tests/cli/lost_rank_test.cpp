@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "tests/support/shell.h"
+#include "tests/support/slow_machine.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/sync/registry.h"
 
@@ -24,19 +25,16 @@ class LostRank : public testing::TestWithParam<std::string> {
                                    << "train: {steps: 100000000}\n"
                                    << "rate: {peak: 1e-6}\n"  // no rule diverges
                                    << "device: reference\n"
-                                   << "run: {deadline_s: 3, log_every: 1}\n"
+                                   << "run: {log_every: 1}\n"
                                    << "sync: {name: " << GetParam() << ", period: 2}\n";
   }
 
   /// Trains on four ranks without end, and sends `signal` to the last one after some steps.
-  [[nodiscard]] Ran lose(const std::string& signal) const {
-    const std::string& dir = scratch_.path();
-    return shell("$MPI -n 4 $L train " + dir + "/c.yaml --run-dir " + dir + "/run & MPIRUN=$!\n" +
-                 "for i in $(seq 300); do grep -qs '\"step\":20,' " + dir +
-                 "/run/metrics.jsonl && break; sleep 0.1; done\n"
-                 "kill -" +
-                 signal +
-                 " $(ranks_of $MPIRUN | tail -n 1)\n"
+  [[nodiscard]] Ran lose(const std::string& signal, int deadline_s) const {
+    return shell("$MPI -n 4 $L train " + scratch_.file("c.yaml") +
+                 " --run-dir run --set run.deadline_s=" + std::to_string(deadline_s) + " & MPIRUN=$!\n" +
+                 "await grep -qs '\"step\":20,' run/metrics.jsonl && kill -" + signal +
+                 " $(ranks_of $MPIRUN | tail -n 1) && echo signal sent\n"
                  "SECONDS=0; wait $MPIRUN; echo ended with $? after $SECONDS s");
   }
 
@@ -45,8 +43,8 @@ class LostRank : public testing::TestWithParam<std::string> {
 };
 
 TEST_P(LostRank, killed_ends_the_job_and_is_named) {
-  const Ran ran = lose("KILL");
-  EXPECT_EQ(ran.code, 0) << "still there after a minute";
+  const Ran ran = lose("KILL", kNever_s);
+  EXPECT_EQ(ran.code, 0) << "the job hung";
   if (ran.output.find("ended with 9 after") != std::string::npos)
     return;  // Hydra reports a process ID, not a rank
   const bool by_launcher = ran.output.find("ended with 137 after") != std::string::npos;
@@ -56,8 +54,12 @@ TEST_P(LostRank, killed_ends_the_job_and_is_named) {
 }
 
 TEST_P(LostRank, paused_ends_the_job_and_is_named) {
-  const Ran ran = lose("STOP");
-  EXPECT_EQ(ran.code, 0) << "still there after a minute";
+  Ran ran;
+  with_growing_margin([&](int factor) {
+    ran = lose("STOP", 3 * factor);
+    return ran.output.find("signal sent") != std::string::npos;
+  });
+  EXPECT_EQ(ran.code, 0) << "the job hung";
   EXPECT_NE(ran.output.find("ended with 4 after"), std::string::npos) << ran.output;
   EXPECT_NE(ran.output.find("rank 3 did not respond"), std::string::npos) << ran.output;
 }

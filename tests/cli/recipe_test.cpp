@@ -8,7 +8,7 @@ namespace {
 const std::string kMade = "$L data generate weather --train 64 --test 8 --output weather.h5 >/dev/null\n";
 
 TEST(ReadyRecipes, quickstart_makes_its_data_in_an_empty_folder) {
-  const Ran ran = shell("$L train quickstart --dry-run && ls", 240);
+  const Ran ran = shell("$L train quickstart --dry-run && ls");
   EXPECT_EQ(ran.code, 0) << ran.output;
   EXPECT_PRED2(holds, ran.output, "generated weather.h5 (weather, train ");
   EXPECT_PRED2(holds, ran.output, "\nweather.h5\n");

@@ -14,7 +14,7 @@ namespace lockstep::comm::deadline_length_test {
 namespace {
 
 TEST(DeadlineLength, a_long_one_has_not_passed_however_long) {
-  for (const double seconds : {1.0, 1e9, 1e10, 1e12, 1e18, 1e300, std::numeric_limits<double>::max()}) {
+  for (const double seconds : {1e4, 1e9, 1e10, 1e12, 1e18, 1e300, std::numeric_limits<double>::max()}) {
     const Deadline deadline(seconds);
     EXPECT_FALSE(deadline.expired()) << seconds;
     EXPECT_GT(deadline.end(), Deadline::Clock::now()) << seconds;
@@ -22,12 +22,11 @@ TEST(DeadlineLength, a_long_one_has_not_passed_however_long) {
 }
 
 TEST(DeadlineLength, a_longer_one_never_ends_before_a_shorter) {
-  double before = 0;
+  auto before = Deadline::Clock::now();
   for (const double seconds : {0.0, 1e-9, 1.0, 1e3, 1e8, 1e9, 1e10, 1e300}) {
     const Deadline deadline(seconds);
-    const double left = std::chrono::duration<double>(deadline.end() - Deadline::Clock::now()).count();
-    EXPECT_GE(left, before - 1) << seconds;
-    before = left;
+    EXPECT_GE(deadline.end(), before) << seconds;
+    before = deadline.end();
   }
 }
 

@@ -89,7 +89,7 @@ TEST(DeviceMessages, direct_ones_go_from_buffer_to_buffer_and_staged_ones_do_not
   for (const MessagePath path : {MessagePath::direct, MessagePath::staged}) {
     std::vector<const void*> seen;
     const auto transport = make_device_messages(
-        std::make_unique<NotingTransport>(make_self_world()->transport(10), seen), Device{}, path);
+        std::make_unique<NotingTransport>(make_self_world()->transport(60), seen), Device{}, path);
     const auto stream = make_stream(Device{});
     std::vector<float> from(1000, 1), to(1000);
     stream->host([&] { from.assign(from.size(), 7); });  // before the message, in stream order

@@ -17,6 +17,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "core/system/launcher.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::comm {
 namespace {
@@ -28,7 +29,7 @@ __attribute__((noinline)) void misbehave(const std::string& how) {
   if (how == "kill") std::raise(SIGKILL);
   if (how == "stop") std::raise(SIGSTOP);
   if (how == "exit") std::_Exit(0);
-  if (how == "late") std::this_thread::sleep_for(std::chrono::seconds(100));
+  if (how == "late") std::this_thread::sleep_for(std::chrono::seconds(kNever_s));
   if (how == "pause") std::this_thread::sleep_for(std::chrono::seconds(4));
   if (how == "throw") throw Error(Fault::data, "label 12 is out of range", "use 12 classes");
 }
@@ -54,7 +55,7 @@ bool misuse(const std::string& how, Collectives& collectives, std::vector<float>
 __attribute__((noinline)) void sum_steps(World& world, const std::string& how, double deadline_s,
                                          const std::string& schedule) {
   const bool last = world.rank() == world.size() - 1;
-  if (how == "absent" && last) std::this_thread::sleep_for(std::chrono::seconds(100));
+  if (how == "absent" && last) std::this_thread::sleep_for(std::chrono::seconds(kNever_s));
   const auto collectives =
       make_collectives(world.transport(deadline_s),
                        schedules().create(schedule, Options::of(schedules().row(schedule).settings)));
@@ -79,13 +80,13 @@ int main(int argc, char** argv) {
   const std::string schedule = argc > 3 ? argv[3] : "ring";
   if (argc > 4) comm::enable_flight_records(argv[4]);
   int rank = -1;
-  if (how == "unborn" && read_launch().rank == 1) std::this_thread::sleep_for(std::chrono::seconds(100));
+  if (how == "unborn" && read_launch().rank == 1) std::this_thread::sleep_for(std::chrono::seconds(kNever_s));
   try {
     const auto world = comm::make_mpi_world(
         &argc, &argv, {.farewell_s = deadline_s, .start_s = how == "unborn" ? 4.0 : 300.0});
     rank = world->rank();
     comm::sum_steps(*world, how, deadline_s, schedule);
-    if (how == "linger" && rank == 0) std::this_thread::sleep_for(std::chrono::seconds(100));
+    if (how == "linger" && rank == 0) std::this_thread::sleep_for(std::chrono::seconds(kNever_s));
     if (how == "refuse" && rank == 0) throw Error(Fault::config, "no such setting", "see the manual");
     if (rank == 0) std::printf("all steps done\n");
   } catch (const Error& error) {

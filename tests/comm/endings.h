@@ -10,6 +10,7 @@
 
 #include "tests/support/paths.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::testing {
 
@@ -37,11 +38,11 @@ struct Ending {
 inline Ending run_ranks(const std::string& program, int ranks, const std::string& arguments,
                         const std::string& settings = "") {
   const ScratchDirectory scratch;
-  const std::string command = ". '" + source_path("cmake/mpi_environment.sh") +
-                              "'; OMPI_MCA_orte_tmpdir_base=" + scratch.path() +
-                              " OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct " + settings +
-                              " timeout -k 5 60 " + mpiexec_path() + " --bind-to none -n " +
-                              std::to_string(ranks) + " " + program + " " + arguments + " 2>&1";
+  const std::string command =
+      ". '" + source_path("cmake/mpi_environment.sh") + "'; OMPI_MCA_orte_tmpdir_base=" + scratch.path() +
+      " OMPI_MCA_pml=ob1 OMPI_MCA_btl=^tcp,ofi,openib,uct " + settings + " timeout -k 5 " +
+      std::to_string(kHung_s) + " " + mpiexec_path() + " --bind-to none -n " + std::to_string(ranks) + " " +
+      program + " " + arguments + " 2>&1";
   const auto begin = std::chrono::steady_clock::now();
   Ending ending;
   std::FILE* pipe = popen(command.c_str(), "r");

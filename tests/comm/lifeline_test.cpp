@@ -1,6 +1,7 @@
 // Ranks as processes of this machine: who is killed is missed at once by all, who is stopped or ends in order
 // is not.
 #include "comm/diagnosis/lifeline.h"
+#include "tests/support/slow_machine.h"
 
 #include <gtest/gtest.h>
 #include <netinet/in.h>
@@ -97,7 +98,7 @@ class Ring {
   std::vector<pid_t> children_;
 };
 
-constexpr int kSoon_ms = 5000;  // it takes one, and busy machines longer
+constexpr int kSoon_ms = 1000 * kHung_s;
 
 TEST(Lifeline, killed_rank_is_missed_by_all) {
   for (const int ranks : {2, 3, 5}) {
@@ -178,11 +179,6 @@ struct Socket {
   int number;
 };
 
-void wait_until(const std::function<bool()>& true_now) {
-  for (int waited = 0; waited < kSoon_ms && !true_now(); ++waited)
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
-}
-
 TEST(Lifeline, strangers_are_sent_away_and_the_neighbour_still_comes) {
   std::atomic<int> losses = 0;
   const auto lost = [&](const RankFailure&) { ++losses; };
@@ -198,7 +194,7 @@ TEST(Lifeline, strangers_are_sent_away_and_the_neighbour_still_comes) {
     }
     first.join({.rank = 0, .ranks = 2, .next = second.contact(), .secret = 7}, lost);
     second.join({.rank = 1, .ranks = 2, .next = first.contact(), .secret = 7}, lost);
-    wait_until([&] { return first.neighbours() + second.neighbours() == 4; });
+    eventually([&] { return first.neighbours() + second.neighbours() == 4; });
     EXPECT_EQ(first.neighbours(), 2);
     EXPECT_EQ(second.neighbours(), 2);
     EXPECT_FALSE(hasty.call(first.contact().port)) << "nobody listens once the neighbours have met";

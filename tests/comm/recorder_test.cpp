@@ -14,6 +14,7 @@
 
 #include "comm/diagnosis/symbols.h"
 #include "core/system/host_name.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::comm::recorder_test {
 namespace {
@@ -108,14 +109,12 @@ bool somebody_is_in(const std::string& function, const std::vector<ThreadStack>&
 /// When both threads have come to where they stay: a busy machine takes its time.
 std::vector<ThreadStack> settled_stacks() {
   std::vector<ThreadStack> stacks;
-  for (int look = 0; look < 50; ++look) {
-    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  eventually([&] {
     stacks = stacks_of_threads();
-    if (somebody_is_in("sleep_until_over", stacks) &&
-        busy_text(stacks).find("sleep_until_over") == std::string::npos &&
-        busy_text(stacks).find("compute_until_over") != std::string::npos)
-      break;
-  }
+    return somebody_is_in("sleep_until_over", stacks) &&
+           busy_text(stacks).find("sleep_until_over") == std::string::npos &&
+           busy_text(stacks).find("compute_until_over") != std::string::npos;
+  });
   return stacks;
 }
 

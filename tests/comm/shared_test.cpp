@@ -17,6 +17,7 @@
 #include "tests/comm/bits.h"
 #include "tests/comm/shared_checks.h"
 #include "tests/support/rank_counts.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::comm::shared_test {
 namespace {
@@ -72,27 +73,36 @@ Error failure_of(int ranks, const std::function<void(World&)>& body) {
   return {Fault::internal, "nothing was thrown"};
 }
 
-TEST(SharedMemory, a_rank_that_stays_away_is_named_when_the_deadline_expires) {
+/// Rank 2 of 3 stays away from the second all-reduce.
+Error failure_without_rank_2(double deadline_s) {
   std::atomic<int> left = 2;
-  const Error error = failure_of(3, [&](World& world) {
-    const auto collectives = make_collectives(world.transport(0.2), schedule_named("shared"));
+  return failure_of(3, [&](World& world) {
+    const auto collectives = make_collectives(world.transport(deadline_s), schedule_named("shared"));
     const auto stream = make_stream(Device{});
     std::vector<float> data(100'000, 1);
-    collectives->sum(flat(std::span(data)), *stream);
-    stream->synchronize();
-    if (world.rank() == 2) {
-      while (left > 0) std::this_thread::sleep_for(std::chrono::milliseconds(5));
-      return;
-    }
     struct Leave {
       std::atomic<int>& count;
       ~Leave() { --count; }
     } leave{left};
+    collectives->sum(flat(std::span(data)), *stream);
+    stream->synchronize();
+    if (world.rank() == 2) {
+      eventually([&] { return left <= 0; });
+      return;
+    }
     collectives->sum(flat(std::span(data)), *stream, 7);
     stream->synchronize();
   });
-  EXPECT_EQ(error.fault(), Fault::communication);
-  const std::string text = error.what();
+}
+
+TEST(SharedMemory, a_rank_that_stays_away_is_named_when_the_deadline_expires) {
+  std::string text;
+  with_growing_margin([&](int factor) {
+    const Error error = failure_without_rank_2(0.2 * factor);
+    EXPECT_EQ(error.fault(), Fault::communication);
+    text = error.what();
+    return text.find("sequence 2") != std::string::npos && text.find("rank 2") != std::string::npos;
+  });
   for (const char* part : {"shared-memory all-reduce", "sequence 2", "bucket 7", "400000 bytes", "rank 2"}) {
     EXPECT_NE(text.find(part), std::string::npos) << part << " in: " << text;
   }
@@ -101,7 +111,7 @@ TEST(SharedMemory, a_rank_that_stays_away_is_named_when_the_deadline_expires) {
 TEST(SharedMemory, a_rank_that_fails_ends_the_others_at_once) {
   const auto begin = std::chrono::steady_clock::now();
   const Error error = failure_of(3, [&](World& world) {
-    const auto collectives = make_collectives(world.transport(60), schedule_named("shared"));
+    const auto collectives = make_collectives(world.transport(kNever_s), schedule_named("shared"));
     const auto stream = make_stream(Device{});
     std::vector<float> data(100'000, 1);
     collectives->sum(flat(std::span(data)), *stream);
@@ -111,7 +121,7 @@ TEST(SharedMemory, a_rank_that_fails_ends_the_others_at_once) {
     stream->synchronize();
   });
   EXPECT_NE(std::string(error.what()).find("the disk is gone"), std::string::npos);
-  EXPECT_LT(std::chrono::steady_clock::now() - begin, std::chrono::seconds(20));
+  EXPECT_LT(std::chrono::steady_clock::now() - begin, std::chrono::seconds(kHung_s));
 }
 
 /// It may come, sum and end while another looks around: it must not be told to have stayed away.

@@ -12,6 +12,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/comm/conformance.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::comm::threads_test {
 namespace {
@@ -83,25 +84,32 @@ void sum_twice(World& world, int late, double deadline_s, const std::atomic<bool
 
 TEST(Deadline, late_rank_is_named_with_operation_sequence_bucket_bytes_and_seconds) {
   for (const int ranks : {2, 3, 4}) {
-    std::atomic<bool> release = false;
+    const std::string last = std::to_string(ranks - 1);
+    const std::string named =
+        "for rank " + last + ": rank " + last + " has not advanced beyond sequence 1 in ring all-reduce";
+    const std::string waited = "ring all-reduce (sequence 2, bucket 8, 4000 bytes) waited ";
+    std::string what;
+    double deadline_s = 0;
     const auto begin = Clock::now();
-    const Error error = failure_of(ranks, [&](World& world) {
-      try {
-        sum_twice(world, ranks - 1, 1.0, release);
-      } catch (...) {
-        release = true;  // the late one comes too late
-        throw;
-      }
+    with_growing_margin([&](int factor) {
+      std::atomic<bool> release = false;
+      deadline_s = 0.5 * factor;
+      const Error error = failure_of(ranks, [&](World& world) {
+        try {
+          sum_twice(world, ranks - 1, deadline_s, release);
+        } catch (...) {
+          release = true;  // the late one comes too late
+          throw;
+        }
+      });
+      EXPECT_EQ(error.fault(), Fault::communication);
+      what = error.what();
+      return what.find(named) != std::string::npos;
     });
-    const std::string what = error.what();
-    EXPECT_EQ(error.fault(), Fault::communication);
-    EXPECT_NE(what.find("ring all-reduce (sequence 2, bucket 8, 4000 bytes)"), std::string::npos) << what;
-    EXPECT_NE(what.find("waited 1."), std::string::npos) << what;
-    EXPECT_NE(what.find("for rank " + std::to_string(ranks - 1) + ": rank " + std::to_string(ranks - 1) +
-                        " has not advanced beyond sequence 1 in ring all-reduce"),
-              std::string::npos)
-        << what;
-    EXPECT_LT(seconds_since(begin), 20);
+    EXPECT_NE(what.find(named), std::string::npos) << what;
+    ASSERT_TRUE(what.starts_with(waited)) << what;
+    const double waited_s = std::stod(what.substr(waited.size()));
+    EXPECT_TRUE(waited_s >= deadline_s && waited_s < seconds_since(begin) + 0.1) << what;  // it is rounded
   }
 }
 
@@ -113,28 +121,35 @@ TEST(Deadline, all_present_report_nothing) {
 }
 
 TEST(Deadline, other_operation_at_the_same_sequence_is_told) {
-  const Error error = failure_of(2, [](World& world) {
-    const auto collectives = make_collectives(world.transport(1.0), conformance::schedule_called("ring"));
-    const auto stream = make_stream(Device{});
-    std::vector<float> data(8, 1);
-    if (world.rank() == 0) {
-      collectives->broadcast(flat(std::span(data)), 1, *stream);
-    } else {
-      collectives->gather(flat(std::span(data).first(4)), flat(std::span(data)), *stream);
-    }
-    stream->synchronize();
-  });
-  EXPECT_STREQ(
-      error.what(),
+  const std::string expected =
       "ranks call different collectives at sequence 1: rank 0 calls broadcast of 8 f32; rank 1 calls "
-      "gather of 8 f32");
-  EXPECT_EQ(error.fault(), Fault::communication);
+      "gather of 8 f32";
+  std::string what;
+  with_growing_margin([&](int factor) {
+    const Error error = failure_of(2, [&](World& world) {
+      const auto collectives =
+          make_collectives(world.transport(0.5 * factor), conformance::schedule_called("ring"));
+      const auto stream = make_stream(Device{});
+      std::vector<float> data(8, 1);
+      if (world.rank() == 0) {
+        collectives->broadcast(flat(std::span(data)), 1, *stream);
+      } else {
+        collectives->gather(flat(std::span(data).first(4)), flat(std::span(data)), *stream);
+      }
+      stream->synchronize();
+    });
+    EXPECT_EQ(error.fault(), Fault::communication);
+    what = error.what();
+    return what == expected;
+  });
+  EXPECT_EQ(what, expected);
 }
 
 TEST(Failure, rank_that_throws_ends_the_waits_of_the_others_and_is_the_one_told) {
   const auto begin = Clock::now();
   const Error error = failure_of(4, [](World& world) {
-    const auto collectives = make_collectives(world.transport(60), conformance::schedule_called("ring"));
+    const auto collectives =
+        make_collectives(world.transport(kNever_s), conformance::schedule_called("ring"));
     const auto stream = make_stream(Device{});
     if (world.rank() == 2) throw Error(Fault::data, "label 12 is out of range", "use 12 classes");
     collectives->barrier(*stream);
@@ -143,7 +158,7 @@ TEST(Failure, rank_that_throws_ends_the_waits_of_the_others_and_is_the_one_told)
   EXPECT_EQ(error.fault(), Fault::data);
   EXPECT_STREQ(error.what(), "label 12 is out of range");
   EXPECT_EQ(error.hint(), "use 12 classes");
-  EXPECT_LT(seconds_since(begin), 10);
+  EXPECT_LT(seconds_since(begin), kHung_s);
 }
 
 TEST(Failure, others_hear_why) {
@@ -183,7 +198,7 @@ TEST(Failure, lowest_rank_among_root_causes_is_told) {
 TEST(Failure, rank_that_returned_early_is_named_at_once) {
   const auto begin = Clock::now();
   const Error error = failure_of(2, [](World& world) {
-    const auto transport = world.transport(60);
+    const auto transport = world.transport(kNever_s);
     const auto stream = make_stream(Device{});
     float value = 0;
     const Recv receive{1, flat(std::span(&value, 1))};
@@ -191,7 +206,7 @@ TEST(Failure, rank_that_returned_early_is_named_at_once) {
     stream->synchronize();
   });
   EXPECT_NE(std::string(error.what()).find("rank 1 exited"), std::string::npos) << error.what();
-  EXPECT_LT(seconds_since(begin), 10);
+  EXPECT_LT(seconds_since(begin), kHung_s);
 }
 
 TEST(Failure, sizes_that_differ_are_named) {

@@ -16,6 +16,7 @@
 #include "core/error.h"
 #include "core/system/host_name.h"
 #include "tests/comm/sums.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::comm::waiting_test {
 namespace {
@@ -58,22 +59,20 @@ std::vector<Waiting> waitings() {
 }
 
 /// What a run in which rank 1 of 3 stays away from the second operation throws.
-std::string told(const std::string& schedule, const Work& work) {
+std::string told(const std::string& schedule, const Work& work, double deadline_s) {
   std::atomic<bool> over = false;
   std::atomic<int> ready = 0;
   try {
     run_ranks_as_threads(3, [&](World& world) {
-      const auto collectives = make_collectives(world.transport(1.0), schedule_named(schedule));
+      const auto collectives = make_collectives(world.transport(deadline_s), schedule_named(schedule));
       const auto stream = make_stream(Device{});
       std::vector<float> data(24, 1);
-      collectives->sum(flat(std::span(data)), *stream);
-      stream->synchronize();
-      for (++ready; ready < 3;) std::this_thread::yield();  // all start to wait at the same time
-      if (world.rank() == 1) {
-        while (!over) std::this_thread::sleep_for(std::chrono::milliseconds(2));
-        return;
-      }
       try {
+        collectives->sum(flat(std::span(data)), *stream);
+        stream->synchronize();
+        ++ready;
+        eventually([&] { return over || (world.rank() != 1 && ready == 3); });
+        if (over) return;
         work(*collectives, data, *stream);
         stream->synchronize();
       } catch (...) {
@@ -93,9 +92,14 @@ INSTANTIATE_TEST_SUITE_P(Collectives, DeadlineOf, testing::ValuesIn(waitings()),
                          [](const auto& each) { return each.param.name; });
 
 TEST_P(DeadlineOf, names_the_operation_and_the_rank_that_stayed_away) {
-  const std::string what = told(GetParam().schedule, GetParam().work);
+  const std::string named = "for rank 1: rank 1 has not advanced beyond sequence 1";
+  std::string what;
+  with_growing_margin([&](int factor) {
+    what = told(GetParam().schedule, GetParam().work, 0.25 * factor);
+    return what.find(named) != std::string::npos;
+  });
   EXPECT_EQ(what.find(GetParam().report), 0U) << what;
-  EXPECT_NE(what.find("for rank 1: rank 1 has not advanced beyond sequence 1"), std::string::npos) << what;
+  EXPECT_NE(what.find(named), std::string::npos) << what;
 }
 
 TEST(DeadlineReport, names_every_rank_that_is_missing) {

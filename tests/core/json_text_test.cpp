@@ -3,7 +3,7 @@
 
 #include <gtest/gtest.h>
 
-#include <chrono>
+#include <ctime>
 #include <string>
 
 #include "core/random.h"
@@ -27,14 +27,14 @@ TEST(JsonText, what_people_store_is_read) {
 }
 
 TEST(JsonText, nesting_and_numbers_of_values_have_an_end) {
-  const auto start = std::chrono::steady_clock::now();
+  const std::clock_t start = std::clock();
   EXPECT_TRUE(parse_json(nested(kMaxJsonDepth + 1)).is_discarded());
   EXPECT_TRUE(parse_json("{\"a\":" + nested(1'000'000) + "}").is_discarded());
   std::string many = "[";
   while (many.size() < 15'000'000) many += "[],[],[],[],[],[],[],[],[],[],";
   EXPECT_TRUE(parse_json(many + "0]").is_discarded());
   EXPECT_TRUE(parse_json(std::string(kMaxJsonBytes + 1, ' ')).is_discarded());
-  EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(10));
+  EXPECT_LT(std::clock() - start, 10 * CLOCKS_PER_SEC) << "processor time";
 }
 
 /// Text made of the pieces that JSON is made of, some of them in order.

@@ -6,6 +6,7 @@
 #include <chrono>
 
 #include "core/system/command_output.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::slurm_queue_test {
 namespace {
@@ -37,19 +38,19 @@ TEST(SlurmRecord, of_a_job_that_ended_or_waits_again_is_over) {
 }
 
 TEST(CommandOutput, gives_text_and_exit_code) {
-  const auto answer = command_output({"sh", "-c", "echo out; echo err >&2; exit 3"}, 10);
+  const auto answer = command_output({"sh", "-c", "echo out; echo err >&2; exit 3"}, kHung_s);
   ASSERT_TRUE(answer);
   EXPECT_EQ(answer->text, "out\nerr\n");
   EXPECT_EQ(answer->exit_code, 3);
-  EXPECT_FALSE(command_output({"no-such-program-anywhere"}, 10));
+  EXPECT_FALSE(command_output({"no-such-program-anywhere"}, kHung_s));
 }
 
 /// The sleeper keeps the pipe open after its parent has gone; or it says nothing more and lives on.
 TEST(CommandOutput, gives_up_on_a_program_that_does_not_answer) {
-  for (const char* words : {"sleep 30 & exit 0", "echo hello; sleep 30", "exec >&- 2>&-; sleep 30"}) {
+  for (const char* words : {"sleep 3600 & exit 0", "echo hello; sleep 3600", "exec >&- 2>&-; sleep 3600"}) {
     const auto start = std::chrono::steady_clock::now();
     EXPECT_FALSE(command_output({"sh", "-c", words}, 0.2)) << words;
-    EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(5)) << words;
+    EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(kHung_s)) << words;
   }
 }
 

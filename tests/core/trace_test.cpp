@@ -54,6 +54,7 @@ TEST(Trace, a_span_within_another_lies_within_it) {
 
 TEST(Trace, streams_share_a_time_line_with_each_other_and_the_host) {
   const auto first = make_stream(Device{}), second = make_stream(Device{});
+  const auto created = std::chrono::steady_clock::now();
   Trace trace(*first);
   const auto begin = std::chrono::steady_clock::now();
   {
@@ -67,9 +68,10 @@ TEST(Trace, streams_share_a_time_line_with_each_other_and_the_host) {
   const auto spans = trace.spans();
   ASSERT_EQ(spans.size(), 3U);
   EXPECT_LE(spans[0].end_s, spans[1].begin_s);
-  constexpr double kWakingUp = 0.05;  // of a busy machine's threads
-  EXPECT_LE(spans[2].begin_s, spans[0].begin_s + kWakingUp);
-  EXPECT_GE(spans[2].end_s + kWakingUp, spans[1].end_s);
+  // The constructor aligns the clocks to within half of the quickest of five round trips.
+  const double error_s = std::chrono::duration<double>(begin - created).count() / 10;
+  EXPECT_LE(spans[2].begin_s, spans[0].begin_s + error_s);
+  EXPECT_GE(spans[2].end_s + error_s, spans[1].end_s);
 }
 
 TEST(Trace, spans_belong_to_the_step_that_was_entered) {

@@ -4,8 +4,8 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
-#include <chrono>
 #include <cstring>
+#include <ctime>
 #include <filesystem>
 #include <fstream>
 #include <iterator>
@@ -219,10 +219,10 @@ TEST_F(Gpt2, tinyshakespeare_encodes_to_the_stored_tokens_within_seconds) {
   LOCKSTEP_NEEDS_DATA(reference_data("tinyshakespeare"));
   // The 90/10 split was made on characters and each part encoded alone.
   const auto cut = static_cast<std::size_t>(0.9 * static_cast<double>(text.size()));
-  const auto began = std::chrono::steady_clock::now();
+  const std::clock_t began = std::clock();
   Tokens tokens = tokenizer_->encode(text.substr(0, cut));
   const Tokens rest = tokenizer_->encode(text.substr(cut));
-  EXPECT_LT(std::chrono::duration<double>(std::chrono::steady_clock::now() - began).count(), 10);
+  EXPECT_LT(std::clock() - began, 10 * CLOCKS_PER_SEC) << "processor time";
   EXPECT_EQ(tokens.size(), 301966u);
   EXPECT_EQ(rest.size(), 36059u);
   tokens.insert(tokens.end(), rest.begin(), rest.end());

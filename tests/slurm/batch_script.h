@@ -12,6 +12,7 @@
 #include "slurm/shell_text.h"
 #include "tests/slurm/read_file.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::slurm {
 
@@ -65,7 +66,7 @@ esac)sh");
                              "SLURM_NTASKS_PER_NODE=1 SLURM_JOB_NUM_NODES=" +
                              std::to_string(nodes) + " MEANWHILE=" + shell_quote(meanwhile) + " " +
                              variables + " bash -u ../job.sh >../log 2>&1";
-    return command_output({"bash", "-c", line}, 60).value().exit_code;
+    return command_output({"bash", "-c", line}, kHung_s).value().exit_code;
   }
   /// The requeue requests since the last call.
   [[nodiscard]] std::string calls() const {

@@ -51,7 +51,7 @@ TEST_F(Relaunch, only_a_gpu_fault_retires_a_node_that_responds) {
 }
 
 TEST_F(Relaunch, a_lost_cuda_context_is_retried_once_per_checkpoint) {
-  const std::string lost = "record failed 5; echo context_lost=true >>runs/q-7/.outcome";
+  const std::string lost = "record failed 5 $'\\ncontext_lost=true'";
   EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({lost, lost})), 5);
   EXPECT_TRUE(has("log", "relaunch 1 on n1:"));
   EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({":"})), 5) << "the outcome is that of the last job";
@@ -61,15 +61,16 @@ TEST_F(Relaunch, a_lost_cuda_context_is_retried_once_per_checkpoint) {
 
 TEST_F(Relaunch, a_hanging_launcher_is_killed_after_the_survivor_has_saved) {
   const std::string rescue =
-      "touch runs/q-7/.rescue-1; record failed 4; /bin/sleep 0.5; save; rm runs/q-7/.rescue-1; /bin/sleep "
-      "100";
+      "touch runs/q-7/.rescue-1; record failed 4; /bin/sleep 0.5; save; rm runs/q-7/.rescue-1; exec "
+      "/bin/sleep 3600";
   EXPECT_EQ(run({.name = "q"}, "CODE=1", in_turn({rescue})), 0);
   EXPECT_TRUE(has("log", "relaunch 1 on n1: runs/q-7 from step-0"));
 }
 
 TEST_F(Relaunch, a_rank_reports_its_exit_code_past_the_launcher) {
   const std::string rank = R"(while [ "$1" != sh ]; do shift; done; "${@:1:4}" sh -c 'exit 3')";
-  for (const char* then : {"", "; /bin/sleep 100"}) EXPECT_EQ(run({.name = "q"}, "CODE=0", rank + then), 3);
+  for (const char* then : {"", "; exec /bin/sleep 3600"})
+    EXPECT_EQ(run({.name = "q"}, "CODE=0", rank + then), 3);
 }
 
 TEST_F(Relaunch, doctor_replaces_unfit_nodes_and_ends_the_job_for_other_problems) {
@@ -89,14 +90,14 @@ TEST_F(Relaunch, a_slow_node_is_not_lost_at_startup_and_lengthens_the_probe) {
   EXPECT_EQ(run(job, "CODE=0 SLOW=n2", "until grep -qs ^60,n2 ../probes; do sleep 1; done; record done 0"),
             0);
   EXPECT_FALSE(has("log", "relaunch 1"));
-  EXPECT_EQ(run(job, "CODE=0", in_turn({losing("n2") + "; /bin/sleep 100"})), 0);
+  EXPECT_EQ(run(job, "CODE=0", in_turn({losing("n2") + "; exec /bin/sleep 3600"})), 0);
   EXPECT_TRUE(has("log", "1 on n1,n3:"));
 }
 
 TEST_F(Relaunch, only_shrinking_by_an_unreported_node_needs_a_long_probe) {
   const Job job{.name = "q", .nodes = 3, .fewer_nodes = {2, 1}};
   EXPECT_EQ(run({.name = "q", .nodes = 2, .spare_nodes = 1}, "CODE=4",
-                in_turn({"record failed 4; " + losing("n2")})),
+                in_turn({"record running; " + losing("n2") + "; record failed 4"})),
             0);
   EXPECT_EQ(run(job, "CODE=4",
                 in_turn({"record failed 4 n2.example", losing("n2 n3") + "; record failed 4 n3.example"})),

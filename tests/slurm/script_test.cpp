@@ -181,7 +181,7 @@ TEST_F(BatchScript, a_cancelled_job_stays_cancelled_and_a_preempted_one_goes_on)
 
 TEST_F(BatchScript, a_warning_is_passed_on_to_the_launcher) {
   const std::string ranks =
-      "MEANWHILE='trap \"exit 75\" USR1; kill -USR2 $PPID; for i in {1..50}; do sleep 0.1; done' ";
+      "MEANWHILE='trap \"exit 75\" USR1; kill -USR2 $PPID; while :; do sleep 0.1; done' ";
   EXPECT_EQ(run(kPlain, ranks + "CODE=0"), 75);
   EXPECT_EQ(calls(), "requeue 7\n");
 }

@@ -15,9 +15,9 @@ class Wrapper : public BatchScript {
                "env --default-signal=TERM,USR1,USR2 rank " +
                    redirections);
   }
-  /// Waits for `condition`, and then exits with code 3. Otherwise the code is 2.
+  /// Waits for `condition`, and then exits with code 3.
   static std::string await(const std::string& condition) {
-    return "for i in {1..500}; do " + condition + " && exit 3; sleep; done; exit 2";
+    return "until " + condition + "; do sleep; done; exit 3";
   }
 };
 

@@ -8,11 +8,12 @@
 #include <fstream>
 
 #include "tests/support/paths.h"
+#include "tests/support/slow_machine.h"
 #include "tests/support/tiny_run.h"
 
 namespace lockstep::cli {
 
-Ran shell(const std::string& command, int limit_s) {
+Ran shell(const std::string& command) {
   const ScratchDirectory scratch, sessions;  // the command sees only its own files
   const std::string script = scratch.path() + "/script.sh";
   // The ranks share this machine: of network interfaces, Open MPI 5 would only warn among what is compared,
@@ -23,11 +24,12 @@ Ran shell(const std::string& command, int limit_s) {
       << "source '" << source_path("cmake/mpi_environment.sh") << "'\n"
       << "ranks_of() { for p in $(pgrep -P $1); do\n"
       << "  [ /proc/$p/exe -ef $L ] && echo $p || ranks_of $p; done; }\n"
+      << "await() { until \"$@\"; do kill -0 $! || return; sleep 0.05; done; }\n"
       << "export OMPI_MCA_pml=ob1 OMPI_MCA_osc=sm OMPI_MCA_btl=^tcp,ofi,openib,uct OMPI_MCA_orte_tmpdir_base="
       << sessions.path() << "\n"
       << "cd " << scratch.path() << "\n"
       << command << "\n";
-  const std::string line = "timeout -k 5 " + std::to_string(limit_s) + " bash " + script + " 2>&1";
+  const std::string line = "timeout -k 5 " + std::to_string(kHung_s) + " bash " + script + " 2>&1";
   FILE* pipe = popen(line.c_str(), "r");
   Ran ran;
   std::array<char, 4096> block{};

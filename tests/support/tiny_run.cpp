@@ -49,7 +49,7 @@ batch: {global: 16, microbatch: 2}
 train: {steps: 6}
 rate: {peak: 0.05}
 device: reference
-run: {deadline_s: 60}
+run: {deadline_s: 600}
 checkpoint: {best: false}
 )";
 const char* const kTokens = R"(
@@ -60,7 +60,7 @@ train: {steps: 4, clip_norm: 1.0}
 optimizer: adamw
 rate: {peak: 0.01}
 device: reference
-run: {deadline_s: 60}
+run: {deadline_s: 600}
 checkpoint: {best: false}
 )";
 

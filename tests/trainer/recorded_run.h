@@ -15,6 +15,7 @@ namespace lockstep::trainer {
 /// Rank 0's log as lists. The hooks run on every rank, before anything is noted.
 struct Recorded {
   std::vector<std::int64_t> evaluations, checkpoints;  ///< their steps
+  std::vector<double> saves_s;                         ///< the durations of the checkpoints
   std::vector<std::string> notes;
   std::int64_t wire_bytes = 0;  ///< of the last step
   float gradient_norm = 0;      ///< likewise
@@ -42,8 +43,10 @@ class RecordingLog final : public RunLog {
     if (record_.on_evaluation) record_.on_evaluation(rank_, step);
     if (rank_ == 0) record_.evaluations.push_back(step);
   }
-  void checkpoint(std::int64_t step, const std::string&, double) override {
-    if (rank_ == 0) record_.checkpoints.push_back(step);
+  void checkpoint(std::int64_t step, const std::string&, double seconds) override {
+    if (rank_ != 0) return;
+    record_.checkpoints.push_back(step);
+    record_.saves_s.push_back(seconds);
   }
   void note(std::string_view sentence) override {
     if (rank_ != 0) return;

@@ -12,6 +12,7 @@
 #include <utility>
 
 #include "tests/support/scratch_directory.h"
+#include "tests/support/slow_machine.h"
 #include "trainer/files/stop_file.h"
 
 namespace lockstep::trainer::signals_test {
@@ -40,8 +41,7 @@ TEST(StopFile, only_a_change_is_a_request_and_only_rank_0_reads_it) {
   std::this_thread::sleep_for(std::chrono::milliseconds(700));
   EXPECT_EQ(first.or_signal(signals.name()), "");
   std::ofstream(path, std::ios::app) << "USR1\n";
-  for (int i = 0; i < 1000 && first.or_signal(signals.name()).empty(); ++i)
-    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  eventually([&] { return !first.or_signal(signals.name()).empty(); });
   EXPECT_EQ(first.or_signal(signals.name()), "SIGTERM");
   std::this_thread::sleep_for(std::chrono::milliseconds(100));
   EXPECT_EQ(second.or_signal(signals.name()), "");

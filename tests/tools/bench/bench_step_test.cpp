@@ -9,6 +9,7 @@
 #include <sstream>
 
 #include "core/error.h"
+#include "core/system/host_clock.h"
 #include "core/vector/vector.h"
 #include "tests/models/model_support.h"
 #include "tests/models/needs_cpu_backend.h"
@@ -145,9 +146,10 @@ TEST_F(StepBenchTest, work_that_fails_is_told) {
 }
 
 TEST_F(StepBenchTest, processor_time_is_no_more_than_about_the_wall_time) {
+  const double began_s = now_s();
   const StepBench bench = measure(small_cnn(), {.processor_time = true});
   EXPECT_GT(bench.step_s, 0);
-  EXPECT_LT(bench.step_s, 5);
+  EXPECT_LT(bench.step_s, now_s() - began_s);
 }
 
 TEST_F(StepBenchTest, graph_without_a_loss_is_refused_with_the_cure) {

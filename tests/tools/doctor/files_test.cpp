@@ -8,6 +8,7 @@
 
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/slow_machine.h"
 #include "tests/tools/doctor/places.h"
 #include "tools/doctor/disks.h"
 #include "tools/doctor/input.h"
@@ -138,7 +139,7 @@ TEST(Report, tells_the_exit_code_and_the_nodes_to_leave_out) {
 }
 
 TEST(Within, gives_up_what_hangs) {
-  EXPECT_EQ(run_with_timeout(5, [] { return 7; }), 7);
+  EXPECT_EQ(run_with_timeout(kHung_s, [] { return 7; }), 7);
   const auto end = std::make_shared<std::atomic<bool>>(false);
   EXPECT_THROW(run_with_timeout(0.05,
                                 [end] {

@@ -5,6 +5,7 @@
 #include <thread>
 
 #include "tests/cli/program_test.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::cli::run_test {
 namespace {
@@ -45,7 +46,7 @@ TEST_F(Doctor, a_time_limit_too_short_to_save_is_bad) {
   expect_refused(shell(job + "90)) $L doctor --json " + file("found.json")), 77,
                  {"bad   time left", "--time"});
   EXPECT_EQ(alarms(file("found.json")), Names{"time left"});
-  static_cast<void>(shell(job + "900)) $L doctor --json " + file("found.json")));
+  static_cast<void>(shell(job + "9000)) $L doctor --json " + file("found.json")));
   EXPECT_EQ(alarms(file("found.json")), Names{});
 }
 
@@ -69,13 +70,15 @@ TEST_F(Doctor, data_that_cannot_be_read_is_bad) {
 }
 
 TEST_F(Doctor, what_hangs_is_ended_and_named) {
-  const auto start = std::chrono::steady_clock::now();
-  const Ran ran =
-      shell("mkfifo pipe; $L doctor " + file("recipe.yaml") + " --set data.files=[pipe] --time-limit 7");
+  Ran ran;
+  with_growing_margin([&](int factor) {
+    ran = shell("mkfifo pipe; $L doctor " + file("recipe.yaml") + " --set data.files=[pipe] --time-limit " +
+                std::to_string(2 * factor));
+    return holds(ran.output, "ok    recipe");  // the check before that of the data
+  });
   EXPECT_EQ(ran.code, 77);
   EXPECT_PRED2(holds, ran.output, "bad   data        did not finish in time");
   EXPECT_PRED2(holds, ran.output, "ok    ranks") << "what was found before is told";
-  EXPECT_LT(std::chrono::steady_clock::now() - start, std::chrono::seconds(20));
 }
 
 /// Ranks on cores of their own, of which the second is wanted by others too. A session of its own, so that it

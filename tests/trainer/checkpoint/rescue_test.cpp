@@ -53,11 +53,11 @@ class Rescue : public testing::Test {
     return std::ranges::max(done);
   }
 
-  void fail_each_transfer(bool asked_to_stop) const {
+  void fail_each_transfer(bool asked_to_stop, int stride = 1) const {
     const ScratchDirectory calm;
     const Outcome expected = run_tiny(config(), kRanks, {.run_directory = calm.path()});
     ASSERT_NE(expected.end.state_hash, 0U) << "the model must have batch norm";
-    for (int transfer = 0;; ++transfer) {
+    for (int transfer = 0;; transfer += stride) {
       SCOPED_TRACE(transfer);
       const ScratchDirectory run;
       Outage outage{.rank = transfer % kRanks, .transfer = transfer};
@@ -76,6 +76,11 @@ class Rescue : public testing::Test {
  private:
   ScratchDirectory data_;
 };
+
+/// The stride is coprime to the number of ranks, so that each of them fails.
+TEST_F(Rescue, every_seventh_failed_transfer_costs_at_most_one_step_and_no_bits) {
+  fail_each_transfer(false, 7);
+}
 
 TEST_F(Rescue, any_failed_transfer_costs_at_most_one_step_and_no_bits) { fail_each_transfer(false); }
 

@@ -17,12 +17,12 @@
 
 #include "tests/support/refusal.h"
 #include "tests/support/scratch_directory.h"
+#include "tests/support/slow_machine.h"
 
 namespace lockstep::trainer::run_lock_test {
 namespace {
 
 namespace fs = std::filesystem;
-using std::chrono::steady_clock;
 
 class Claims : public testing::Test {
  protected:
@@ -48,7 +48,7 @@ class Claims : public testing::Test {
         std::this_thread::sleep_for(std::chrono::milliseconds(20));
       }
     });
-    RunLock claim({.patience_s = 10});  // the first heartbeat ends the wait
+    RunLock claim({.patience_s = kHung_s});  // the first heartbeat ends the wait
     expect_error(Fault::busy, {"another job is using", holder}, [&] { claim.take(directory()); });
     over = true;
     far.join();
@@ -134,10 +134,7 @@ TEST_F(Claims, tells_a_job_that_another_has_taken_its_place) {
   EXPECT_FALSE(lost);
   std::ofstream(directory() + "/new") << "{}\n";
   fs::rename(directory() + "/new", file());
-  const auto start = steady_clock::now();
-  while (!lost && steady_clock::now() - start < std::chrono::seconds(10))
-    std::this_thread::sleep_for(std::chrono::milliseconds(5));
-  EXPECT_TRUE(lost);
+  EXPECT_TRUE(eventually([&] { return lost.load(); }));
 }
 
 }  // namespace

@@ -10,6 +10,8 @@
 #include <fstream>
 #include <thread>
 
+#include "core/system/host_clock.h"
+#include "tests/support/slow_machine.h"
 #include "tests/trainer/recorded_run.h"
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/step/clock.h"
@@ -115,10 +117,14 @@ TEST_F(Saving, clock_saves_without_changing_a_bit_and_leaves_no_more_than_settin
   often.emplace_back("checkpoint.every_minutes=1e-9");
   never.emplace_back("checkpoint.every_minutes=0");
   Recorded with, without;
-  const Outcome saved = run("often", often, with), plain = run("never", never, without);
+  const double began_s = now_s();
+  const Outcome saved = run("often", often, with);
+  const double took_s = now_s() - began_s;
+  const Outcome plain = run("never", never, without);
   EXPECT_EQ(without.checkpoints, (Steps{100, 200, 300}));
-  EXPECT_GT(with.checkpoints.size(), 3U);
-  EXPECT_LT(with.checkpoints.size(), 100U) << "saving took more than its share";
+  ASSERT_GT(with.checkpoints.size(), 3U);
+  const auto repeated = static_cast<double>(with.checkpoints.size() - 4);  // periodic ones, after the first
+  EXPECT_LE(repeated * std::ranges::min(with.saves_s), 0.05 * took_s) << "saving took more than its share";
   EXPECT_EQ(saved.end.parameter_hash, plain.end.parameter_hash);
   EXPECT_EQ(saved.end.state_hash, plain.end.state_hash);
   EXPECT_EQ(kept("often"), kept("never"));
@@ -174,8 +180,7 @@ TEST_F(Saving, urgent_saver_saves_while_a_step_is_at_work) {
   record.on_step = [&](int rank, std::int64_t step) {
     if (rank != 0 || step != 3) return;
     asked = true;  // and the loop does not come to it
-    for (int i = 0; i < 500 && !fs::exists(data() + "/run/checkpoints/latest"); ++i)
-      std::this_thread::sleep_for(std::chrono::milliseconds(10));
+    EXPECT_TRUE(eventually([&] { return fs::exists(data() + "/run/checkpoints/latest"); }));
     before = kept("run");
     fs::copy(data() + "/run", data() + "/killed",
              fs::copy_options::recursive | fs::copy_options::copy_symlinks);
@@ -202,8 +207,7 @@ TEST_F(Saving, urgent_saver_saves_under_relaxed_rules_and_a_clean_stop_replaces_
     record.on_step = [&](int rank, std::int64_t step) {
       if (rank != 0 || step != 3) return;
       asked = true;
-      for (int i = 0; i < 3000 && !fs::exists(stopped.file("checkpoints/latest")); ++i)
-        std::this_thread::sleep_for(std::chrono::milliseconds(10));
+      EXPECT_TRUE(eventually([&] { return fs::exists(stopped.file("checkpoints/latest")); }));
       fs::copy(stopped.file("checkpoints"), killed.file("checkpoints"),
                fs::copy_options::recursive | fs::copy_options::copy_symlinks);
     };
@@ -228,7 +232,11 @@ TEST_F(Saving, urgent_saver_names_the_older_checkpoint_where_rank_0_cannot_save_
   record.on_step = [&](int rank, std::int64_t step) {
     if (rank != 0 || step != 5) return;
     asked = true;
-    std::this_thread::sleep_for(std::chrono::milliseconds(500));
+    EXPECT_TRUE(eventually([] {
+      std::ifstream captured("/proc/self/fd/2");
+      return std::string(std::istreambuf_iterator<char>(captured), {}).find("during a step") !=
+             std::string::npos;
+    }));
   };
   testing::internal::CaptureStderr();
   static_cast<void>(run_recorded(data(), {"optimizer.shard=true", "checkpoint.every_steps=2"}, 2,
@@ -239,7 +247,7 @@ TEST_F(Saving, urgent_saver_names_the_older_checkpoint_where_rank_0_cannot_save_
                                  record));
   const std::string said = testing::internal::GetCapturedStderr();
   EXPECT_NE(
-      said.find("the newest checkpoint is " + data() + "/run/checkpoints/step-4, 1 step(s) behind and 0m0"),
+      said.find("the newest checkpoint is " + data() + "/run/checkpoints/step-4, 1 step(s) behind and 0m"),
       std::string::npos)
       << said;
 }

@@ -1,6 +1,7 @@
 // The diagnosis in whole runs of `lockstep train`. The ranks sleep instead of computing.
 #include <gtest/gtest.h>
 
+#include "tests/support/slow_machine.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/report/run_status.h"
 
@@ -27,9 +28,17 @@ TEST_F(DiagnosedRun, names_the_slow_rank_under_synchronous_and_relaxed_rules) {
                                      {"sync.name=delayed", "sync.delayed.warmup_steps=0"}};
   for (Overrides rule : rules) {
     SCOPED_TRACE(rule.front());
-    directory_ += "-next";
-    rule.insert(rule.end(), {"debug.step_ms=5", "debug.straggler_rank=1", "debug.straggler_factor=8"});
-    const RunDiagnosis diagnosis = run(rule, 2).diagnosis;
+    rule.insert(rule.end(), {"debug.straggler_rank=1", "debug.straggler_factor=8"});
+    RunDiagnosis diagnosis;
+    // On the virtual clock no rank waits, so no rank would cost the others any time.
+    with_growing_margin([&](int factor) {
+      directory_ += "-next";
+      Overrides settings = rule;
+      settings.push_back("debug.step_ms=" + std::to_string(5 * factor));
+      diagnosis = run(settings, 2).diagnosis;
+      return diagnosis.verdict.cause == "slow_rank" && diagnosis.verdict.rank == 1 &&
+             !diagnosis.stragglers.empty() && diagnosis.stragglers.front().rank == 1;
+    });
     EXPECT_EQ(diagnosis.verdict.cause, "slow_rank") << verdict_line(diagnosis.verdict);
     EXPECT_EQ(diagnosis.verdict.rank, 1);
     ASSERT_FALSE(diagnosis.stragglers.empty());

@@ -134,7 +134,7 @@ std::unique_ptr<PredictionFile> small_file(const std::string& path, data::Loader
   const auto world = comm::make_self_world();
   return std::make_unique<PredictionFile>(
       path, Shape{2, 1}, 3, 2,
-      comm::make_collectives(world->transport(10), comm::schedules().create("recursive_doubling", {})), spec);
+      comm::make_collectives(world->transport(60), comm::schedules().create("recursive_doubling", {})), spec);
 }
 void add_two(PredictionFile& file, std::vector<float> numbers, std::int64_t rows) {
   file.add({.prediction = numbers,

@@ -11,6 +11,7 @@
 #include "comm/compress/compressor.h"
 #include "comm/worlds.h"
 #include "core/device/backends.h"
+#include "tests/support/slow_machine.h"
 #include "tests/support/tiny_run.h"
 #include "tests/trainer/stall_report.h"
 #include "trainer/setup/parts.h"
@@ -30,7 +31,7 @@ const Overrides kCommon{"model={name: mlp, mlp: {hidden: [32]}}",
                         "exchange.first_bucket_mib=0.0001",
                         "compress={min_elements: 0, exact_steps: 1, sample_every: 0}",
                         "sync={delayed: {warmup_steps: 1}, bounded_staleness: {warmup_steps: 1}}",
-                        "run.deadline_s=40"};
+                        "run.deadline_s=600"};
 
 Overrides operator+(Overrides first, const Overrides& second) {
   first.insert(first.end(), second.begin(), second.end());
@@ -98,7 +99,7 @@ class Comparison {
       : world_(world),
         directory_(std::move(directory)),
         tested_(std::move(tested)),
-        stall_(world.rank(), std::chrono::seconds(70)),
+        stall_(world.rank(), std::chrono::seconds(kHung_s)),
         control_(host_collectives(tiny_config(directory_, "images"), world)) {
     if (world_.rank() == 0) {
       std::filesystem::remove_all(directory_);

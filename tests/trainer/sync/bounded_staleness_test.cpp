@@ -6,6 +6,7 @@
 #include <future>
 #include <vector>
 
+#include "tests/support/slow_machine.h"
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
@@ -53,7 +54,7 @@ bool gets_ahead(const Overrides& overrides, int steps, std::chrono::milliseconds
 }
 
 TEST(BoundedStaleness, rank_goes_on_until_it_is_as_far_ahead_as_the_bound) {
-  constexpr std::chrono::milliseconds kLong(30000), kShort(100);
+  constexpr std::chrono::milliseconds kLong(1000 * kHung_s), kShort(100);
   for (const int bound : {1, 3}) {
     EXPECT_TRUE(gets_ahead(bounded(bound), bound, kLong)) << bound;
     EXPECT_FALSE(gets_ahead(bounded(bound), bound + 1, kShort)) << bound;

@@ -7,6 +7,7 @@
 #include <numbers>
 #include <vector>
 
+#include "tests/support/slow_machine.h"
 #include "tests/trainer/sync/rule_bench.h"
 
 namespace lockstep::trainer::delayed_test {
@@ -91,7 +92,7 @@ bool ends_before_gradients_come(const Overrides& overrides, std::chrono::millise
 }
 
 TEST(Delayed, does_not_wait_for_gradients_of_the_same_step) {
-  EXPECT_TRUE(ends_before_gradients_come(delayed(1), std::chrono::seconds(30)));
+  EXPECT_TRUE(ends_before_gradients_come(delayed(1), std::chrono::seconds(kHung_s)));
   EXPECT_FALSE(ends_before_gradients_come({}, std::chrono::milliseconds(100)));  // negative control
 }
 

@@ -8,6 +8,7 @@
 #include <numeric>
 #include <vector>
 
+#include "tests/support/slow_machine.h"
 #include "tests/trainer/sync/rule_bench.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/sync/links.h"
@@ -200,7 +201,7 @@ bool ends_before_rank_two(const Overrides& overrides, std::chrono::milliseconds 
 }
 
 TEST(Gossip, waits_for_neighbours_alone) {
-  EXPECT_TRUE(ends_before_rank_two(gossip("ring"), std::chrono::seconds(30)));
+  EXPECT_TRUE(ends_before_rank_two(gossip("ring"), std::chrono::seconds(kHung_s)));
   EXPECT_FALSE(
       ends_before_rank_two({"sync.name=local_sgd", "sync.period=1"}, std::chrono::milliseconds(100)));
 }

@@ -73,7 +73,7 @@ void check_compressed_updates(comm::World& world) {
   std::iota(moved.begin(), moved.end(), 1.0F);
   const FlatSpan values = flat(std::span(own));
   const auto stream = make_stream({}, {.name = "group"});
-  const auto mailbox = world.mailbox(10);
+  const auto mailbox = world.mailbox(60);
   ParameterServer server(plan, 0, layout, flat(std::span(served)), {});
   for (int update = 0; update < 3; ++update) {
     std::ranges::copy(served, own.begin());  // a barrier

@@ -83,7 +83,7 @@ TEST_P(WeightsOfRuns, newest_checkpoint_is_loaded) {
   const auto world = comm::make_self_world();
   const auto& row = comm::schedules().row(comm::default_schedule({}));
   comm::Control control(comm::make_collectives(
-      world->transport(10), comm::schedules().create(row.name, Options::of(row.settings))));
+      world->transport(60), comm::schedules().create(row.name, Options::of(row.settings))));
   std::string newest;
   for (const std::uint64_t seed : {1, 2}) {
     const Subject from = make(seed);
