@@ -4,14 +4,13 @@ LOCKSTEP_DRAWS=FIRST-LAST selects the seeds; every sixth is a LightningModule. `
 """
 
 import contextlib
-import inspect
 import os
 import random
+import re
 import runpy
 import shutil
 import sys
-import textwrap
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import pytest
 from conftest import PROGRAM, ROOT
@@ -228,6 +227,23 @@ def test_the_search_finds_a_fault_that_is_put_back(project, fault):
     print(f"found in draw {seed}: {departure.value}")
 
 
-def test_the_guide_shows_the_definition():
-    body = inspect.getsource(loop.train).split('"""\n', 1)[1]
-    assert f"```python\n{textwrap.dedent(body)}```" in (ROOT / "docs/guides/recipe.md").read_text()
+def test_the_guides_plain_loop_equals_the_definition(monkeypatch):
+    guide = (ROOT / "docs/guides/recipe.md").read_text()
+    files = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", guide, re.DOTALL))
+    net, shown = ModuleType("net"), {}
+    exec(files["net.py"], vars(net))
+    monkeypatch.setitem(sys.modules, "net", net)
+    net.torch.manual_seed(0)
+    exec(files["plain_loop.py"], shown)
+
+    # A DataLoader draws from the global generator, so this run must repeat the draws of the guide's evaluations.
+    def batches():
+        while True:
+            yield from shown["batches"]
+            iter(net.torch.utils.data.DataLoader(shown["test"]))
+
+    net.torch.manual_seed(0)
+    task = Task(Arguments(), seed=0, epoch_steps=len(shown["batches"]), **vars(shown["task"]))
+    model = net.model(task)
+    list(loop.train(net, task, model, batches(), {"": shown["whole_split"]}, every=task.epoch_steps, clip=0))
+    net.torch.testing.assert_close(model.state_dict(), shown["model"].state_dict(), rtol=0, atol=0)
