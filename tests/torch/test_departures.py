@@ -13,6 +13,7 @@ import sys
 from types import ModuleType, SimpleNamespace
 
 import pytest
+import torch
 from conftest import PROGRAM, ROOT
 from harness import BATCH, assert_weights
 from resident import ResidentProject, Residents
@@ -233,17 +234,17 @@ def test_the_guides_plain_loop_equals_the_definition(monkeypatch):
     net, shown = ModuleType("net"), {}
     exec(files["net.py"], vars(net))
     monkeypatch.setitem(sys.modules, "net", net)
-    net.torch.manual_seed(0)
+    torch.manual_seed(0)
     exec(files["plain_loop.py"], shown)
 
     # A DataLoader draws from the global generator, so this run must repeat the draws of the guide's evaluations.
     def batches():
         while True:
             yield from shown["batches"]
-            iter(net.torch.utils.data.DataLoader(shown["test"]))
+            iter(torch.utils.data.DataLoader(shown["test"]))
 
-    net.torch.manual_seed(0)
+    torch.manual_seed(0)
     task = Task(Arguments(), seed=0, epoch_steps=len(shown["batches"]), **vars(shown["task"]))
     model = net.model(task)
     list(loop.train(net, task, model, batches(), {"": shown["whole_split"]}, every=task.epoch_steps, clip=0))
-    net.torch.testing.assert_close(model.state_dict(), shown["model"].state_dict(), rtol=0, atol=0)
+    torch.testing.assert_close(model.state_dict(), shown["model"].state_dict(), rtol=0, atol=0)
