@@ -1,7 +1,7 @@
 """The definition of `lockstep train net.py`: a plain PyTorch loop in one process, on whole global batches.
 
 On any number of ranks, with gradient accumulation and across resumes, a run must agree with it to rounding.
-docs/guides/recipe.md shows train(), and tests/torch/test_departures.py searches for departures from it.
+docs/guides/recipe.md shows its core, and tests/torch/test_departures.py searches for departures from it.
 """
 
 from __future__ import annotations
