@@ -157,6 +157,17 @@ def test_script_that_has_a_handler_and_one_process(check, tmp_path, every, total
     assert "on 1 rank\n" in log and expected in log
 
 
+def test_average_that_differs_between_the_ranks_from_the_start_is_only_a_warning(check, tmp_path):
+    code = (tmp_path / "train.py").read_text()
+    average = "torch.manual_seed(rank); parts['average'] = average = nn.Linear(8, 8)\ntorch.manual_seed(1 + rank)"
+    code = code.replace("torch.manual_seed(1 + rank)", average)
+    code = code.replace("    scheduler.step()", "    scheduler.step(); average.weight.data.mul_(0.9)")
+    (tmp_path / "train.py").write_text(code)
+    lines = check("--", "train.py", "data", status=1)
+    assert not lines["FAILED"] and "those of rank 1 differ from rank 0's before the stop" in lines["warning"][0]
+    assert lines["note"][0].startswith("the script resumes")
+
+
 def test_pretrained_weights_stay_visible_if_the_optimizer_reloads_its_empty_state(check, tmp_path):
     (tmp_path / "base").mkdir()
     torch.save(torch.nn.Linear(4, 4).state_dict(), tmp_path / "base/model.bin")
@@ -181,6 +192,18 @@ def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check, tmp
     assert "invalid choice" in check("--ranks=1", "--", "train.py", "wrong", status=2)["log"]
     assert "--out {tmp}/out" in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
     assert "cannot be redirected" in check("--ranks=1", "--", "train.py", "data", status=2, python=warm_python)["log"]
+
+
+def test_long_error_message_is_shown_once_without_colours_and_with_its_place(check, tmp_path):
+    (tmp_path / "fails.py").write_text("raise ValueError('\\x1b[1mfirst\\x1b[0m line' + '\\nmore' * 9)")
+    log = check("--ranks=1", "--", "fails.py", "argument", status=2)["log"]
+    assert log.count("first line") == 1 and 'fails.py", line 1' in log, log
+
+
+def test_unseeded_generator_is_named_only_if_the_script_draws_from_it(check, tmp_path):
+    code = textwrap.dedent(HANDLER).replace("optimizer.step()", "optimizer.step(); model.bias.data += random.random()")
+    (tmp_path / "draws.py").write_text("import random, numpy.random" + code)
+    assert "the script draws from random without a fixed seed" in check("-n1", "--", "draws.py", 1, 30)["log"]
 
 
 def test_system_call_that_bypasses_the_redirection_is_denied(check, tmp_path):

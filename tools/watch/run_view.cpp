@@ -155,7 +155,7 @@ RunView read_view(const std::string& directory, std::int64_t total_steps) {
   const LiveStatus logged = logged_status(directory, view.evaluation);
   view.status = merged(trainer::read_status(directory).value_or(LiveStatus()), logged);
   view.ranks = static_cast<int>(view.status.ranks.size());
-  const bool of_script = add_origin(directory, view);
+  view.of_script = add_origin(directory, view);
   const bool is_running = view.outcome.status == "running";
   if (const auto summary = trainer::read_summary(directory); summary && !is_running)
     if (view.outcome.status != "failed") add_summary(*summary, view);  // else it is that of an earlier launch
@@ -165,7 +165,7 @@ RunView read_view(const std::string& directory, std::int64_t total_steps) {
 
   // The supervisor of a script updates status.json even if the script hangs.
   const double stepped_s = std::max(modified_s(directory + "/metrics.jsonl"),
-                                    of_script ? 0 : modified_s(directory + "/status.json"));
+                                    view.of_script ? 0 : modified_s(directory + "/status.json"));
   const double began_s = is_running ? modified_s(directory + "/outcome.json") : 0;
   add_state(began_s, stepped_s, view);
   if (view.state == RunState::running) view.eta_s = eta_s(view.status, view.now_s - began_s);

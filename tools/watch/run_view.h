@@ -24,8 +24,9 @@ enum class RunState : std::uint8_t {
 };
 
 struct RunView {
-  std::string directory;  ///< empty while a job has none
-  std::string name;       ///< of the script or model
+  std::string directory;   ///< empty while a job has none
+  bool of_script = false;  ///< whose steps are counted from each launch
+  std::string name;        ///< of the script or model
   RunState state = RunState::starting;
   double now_s = 0;    ///< Unix time
   double quiet_s = 0;  ///< how long it has been stalled or silent

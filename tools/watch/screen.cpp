@@ -108,7 +108,7 @@ class Overview {
                              (hosts.empty() ? "" : " on " + counted(std::ssize(hosts), "host"));
     add("Run", {state_text(view_), {view_.directory}, {size}, {view_.name}});
     if (view_.state == RunState::done || view_.outcome.status == "running") return;
-    add("Reason", words_of(view_.outcome.reason), " ");
+    add(view_.state == RunState::queued ? "Last exit" : "Reason", words_of(view_.outcome.reason), " ");
     add("Hint", words_of(view_.outcome.hint), " ");
   }
 
@@ -123,7 +123,7 @@ class Overview {
       add_line("Progress", line);
     } else {
       const bool wants_eta = view_.state == RunState::running;
-      add("Progress", {{fmt::format("step {}", status_.step)},
+      add("Progress", {{fmt::format("step {}{}", status_.step, view_.of_script ? " of this launch" : "")},
                        {wants_eta ? "for an ETA, pass --total-steps" : "", Style::dim}});
     }
     const double speed = status_.samples_per_s;
@@ -163,7 +163,8 @@ class Overview {
 
   void add_checkpoint() {
     if (!status_.checkpoint)
-      return add("Checkpoint", {{view_.outcome.checkpoint.empty() ? "none seen" : view_.outcome.checkpoint}});
+      return add("Checkpoint", {{view_.outcome.checkpoint.empty() ? "none saved in this launch yet"
+                                                                  : view_.outcome.checkpoint}});
     const auto& [step, path, time_s] = *status_.checkpoint;
     add("Checkpoint", {{fmt::format("step {}", step)},
                        {time_s > 0 ? time_text(view_.now_s - time_s) + " ago" : ""},
@@ -201,8 +202,8 @@ std::vector<ScreenLine> screen_of(const RunView& view, const Display& display) {
     const std::size_t room = spare() - kRowsOfHeadings;
     const std::size_t shown =
         std::min(kMostRanks, view.output.empty() || room <= 4 ? room : (2 * room + 2) / 3);
-    lines.push_back(
-        {{"Slowest ranks", Style::bold}, {"  ms per step; causes: the others' wait for it", Style::dim}});
+    lines.push_back({{"Slowest ranks", Style::bold},
+                     {"  ms per step; causes = how long the others wait for this rank", Style::dim}});
     std::ranges::move(rank_table(ranks, shown, display), std::back_inserter(lines));
   }
   if (!view.output.empty() && spare() > 1) {

@@ -98,8 +98,9 @@ void add_script_diagnosis(const std::string& folder, Point& point, Launch& launc
   if (point.ranks > 1 && status.wire_bytes_per_step > 0)  // of a ring
     point.script.gradient_bytes = status.wire_bytes_per_step * point.ranks / (2 * (point.ranks - 1));
   const trainer::Verdict& verdict = status.verdict;
-  point.script.remedy =
-      verdict.gain > 0 && !verdict.remedy.empty() ? report::verdict_text(verdict) + " " + verdict.remedy : "";
+  point.script.remedy = verdict.gain > 0 && !verdict.remedy.empty()
+                            ? report::verdict_text(verdict) + " Remedy: " + verdict.remedy
+                            : "";
 }
 
 }  // namespace

@@ -16,14 +16,22 @@ from .trial import Launch
 
 ROUNDING = 1e-5  # relative, of the squared norm of the gradients
 
+RATE = (
+    "restore the scheduler or the step counter; create a scheduler before loading the state, "
+    "and do not step it again afterwards"
+)
 # In the order of the report: the key in a record, the topic, and the remedy.
 PARTS = (
     ("weights", "weights", "save model.state_dict(), and load it before training continues"),
     ("optimizer", "optimizer state", "save optimizer.state_dict(), and restore it with load_state_dict()"),
     ("scheduler", "scheduler", "save scheduler.state_dict() after scheduler.step(), and load it with the optimizer's"),
-    ("rate", "learning rate", "restore the scheduler or the step counter; create a scheduler before loading the state"),
+    ("rate", "learning rate", RATE),
     ("scaler", "gradient scaler", "save scaler.state_dict() after scaler.update(), and restore it"),
     ("copies", "weights outside the optimizer", "also save and load moving averages and other copies of the model"),
+)
+OWN_COPIES = (
+    "this is harmless if only rank 0's are used; otherwise create moving averages and other copies "
+    "after DistributedDataParallel has made the ranks' weights equal, or save them on every rank"
 )
 SHARDED = "let every rank save and load its shard, for example with torch.distributed.checkpoint"
 DATA = (
@@ -43,6 +51,7 @@ class Difference(NamedTuple):
     topic: str
     text: str
     hint: str
+    level: str = "FAILED"
 
 
 def _record(launch: Launch, rank: int, step: int) -> Record:
@@ -64,7 +73,7 @@ def _start(record: Record, count: int) -> Record:
 def _describe(actual: Part, expected: Part) -> str:
     names = [name for name in expected if actual.get(name) != expected[name]]
     name = next((each for each in names if isinstance(actual.get(each), float)), names[0])
-    more = f", and {len(names) - 1} more of {len(expected)} values differ" if len(names) > 1 else ""
+    more = f", and {len(names) - 1} other value(s) differ" if len(names) > 1 else ""
     if name not in actual:
         return f"{name} is missing{more}"
     if isinstance(actual[name], float) and isinstance(expected[name], float):
@@ -112,6 +121,16 @@ def first_irreproducible(one: Launch, other: Launch) -> str:
             if any(aspect(_record(one, rank, step)) != aspect(_record(other, rank, step)) for rank in ranks):
                 return f"{name} step {step}"
     return ""
+
+
+def unseeded_generators(one: Launch, other: Launch) -> list[str]:
+    """The global generators that the script draws from, and whose state differs between two launches from the start."""
+    first, last, again = _record(one, 0, 1), _record(one, 0, one.steps), _record(other, 0, 1)
+    return [
+        name
+        for name, state in first.get("random", {}).items()
+        if state != again.get("random", {}).get(name) and state != last["random_after"].get(name)
+    ]
 
 
 class Comparison:
@@ -179,6 +198,9 @@ class Comparison:
                 reported.add("sharded")
                 text = f"only rank 0 gets its shard of the {topic} back; on rank {rank}, {text}"
                 yield Difference("sharded state", text, SHARDED)
+            elif rank > 0 and key == "copies" and expected[rank] != expected[0]:
+                text = f"those of rank {rank} differ from rank 0's before the stop, and are not restored"
+                yield Difference(topic, text, OWN_COPIES, "warning")
             elif rank > 0:
                 yield Difference(topic, f"on rank {rank}, {text}", "rank 0 is right; load the checkpoint on every rank")
             else:

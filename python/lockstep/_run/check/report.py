@@ -15,11 +15,22 @@ INDENT = " " * 10
 TRACEBACK_LINES = 6
 DENIED = re.compile(r"Permission denied|Read-only file system|Invalid cross-device link")
 LAUNCHER = re.compile(r"MPI_ABORT|Primary job|mpirun |prterun |Abort\(|=+$")  # its report follows the script's output
+COLOUR = re.compile(r"\x1b\[[\d;]*m")
+OWN_FRAME = re.compile(r' *File "(?!.*-packages/)')
 PASS_TMP = "if the check could not redirect this output, pass its path to the script below {tmp}, as in --out {tmp}/out"
 
 
 def shown(path: Path) -> str:
     return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
+
+
+def _last_lines(details: list[str], summary: str) -> list[str]:
+    """Without the line of a traceback that repeats the summary. A long message does not displace the script's frame."""
+    lines = [each for each in details if each.strip() and not summary.endswith(each.partition(": ")[2] or "\n")]
+    earlier, last = lines[:-TRACEBACK_LINES], lines[-TRACEBACK_LINES:]
+    if any(map(OWN_FRAME.match, last)):
+        return last
+    return [*list(filter(OWN_FRAME.match, earlier))[-1:], *last]
 
 
 class Report:
@@ -35,7 +46,7 @@ class Report:
         print(f"{level:9} {text}".replace("\n", "\n" + INDENT), flush=True)
 
     def difference(self, difference: Difference) -> None:
-        self.line("FAILED", *difference)
+        self.line(difference.level, difference.topic, difference.text, difference.hint)
 
     def error(self, topic: str, launch: Launch, hint: str = "") -> None:
         """For a launch that has failed. `hint` applies unless the error suggests a better one."""
@@ -44,7 +55,8 @@ class Report:
         if launch.timeout or not summary or OWN_EXIT in summary:
             details = [each for each in launch.output if each.strip(" -") and not each.startswith("lockstep: ")]
             details = details[: next((i for i, each in enumerate(details) if LAUNCHER.match(each)), None)]
-        text = "\n".join([summary or f"the process ended with exit code {launch.code}", *details[-TRACEBACK_LINES:]])
+        summary = summary or f"the process ended with exit code {launch.code}"
+        text = COLOUR.sub("", "\n".join([summary, *_last_lines(details, summary)]))
         if refused := launch.accesses(REFUSED):
             text = f"the script opens '{shown(refused[0].path)}' for writing, which is too large to copy\n{text}"
             hint = "open it read-only, or pass the script another path below {tmp}, as in --out {tmp}/out"

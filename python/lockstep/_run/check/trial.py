@@ -30,6 +30,15 @@ DEFAULTS = {
     "PYTHONDONTWRITEBYTECODE": "1",
     "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
 }
+# Landlock keeps a rank from reading the memory of another, which MPI libraries do for large messages.
+WITHOUT_CROSS_MEMORY_ATTACH = {
+    "MPIR_CVAR_CH4_CMA_ENABLE": "0",
+    "MPICH_SMP_SINGLE_COPY_MODE": "NONE",  # Cray
+    "OMPI_MCA_btl_vader_single_copy_mechanism": "none",  # Open MPI 4
+    "OMPI_MCA_smsc": "^cma",  # Open MPI 5
+    "FI_SHM_DISABLE_CMA": "1",
+    "UCX_TLS": "^cma",
+}
 
 
 @dataclass(frozen=True)
@@ -140,7 +149,7 @@ class Trials:
         kept.pop("LOCKSTEP_STOP_FILE", None)
         caches = {name: str(self.directory / "cache" / name) for name in COMPILER_CACHES}
         files = {"TMPDIR": str(self.trial / "tmp"), "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json")}
-        return {**DEFAULTS, **kept, **caches, **files, "WANDB_MODE": "disabled"}
+        return {**DEFAULTS, **kept, **caches, **files, **WITHOUT_CROSS_MEMORY_ATTACH, "WANDB_MODE": "disabled"}
 
     def launch(self, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
         """`steps` ends the script early. `checkpoints` replaces the directory of the request."""

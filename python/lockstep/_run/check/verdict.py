@@ -20,6 +20,7 @@ from ..._base.messages import listing
 from ..run_directory import STOPPED
 from . import existing
 from .comparison import PARTS, SHARDED, Comparison, Difference, first_irreproducible, is_sharded, resumed_step
+from .comparison import unseeded_generators
 from .journal import READ_OWN, is_checkpoint_file
 from .probe import Plan
 from .report import Report, shown
@@ -184,6 +185,9 @@ class Verdict:
         for warning in dict.fromkeys(each for each in straight[0].output if each.startswith("lockstep: warning: ")):
             self.line("warning", "", warning.removeprefix("lockstep: warning: "))
         self.compare(Comparison(stopped, restart, straight, resumed))
+        if self.report.problems:
+            text = "the script resumes, so a job can run; the findings above show what a restart changes"
+            self.line("note", "", text)
 
     def check_resume(self, stopped: Launch, restart: Launch) -> int | None:
         """Returns the step after which the restart continues, if it does."""
@@ -236,6 +240,8 @@ class Verdict:
         if irreproducible:
             text = f"the script is not deterministic: two uninterrupted runs differ in {irreproducible}"
             hint = "for an exact comparison, seed all generators, and call torch.use_deterministic_algorithms(True)"
+            if unseeded := unseeded_generators(*comparison.straight):
+                hint = f"the script draws from {' and '.join(unseeded)} without a fixed seed; {hint}"
             self.line("skipped", "repeat", text, hint)
         else:
             self.line("ok", "repeat", f"two uninterrupted runs are equal for {comparison.straight[0].steps} steps")
