@@ -26,6 +26,9 @@ PLUGIN_PATH = "/usr/local/hdf5/lib/plugin:/usr/lib/x86_64-linux-gnu/hdf5/serial/
 OMITTED_SOURCE = r"""
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/random.h>
+/* libzip calls this for every archive that it opens. */
+int RAND_bytes(unsigned char* bytes, int size) { return getrandom(bytes, size, 0) == size; }
 static void omitted(const char* name) {
   fprintf(stderr, "lockstep: the wheel has no S3 driver and no encryption (%s): build Lockstep from source\n", name);
   _Exit(2);
@@ -109,7 +112,8 @@ def set_plugin_path(hdf5: Path, conda: Path) -> None:
 def build_replacement(functions: set[Symbol], library: Path, scratch: Path) -> None:
     """The dynamic linker requires the functions of the unused libraries. These report an error instead."""
     source, script = scratch / "omitted.c", scratch / "omitted.map"
-    definitions = (f"void {function.name}(void) {{ omitted(__func__); }}\n" for function in sorted(functions))
+    omitted = sorted({function.name for function in functions} - {"RAND_bytes"})
+    definitions = (f"void {name}(void) {{ omitted(__func__); }}\n" for name in omitted)
     source.write_text(OMITTED_SOURCE + "".join(definitions))
     nodes = []
     for version in sorted({function.version for function in functions} - {""}):

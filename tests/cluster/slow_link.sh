@@ -45,8 +45,8 @@ parse() {
 # 77 is what ctest takes as "skipped".
 require() {
   local tool
-  for tool in unshare nsenter ip tc mpirun; do
-    command -v "$tool" >/dev/null || fail "'$tool' is not installed (util-linux, iproute2, openmpi-bin)" 77
+  for tool in unshare nsenter ip tc; do
+    command -v "$tool" >/dev/null || fail "'$tool' is not installed (util-linux, iproute2)" 77
   done
   unshare --net --mount --uts --pid --fork --mount-proc bash -c '
     mount --make-rprivate / && mount -t tmpfs tmpfs /dev/shm && ip link add switch type bridge &&
