@@ -69,9 +69,9 @@ def violations(small: Phases, large: Phases) -> list[str]:
         limits = {
             "messages": 2.5 * before["messages"],
             "sent": 2.5 * before["sent"] + 128 * added,
-            # The peak depends on how threads interleave. On the virtual clock, the run has the fewest intervals of the
-            # diagnosis. In a long run, rank 0 keeps up to 21 of them, with about 150 bytes per rank in each.
-            "heap": before["heap"] + 1024 * added,
+            # Measured on the virtual clock, from 8 to 64 ranks: 0.3 KiB per added rank before the first step, and 1.5 KiB
+            # once rank 0 also keeps the diagnosis's records of each rank. The peak depends on how threads interleave.
+            "heap": before["heap"] + 2048 * added,
             "files": before["files"] + (added if phase == "checkpoint with residuals" else 0),
         }
         found += [

@@ -92,7 +92,7 @@ TEST_F(SlurmCommand, prints_the_runtime_of_the_templates_without_a_config) {
     const Ran ran = shell("$L slurm --print-runtime " + launcher + " >" + file("runtime") + " && bash -n " +
                           file("runtime"));
     EXPECT_EQ(ran.code, 0) << ran.output;
-    EXPECT_EQ(holds(text_of(file("runtime")), "launch=(srun "), launcher == "srun");
+    EXPECT_EQ(holds(text_of(file("runtime")), "launch+=(srun "), launcher == "srun");
   }
   EXPECT_EQ(shell("$L slurm --print-runtime jsrun").code, 2);
 }
