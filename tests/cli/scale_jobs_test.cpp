@@ -56,9 +56,8 @@ TEST_F(ScaleJobs, a_job_starts_only_its_own_size_in_the_container_and_reports_it
   ASSERT_EQ(scale("--nodes 1,2 --ranks-per-node 2 --pyxis ubuntu:24.04 --mpi pmi2 --submit").code, 0);
   expect_refused(in_folder("rm q.yaml; SLURM_JOB_ID=2 SLURM_JOB_NUM_NODES=2 bash ./2"), 4,
                  {"launch on 4 ranks failed"});
-  for (const char* part :
-       {"-n 4 --nodes=2 --ntasks-per-node=2 ",
-        "--mpi=pmi2 --job-name=lockstep --container-image=ubuntu:24.04 ", " lockstep train "})
+  for (const char* part : {"--mpi=pmi2 --ntasks=4 --nodes=2 --ntasks-per-node=2 ",
+                           "--job-name=lockstep --container-image=ubuntu:24.04 ", " lockstep train "})
     EXPECT_PRED2(holds, text_of(file("launched")), part);
   EXPECT_PRED2(holds, text_of(file("runs/q-scaling/report.html")), "Not measured: 2 ranks; 4 ranks (failed)");
 }
