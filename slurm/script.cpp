@@ -244,7 +244,9 @@ std::string study_script(const Job& job, Script& script) {
   return script.text();
 }
 
-/// Defines the functions with which the launcher's part of the script builds its command.
+/// Defines the functions with which the launcher's part of the script builds its command. It repeats the
+/// job's counts: srun does not inherit --cpus-per-task from sbatch, and without -n some versions of Open MPI
+/// 5 start only one rank per PE slots.
 void add_launcher_words(JobLauncher::Kind kind, Script& script) {
   std::string words, paths;
   for (const std::string& word : launcher_words({.kind = kind, .mpi = "$mpi", .mpirun = "$mpirun"},

@@ -26,7 +26,7 @@ def shown(path: Path) -> str:
 
 def _last_lines(details: list[str], summary: str) -> list[str]:
     """Without the line of a traceback that repeats the summary. A long message does not displace the script's frame."""
-    lines = [each for each in details if each.strip() and not summary.endswith(each.partition(": ")[2] or "\n")]
+    lines = [each for each in details if each.strip() and not summary.endswith(": " + each.partition(": ")[2])]
     earlier, last = lines[:-TRACEBACK_LINES], lines[-TRACEBACK_LINES:]
     if any(map(OWN_FRAME.match, last)):
         return last
