@@ -1,4 +1,4 @@
-// The diagnosis of a script, for python/lockstep/_run/diagnosis/monitor.py.
+// The diagnosis of a script, for python/lockstep/_run/timing/monitor.py.
 #include <chrono>
 #include <cstdint>
 #include <memory>
@@ -6,7 +6,7 @@
 #include <string>
 
 #include "api/call.h"
-#include "trainer/diagnosis/monitor.h"
+#include "trainer/bottleneck/monitor.h"
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::api {

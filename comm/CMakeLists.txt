@@ -17,17 +17,17 @@ lockstep_library(
           compress/registry.cpp
           compress/rules.cpp
           compress/trial.cpp
-          diagnosis/lifeline.cpp
-          diagnosis/mpi_alarm.cpp
-          diagnosis/mpi_heartbeat.cpp
-          diagnosis/mpi_watch.cpp
-          diagnosis/peer_loss.cpp
-          diagnosis/pmix_keeper.cpp
-          diagnosis/recorder.cpp
-          diagnosis/report.cpp
-          diagnosis/stacks.cpp
-          diagnosis/survey.cpp
-          diagnosis/symbols.cpp
+          failure/lifeline.cpp
+          failure/mpi_alarm.cpp
+          failure/mpi_heartbeat.cpp
+          failure/mpi_watch.cpp
+          failure/peer_loss.cpp
+          failure/pmix_keeper.cpp
+          failure/recorder.cpp
+          failure/report.cpp
+          failure/stacks.cpp
+          failure/survey.cpp
+          failure/symbols.cpp
           forecast/link_text.cpp
           forecast/measured_link.cpp
           forecast/registry.cpp

@@ -202,7 +202,7 @@ lockstep_library(
 lockstep_sources(
   lockstep_trainer diagnosis
   PROFILE general
-  SOURCES diagnosis/monitor.cpp diagnosis/rank_probe.cpp diagnosis/remedies.cpp diagnosis/totals.cpp diagnosis/verdict.cpp
+  SOURCES bottleneck/monitor.cpp bottleneck/rank_probe.cpp bottleneck/remedies.cpp bottleneck/totals.cpp bottleneck/verdict.cpp
           run/observers/diagnosis_observer.cpp)
 lockstep_sources(lockstep_trainer threaded PROFILE openmp SOURCES device/cpu/updater.cpp)
 

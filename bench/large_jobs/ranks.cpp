@@ -14,7 +14,7 @@
 
 #include "bench/large_jobs/meter.h"
 #include "comm/collectives.h"
-#include "comm/diagnosis/survey.h"
+#include "comm/failure/survey.h"
 #include "comm/flight_records.h"
 #include "comm/worlds.h"
 #include "core/system/log.h"

@@ -8,7 +8,7 @@
 #include <mutex>
 #include <vector>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/nccl/communicator.h"
 #include "core/cuda/failure.h"
 

@@ -12,7 +12,7 @@
 #include <optional>
 #include <vector>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/nccl/family.h"
 #include "core/device/stream.h"
 #include "core/system/watchdog.h"

@@ -5,7 +5,7 @@
 #include <atomic>
 #include <memory>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/peer/board.h"
 #include "core/cuda/failure.h"
 #include "core/device/memory.h"

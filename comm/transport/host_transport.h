@@ -11,7 +11,7 @@
 #include <utility>
 #include <vector>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/patience.h"
 #include "comm/transport.h"
 #include "comm/transport/shared_exchange.h"

@@ -11,8 +11,8 @@
 #include <optional>
 #include <vector>
 
-#include "comm/diagnosis/mpi_watch.h"
-#include "comm/diagnosis/report.h"
+#include "comm/failure/mpi_watch.h"
+#include "comm/failure/report.h"
 #include "comm/transport/host_transport.h"
 #include "core/system/watchdog.h"
 

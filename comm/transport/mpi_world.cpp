@@ -19,7 +19,7 @@
 #include <utility>
 #include <vector>
 
-#include "comm/diagnosis/peer_loss.h"
+#include "comm/failure/peer_loss.h"
 #include "comm/mailbox.h"
 #include "comm/transport/isolated_world.h"
 #include "comm/transport/library_choice.h"

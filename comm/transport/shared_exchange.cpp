@@ -7,7 +7,7 @@
 #include <utility>
 
 #include "comm/allreduce/schedule.h"
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/patience.h"
 #include "core/error.h"
 

@@ -81,7 +81,7 @@ const char* lockstep_private_load(const char** problem, const char** hint) {
   return nullptr;
 }
 
-/// comm/diagnosis/peer_loss.cpp overrides this handler of Open MPI, so that survivors can save a checkpoint.
+/// comm/failure/peer_loss.cpp overrides this handler of Open MPI, so that survivors can save a checkpoint.
 /// liblockstep comes after libmpi in the lookup order, but the loader comes before it and forwards the call.
 extern "C" void ompi_mpi_errors_are_fatal_comm_handler(void* communicator, int* code, ...) {
   std::va_list arguments;

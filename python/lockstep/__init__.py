@@ -26,7 +26,7 @@ _TORCH_MODULES = (
     "._loop.asynchronous",
     "._base.batch_norm",
     "._loop.optimizer",
-    "._run.compression",
+    "._run.distributed.compression",
 )
 _TIMELINE = "use torch.profiler"
 _ABSENT = {
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from ._loop.calls import allgather, allreduce, allreduce_, alltoall, grouped_allgather, grouped_allreduce
     from ._loop.calls import grouped_allreduce_, grouped_reducescatter, reducescatter
     from ._loop.optimizer import DistributedOptimizer
-    from ._run.compression import compress_replicas
+    from ._run.distributed.compression import compress_replicas
 else:
 
     def __getattr__(name):

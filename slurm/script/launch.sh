@@ -11,7 +11,7 @@ outcome() { [ "$(outcome_time)" = "$old_outcome" ] || sed -n "s/^$1=//p" "$run/.
 # With proctrack/cgroup, Slurm signals only this shell. It forwards each signal and also writes it to the stop file, which rank 0 polls.
 # Until the rank has installed its handlers it ignores these signals, and so does a container runtime that would die of them.
 # A background command would ignore SIGINT and lose its standard input. That needs a descriptor which the launcher does not use (PMI_FD).
-# Under srun --mpi=pmix, the exit of a node's last task can kill the whole step (comm/diagnosis/pmix_keeper.h). After a failure, this
+# Under srun --mpi=pmix, the exit of a node's last task can kill the whole step (comm/failure/pmix_keeper.h). After a failure, this
 # shell therefore stays while another rank is alive and may still save.
 # shellcheck disable=SC2016
 rank=(sh -c 'export LOCKSTEP_STOP_FILE="$0.stop"

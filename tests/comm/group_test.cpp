@@ -1,7 +1,7 @@
 // Groups of ranks as collectives of their own, on ranks that are threads.
 #include <gtest/gtest.h>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/rank_group.h"
 #include "comm/worlds.h"
 #include "core/error.h"

@@ -8,7 +8,7 @@
 #include <string>
 #include <tuple>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/transport/mpi_options.h"
 #include "core/system/host_name.h"
 #include "tests/comm/endings.h"

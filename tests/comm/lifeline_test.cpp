@@ -1,6 +1,6 @@
 // Ranks as processes of this machine: who is killed is missed at once by all, who is stopped or ends in order
 // is not.
-#include "comm/diagnosis/lifeline.h"
+#include "comm/failure/lifeline.h"
 #include "tests/support/slow_machine.h"
 
 #include <gtest/gtest.h>

@@ -1,5 +1,5 @@
 // The flight recorder and the stacks that go with it.
-#include "comm/diagnosis/recorder.h"
+#include "comm/failure/recorder.h"
 
 #include <gtest/gtest.h>
 
@@ -12,7 +12,7 @@
 
 #include <nlohmann/json.hpp>
 
-#include "comm/diagnosis/symbols.h"
+#include "comm/failure/symbols.h"
 #include "core/system/host_name.h"
 #include "tests/support/slow_machine.h"
 

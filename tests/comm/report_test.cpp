@@ -1,5 +1,5 @@
 // The sentence that an expired deadline becomes.
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 
 #include <gtest/gtest.h>
 #include <sched.h>

@@ -1,5 +1,5 @@
 // Hang diagnosis on up to 4,096 simulated ranks, in simulated time.
-#include "comm/diagnosis/survey.h"
+#include "comm/failure/survey.h"
 
 #include <gtest/gtest.h>
 

@@ -11,7 +11,7 @@
 #include <thread>
 #include <vector>
 
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "core/system/host_name.h"

@@ -249,7 +249,7 @@ class PyTorch_script(PyTorch):
     def test_restart_record_is_read(self) -> None:
         """`lockstep run` would silently ignore one that it cannot read."""
         record = Path(arguments.build, "releases/1a2e608a/script_run/.start.json")
-        code = "import json, sys; from lockstep._run.repeats import Start; Start(**json.load(open(sys.argv[1])))"
+        code = "import json, sys; from lockstep._run.restart.repeats import Start; Start(**json.load(open(sys.argv[1])))"
         package = str(Path(arguments.program).parent / "share/lockstep/python")
         self.execute(self.python, "-c", code, record, PYTHONPATH=package)
 

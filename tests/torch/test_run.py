@@ -199,7 +199,7 @@ def test_store_starts_if_its_default_server_refuses_a_socket(scripts):
 def test_store_is_read_while_holding_the_gil(tmp_path):
     script = """if True:
         import os
-        from lockstep._run.rendezvous import PrefixStore, TCPStore, peek
+        from lockstep._run.distributed.rendezvous import PrefixStore, TCPStore, peek
         store = PrefixStore("p", TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False))
         print(peek(store, "key"), store.set("key", "[7]") or peek(store, "key"), peek(store, "key"), flush=True)
         os._exit(0)  # the debug allocator rejects how PyTorch 2.4 frees its own types

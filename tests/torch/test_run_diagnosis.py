@@ -19,7 +19,7 @@ import gc, os, torch, torch.distributed as dist
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.utils.data import DataLoader
-from lockstep._run.diagnosis import timeline
+from lockstep._run.timing import timeline
 
 torch.set_num_threads(1)  # whether threads get a core depends on the load
 now, rank = 0.0, int(os.environ["RANK"])
@@ -307,7 +307,7 @@ def test_a_work_in_python_can_still_call_its_base_class(scripts):
 
 def test_gpu_phases_are_timed_by_events_without_waiting(monkeypatch):
     """A mock GPU that is four events behind the host. Event i is passed after i * i ms."""
-    timeline, events = importlib.import_module("lockstep._run.diagnosis.timeline"), []
+    timeline, events = importlib.import_module("lockstep._run.timing.timeline"), []
 
     class Event:
         def __init__(self, enable_timing):
@@ -358,7 +358,7 @@ def test_status_has_the_load_that_nvml_reports(scripts):
         DDP_SCRIPT,
         """
         import ctypes
-        from lockstep._run.diagnosis.monitor import Monitor
+        from lockstep._run.timing.monitor import Monitor
         ctypes.CDLL("./nvml.so")
         uuid = "01234567-89ab-cdef-0123-456789abcde" + "f0"[rank]
         Monitor._find_facts = lambda self, _: self.facts.update(uuid=uuid)
@@ -372,7 +372,7 @@ def test_status_has_the_load_that_nvml_reports(scripts):
 
 
 def test_a_long_run_keeps_a_bounded_number_of_step_ends(monkeypatch, tmp_path):
-    saves = importlib.import_module("lockstep._run.saves")
+    saves = importlib.import_module("lockstep._run.restart.saves")
     monkeypatch.setattr(saves, "MOST_STEP_ENDS", 64)
     record = saves.Saves(tmp_path, SimpleNamespace(command=["train.py"], checkpoints="out"))
     monkeypatch.setattr(saves, "now", lambda: record.steps + 0.25)

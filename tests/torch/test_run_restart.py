@@ -12,7 +12,7 @@ from conftest import ROOT
 from scripted import DDP_SCRIPT
 
 # Importing the package here would pass it on to the fork server.
-newest_checkpoint = runpy.run_path(ROOT / "python/lockstep/_run/checkpoints.py")["newest_checkpoint"]
+newest_checkpoint = runpy.run_path(ROOT / "python/lockstep/_run/restart/checkpoints.py")["newest_checkpoint"]
 
 
 def saved(value):

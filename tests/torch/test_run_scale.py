@@ -119,7 +119,7 @@ def test_report_of_a_continued_run(lockstep, warm_python, tmp_path):
 def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
     """A mock GPU that is two steps behind the host, and takes 7 ms per step."""
     monkeypatch.syspath_prepend(PROGRAM.parent / "share/lockstep/python")
-    step_log, events, waits = importlib.import_module("lockstep._run.step_log"), [], []
+    step_log, events, waits = importlib.import_module("lockstep._run.progress.step_log"), [], []
 
     class Event:
         def __init__(self, enable_timing):

@@ -52,7 +52,7 @@ def test_duplicate_signals_call_each_handler_once(scripts):
     scripts.write(
         """
         import os, signal, time, lockstep
-        from lockstep._run.handlers import DUPLICATE_WITHIN_S
+        from lockstep._run.supervision.handlers import DUPLICATE_WITHIN_S
         DUPLICATE_WITHIN_S.update({number: 3600 * seconds for number, seconds in DUPLICATE_WITHIN_S.items()})
         lockstep.should_stop()
         calls = []

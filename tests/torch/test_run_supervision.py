@@ -13,7 +13,7 @@ BACKENDS = pytest.mark.parametrize("backend", ["lockstep", "gloo"])
 DEADLINE = "--set", "run.deadline_s=3600"
 SHORTEN = """
 import gc
-from lockstep._run.hangs import Hangs
+from lockstep._run.supervision.hangs import Hangs
 [hangs] = [each for each in gc.get_objects() if type(each) is Hangs]
 
 def shorten_deadline(seconds):

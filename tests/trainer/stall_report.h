@@ -10,7 +10,7 @@
 #include <thread>
 #include <utility>
 
-#include "comm/diagnosis/stacks.h"
+#include "comm/failure/stacks.h"
 
 namespace lockstep::trainer {
 

@@ -73,7 +73,7 @@ class RankWrapper {
     report(killed ? Kind::killed : aborted_ ? Kind::aborted : Kind::exited, value);
     const bool stopped =
         !killed && !aborted_ && value == trainer::kStoppedExitCode;  // no failure for a launcher
-    if (killed && is_under_slurm_pmix())  // the supervisor ends the step; see comm/diagnosis/pmix_keeper.h
+    if (killed && is_under_slurm_pmix())  // the supervisor ends the step; see comm/failure/pmix_keeper.h
       std::this_thread::sleep_for(std::chrono::duration<double>(JobStatus::kSurvivors_s));
     if (!attachment_) return killed ? 128 + value : stopped ? 0 : value;
     // Until the supervisor ends the job, the launcher must not see an exit: it would kill the other ranks.

@@ -21,19 +21,20 @@ from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import as_error
 from .._base.patching import replaced
-from . import backend, compression, ddp, exits, rendezvous, script
+from . import exits, script
 from .check.probe import Probe
-from .diagnosis.monitor import Monitor
-from .drift import Drift
-from .groups import Groups
-from .hangs import Hangs
+from .distributed import backend, compression, ddp, rendezvous
+from .distributed.groups import Groups
 from .options import Options
-from .progress import Progress
-from .restart import Restart
+from .progress.progress import Progress
+from .progress.step_log import StepLog
+from .progress.steps import Steps
+from .restart.restart import Restart
 from .run_directory import STOPPED, RunDirectory
-from .step_log import StepLog
-from .steps import Steps
-from .stop import Stop
+from .supervision.drift import Drift
+from .supervision.hangs import Hangs
+from .supervision.stop import Stop
+from .timing.monitor import Monitor
 
 T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread

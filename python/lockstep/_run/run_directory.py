@@ -20,8 +20,8 @@ from typing import Any, NoReturn
 import torch
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
+from .distributed.groups import Groups
 from .exits import flush_streams
-from .groups import Groups
 from .options import Options
 from .script import OWN_EXIT
 

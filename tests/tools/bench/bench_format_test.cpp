@@ -8,7 +8,7 @@
 #include <sstream>
 
 #include "comm/bench/bench_allreduce.h"
-#include "comm/diagnosis/report.h"
+#include "comm/failure/report.h"
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "core/system/host_name.h"

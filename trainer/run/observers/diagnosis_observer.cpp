@@ -7,8 +7,8 @@
 
 #include "core/device/backends.h"
 #include "core/system/host_clock.h"
+#include "trainer/bottleneck/monitor.h"
 #include "trainer/checkpoint/checkpoint.h"
-#include "trainer/diagnosis/monitor.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/setup/placement.h"
 

@@ -11,7 +11,7 @@ import os
 import re
 from pathlib import Path
 
-from ..checkpoints import NUMBERED
+from ..restart.checkpoints import NUMBERED
 from .journal import READ_USERS, REFUSED, WRITE, is_checkpoint_file
 from .trial import Launch, Request
 

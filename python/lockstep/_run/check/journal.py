@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..checkpoints import LOG, NAMED_CHECKPOINT, TENSORS
+from ..restart.checkpoints import LOG, NAMED_CHECKPOINT, TENSORS
 
 STEP = "S"
 EVENT = "E"  # a JSON object, which updates Journal.events

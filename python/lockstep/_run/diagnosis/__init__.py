@@ -1,1 +1,0 @@
-"""Divides the steps of a script into phases, for the verdict of trainer/diagnosis."""

@@ -1,0 +1,1 @@
+"""Connects the ranks, and serves the script's torch.distributed calls."""

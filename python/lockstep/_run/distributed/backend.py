@@ -1,0 +1,254 @@
+"""A torch.distributed backend that gives the script's Gloo process groups Lockstep's collectives.
+
+It wraps the Gloo backend, which keeps what Lockstep would not make faster: sends and receives, other reductions,
+sparse and GPU tensors. Each process group has a connection, and a thread that runs its collectives in order.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Sequence
+from ctypes import byref, c_int64, c_void_p
+from datetime import timedelta
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._base import torch_private
+from ..._base.abi import DTYPE_CODES
+from ..._base.group import HOST, U8, Buffer, Group
+from ..options import Options
+from .groups import Groups
+from .worker import Worker
+
+SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
+# Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
+GLOO_COLLECTIVES = (
+    "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather gather_single scatter "
+    "reduce_scatter alltoall"
+).split()
+GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
+
+
+class Work(dist.Work):
+    """The handle of a collective, as torch.distributed returns it."""
+
+    def __init__(self, timeout_s: float) -> None:
+        super().__init__()
+        self.source: torch.futures.Future[Any] = torch.futures.Future()
+        self.timeout_s = timeout_s  # of this collective; 0: only the group's applies
+
+    def wait(self, timeout: timedelta | None = None) -> bool:
+        """As with Gloo, a timeout of 0 is none, and the collective continues after a timeout."""
+        if timeout_s := timeout.total_seconds() if timeout else self.timeout_s:
+            done = threading.Event()
+            self.source.add_done_callback(lambda _: done.set())
+            if not done.wait(min(timeout_s, threading.TIMEOUT_MAX)):
+                raise RuntimeError("Operation timed out!")
+        self.source.wait()
+        return True
+
+    def get_future(self) -> torch.futures.Future[Any]:
+        """C++ callers, such as DDP, only see the error of a future whose callback has raised."""
+        return self.source.then(lambda done: done.wait())
+
+    def is_completed(self) -> bool:
+        return self.source.done()
+
+    def result(self) -> Any:
+        return self.source.wait()
+
+
+def _is_direct(*tensors: torch.Tensor) -> bool:
+    """Equal on all ranks, unlike the strides."""
+    return all(each.is_cpu and each.layout == torch.strided and not each.is_quantized for each in tensors)
+
+
+def _sums(tensor: torch.Tensor, op: Any) -> bool:
+    averages = op == dist.ReduceOp.AVG and tensor.is_floating_point()
+    return _is_direct(tensor) and tensor.dtype in SUMMABLE and (op == dist.ReduceOp.SUM or averages)
+
+
+def _numbers(tensor: torch.Tensor) -> Any:
+    return byref(Buffer(tensor.data_ptr(), tensor.numel(), DTYPE_CODES[tensor.dtype], HOST))
+
+
+def _bytes(tensor: torch.Tensor) -> Any:
+    return byref(Buffer(tensor.data_ptr(), tensor.nbytes, U8, HOST))
+
+
+def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None:
+    """`fill` modifies a contiguous version of the tensor."""
+    dense = tensor.contiguous()
+    fill(dense)
+    if dense is not tensor:
+        tensor.copy_(dense)
+
+
+class LockstepBackend(torch_private.Backend):
+    """Serves one process group. PyTorch calls these methods by name."""
+
+    def __init__(self, gloo: Any, group: Group, groups: Groups) -> None:
+        super().__init__(gloo.rank(), gloo.size())
+        self.gloo = gloo
+        self.group = group
+        self.worker = Worker(groups)
+        self.timeout_s = 0.0  # from set_timeout()
+
+    def getBackendName(self) -> str:
+        return "lockstep"
+
+    @property
+    def options(self) -> Any:
+        return self.gloo.options
+
+    @property
+    def supports_splitting(self) -> bool:
+        return bool(self.gloo.supports_splitting)
+
+    def set_timeout(self, timeout: timedelta) -> None:
+        self.gloo.set_timeout(timeout)
+        self.timeout_s = timeout.total_seconds()
+
+    def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
+        self.collectives += 1
+        work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
+        self.worker.submit(task, outputs, work.source, getattr(options, "asyncOp", True) or work.timeout_s > 0)
+        return work
+
+    def _with_gloo(self, method: str, *arguments: Any) -> Any:
+        self.collectives += 1
+        return getattr(self.gloo, method)(*arguments)
+
+    def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
+        op = options.reduceOp
+        if len(tensors) != 1 or not _sums(tensors[0], op):
+            return self._with_gloo("allreduce", tensors, options)
+        average = op == dist.ReduceOp.AVG
+
+        def reduce(dense: torch.Tensor) -> None:
+            self.group.call("allreduce", _numbers(dense), None)
+            if average:
+                dense.div_(self.size())
+
+        return self._submit(lambda: _write(tensors[0], reduce), tensors, options)
+
+    def broadcast(self, tensors: list[torch.Tensor], options: Any) -> Any:
+        if len(tensors) != 1 or not _is_direct(*tensors):
+            return self._with_gloo("broadcast", tensors, options)
+        root = options.rootRank
+
+        def spread(dense: torch.Tensor) -> None:
+            self.group.call("broadcast", _bytes(dense), root, None)
+
+        return self._submit(lambda: _write(tensors[0], spread), tensors, options)
+
+    def _matches(self, whole: torch.Tensor, part: torch.Tensor) -> bool:
+        """If not, Gloo raises the error."""
+        return _is_direct(whole, part) and whole.dtype == part.dtype and whole.numel() == part.numel() * self.size()
+
+    def all_gather_single(self, output: torch.Tensor, mine: torch.Tensor, options: Any) -> Any:
+        return self.all_gather_single_coalesced([output], [mine], options)
+
+    def all_gather_single_coalesced(self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any) -> Any:
+        if not all(map(self._matches, outputs, inputs)):
+            return self._with_gloo("all_gather_single_coalesced", outputs, inputs, options)
+
+        def gather(output: torch.Tensor, mine: torch.Tensor) -> None:
+            part = mine.contiguous()
+            _write(output, lambda dense: self.group.call("allgather", _bytes(part), c_void_p(dense.data_ptr()), None))
+
+        return self._submit(lambda: list(map(gather, outputs, inputs)), outputs, options)
+
+    def reduce_scatter_single(self, output: torch.Tensor, whole: torch.Tensor, options: Any) -> Any:
+        return self.reduce_scatter_single_coalesced([output], [whole], options)
+
+    def reduce_scatter_single_coalesced(
+        self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any
+    ) -> Any:
+        op = options.reduceOp
+        if not all(self._matches(whole, part) and _sums(whole, op) for whole, part in zip(inputs, outputs)):
+            return self._with_gloo("reduce_scatter_single_coalesced", outputs, inputs, options)
+        average = op == dist.ReduceOp.AVG
+
+        def scatter(output: torch.Tensor, whole: torch.Tensor) -> None:
+            sums = whole.clone(memory_format=torch.contiguous_format)
+            self.group.call("reduce_scatter", _numbers(sums), None, None)
+            output.copy_(sums.view(self.size(), *output.shape)[self.rank()])
+            if average:
+                output.div_(self.size())
+
+        return self._submit(lambda: list(map(scatter, outputs, inputs)), outputs, options)
+
+    def all_to_all_single(
+        self, output: torch.Tensor, source: torch.Tensor, received: list[int], sent: list[int], options: Any
+    ) -> Any:
+        if not _is_direct(output, source) or output.dtype != source.dtype or not (output.ndim and source.ndim):
+            return self._with_gloo("all_to_all_single", output, source, received, sent, options)
+
+        def counts(tensor: torch.Tensor, rows: Sequence[int]) -> Any:
+            rows = rows or [len(tensor) // self.size()] * self.size()
+            if len(rows) != self.size() or sum(rows) != len(tensor):
+                raise RuntimeError(f"the split sizes {list(rows)} do not divide {len(tensor)} rows among the ranks")
+            return (c_int64 * len(rows))(*(each * tensor.nbytes // max(len(tensor), 1) for each in rows))
+
+        sent_bytes, received_bytes = counts(source, sent), counts(output, received)
+
+        def exchange(dense: torch.Tensor) -> None:
+            mine = source.clone() if source.data_ptr() == dense.data_ptr() else source
+            mine = mine.contiguous()
+            self.group.call("alltoall", _bytes(mine), sent_bytes, _bytes(dense), received_bytes, None)
+
+        return self._submit(lambda: _write(output, exchange), [output], options)
+
+    def barrier(self, options: Any) -> Work:
+        """Completes after the earlier collectives of both libraries."""
+        return self._submit(self.gloo.barrier(options).wait, [], options)
+
+    def monitored_barrier(self, options: Any, wait_all_ranks: bool) -> None:
+        self._with_gloo("monitored_barrier", options.timeout, wait_all_ranks)
+
+
+def _delegate(method: str) -> None:
+    def delegated(self: LockstepBackend, *arguments: Any) -> Any:
+        if method in GLOO_COLLECTIVES:
+            self.collectives += 1
+        return getattr(self.gloo, method)(*arguments)
+
+    setattr(LockstepBackend, method, delegated)
+
+
+def _job_ranks(gloo: Any, rank: int) -> list[int]:
+    """Collective. The script may number its ranks in another way. This also applies Gloo's timeout to an absent one."""
+    everyone = torch.empty(gloo.size(), dtype=torch.int64, device="cpu")
+    gloo.all_gather_single(everyone, torch.tensor([rank], device="cpu")).wait()
+    return everyone.tolist()
+
+
+def install(options: Options, groups: Groups) -> str:
+    """Returns what serves the CPU collectives."""
+    if options.cpu_backend == "gloo":
+        return "Gloo"
+    if (create_gloo := torch_private.gloo_creator()) is None:
+        return f"Gloo, because PyTorch {torch.__version__} does not accept backends in Python"
+    for method in *GLOO_COLLECTIVES, *GLOO_METHODS:
+        _delegate(method)
+    place = groups.world.place
+    settings = {key: value for key, value in options.settings.items() if not key.startswith("compress.")}
+
+    def create(request: Any, backend_options: Any) -> Any:
+        gloo = create_gloo(request, backend_options)
+        world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
+        if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
+            return gloo
+        timeout = {"run.deadline_s": request.timeout.total_seconds()}
+        members = _job_ranks(gloo, place.rank)
+        backend = LockstepBackend(gloo, groups.connect(members, {**settings, **timeout}), groups)
+        groups.served[request.group_id] = members, backend
+        return backend
+
+    # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
+    dist.Backend.register_backend("gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"])
+    return "Lockstep's backend"

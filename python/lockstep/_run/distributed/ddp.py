@@ -1,0 +1,132 @@
+"""Finds the script's DistributedDataParallel models, and compresses their gradients if the job has a compressor."""
+
+from __future__ import annotations
+
+import functools
+import sys
+import traceback
+import warnings
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.nn.parallel import DistributedDataParallel
+
+from ..._base import torch_private
+from ..._base.patching import replaced
+from .compression import COMPRESSIBLE, Average, Context
+
+
+class Hook:
+    """The communication hook of one DDP model. One exchange covers all of DDP's buckets, however it cuts them."""
+
+    def __init__(self, context: Context, model: DistributedDataParallel) -> None:
+        self.process_group = model.process_group
+        self.average = Average(context, model.process_group)
+        self.names = {id(each): name for name, each in model.module.named_parameters()}
+        self.device = next(each for each in model.module.parameters() if each.requires_grad).device
+        self.gradients: dict[str, torch.Tensor] = {}
+        self.waiting: list[tuple[torch.futures.Future[torch.Tensor], torch.Tensor]] = []
+        self.steps = 0
+        self.replacement: Any = None  # the script's own hook
+
+    def __call__(self, bucket: Any) -> torch.futures.Future[torch.Tensor]:
+        if self.replacement is not None:
+            return self.replacement(bucket)  # type: ignore[no-any-return]
+        buffer = bucket.buffer()
+        planned = self.average.exchange is not None
+        compressible = not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
+        if compressible:
+            pairs = zip(bucket.parameters(), bucket.gradients())
+            self.gradients.update({self.names[id(each)]: gradient for each, gradient in pairs if each.numel()})
+        if compressible and planned:
+            result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
+            self.waiting.append((result, buffer))
+        else:
+            work = dist.all_reduce(buffer.div_(len(self.average.members)), group=self.process_group, async_op=True)
+            result = work.get_future().then(lambda done: done.value()[0])
+        if planned:
+            self.average.send(self.gradients, complete=bucket.is_last())
+        if bucket.is_last():
+            self._end_step()
+        return result
+
+    def _end_step(self) -> None:
+        self.steps += 1
+        if self.steps == 2 and self.gradients:  # DDP has now ordered its buckets as backward completes them
+            self.average.plan(self.gradients)
+        elif self.steps == 2:
+            self.average.context.warn_not_applied(" to a model without dense fp32, bf16 or fp16 gradients")
+        for result, buffer in self.waiting:
+            result.set_result(buffer)
+        self.gradients = {}
+        self.waiting = []
+
+
+def _call_hook(state: Hook, bucket: Any) -> Any:
+    return state(bucket)
+
+
+_call_hook.__annotations__ = {}  # DDP compares them with its own types, but here they are strings
+
+
+def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
+    if model.process_group.size() == 1:
+        return None
+    registered = torch_private.ddp_comm_hooks(model)
+    if registered or torch_private.uses_python_reducer(model) or not context.groups.has_torch_ranks():
+        context.warn_not_applied(
+            ": DDP already has a communication hook or uses its Python reducer, or the script numbers its ranks itself"
+        )
+        return None
+    hook = Hook(context, model)
+    model.register_comm_hook(hook, _call_hook)
+    registered.clear()  # a copy of the model could not share the connection
+    return hook
+
+
+def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list[list[int]]:
+    """Of the trainable parameters of the models that are still alive."""
+    alive = [model for reference in models if (model := reference()) is not None]
+    return [list(each.shape) for model in alive for each in model.parameters() if each.requires_grad and each.numel()]
+
+
+def _skipping_caller(warn: Callable[..., None]) -> Callable[..., None]:
+    """A warnings.warn() whose `stacklevel` does not count the frame that calls this function."""
+    hidden = id(sys._getframe(1))
+
+    def warn_beyond(message: Any, category: Any = None, stacklevel: int = 1, *rest: Any, **keywords: Any) -> None:
+        frames = [id(frame) for frame, _ in traceback.walk_stack(sys._getframe(1))]
+        warn(message, category, max(stacklevel, 1) + 1 + frames[:stacklevel].count(hidden), *rest, **keywords)
+
+    return warn_beyond
+
+
+def install(context: Context | None, models: list[weakref.ref[DistributedDataParallel]]) -> None:
+    """Appends each new model to `models`. With a `context`, it gets a Hook."""
+    construct = DistributedDataParallel.__init__
+    register = DistributedDataParallel.register_comm_hook
+    hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Hook] = weakref.WeakKeyDictionary()
+
+    @functools.wraps(construct)
+    def construct_and_attach(model: DistributedDataParallel, *arguments: Any, **keywords: Any) -> None:
+        with replaced(warnings, "warn", _skipping_caller(warnings.warn)):
+            construct(model, *arguments, **keywords)
+        models.append(weakref.ref(model))
+        if context is not None and (hook := _attach(context, model)) is not None:
+            hooks[model] = hook
+
+    @functools.wraps(register)
+    def register_or_replace(model: DistributedDataParallel, state: object, hook: Any) -> None:
+        """DDP accepts only one hook."""
+        if (ours := hooks.pop(model, None)) is None:
+            return register(model, state, hook)
+        ours.replacement = functools.partial(hook, state)
+        torch_private.ddp_comm_hooks(model).append((hook, state))
+        ours.average.context.warn_not_applied(", because the script registers its own DDP hook")
+
+    DistributedDataParallel.__init__ = construct_and_attach  # type: ignore[assignment]
+    if context is not None:
+        DistributedDataParallel.register_comm_hook = register_or_replace  # type: ignore[assignment]

@@ -1,0 +1,129 @@
+"""The connections of a supervised job, and how many collectives this rank has begun in each process group."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import socket
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from ctypes import byref, c_char_p, c_double, c_void_p
+from typing import Any, NamedTuple, NoReturn
+
+import torch.distributed as dist
+
+from ..._base import torch_private
+from ..._base.group import Group
+from ..._base.job import current
+from ..._base.library import LockstepError, check, library
+from ..exits import flush_files
+from ..options import Options
+
+NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
+LAST_COLLECTIVES_S = 5  # for those that the script has not waited for
+
+
+class Count(NamedTuple):
+    """The collectives that this rank has begun in one group."""
+
+    members: Sequence[int]
+    collectives: int
+    exact: bool = True  # PyTorch's own backends may also count sends and receives
+
+
+class Groups:
+    """Owns MPI and every connection that `lockstep run` opens."""
+
+    def __init__(self, options: Options) -> None:
+        """Collective. Starts MPI."""
+        context = c_void_p()
+        directory = os.fsencode(options.run_directory)
+        check(library().lockstep_private_init_world(c_double(options.deadline_s), directory, byref(context)))
+        self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
+        self.everyone = range(self.world.place.size)
+        self.hosts = self.world.allgather_object(socket.gethostname())
+        self.connected: list[Group] = []
+        self.control = self.connect(self.everyone, NO_DEADLINE)  # for the thread that exchanges stop requests
+        self.counted: dict[str, tuple[Sequence[int], Group]] = {}
+        # The backends of backend.py by group name. They outlive their groups, for the ranks that wait in them.
+        self.served: dict[str, tuple[Sequence[int], Any]] = {}
+        self.workers: list[Any] = []  # of those backends
+        self.has_messages = False  # the script has used send() or recv()
+        self.own_loop = False  # the script has had a DistributedOptimizer
+        self.failure: LockstepError | None = None  # the first communication error of that backend
+
+    def connect(self, members: Sequence[int], settings: Mapping[str, object], name: str = "") -> Group:
+        """Collective over `members`. It stays open until the job ends: closing is collective too, and a script that
+        destroys its process group while it handles an error must not wait for other ranks."""
+        group = self.world.subgroup(members, settings)
+        self.connected.append(group)
+        if name:
+            earlier = sum(ranks == members for ranks, _ in self.counted.values())
+            self.counted[f"{name} {hash(tuple(members))} {earlier}"] = members, group
+        return group
+
+    def has_torch_ranks(self) -> bool:
+        """Whether the ranks of torch.distributed are those of the job. A script may number them itself."""
+        return (dist.get_rank(), dist.get_world_size()) == self.world.place[:2]
+
+    def counts(self) -> dict[str, Count]:
+        """By a name that is equal on all members, and unique in the job. Any thread; it only reads counters."""
+        found = {name: Count(ranks, group.calls) for name, (ranks, group) in list(self.counted.items())}
+        if (job := current()) is not None and job.place.size == len(self.everyone):
+            found["lockstep.init()"] = Count(self.everyone, job.calls)
+        for group, name in torch_private.group_names().items():
+            # The group may be destroyed meanwhile, and other backends need not count.
+            with contextlib.suppress(KeyError, RuntimeError):
+                members = torch_private.group_ranks(group)
+                found[f"process group {name}"] = Count(members, torch_private.collective_count(group), exact=False)
+        for name, (ranks, backend) in list(self.served.items()):
+            # A group for CPUs and GPUs has two backends, and reports the count of only one.
+            found[f"CPU backend {name}"] = Count(ranks, backend.collectives)
+        return found
+
+    def collectives(self) -> int:
+        """How many the script has begun together with other ranks."""
+        counts = self.counts().items()
+        return sum(each.collectives for name, each in counts if len(each.members) > 1 and "should_stop" not in name)
+
+    def notice_messages(self) -> None:
+        """Most backends do not count sends and receives, as between the stages of a pipeline."""
+
+        def notice(method: Callable[..., Any]) -> Callable[..., Any]:
+            @functools.wraps(method)
+            def noticed(*arguments: Any, **keywords: Any) -> Any:
+                self.has_messages = True
+                return method(*arguments, **keywords)
+
+            return noticed
+
+        for name in "send", "recv", "recv_anysource":
+            setattr(dist.ProcessGroup, name, notice(getattr(dist.ProcessGroup, name)))
+
+    def counts_all(self) -> bool:
+        """Whether collectives() sees every process group. It never sees mpi4py."""
+        names = torch_private.group_names().values()
+        counts = self.counts()
+        return all(f"process group {name}" in counts for name in names) and "mpi4py.MPI" not in sys.modules
+
+    def lost_host(self) -> str:
+        library().lockstep_private_lost_host.restype = c_char_p
+        return os.fsdecode(library().lockstep_private_lost_host(self.world.context))
+
+    def close(self, exit_code: int) -> None:
+        """Collective. Ends MPI."""
+        deadline = time.monotonic() + LAST_COLLECTIVES_S
+        ended = [worker.end(deadline - time.monotonic()) for worker in self.workers]
+        if any(self.world.gather_integers(self.failure is not None or not all(ended), "the end of the script")):
+            flush_files()
+            self.abort(exit_code)  # a thread is still waiting inside MPI, as after a timeout that the script has caught
+        for group in self.connected:
+            group.close()
+        self.world.close()
+
+    @staticmethod
+    def abort(exit_code: int) -> NoReturn:
+        library().lockstep_comm_abort(exit_code)
+        raise AssertionError("lockstep_comm_abort() has returned")

@@ -1,0 +1,1 @@
+"""Follows a script's steps, loss and samples, and writes them to metrics.jsonl."""

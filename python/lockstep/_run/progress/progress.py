@@ -1,0 +1,115 @@
+"""The progress of a script: its loss on rank 0, the samples per second of all ranks, and its total steps."""
+
+from __future__ import annotations
+
+import collections
+import math
+from array import array
+from ctypes import byref
+
+from ..._base.group import F64, HOST, Buffer, Group
+from .loss import Loss, Scalar, unknown
+from .samples import Samples, Tally
+from .steps import Steps
+from .total_steps import remaining_steps
+
+ROUNDS_PER_SUM = 8  # of supervision, about 2 s
+MOST_NEW_LOSSES = 1024  # between two updates of status.json
+
+
+def _for_json(value: float) -> float | str:
+    return value if math.isfinite(value) else str(value)
+
+
+def _sum(group: Group, *values: float) -> array[float]:
+    sums = array("d", values)
+    group.call("allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), b"the samples of a script")
+    return sums
+
+
+def _rates(interval: Tally) -> tuple[float, float]:
+    """Samples per step and per second. They are 0 on a rank that gets its batches from another one."""
+    if interval.steps == 0 or not interval.is_fed:
+        return 0.0, 0.0
+    return interval.samples / interval.steps, interval.samples / interval.time_s
+
+
+class Progress:
+    """The main thread calls after_step(), and a supervising thread calls exchange()."""
+
+    def __init__(self, steps: Steps, step_limit: int, rank: int) -> None:
+        """A `step_limit` of 0 means none."""
+        self.losses = Loss(steps) if rank == 0 else None
+        self.samples = Samples()
+        self.step_limit = step_limit
+        self.planned_steps: int | None = None  # by a framework
+        self.loss: float | None = None  # the latest
+        self.new_losses: collections.deque[tuple[object, float]] = collections.deque(maxlen=MOST_NEW_LOSSES)
+        self.samples_per_step: float | None = None  # of all ranks, recently
+        self.rounds = 0
+        self.summed = Tally()  # at the end of the last interval
+        self.rates = (math.nan, math.nan)  # of this rank, in that interval
+
+    def install(self) -> None:
+        self.samples.install()
+        if self.losses is not None:
+            self.losses.install()
+
+    @property
+    def total_steps(self) -> int | None:
+        """Of this launch."""
+        return min(filter(None, (self.step_limit, self.planned_steps)), default=None)
+
+    def after_step(self, step: int) -> Scalar:
+        """On every rank. Returns the loss, to be read once the device has completed the step."""
+        self.samples.after_step()
+        if self.losses is None:
+            return unknown
+        if step == (self.planned_steps or 0) + 1:  # a script may call its framework again
+            left = remaining_steps()
+            self.planned_steps = None if left is None else step + left
+        return self.losses.take()
+
+    def loss_field(self, step: object, loss: Scalar) -> dict[str, object]:
+        """For metrics.jsonl."""
+        if (value := loss()) is None:
+            return {}
+        self.loss = value
+        if math.isfinite(value):
+            self.new_losses.append((step, value))
+        return {"loss": _for_json(value)}
+
+    def status(self) -> dict[str, object]:
+        """For status.json, on any thread. The history has only the steps since the previous call."""
+        return dict(
+            total_steps=self.total_steps,
+            loss=None if self.loss is None else _for_json(self.loss),
+            loss_history=[self.new_losses.popleft() for _ in range(len(self.new_losses))],
+            samples_per_step=self.samples_per_step,
+        )
+
+    def exchange(self, group: Group, last: bool = False) -> dict[str, object]:
+        """Collective. Returns a line for metrics.jsonl, or nothing. Each rank measures between its own steps."""
+        self.rounds += 1
+        if self.rounds % ROUNDS_PER_SUM and not last:
+            return {}
+        tally = self.samples.tally
+        interval = tally.since(self.summed if self.summed.steps else self.samples.first)
+        if advanced := tally.steps > 0 and interval.steps > 0:
+            self.summed, self.rates = tally, _rates(interval)
+        per_step, per_s = _sum(group, *(self.rates if self.samples.iterators or tally.samples else (0, 0)))
+        self.samples_per_step = per_step if per_step > 0 else None
+        if not (advanced and per_step > 0):
+            return {}
+        return dict(event="throughput", step=tally.steps, samples_per_step=per_step, samples_per_s=per_s)
+
+    def summary(self, world: Group, median_ms: float | None) -> dict[str, object]:
+        """Collective, after the script. The fields of summary.json, which mean the same under `lockstep train`."""
+        tally = self.samples.tally
+        samples, per_step, per_s = _sum(world, tally.samples * tally.is_fed, *_rates(tally.since(self.samples.first)))
+        fields: dict[str, object] = {}
+        if self.loss is not None:
+            fields["final_train_loss"] = _for_json(self.loss)
+        if per_step > 0 and median_ms:
+            fields.update(samples=round(samples), samples_per_s=1e3 * per_step / median_ms, mean_samples_per_s=per_s)
+        return fields

@@ -1,0 +1,161 @@
+"""Writes metrics.jsonl and summary.json of a script's run, on rank 0.
+
+The host runs ahead of a GPU, so steps on one are timed with CUDA events, and logged once the GPU has passed them.
+A supervising thread writes the lines, so that the training thread never waits for the file system.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import math
+import random
+import statistics
+import threading
+import time
+from array import array
+from pathlib import Path
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.optim import Optimizer
+
+from ..._base.group import Group
+from ..._base.torch_private import group_backend
+from ..options import Options
+from .input_sizes import InputSizes
+from .loss import Scalar
+from .progress import Progress
+from .tensorboard import TensorBoard
+
+MOST_TIMES = 1 << 14  # a longer run keeps a uniform sample of its step times
+
+
+def device_of(optimizer: Optimizer) -> torch.device:
+    first = next((each for group in optimizer.param_groups for each in group["params"]), None)
+    return first.device if first is not None else torch.device("cpu")
+
+
+def learning_rate(optimizer: Optimizer) -> float | None:
+    rate = optimizer.param_groups[0].get("lr", math.nan) if optimizer.param_groups else math.nan
+    if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":  # reading it would wait for the GPU
+        return None
+    with contextlib.suppress(TypeError, ValueError, RuntimeError):
+        if math.isfinite(number := float(rate)):
+            return number
+    return None
+
+
+def _backend(device: torch.device) -> str:
+    """What serves the default process group on this device; empty if there is none."""
+    if not dist.is_initialized():
+        return ""
+    try:
+        backend = group_backend(dist.group.WORLD, device)
+    except RuntimeError:
+        return str(dist.get_backend())
+    return "lockstep" if type(backend).__name__ == "LockstepBackend" else str(backend.name())
+
+
+class StepLog:
+    """Times the steps of the script. It does nothing on the other ranks."""
+
+    def __init__(self, directory: str, world: Group, options: Options, progress: Progress) -> None:
+        """Collective, before the script starts."""
+        self.directory = Path(directory)
+        self.world = world
+        self.options = options
+        self.progress = progress
+        self.began = time.perf_counter()
+        self.steps = 0
+        self.times_ms = array("d")
+        self.sampler = random.Random(0)  # not the script's generator
+        self.facts: dict[str, object] = {}
+        self.inputs = InputSizes()
+        # The end of a step is a host time in seconds, or a CUDA event.
+        self.pending: collections.deque[tuple[dict[str, object], Any, Scalar]] = collections.deque()
+        self.last_end: tuple[object, Any] = (None, None)
+        self.unwritten: collections.deque[dict[str, object]] = collections.deque()
+        self.writing = threading.Lock()
+        self.board = TensorBoard(self.directory) if options.tensorboard and world.place.rank == 0 else None
+        self.file = open(self.directory / "metrics.jsonl", "ab", buffering=0) if world.place.rank == 0 else None
+
+    def record(self, step: int, optimizer: Optimizer) -> None:
+        """On every rank, after each step. `step` counts from 1 in each launch."""
+        loss = self.progress.after_step(step)
+        if self.file is None:
+            return
+        end: Any = time.perf_counter()
+        rate = learning_rate(optimizer)
+        line: dict[str, object] = dict(event="step", step=step, rate=rate, elapsed_s=end - self.began)
+        self.steps = step
+        device = device_of(optimizer)
+        if device.type == "cuda":
+            end = vars(torch.cuda)["Event"](enable_timing=True)
+            end.record(torch.cuda.current_stream(device))
+        self.pending.append((line, (device, end), loss))
+        self._queue_finished()
+        if step == 1:
+            self.facts = dict(device=device.type, backend=_backend(device), threads=torch.get_num_threads())
+        if self.options.steps:  # as in a scaling study
+            self.inputs.after_step(step)
+
+    def _queue_finished(self, wait: bool = False) -> None:
+        while self.pending and self.file is not None:
+            line, (device, end), loss = self.pending[0]
+            if device.type == "cuda" and wait:
+                end.synchronize()
+            elif device.type == "cuda" and not end.query():
+                return
+            last_device, start = self.last_end
+            if device == last_device:  # the first step includes the start-up, so it has no time
+                line["step_ms"] = step_ms = start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start)
+                self._keep(step_ms)
+            self.last_end = self.pending.popleft()[1]
+            line.update(self.progress.loss_field(line["step"], loss))
+            self.unwritten.append(line)
+
+    def flush(self) -> None:
+        """On any thread."""
+        with self.writing:
+            lines = [self.unwritten.popleft() for _ in range(len(self.unwritten))]
+            if self.board is not None:
+                self.board.lines.extend(lines)
+            if lines and self.file is not None and not self.file.closed:
+                with contextlib.suppress(OSError):  # a full disk must not end the training
+                    self.file.write("".join(json.dumps(line) + "\n" for line in lines).encode())
+
+    def exchange(self, group: Group, last: bool = False) -> None:
+        """Collective, in each round of supervision."""
+        if line := self.progress.exchange(group, last):
+            self.unwritten.append(line)
+        self.flush()
+        if self.board is not None:
+            self.board.write()
+
+    def _keep(self, step_ms: float) -> None:
+        if len(self.times_ms) < MOST_TIMES:
+            self.times_ms.append(step_ms)
+        elif (index := self.sampler.randrange(self.steps)) < MOST_TIMES:
+            self.times_ms[index] = step_ms
+
+    def close(self, status: str, fields: dict[str, object]) -> None:
+        """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
+        self._queue_finished(wait=True)
+        self.exchange(self.world, last=True)
+        progress = self.progress.summary(self.world, statistics.median(self.times_ms) if self.times_ms else None)
+        if self.file is None:
+            return
+        summary: dict[str, object] = {"status": status, "steps": self.steps, "ranks": self.world.place.size}
+        summary.update(progress)
+        summary.update(self.facts, **fields, model=self.options.name, seconds=time.perf_counter() - self.began)
+        if self.times_ms:
+            p95 = sorted(self.times_ms)[math.ceil(0.95 * len(self.times_ms)) - 1]
+            summary["step_ms"] = {"median": statistics.median(self.times_ms), "p95": p95}
+        if self.inputs.per_step:
+            summary["input_elements"] = self.inputs.per_step
+        with contextlib.suppress(OSError):
+            self.file.close()
+            (self.directory / "summary.json").write_text(json.dumps(summary, indent=2) + "\n")

@@ -1,0 +1,29 @@
+"""Copies the lines of a script's metrics.jsonl to the TensorBoard sink of `lockstep train`."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import os
+from ctypes import c_int64
+from pathlib import Path
+
+from ..._base.library import check, library
+
+
+class TensorBoard:
+    """Any thread adds lines, and one thread at a time writes them, so that a step does not wait for the file."""
+
+    def __init__(self, directory: Path) -> None:
+        """On rank 0, before the first step. The curves continue those of earlier launches."""
+        self.directory = directory
+        self.lines: collections.deque[dict[str, object]] = collections.deque()
+        self.earlier_steps = 0
+        with contextlib.suppress(OSError), open(directory / "metrics.jsonl", "rb") as log:
+            self.earlier_steps = sum(line.startswith(b'{"event": "step"') for line in log)
+
+    def write(self) -> None:
+        if lines := [self.lines.popleft() for _ in range(len(self.lines))]:
+            arguments = os.fsencode(self.directory), c_int64(self.earlier_steps), json.dumps(lines).encode()
+            check(library().lockstep_private_tensorboard(*arguments))

@@ -1,0 +1,200 @@
+"""Recognises a start of a script that repeats the work of the previous one, because it has not resumed.
+
+Rank 0 stores a trajectory: a few weights after 0, 1, 2, 4, ... steps. A seeded script repeats it exactly. Any other
+script counts as repeating only if it begins with untrained weights, reads nothing that the previous start wrote, and
+saves under no new name. A script that trains several models in turn does one of the last two.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import dataclasses
+import json
+import math
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+import torch
+from torch.optim import Optimizer
+
+from ..._base.drift import is_comparable
+from ..progress.step_log import learning_rate
+from .checkpoints import Checkpoint, File, files_below
+from .saves import Saves, now
+
+VERDICT_FILE = ".repeated"  # slurm/script/job.sh ends the job if it exists
+START_FILE = ".start.json"
+MOST_REPEATS = 3  # as many starts as a job may have without a new checkpoint
+TENSORS = 32
+ELEMENTS = 32  # of each tensor
+WATCHED_FILES = 256
+IN_ACCESS_OR_CLOSE_NOWRITE = 0x11
+# The numbers in a path that differ between two starts that do the same work: steps, versions, dates and metrics.
+INCIDENTAL = re.compile(r"(checkpoint|ckpt|step|epoch|iter|version|-v)[a-z]*[=_-]?\d+|\d+\.\d+|\d{4}[\d_/:-]*")
+# Of the run directory. Lockstep replaces some of them, and `lockstep watch` reads them.
+OWN_FILES = re.compile(r"(status|outcome|script|summary)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log")
+
+Sample = list[list[float]]
+
+
+@dataclasses.dataclass
+class Start:
+    """What one start records for the next."""
+
+    identity: list[str]  # the job and the command
+    trajectory: list[Sample] = dataclasses.field(default_factory=list)  # of the last optimizer
+    optimizers: int = 0  # that have led in turn
+    trained_at: float = math.inf  # the end of the first step
+    names: list[str] = dataclasses.field(default_factory=list)  # of the checkpoints that existed before it
+    repeats: int = 0  # earlier starts in a row that began at the same point
+
+
+class Reads:
+    """Notices whether any process of this node reads one of some files, with inotify."""
+
+    def __init__(self, files: Iterable[File]) -> None:
+        libc = ctypes.CDLL(None)
+        self.descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        self.seen = self.descriptor < 0  # without evidence, assume that the script has resumed
+        for file in sorted(files, key=lambda each: -each.modified)[:WATCHED_FILES]:
+            watch = libc.inotify_add_watch(self.descriptor, os.fsencode(file.path), IN_ACCESS_OR_CLOSE_NOWRITE)
+            self.seen = self.seen or watch < 0
+
+    def any(self) -> bool:
+        with contextlib.suppress(OSError):
+            self.seen = self.seen or bool(os.read(self.descriptor, 4096))
+        return bool(self.seen)
+
+
+def _sample(optimizer: Optimizer) -> Sample:
+    parameters = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
+    sample = []
+    with torch.no_grad():
+        for parameter in parameters[:: len(parameters) // TENSORS + 1]:
+            local = parameter.to_local() if hasattr(parameter, "to_local") else parameter
+            if is_comparable(local) and local.is_floating_point() and local.untyped_storage().size() > 0:
+                sample.append(local.flatten()[:: local.numel() // ELEMENTS + 1].tolist())
+    return sample
+
+
+def _is_replay(old: list[Sample], new: list[Sample]) -> bool:
+    last = min(len(old), len(new)) - 1
+    return last > 0 and old[0] == new[0] and old[last] == new[last] and old[0] != old[last]
+
+
+def _is_untrained(old: list[Sample], first: Sample) -> bool:
+    """Whether each tensor of `first` has its old initial value, or an unrelated one from a random initialisation."""
+    if old[0] == old[-1] or any(list(map(len, sample)) != list(map(len, first)) for sample in old):
+        return False
+    different = [index for index, values in enumerate(first) if values != old[0][index]]
+
+    def joined(sample: Sample) -> list[float]:
+        return [value for index in different for value in sample[index]]
+
+    # Two random initialisations are 1.4 times their norm apart.
+    return all(math.dist(joined(first), joined(sample)) >= math.hypot(*joined(first)) for sample in old)
+
+
+def _names(checkpoints: Iterable[Checkpoint]) -> set[str]:
+    return {INCIDENTAL.sub("", str(each.path)) for each in checkpoints}
+
+
+def _kinds(checkpoints: Iterable[Checkpoint]) -> set[str]:
+    return {re.sub(r"-v\d+|\d+", "", each.path.name) for each in checkpoints}
+
+
+class Repeats:
+    """Compares this start with the previous one, on rank 0."""
+
+    def __init__(self, directory: Path, command: list[str], saves: Saves, advice: str) -> None:
+        """Before the script starts."""
+        self.directory = directory
+        self.saves = saves
+        self.advice = advice
+        self.start = Start(identity=[os.environ.get("SLURM_JOB_ID", ""), *command])
+        self.leader = 0
+        self.steps = 0  # of the leader
+        self.previous = self._read_previous()
+        self._write(VERDICT_FILE, "")
+        if self.previous is not None:
+            since = self.previous.trained_at
+            existing = list(saves.checkpoints(since=0))
+            self.start.names = sorted(_names(existing))
+            self.previous_kinds = _kinds(each for each in existing if each.modified >= since)
+            recent = (file for place in saves.places for file in files_below(*place) if file.modified >= since)
+            self.reads = Reads(file for file in recent if not self._is_own(file.path))
+
+    def _is_own(self, path: Path) -> bool:
+        return bool(OWN_FILES.fullmatch(path.name)) and path.parent.resolve() == self.directory.resolve()
+
+    def _read_previous(self) -> Start | None:
+        with contextlib.suppress(OSError, TypeError, ValueError):
+            previous = Start(**json.loads((self.directory / START_FILE).read_text()))
+            if previous.identity == self.start.identity and previous.trajectory:
+                return previous
+        return None
+
+    def _write(self, name: str, text: str) -> None:
+        """An empty text removes the file."""
+        with contextlib.suppress(OSError):  # a full disk must not end the training
+            (self.directory / name).unlink(missing_ok=True)
+            if text:
+                (self.directory / name).write_text(text + "\n", errors="replace")
+
+    def before_step(self, optimizer: Optimizer) -> None:
+        if id(optimizer) != self.leader:
+            self.leader = id(optimizer)
+            self.steps = 0
+            self.start.trajectory = []
+            self.start.optimizers += 1
+        if self.steps == 0 and learning_rate(optimizer) == 0:  # such a step creates the state that is then loaded
+            return
+        if self.steps & (self.steps - 1) == 0:
+            self.start.trajectory.append(_sample(optimizer))
+            if self.steps > 0:
+                self._record()
+        self.steps += 1
+
+    def _record(self) -> None:
+        """Also gives a verdict, for a job whose starts all end in a crash."""
+        self.start.trained_at = self.saves.step_ends[0] if self.saves.step_ends else now()
+        self.start.repeats = 0
+        if (previous := self.previous) is not None:
+            if self._replays(previous) or (self._begins_anew(previous) and self.start.names == previous.names):
+                self.start.repeats = previous.repeats + 1
+        self._write(START_FILE, json.dumps(vars(self.start)))
+        self._write(VERDICT_FILE, self._chain())
+
+    def _chain(self) -> str:
+        if self.start.repeats < MOST_REPEATS:
+            return ""
+        return f"{self.start.repeats + 1} launches in a row have repeated the same steps; {self.advice}"
+
+    def _replays(self, previous: Start) -> bool:
+        return _is_replay(previous.trajectory, self.start.trajectory)
+
+    def _begins_anew(self, previous: Start) -> bool:
+        if previous.optimizers != 1 or self.start.optimizers != 1 or not self.start.trajectory:
+            return False
+        return not self.reads.any() and _is_untrained(previous.trajectory, self.start.trajectory[0])
+
+    def verdict(self) -> str:
+        """After a stop: why another start would be in vain, or ""."""
+        if self.previous is None or not self.saves.step_ends:
+            return ""
+        began_anew = self._begins_anew(self.previous)  # first, because the search for checkpoints reads them
+        written = list(self.saves.checkpoints(since=self.saves.step_ends[0]))
+        same_names = _names(written) <= set(self.start.names)
+        verdict = self._chain()
+        if not _kinds(written) <= self.previous_kinds:  # the previous start may have ended before its first checkpoint
+            verdict = ""
+        elif written and (self._replays(self.previous) or (began_anew and same_names)):
+            verdict = (
+                "this launch repeated the steps of the previous one instead of resuming from its checkpoint; "
+                + self.advice
+            )
+        self._write(VERDICT_FILE, verdict)
+        return verdict

@@ -1,0 +1,1 @@
+"""Handles stop requests, and reports hangs and replicas that drift apart."""

@@ -1,0 +1,185 @@
+"""Warns when the ranks train alone, or when their replicas drift apart.
+
+Before steps 2, 3, 5, 9 and so on, each rank samples its weights, and later compares them with the first rank's through
+the store. No collective is added to the script's, so a check cannot deadlock.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import weakref
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch.nn.parallel import DistributedDataParallel
+from torch.optim import Optimizer
+
+from ..._base import job, torch_private
+from ..._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
+from ..._base.messages import listing
+from ..distributed.groups import Groups
+from ..distributed.rendezvous import Store, peek
+from ..run_directory import RunDirectory
+from .averaging import Averaging, elements_of
+
+LONGEST_INTERVAL = 512  # steps
+ALONE_AFTER = 4  # steps; a power of 2
+
+
+class Sample(NamedTuple):
+    """A few elements of each parameter of one model, at one step."""
+
+    first_rank: int
+    key: str
+    wrapped: bool  # the parameters are those of DistributedDataParallel, so all must be equal
+    layout: object  # samples are comparable if this is equal
+    sizes: dict[str, int]  # the number of values of each parameter
+    values: list[float]
+    tolerance: float
+    may_average: bool  # the script may use local SGD
+
+
+def _leaves_to_script(model: DistributedDataParallel) -> bool:
+    """Whether its last forward pass ran under no_sync(), or the script's own hook reduces its gradients."""
+    return not model.require_forward_param_sync or bool(torch_private.ddp_comm_hooks(model))
+
+
+class Drift:
+    """Takes samples on the main thread, and compares them on a supervising thread."""
+
+    def __init__(self, groups: Groups, directory: RunDirectory) -> None:
+        self.groups = groups
+        self.directory = directory
+        self.rank = groups.world.place.rank
+        self.models: list[weakref.ref[DistributedDataParallel]] = []  # filled by ddp.py
+        self.samples: collections.deque[Sample] = collections.deque(maxlen=32)
+        self.published: collections.deque[str] = collections.deque()
+        self.due = 1  # the step of the next sample
+        self.enabled = len(groups.everyone) > 1
+        self.first_count = 0  # collectives after step 1
+        self.averaging = Averaging(groups, directory)
+        groups.notice_messages()
+
+    def _live_models(self) -> list[DistributedDataParallel]:
+        return [model for reference in self.models if (model := reference()) is not None]
+
+    def _may_average(self) -> bool:
+        if models := self._live_models():
+            return any(map(_leaves_to_script, models))
+        return not self.models and (dist.is_initialized() or job.current() is not None)
+
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        self.averaging.update(may_wait=completed >= self.due)
+        self.enabled = self.enabled and not self.averaging.seen
+        if completed < self.due or not self.enabled:
+            return
+        self.due = next_check(completed, LONGEST_INTERVAL)
+        if completed <= ALONE_AFTER:
+            self._check_alone(completed)
+        if self.enabled and not self.groups.own_loop:  # DistributedOptimizer compares its replicas itself
+            with contextlib.suppress(RuntimeError):  # a wrapper may have released the storage of a parameter
+                self._sample(completed, optimizer)
+
+    def after_step(self, optimizer: Optimizer) -> None:
+        if (self.enabled and not self.groups.own_loop and self._may_average()) or self.averaging.suspicions:
+            self.averaging.watch(optimizer)
+
+    def finish(self, stopped: bool) -> None:
+        self.averaging.update(may_wait=True)
+        if not stopped:
+            self.averaging.warn()
+
+    def _report(self, problem: str, may_average: bool) -> None:
+        if may_average:
+            self.averaging.suspect(problem)
+        else:
+            self.directory.print(f"warning: {problem}")
+
+    def _check_alone(self, completed: int) -> None:
+        if completed == 1:
+            self.first_count = self.groups.collectives()
+        if completed < ALONE_AFTER or self.groups.collectives() != self.first_count:
+            return
+        if self.groups.counts_all() and not self.groups.has_messages:
+            self.enabled = False
+            cause = (
+                "call the DistributedDataParallel wrapper instead of its .module, and not always under no_sync()"
+                if self.models
+                else "wrap the model in DistributedDataParallel, or choose a distributed strategy in your framework"
+            )
+            problem = f"each of the {len(self.groups.everyone)} ranks trains alone: they made no collective call"
+            if self.rank == 0:
+                self._report(f"{problem} in steps 3 and 4; {cause}", self._may_average())
+
+    def _sample(self, completed: int, optimizer: Optimizer) -> None:
+        counts = self.groups.counts()
+        models = self._live_models()
+        for index, model in enumerate(models):
+            ignored = model.parameters_to_ignore
+            named = {name: each for name, each in model.module.named_parameters() if name not in ignored}
+            # With join(), ranks count different steps. Then they have also begun different numbers of collectives.
+            count = counts.get(f"process group {torch_private.group_names().get(model.process_group)}")
+            if count is not None and self.groups.has_torch_ranks():
+                self._keep(named, f"{completed}/{index}", count.collectives, min(count.members), wrapped=True)
+        parameters = [each for group in optimizer.param_groups for each in group["params"]]
+        has_shapes = any(each.ndim > 1 for each in parameters)  # the shards of FSDP1 and DeepSpeed are flat
+        if not models and has_shapes and not self.groups.has_messages:
+            named = {str(index): each for index, each in enumerate(parameters) if each.requires_grad}
+            self._keep(named, str(completed), self.groups.collectives(), first_rank=0, wrapped=False)
+
+    def _keep(self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool) -> None:
+        plain = {name: each for name, each in parameters.items() if is_comparable(each) and each.is_floating_point()}
+        if plain and (wrapped or len(plain) == len(parameters)):
+            parts = list(map(elements_of, plain.values()))
+            sample = Sample(
+                first_rank=first_rank,
+                key=key,
+                wrapped=wrapped,
+                layout=[collectives, [list(each.shape) for each in plain.values()]],
+                sizes=dict(zip(plain, map(len, parts))),
+                values=torch.cat([each.to(parts[0].device, torch.float32) for each in parts]).tolist(),
+                tolerance=max(map(tolerance_of, parts)),
+                may_average=self._may_average(),
+            )
+            self.samples.append(sample)
+
+    def poll(self, store: Store) -> None:
+        """On a supervising thread. Publishes this rank's samples, or compares them once the first rank's are there."""
+        samples = [self.samples.popleft() for _ in range(len(self.samples))]
+        keys = [f"weights/{each.first_rank}/{each.key}" for each in samples]
+        others = [key for key, sample in zip(keys, samples) if sample.first_rank != self.rank]
+        found = {key: peek(store, key) for key in reversed(others)}  # in this order, no earlier step is missed
+        for key, sample in zip(keys, samples):
+            if sample.first_rank == self.rank:
+                store.set(key, json.dumps([sample.layout, sample.values]))
+                self.published.append(key)
+                if len(self.published) > 64:
+                    store.delete_key(self.published.popleft())
+            elif (theirs := found[key]) is None:
+                self.samples.append(sample)
+            elif self.enabled and (problem := self._compare(sample, *theirs)):
+                if store.add("drift reported", 1) == 1:
+                    self._report(problem, sample.may_average)
+
+    def _compare(self, mine: Sample, layout: object, values: list[float]) -> str:
+        if layout != mine.layout:
+            return ""
+        sizes = list(mine.sizes.values())
+        own, other = (torch.tensor(each, device="cpu").split(sizes) for each in (mine.values, values))
+        differing = [name for index, name in enumerate(mine.sizes) if drift(own[index], other[index], mine.tolerance)]
+        ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.key.partition('/')[0]}"
+        if mine.wrapped and differing:
+            return (
+                f"{DRIFTING}: {listing(differing)} differ between {ranks}; unless that is "
+                "intended, look for a learning rate, a checkpoint or a change to the weights that only some ranks get"
+            )
+        # Under tensor or expert parallelism, some parameters are still replicated.
+        if not mine.wrapped and len(differing) == len(sizes):
+            return (
+                f"{DRIFTING}: all parameters differ between {ranks}; unless the ranks hold "
+                "different parts of a model, wrap it in DistributedDataParallel"
+            )
+        return ""

@@ -1,0 +1,155 @@
+"""Turns a stop signal to any rank into something that the script understands, at the same step on all ranks.
+A request in the stop file counts as a signal to rank 0.
+
+A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with a SIGTERM handler
+gets that signal, and any other is ended. Between two steps it is not in the middle of saving a checkpoint.
+
+The script's SIGTERM handler also waits for that step if the signal comes from outside. Lightning's handler calls a
+collective, and the ranks of transformers.Trainer would otherwise save different steps.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+import time
+from array import array
+from collections.abc import Callable
+
+from ..._base.group import Group
+from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
+from ..distributed.groups import NO_DEADLINE, Groups
+from ..run_directory import RunDirectory
+from ..script import Ended
+from .handlers import Handlers
+
+TERMINATE_WITHIN_S = 20  # without a handler and without another step; Slurm kills after 30 s by default
+LONGEST_TIMER_S = 10
+
+
+def _add(group: Group, values: list[int], tag: str) -> list[int]:
+    counts = array("i", values)
+    group.allreduce_counts(counts, tag)
+    return counts.tolist()
+
+
+class Stop:
+    """The state of one rank between a stop signal and the end of its script.
+
+        running    `requested` is 0. Signals collect in `handlers`, and the script's SIGTERM handler is held back.
+           |       exchange() finds that some rank has a signal.
+        requested  All ranks have the same `requested` and `passed`. The script continues.
+           |       after_step() passes the agreed step. If no step is coming, _stop_without_step() acts instead.
+        notified   `reason` is set. The script's handler has been called; without one, the script has been ended.
+
+    Once the script has called should_stop(), `polled` is set. From then on its handler is not held back, and only
+    poll() leads to `notified`, from either state.
+
+    exchange() and _stop_without_step() run on a supervising thread. The other transitions are on the main thread.
+    """
+
+    def __init__(self, groups: Groups, directory: RunDirectory) -> None:
+        """Collective."""
+        self.groups = groups
+        self.directory = directory
+        self.polls = groups.connect(groups.everyone, NO_DEADLINE, name="lockstep.should_stop()")
+        self.handlers = Handlers()
+        self.file = StopFile(groups.world.place.rank)
+        os.environ.pop(STOP_FILE_VARIABLE, None)  # a job that the script submits must not stop with this one
+        self.requested = 0  # the signal, once the ranks have agreed
+        self.requested_at = 0.0
+        self.has_trained = False  # any rank had completed a step by then
+        self.step = 0  # the last that has ended
+        self.lock = threading.Lock()  # guards `step` and `passed`
+        self.passed: tuple[int, int] | None = None  # the script stops once its steps and collectives exceed both
+        self.polled = False
+        self.reason = ""  # set once the script has been notified
+
+    def install(self) -> None:
+        self.handlers.install()
+
+    def _signal(self) -> int:
+        return max(self.handlers.received(), default=0) or self.file.requested
+
+    def _name(self) -> str:
+        return signal.Signals(self.requested or self._signal() or signal.SIGTERM).name
+
+    def exchange(self, ended: bool) -> int:
+        """Collective, on a supervising thread. Returns the number of ranks whose script has ended."""
+        control = self.groups.control
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+        self.file.poll()
+        count, signals = _add(control, [ended, self._signal() > 0], "a round of supervision")
+        if signals and not self.requested:
+            with self.lock:  # no rank passes a step while they agree on the last one
+                own = self.step, self.groups.collectives(), self._signal()
+                steps, collectives, numbers = zip(*control.allgather_object(own))
+                self.requested = max(numbers)
+                self.requested_at = time.monotonic()
+                # The step counts diverge under DistributedDataParallel.join(), or if one rank has its own optimizer.
+                self.passed = (0, max(collectives)) if max(steps) - min(steps) > 1 else (max(steps), -1)
+                self.has_trained = max(steps) > 0
+            self.directory.note(f"received {self._name()}; stopping")
+        if self.requested and not (ended or self.polled or self.reason):
+            self._stop_without_step()
+        return count
+
+    def _stop_without_step(self) -> None:
+        """Before the first step there is nothing to save, and a script need not use torch.optim at all."""
+        overdue = self.requested == signal.SIGTERM and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
+        if self.has_trained and not overdue:
+            return
+        if not self._is_handled():
+            self.directory.abort_stopped(self._name())
+        self._pass_on(lambda number: os.kill(os.getpid(), number))
+
+    def _is_handled(self) -> bool:
+        return self.handlers.exists(signal.SIGTERM) or self.handlers.exists(self.requested)
+
+    def _has_seen_signal(self) -> bool:
+        """The script's handlers of the other signals run at once."""
+        return any(map(self.handlers.was_called, (signal.SIGUSR1, signal.SIGUSR2)))
+
+    def _pass_on(self, send: Callable[[int], None]) -> None:
+        self.reason = self._name()
+        if not self._has_seen_signal():
+            self.handlers.holds_sigterm = False
+            send(self.requested if self.handlers.exists(self.requested) else signal.SIGTERM)
+
+    def explains(self, raised: BaseException) -> str:
+        """The signal that caused the error, if any. Slurm sends SIGTERM to the DataLoader workers too."""
+        return self._name() if self._signal() and "DataLoader worker" in str(raised) else ""
+
+    def after_step(self, step: int) -> None:
+        with self.lock:
+            self.step = step
+            passed = self.passed
+        if passed is None or step <= passed[0] or self.polled or self.groups.collectives() <= passed[1]:
+            return
+        if not self._is_handled():
+            self.reason = self._name()
+            raise Ended
+        if not self.reason:
+            self._pass_on(lambda number: self.handlers.call(number, sys._getframe()))
+            # The handler of transformers.Trainer acts after a delay, at which the ranks would be in different steps.
+            for thread in threading.enumerate():
+                if isinstance(thread, threading.Timer) and thread.interval <= LONGEST_TIMER_S:
+                    thread.join(LONGEST_TIMER_S)
+
+    def poll(self) -> bool:
+        """Collective. lockstep.should_stop()."""
+        self.polled = True
+        self.handlers.holds_sigterm = False
+        mine = self._signal()
+        counts = _add(self.polls, [mine == each for each in SIGNALS], "lockstep.should_stop()")
+        self.reason = self.reason or next((each.name for each, count in zip(SIGNALS, counts) if count), "")
+        return bool(self.reason)
+
+    def ignore_signals(self) -> None:
+        self.handlers.ignore()
+
+    def cause_of_end(self) -> str:
+        """Why the script may have ended early, or "". It may have handled a signal before the agreed step."""
+        return self.reason or (self._name() if self._signal() and self._has_seen_signal() else "")

@@ -1,0 +1,1 @@
+"""Divides the steps of a script into phases, for the verdict of trainer/bottleneck."""

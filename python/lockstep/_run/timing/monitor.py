@@ -1,0 +1,145 @@
+"""Passes the steps of a script to the diagnosis in liblockstep, which writes status.json and returns the verdict."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+import weakref
+from array import array
+from ctypes import byref, c_char_p, c_int64, c_void_p
+from typing import Any
+
+import torch
+from torch.nn.parallel import DistributedDataParallel
+from torch.optim import Optimizer
+
+from ..._base.library import check, library
+from ..._base.torch_private import ddp_comm_hooks
+from ..distributed import compression
+from ..distributed.groups import Groups
+from ..progress.progress import Progress
+from ..progress.step_log import device_of
+from ..run_directory import RunDirectory
+from .phases import Phases
+from .timeline import BACKWARD, FORWARD, Timeline, failsafe
+from .waits import Waits
+
+WARM_UP_STEPS = 3  # they compile, allocate and rebuild DDP's buckets
+ROUNDS_PER_UPDATE = 12  # of supervision, about 3 s
+
+
+class Monitor:
+    """The training thread reports its steps, and the thread that exchanges stop requests calls exchange()."""
+
+    def __init__(
+        self,
+        groups: Groups,
+        directory: RunDirectory,
+        models: list[weakref.ref[DistributedDataParallel]],
+        progress: Progress,
+    ) -> None:
+        """Collective."""
+        self.directory = directory
+        self.ranks = groups.world.place.size
+        self.models = models
+        self.progress = progress
+        self.timeline = Timeline()
+        self.waits = Waits(self.timeline, models, self.ranks)
+        self.phases = Phases(self.timeline, self.waits, progress)
+        self.rounds = 0
+        self.has_warned = False
+        self.to_skip = WARM_UP_STEPS - 1  # the timeline starts after the first
+        self.facts: dict[str, object] = {}
+        self.status: dict[str, object] = {}  # fields of status.json
+        if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
+            self.status["deadline_s"] = int(job_end)
+        self.handle = c_void_p()
+        path = os.fsencode(directory.path)
+        check(library().lockstep_private_open_monitor(groups.world.context, path, byref(self.handle)))
+
+    def before_step(self) -> None:
+        if self.timeline.thread:
+            self.phases.before_step()
+
+    @failsafe
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        if self.timeline.failure:
+            self.progress.losses = None  # some terms of this step may be missing
+            return
+        if step == 1:
+            self.phases.start(device_of(optimizer))
+        else:
+            self.phases.after_step()
+        if step >= WARM_UP_STEPS and step & (step - 1) == 0:  # scripts change these rarely
+            self._find_facts(optimizer)
+        self.waits.reductions = 0
+
+    @failsafe
+    def before_save(self, destination: object) -> None:
+        """Of torch.save()."""
+        self.phases.before_save()
+        path = os.fsencode(destination).decode(errors="replace") if isinstance(destination, (str, os.PathLike)) else ""
+        if self.directory.step:
+            self.status["checkpoint"] = dict(step=self.directory.step, path=path, time_s=time.time())
+
+    def _find_facts(self, optimizer: Optimizer) -> None:
+        device = device_of(optimizer)
+        on_gpu = device.type == "cuda"
+        updated = [each for group in optimizer.param_groups for each in group["params"]]
+        models = [model for reference in self.models if (model := reference()) is not None]
+        plain = [model for model in models if not ddp_comm_hooks(model)]
+        gradients = [each for model in plain for each in model.parameters() if each.requires_grad]
+        self.facts = dict(
+            gpu=on_gpu,
+            uuid=str(getattr(torch.cuda.get_device_properties(device), "uuid", "")) if on_gpu else "",
+            threads=1 if on_gpu else torch.get_num_threads(),
+            parameters=sum(each.numel() for each in updated),
+            tensors=len(updated),
+            gradient_values=0 if compression.is_applied() else sum(each.numel() for each in gradients),
+            reductions_per_step=max(self.waits.reductions, 1) if len(models) == 1 else 1,
+        )
+        if gradients:  # as a ring all-reduce sends them
+            exchanged = sum(each.nbytes for each in gradients) * max(self.waits.reductions // len(models), 1)
+            self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * exchanged // self.ranks
+
+    def exchange(self) -> None:
+        """Collective, in each round of supervision."""
+        self.rounds += 1
+        if self.rounds % ROUNDS_PER_UPDATE == 1:
+            self._update(last=False)
+
+    def finish(self) -> dict[str, object]:
+        """Collective, after the script. Returns fields of summary.json."""
+        self.timeline.thread = 0
+        return self._update(last=True)
+
+    def _update(self, last: bool) -> dict[str, Any]:
+        steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
+        steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
+        times = array("f", [value for step in steps for value in step])
+        # On a GPU, FSDP and other sharded models make streams wait, which no call shows.
+        knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
+        request = dict(
+            self.facts,
+            knows_data=any(self.phases.training_loader),
+            knows_forward=FORWARD in self.phases.seen,
+            knows_backward=BACKWARD in self.phases.seen,
+            knows_wait=knows_wait or self.ranks == 1,
+            own_collectives=self.timeline.own_wait_lead_s > 0,
+            workers=int(self.phases.training_loader[1]),
+            failed=bool(self.timeline.failure),
+            status={**self.status, **self.progress.status(), "step": self.directory.step},
+            last=last,
+        )
+        reply = c_char_p()
+        address = c_void_p(times.buffer_info()[0])
+        text = json.dumps(request).encode()
+        check(library().lockstep_private_update_monitor(self.handle, address, c_int64(len(steps)), text, byref(reply)))
+        fields: dict[str, Any] = json.loads(reply.value or b"{}")
+        if line := fields.pop("line", ""):
+            self.directory.note(f"verdict: {line}")
+        if (failure := fields.pop("error", self.timeline.failure)) and not self.has_warned:
+            self.has_warned = True
+            self.directory.print(f"warning: the diagnosis has failed on rank {self.directory.rank}: {failure}")
+        return fields

@@ -1,0 +1,242 @@
+"""Tells from a script's calls into PyTorch which phase it is in.
+
+    data        inside a DataLoader
+    forward     from the first call of a module to the backward pass
+    backward    inside torch.autograd.backward()
+    optimizer   inside Optimizer.step(), except for its closure's passes
+    evaluation  from Module.eval(), or from loading data without gradients, to the next sign of training
+    checkpoint  from torch.save() and the like to the next sign of training or evaluation
+
+No hook is put on the script's own objects, which it may copy or pickle, and none is traced by torch.compile.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Mapping
+from threading import get_ident
+from typing import Any
+
+import torch
+from torch import nn
+from torch.nn.modules.module import register_module_forward_pre_hook
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
+
+from ..._base import torch_private
+from ..._base.torch_private import LoaderIterator, is_compiling, uncompiled
+from ..progress.progress import Progress
+from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER, OTHER, Timeline, failsafe
+from .waits import Waits
+
+DEEPEST_INPUT = 4  # containers around a tensor
+
+
+def _elements(value: Any, depth: int = DEEPEST_INPUT) -> int:
+    if isinstance(value, torch.Tensor):
+        return value.numel()
+    if not isinstance(value, (tuple, list)):
+        value = value.values() if isinstance(value, Mapping) else ()
+    elif value and isinstance(value[0], (str, int, float)):  # possibly thousands
+        return 0
+    return sum([_elements(each, depth - 1) for each in value]) if depth else 0
+
+
+class Phases:
+    """Drives the timeline of one rank. Its wrappers also report the loss and the samples."""
+
+    def __init__(self, timeline: Timeline, waits: Waits, progress: Progress) -> None:
+        self.progress = progress
+        self.timeline = timeline
+        self.waits = waits
+        self.between = OTHER  # the activity outside all others; OPTIMIZER during a step
+        self.in_backward = False
+        self.seen: set[int] = set()  # activities
+        self.input_size = 0  # of this step
+        self.expects_forward = False
+        self.module_hook: Any = None
+        self.training_loader = (0, 0)  # read last before a backward pass; see torch_private.loader_of()
+        self.last_loader = self.training_loader
+        self.evaluated_loader: tuple[int, int] | None = None  # read since then, and since Module.train()
+        self.watches_safetensors = False
+
+    def install(self) -> None:
+        """Before the script starts, because it may import these, and torch.compile may guard on them."""
+        vars(torch.autograd)["backward"] = uncompiled(self._timed_backward(torch.autograd.backward))
+        counted = functools.partial(self.progress.samples.next_batch, LoaderIterator.__next__)
+        functools.update_wrapper(counted, LoaderIterator.__next__)
+        LoaderIterator.__next__ = uncompiled(self._timed_loading(counted))  # type: ignore[method-assign]
+        self.waits.watch_comm_hooks()
+        train = nn.Module.train
+
+        @functools.wraps(train)
+        def watched_train(self: nn.Module, mode: bool = True) -> Any:
+            # torch.jit.freeze() removes the attribute.
+            if not is_compiling() and timeline.thread and getattr(self, "training", mode) != mode:
+                change_mode(mode)
+            return train(self, mode)
+
+        timeline, change_mode = self.timeline, self._change_mode
+        nn.Module.train = watched_train  # type: ignore[method-assign]
+
+    def start(self, device: torch.device) -> None:
+        """After the first step."""
+        self.timeline.start(device)
+        self.waits.install()
+        DataLoader.__iter__ = uncompiled(self._timed_loading(DataLoader.__iter__))  # type: ignore[method-assign]
+        Optimizer.state_dict = self._saving(Optimizer.state_dict)  # type: ignore[method-assign]
+        if (wrapper := torch_private.dynamo_wrapper_class()) is not None:
+            # Compiled code calls such wrappers too: those of torch.compiler.disable(module).
+            wrapper.__call__ = torch_private.skip_own_frame(self._watched_call(wrapper.__call__))
+        torch_private.before_compiling(self._stop_expecting)  # or the graph would be guarded on the hook
+        self._expect_forward()
+
+    def before_step(self) -> None:
+        self.between = OPTIMIZER
+        self.timeline.switch(OPTIMIZER)
+
+    def after_step(self) -> None:
+        self.between = OTHER
+        self.timeline.end_step(self.input_size)
+        self.input_size = 0
+        self._expect_forward()
+        if not self.watches_safetensors and hasattr(module := sys.modules.get("safetensors.torch"), "serialize_file"):
+            self.watches_safetensors = True
+            vars(module)["serialize_file"] = self._saving(vars(module)["serialize_file"])
+
+    @failsafe
+    def before_save(self) -> None:
+        if get_ident() == self.timeline.thread and self.timeline.activity in (OTHER, FORWARD, EVALUATION):
+            self.timeline.switch(CHECKPOINT)
+            self._expect_forward()
+
+    def _saving(self, function: Callable[..., Any]) -> Any:
+        @functools.wraps(function)
+        def save(*arguments: Any, **keywords: Any) -> Any:
+            self.before_save()
+            return function(*arguments, **keywords)
+
+        return uncompiled(save)
+
+    @uncompiled
+    @failsafe
+    def _change_mode(self, training: bool) -> None:
+        timeline = self.timeline
+        if get_ident() != timeline.thread or self.between != OTHER:
+            return
+        if training and timeline.activity == EVALUATION:
+            self.evaluated_loader = None
+            timeline.switch(OTHER)
+            self._expect_forward()
+        elif not training and timeline.activity in (OTHER, CHECKPOINT):
+            timeline.switch(EVALUATION)
+
+    def _timed_loading(self, method: Callable[..., Any]) -> Any:
+        timeline = self.timeline
+
+        @functools.wraps(method)
+        def load(source: Any) -> Any:
+            if get_ident() != timeline.thread or timeline.activity == DATA or not self._begin_loading(source):
+                return method(source)
+            try:
+                return method(source)
+            finally:
+                timeline.switch(self.between)
+                self._expect_forward()
+
+        return load
+
+    @failsafe
+    def _begin_loading(self, source: Any) -> bool:
+        """Returns whether it loads training data."""
+        timeline, loader = self.timeline, torch_private.loader_of(source)
+        if loader != self.training_loader and (timeline.activity == EVALUATION or not torch.is_grad_enabled()):
+            self.evaluated_loader = loader
+            if timeline.activity != EVALUATION:
+                timeline.switch(EVALUATION)
+            return False
+        self.last_loader, self.evaluated_loader = loader, None
+        timeline.switch(DATA)
+        return True
+
+    @failsafe
+    def _expect_forward(self) -> None:
+        """A global hook would slow down every module, so it lasts for one call. It would make torch.compile recompile."""
+        self.expects_forward = True
+        if self.module_hook is None and self.timeline.thread and torch_private.compiled_wrapper_class() is None:
+            self.module_hook = register_module_forward_pre_hook(self._before_module)
+
+    def _before_module(self, module: nn.Module, arguments: Any) -> None:
+        if not is_compiling():
+            self._begin_forward(module, arguments, torch_private.keywords_of_hooked_call())
+
+    def _watched_call(self, call: Callable[..., Any]) -> Any:
+        @functools.wraps(call)
+        def watched(module: nn.Module, /, *arguments: Any, **keywords: Any) -> Any:
+            if not is_compiling() and self.expects_forward:
+                self._begin_forward(module, arguments, keywords)
+            return call(module, *arguments, **keywords)
+
+        return watched
+
+    @uncompiled
+    @failsafe
+    def _begin_forward(self, module: nn.Module, arguments: Any, keywords: Any) -> None:
+        timeline = self.timeline
+        if not timeline.thread:
+            return self._stop_expecting()
+        if get_ident() != timeline.thread or timeline.activity == DATA:  # transforms may be modules
+            return
+        self._stop_expecting()
+        if timeline.activity != EVALUATION or (module.training and torch.is_grad_enabled()):
+            timeline.switch(FORWARD)
+            self.input_size += _elements(arguments) + (_elements(keywords) if keywords else 0)
+
+    def _stop_expecting(self) -> None:
+        self.expects_forward = False
+        hook, self.module_hook = self.module_hook, None
+        if hook is not None:
+            hook.remove()
+
+    def _timed_backward(self, backward: Callable[..., None]) -> Any:
+        @functools.wraps(backward)
+        def timed(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
+            if self.in_backward or self.timeline.failure:  # reentrant activation checkpointing nests them
+                return backward(tensors, grad_tensors, *arguments, **keywords)
+            hook = self._begin_backward(tensors, grad_tensors)
+            self.in_backward = True
+            try:
+                backward(tensors, grad_tensors, *arguments, **keywords)
+            finally:
+                self.in_backward = False
+                self._end_backward(hook)
+
+        return timed
+
+    @failsafe
+    def _begin_backward(self, tensors: Any, gradients: Any) -> Any:
+        """Returns the hook of Waits.watch_backward()."""
+        timeline = self.timeline
+        if self.progress.losses is not None:
+            self.progress.losses.before_backward(tensors, gradients)
+        if get_ident() != timeline.thread:
+            return None
+        self._stop_expecting()  # activation checkpointing calls modules
+        self.training_loader = self.last_loader = self.evaluated_loader or self.last_loader
+        self.evaluated_loader = None
+        # Either it was no evaluation, or no module was seen after the batch, as in a compiled function.
+        if timeline.activity == EVALUATION or (timeline.activity == self.between and any(self.training_loader)):
+            timeline.activity = FORWARD
+        self.seen.update((timeline.switch(BACKWARD), BACKWARD))
+        return self.waits.watch_backward(tensors)
+
+    @failsafe
+    def _end_backward(self, hook: Any) -> None:
+        if hook is not None:
+            hook.remove()
+        if get_ident() == self.timeline.thread:
+            self.timeline.switch(self.between)
+            self._expect_forward()
+        if self.progress.losses is not None:
+            self.progress.losses.after_backward()

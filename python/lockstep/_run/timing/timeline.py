@@ -1,0 +1,119 @@
+"""The time that the training thread spends on each activity in each step.
+
+On a GPU, the changes of activity are CUDA events. The time between two is then the GPU's: a slow DataLoader counts only
+while the GPU has run out of work. The events are read once the GPU has passed them, and never waited for.
+"""
+
+from __future__ import annotations
+
+import collections
+import functools
+import os
+import threading
+from collections.abc import Callable
+from time import perf_counter
+from typing import Any, TypeVar, cast
+
+import torch
+
+from ..._base.swallowed import raise_if_own_bug
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+# As Activity in trainer/bottleneck/totals.h. There, WAIT includes OWN_WAIT: for collectives outside passes and updates.
+ACTIVITIES = range(10)
+DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT, OWN_WAIT = ACTIVITIES
+END_OF_STEP = -1
+MOST_MARKS = 256  # before they are read without the end of a step
+# Other exceptions come from the script's signal handlers, which may run at any point.
+FAULTS = (ArithmeticError, AssertionError, AttributeError, LookupError, RuntimeError, TypeError, ValueError)
+
+
+def failsafe(method: F) -> F:
+    """For the methods of an object with a `timeline`. After an error it returns None, and only the diagnosis ends."""
+
+    @functools.wraps(method)
+    def guarded(self: Any, *arguments: Any) -> Any:
+        try:
+            return method(self, *arguments)
+        except FAULTS as error:
+            self.timeline.give_up(error)
+
+    return cast(F, guarded)
+
+
+class Timeline:
+    """Only the training thread changes it, or a thread that it waits for. Any thread may take from `steps`."""
+
+    def __init__(self) -> None:
+        self.thread = 0  # that trains; 0 until start(), and in a forked process
+        self.failure = ""  # why it has stopped
+        self.activity = OTHER
+        self.seconds = [0.0 for _ in ACTIVITIES]  # of the first step that is not in `steps` yet
+        self.steps: collections.deque[list[float]] = collections.deque()  # each as a StepTimes
+        self.own_wait_lead_s = 0.0  # OWN_WAIT less WAIT, in all steps
+        self.stream: Any = None  # of a GPU
+        self.last: Any = None  # a host time or an event
+        self.marks: collections.deque[tuple[int, Any]] = collections.deque()  # what has ended, and its event
+        os.register_at_fork(after_in_child=lambda: setattr(self, "thread", 0))
+
+    def start(self, device: torch.device) -> None:
+        self.thread = threading.get_ident()
+        self.stream = torch.cuda.current_stream(device) if device.type == "cuda" else None
+        self.last = perf_counter() if self.stream is None else self._event()
+
+    def give_up(self, error: Exception) -> None:
+        self.thread, self.stream, self.last = 0, None, 0.0
+        self.failure = self.failure or repr(error)
+        raise_if_own_bug(error)
+
+    def switch(self, activity: int) -> int:
+        """Returns the activity that has ended."""
+        ended, self.activity = self.activity, activity
+        if self.stream is None:
+            now = perf_counter()
+            self.seconds[ended] += now - self.last
+            self.last = now
+            return ended
+        try:
+            if not torch.cuda.is_current_stream_capturing():
+                self.marks.append((ended, self._event()))
+                if len(self.marks) > MOST_MARKS and GARBAGE not in (ended, activity):  # which may interrupt a read
+                    self._read_marks()
+        except FAULTS as error:
+            self.give_up(error)
+        return ended
+
+    def end_step(self, input_size: int) -> None:
+        self.switch(OTHER)
+        if self.stream is None:
+            self._finish(input_size)
+        else:
+            self.marks.append((END_OF_STEP, input_size))
+            self._read_marks()
+
+    def _event(self) -> Any:
+        event = vars(torch.cuda)["Event"](enable_timing=True)
+        event.record(self.stream)
+        return event
+
+    def _read_marks(self) -> None:
+        while self.marks:
+            ended, mark = self.marks[0]
+            if ended == END_OF_STEP:
+                self._finish(mark)
+            elif mark.query():
+                self.seconds[ended] += self.last.elapsed_time(mark) / 1e3
+                self.last = mark
+            else:
+                return
+            self.marks.popleft()
+
+    def _finish(self, input_size: int) -> None:
+        seconds, self.seconds = self.seconds, [0.0] * len(ACTIVITIES)
+        if seconds[CHECKPOINT]:  # scripts gather their state and create directories before they save
+            seconds[CHECKPOINT] += seconds[OTHER]
+            seconds[OTHER] = 0.0
+        self.own_wait_lead_s += seconds[OWN_WAIT] - seconds[WAIT]
+        seconds[WAIT] += seconds[OWN_WAIT]
+        self.steps.append([*seconds[:OWN_WAIT], input_size, 1.0])

@@ -1,0 +1,121 @@
+"""Times the calls in which the training thread waits for other ranks, and Python's full garbage collections.
+
+DistributedDataParallel waits in C++, in a callback at the end of the backward pass. A callback that was queued before
+it marks the start of that wait.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import weakref
+from collections.abc import Callable
+from threading import get_ident
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.nn.parallel import DistributedDataParallel
+
+from ..._base import torch_private
+from ..._base.exchange import Exchange
+from ..._base.group import Group
+from ..distributed import backend
+from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
+
+# Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream instead.
+WAITING_CALLS: tuple[tuple[Any, tuple[str, ...]], ...] = (
+    (dist.Work, ("wait",)),
+    (backend.Work, ("wait",)),
+    (dist.ProcessGroup, ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")),
+    (dist, (torch_private.BROADCAST_BUFFERS,)),
+    (Group, ("attempt",)),
+)
+OLDEST_GENERATION = 2
+
+
+class Waits:
+    """Charges these calls to WAIT or GARBAGE, in whichever phase they occur."""
+
+    def __init__(self, timeline: Timeline, models: list[weakref.ref[DistributedDataParallel]], ranks: int) -> None:
+        self.timeline = timeline
+        self.models = models
+        self.ranks = ranks
+        self.seen = False  # a wait
+        self.seen_gradients = False  # a wait for their all-reduce
+        self.reductions = 0  # backward passes that have all-reduced gradients
+        self.before_garbage: int | None = None  # the activity
+
+    def watch_comm_hooks(self) -> None:
+        """Before the script starts. What a DDP communication hook does inside the backward pass is exposed."""
+        register = getattr(dist, torch_private.REGISTER_COMM_HOOK, None)
+        if register is None or self.ranks == 1:
+            return
+
+        def register_timed(reducer: object, state: object, hook: Callable[..., Any]) -> None:
+            register(reducer, state, self._timed(lambda state, bucket: hook(state, bucket), of_gradients=True))
+
+        setattr(dist, torch_private.REGISTER_COMM_HOOK, register_timed)
+
+    def install(self) -> None:
+        gc.callbacks.append(self._on_garbage)
+        if self.ranks == 1:
+            return
+        for owner, names in WAITING_CALLS:
+            for name in names:
+                setattr(owner, name, self._timed(getattr(owner, name)))
+        Exchange.finish = self._timed(Exchange.finish, of_gradients=True)  # type: ignore[method-assign]
+
+    def _timed(self, function: Callable[..., Any], of_gradients: bool = False) -> Any:
+        timeline = self.timeline
+
+        @functools.wraps(function)
+        def timed(owner: Any, /, *arguments: Any, **keywords: Any) -> Any:
+            # The backward pass of a GPU has its own thread.
+            is_training = get_ident() == timeline.thread or (of_gradients and timeline.activity == BACKWARD)
+            if not is_training or timeline.activity in (WAIT, OWN_WAIT):
+                return function(owner, *arguments, **keywords)
+            self.seen = True
+            self.seen_gradients |= of_gradients
+            in_step = of_gradients or timeline.activity in (FORWARD, BACKWARD, OPTIMIZER)
+            outer = timeline.switch(WAIT if in_step else OWN_WAIT)
+            try:
+                return function(owner, *arguments, **keywords)
+            finally:
+                timeline.switch(outer)
+
+        # For a subclass in Python, pybind11 would call this override again, unless the calling frame has its name.
+        timed.__code__ = timed.__code__.replace(co_name=function.__name__)  # type: ignore[attr-defined]
+        return torch_private.uncompiled(timed)
+
+    def watch_backward(self, root: Any) -> Any:
+        """Before a backward pass. Returns a hook to remove after it, or None."""
+        if isinstance(root, (list, tuple)) and root:
+            root = root[0]
+        if self.ranks == 1 or not (isinstance(root, torch.Tensor) and root.requires_grad):
+            return None
+        for reference in self.models:
+            if (model := reference()) is not None and model.require_forward_param_sync:  # not under no_sync()
+                self.reductions += 1
+                return None if torch_private.compiles_backward() else root.register_hook(self._queue_mark)
+        return None
+
+    @failsafe
+    def _queue_mark(self, gradient: object) -> None:
+        torch_private.after_backward(self._mark)
+
+    def _mark(self) -> None:
+        self.seen = self.seen_gradients = True
+        self.timeline.switch(WAIT)
+
+    def _on_garbage(self, phase: str, info: dict[str, int]) -> None:
+        if info["generation"] == OLDEST_GENERATION and get_ident() == self.timeline.thread:
+            self._time_garbage(phase)
+
+    @torch_private.uncompiled
+    def _time_garbage(self, phase: str) -> None:
+        if phase == "start":
+            self.before_garbage = self.timeline.switch(GARBAGE)
+        elif self.before_garbage is not None:
+            self.timeline.switch(self.before_garbage)
+            self.before_garbage = None

@@ -1,0 +1,87 @@
+#include "trainer/bottleneck/remedies.h"
+
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <cmath>
+
+namespace lockstep::trainer {
+
+namespace {
+
+using Route = JobFacts::Route;
+
+/// More workers than this rarely fit on the cores of one rank.
+constexpr double kMostWorkers = 16;
+constexpr int kAccumulation = 4;
+/// A compressor changes the gradients, so it must save this fraction of the run time.
+constexpr double kWorthCompressing = 0.05;
+/// An exchange that is slower per value is limited by latency or by other collectives: 4 bytes at 10 Mbit/s.
+constexpr double kSlowestLink_s = 3.2e-6;
+
+std::string compressor_advice(const JobFacts& facts, double exposed_s, double step_s) {
+  if (exposed_s > kSlowestLink_s * facts.gradient_values) return "";
+  const auto saved_s = [&](const JobFacts::Compressor& each) {
+    return exposed_s * (1 - 1 / each.ratio) - each.seconds;
+  };
+  const auto best = std::ranges::max_element(facts.compressors, {}, saved_s);
+  if (best == facts.compressors.end() || saved_s(*best) < kWorthCompressing * step_s) return "";
+  return fmt::format("--set compress.name={} would save about {:.0f} %; ", best->name,
+                     100 * saved_s(*best) / step_s);
+}
+
+}  // namespace
+
+std::string data_remedy(const JobFacts& facts, int workers, double wait_s, double step_s) {
+  // Workers that cannot keep up load for the whole step. Without any, the rank loads only while it waits.
+  const double load_s = workers == 0 ? wait_s : workers * step_s;
+  const double needed = std::ceil(load_s / std::max(step_s - wait_s, step_s / kMostWorkers));
+  const double more = std::max(workers + 1.0, std::min(needed, kMostWorkers));
+  if (facts.route == Route::builtin)
+    return fmt::format("raise data.threads from {} to {}, or set data.cache_mb or data.stage_in", workers,
+                       more);
+  if (facts.route == Route::torch_model)
+    return fmt::format("raise model.torch.workers from {} to {}, or make the dataset faster", workers, more);
+  return fmt::format(
+      "raise num_workers of the DataLoader from {} to {}{}, or make its dataset and collate_fn faster",
+      workers, more, workers > 0 ? " and set persistent_workers=True" : "");
+}
+
+std::string communication_remedy(const JobFacts& facts, double exposed_s, double step_s) {
+  const auto percent_with = [&](int passes) { return 100 * exposed_s * (1 - 1.0 / passes) / step_s; };
+  if (facts.own_collectives)
+    return "most of it is in the script's own collectives, outside forward and backward: call them less "
+           "often, or on less data";
+  if (facts.reductions_per_step > 1)
+    return fmt::format(
+        "each step all-reduces its gradients {} times: no_sync() around all microbatches but the last would "
+        "save about {:.0f} %",
+        facts.reductions_per_step, percent_with(facts.reductions_per_step));
+  const char* const larger_steps = facts.route == Route::script
+                                       ? "gradient accumulation over {} batches without synchronisation"
+                                       : "gradient accumulation ({} times batch.global)";
+  return compressor_advice(facts, exposed_s, step_s) +
+         fmt::format(fmt::runtime(larger_steps), kAccumulation) +
+         fmt::format(" would save about {:.0f} %; `lockstep doctor` measures the network",
+                     percent_with(kAccumulation));
+}
+
+std::string threads_remedy(const JobFacts& facts, int threads) {
+  return facts.route == Route::script
+             ? fmt::format("set OMP_NUM_THREADS={0}, or call torch.set_num_threads({0})", threads)
+             : fmt::format("set device.cpu.threads={}", threads);
+}
+
+std::string checkpoint_remedy(const JobFacts& facts, bool on_one_rank) {
+  if (facts.route != Route::script) return "raise checkpoint.every_steps, or use a faster file system";
+  return std::string("save less often, or ") + (on_one_rank ? "from all ranks and " : "") +
+         "in the background with torch.distributed.checkpoint.async_save()";
+}
+
+std::string evaluation_remedy(const JobFacts& facts, bool on_one_rank) {
+  if (facts.route != Route::script) return "raise eval.every_steps, or limit eval.microbatches";
+  return on_one_rank ? "evaluate less often, or divide the evaluation among all ranks"
+                     : "evaluate less often, or on fewer samples";
+}
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,19 @@
+// The advice that goes with a verdict, in the settings of the job's route.
+#pragma once
+
+#include <string>
+
+#include "trainer/bottleneck/verdict.h"
+
+namespace lockstep::trainer {
+
+/// `wait_s` of each `step_s` are spent waiting for `workers`.
+[[nodiscard]] std::string data_remedy(const JobFacts& facts, int workers, double wait_s, double step_s);
+/// Compressors and gradient accumulation, each with its gain. `exposed_s` and `step_s` are per step.
+[[nodiscard]] std::string communication_remedy(const JobFacts& facts, double exposed_s, double step_s);
+[[nodiscard]] std::string threads_remedy(const JobFacts& facts, int threads);
+/// `on_one_rank`: the other ranks only wait.
+[[nodiscard]] std::string checkpoint_remedy(const JobFacts& facts, bool on_one_rank);
+[[nodiscard]] std::string evaluation_remedy(const JobFacts& facts, bool on_one_rank);
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,44 @@
+// Names what limits the speed of a run, for `lockstep run` and `lockstep train` alike. The verdict is the
+// cause with the largest gain among those that exceed their threshold (docs/guides/performance.md).
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "trainer/bottleneck/totals.h"
+#include "trainer/report/run_status.h"
+
+namespace lockstep::trainer {
+
+/// Fewer steps give the verdict "unknown".
+inline constexpr double kFewestDiagnosedSteps = 8;
+
+/// What the diagnosis knows about a job besides its times.
+struct JobFacts {
+  /// Selects the settings that remedies name.
+  enum class Route : std::uint8_t { script, builtin, torch_model };
+  /// A compressor, measured on this machine.
+  struct Compressor {
+    std::string name;
+    double seconds = 0;  ///< to encode and decode all gradients
+    double ratio = 1;    ///< uncompressed bytes / bytes sent
+  };
+
+  Route route = Route::script;
+  std::vector<std::string> hosts;  ///< by rank
+  bool gpu = false;
+  /// The time of a phase that cannot be measured counts as another phase.
+  bool knows_data = true, knows_forward = true, knows_backward = true, knows_wait = true;
+  double parameters = 0, tensors = 0;        ///< that the optimizer updates; 0: unknown
+  double gradient_values = 0;                ///< that a compressor could apply to; 0: none
+  int reductions_per_step = 1;               ///< backward passes that all-reduce their gradients
+  bool own_collectives = false;              ///< most waiting is outside forward, backward and the optimizer
+  std::vector<Compressor> compressors = {};  ///< that the job could switch to
+  std::string balancing = {};                ///< how to give a slow rank fewer samples; may be empty
+};
+
+/// Pure. `facts` has a host for each rank of `totals`.
+[[nodiscard]] Verdict verdict_on(const Totals& totals, const JobFacts& facts);
+
+}  // namespace lockstep::trainer
