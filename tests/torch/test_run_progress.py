@@ -100,7 +100,7 @@ for epoch in range(2):
 
 FRAMEWORKS = """
 import json, os, sys, torch
-from lockstep._run.progress.total_steps import remaining_steps
+from lockstep._run.frameworks import remaining_steps
 from torch.optim.optimizer import register_optimizer_step_post_hook
 torch.manual_seed(0)
 net, own, left = torch.nn.Linear(4, 1), [], []

@@ -29,7 +29,7 @@ from ..._base import job
 from ..._base.nested import tensors_in
 from ..._base.swallowed import swallowed
 from ..._base.torch_private import uncompiled
-from ..restart.saves import how_to_save
+from ..frameworks import how_to_save
 from . import confinement, journal
 from .journal import Journal, Record
 from .state import State, buffers, combined, digest, random_state

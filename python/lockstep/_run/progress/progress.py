@@ -8,10 +8,10 @@ from array import array
 from ctypes import byref
 
 from ..._base.group import F64, HOST, Buffer, Group
+from ..frameworks import remaining_steps
 from .loss import Loss, Scalar, unknown
 from .samples import Samples, Tally
 from .steps import Steps
-from .total_steps import remaining_steps
 
 ROUNDS_PER_SUM = 8  # of supervision, about 2 s
 MOST_NEW_LOSSES = 1024  # between two updates of status.json

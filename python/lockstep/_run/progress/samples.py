@@ -8,23 +8,13 @@ from __future__ import annotations
 
 import collections
 import functools
-import itertools
-import sys
 import time
-import traceback
 import weakref
 from collections.abc import Callable, Sized
 from typing import Any, NamedTuple
 
 from ..._base.torch_private import NEXT_INDICES, LoaderIterator, batch_epoch
-
-LOOKS_AHEAD = "accelerate.data_loader"  # it reads the next batch before it yields one
-NEAR_FRAMES = 10  # enough for the wrappers around __next__()
-
-
-def _is_called_by(module: str) -> bool:
-    frames = itertools.islice(traceback.walk_stack(sys._getframe()), NEAR_FRAMES)
-    return any(frame.f_globals.get("__name__") == module for frame, _ in frames)
+from ..frameworks import loader_looks_ahead
 
 
 class Tally(NamedTuple):
@@ -87,7 +77,7 @@ class Samples:
         batch = read(iterator)
         size = batches.requested.popleft() if batches.requested else 0
         if batches.looks_ahead is None:
-            batches.looks_ahead = _is_called_by(LOOKS_AHEAD)
+            batches.looks_ahead = loader_looks_ahead()
         if batches.looks_ahead:
             batches.held = size
         else:

@@ -7,7 +7,6 @@ first to step, until another one steps twice in a row without it.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 
 import torch
@@ -15,21 +14,12 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
 from ..._base.torch_private import keep_step_hooks_when_compiling, uncompiled
-
-CREATES_STATE = "torch.distributed.checkpoint.state_dict"
+from ..frameworks import is_creating_state
 
 
 def is_capturing() -> bool:
     """The replays of a CUDA graph call no hooks, and its capture is not a step."""
     return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
-
-
-def _is_creating_state() -> bool:
-    """get_state_dict() and set_state_dict() make an optimizer create its state with a step that changes no weight."""
-    frame = sys._getframe() if CREATES_STATE in sys.modules else None
-    while frame is not None and frame.f_globals.get("__name__") != CREATES_STATE:
-        frame = frame.f_back
-    return frame is not None
 
 
 class Steps:
@@ -46,7 +36,7 @@ class Steps:
         """Both get the number of completed steps."""
 
         def before_step(optimizer: Optimizer, *_: object) -> None:
-            if os.getpid() != self.process or is_capturing() or _is_creating_state():
+            if os.getpid() != self.process or is_capturing() or is_creating_state():
                 return
             if self._leads(optimizer) and not self.stepping:
                 self.stepping = True

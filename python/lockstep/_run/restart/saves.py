@@ -8,9 +8,7 @@ from __future__ import annotations
 import bisect
 import functools
 import os
-import sys
 import time
-import traceback
 from array import array
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,6 +16,7 @@ from typing import Any
 
 import torch
 
+from ..frameworks import how_to_save
 from ..options import Options
 from .checkpoints import Checkpoint, complete_checkpoints
 
@@ -29,16 +28,6 @@ FILE_CLOCK = 5  # Linux's CLOCK_REALTIME_COARSE. A file can be older than a time
 def now() -> float:
     """Comparable with the modification times of files."""
     return time.clock_gettime(FILE_CLOCK)
-
-
-def how_to_save() -> str:
-    """Call it during a step. A framework counts only if it runs the step, since Fabric also imports Lightning."""
-    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(sys._getframe())}
-    if "transformers.trainer" in callers:
-        return "set enable_jit_checkpoint=True in TrainingArguments (transformers 5)"
-    if callers & {"lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer"}:
-        return "set save_on_exception=True in ModelCheckpoint"
-    return "save when lockstep.should_stop() returns True"
 
 
 def _guesses(command: list[str]) -> list[Path]:
