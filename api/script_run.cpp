@@ -1,5 +1,8 @@
 // What `lockstep run` needs besides the public API (python/lockstep/_run/): the lock and the outcome of its
 // run directory, which are those of `lockstep train`, its TensorBoard sink, and the heartbeat.
+#include <unistd.h>
+
+#include <csignal>
 #include <cstdio>
 #include <filesystem>
 #include <nlohmann/json.hpp>
@@ -83,4 +86,17 @@ extern "C" const char* lockstep_private_lost_host(const lockstep_context* contex
   thread_local std::string host;
   host = lockstep::comm::lost_host(*context->world);
   return host.c_str();
+}
+
+/// For a DataLoader worker. SIGTERM then ends it only if `rank` sends it, as PyTorch's own handler does.
+/// Unlike a blocked or ignored signal, this is not inherited by the programs that a dataset starts.
+extern "C" void lockstep_private_shield_worker(int rank) {
+  static volatile std::sig_atomic_t owner = 0;
+  owner = rank;
+  struct sigaction action {};
+  action.sa_flags = SA_SIGINFO | SA_RESTART;
+  action.sa_sigaction = [](int, siginfo_t* info, void*) {
+    if (info->si_pid == owner) ::_exit(0);
+  };
+  ::sigaction(SIGTERM, &action, nullptr);
 }

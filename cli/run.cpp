@@ -37,10 +37,11 @@ cxxopts::Options script_run_usage() {
       ("s,set", "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s or run.sinks",
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
-       cxxopts::value<std::string>()->default_value(""))  //
-      ("checkpoints", "the directory in which the script saves checkpoints (default: the run directory)",
-       cxxopts::value<std::string>()->default_value(""))                                        //
-      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
+       cxxopts::value<std::string>()->default_value(""))                                           //
+      ("checkpoints", script::kCheckpointsHelp, cxxopts::value<std::string>()->default_value(""))  //
+      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))     //
+      ("start-from", script::kStartFromHelp, cxxopts::value<std::string>()->default_value(""))     //
+      ("measure", script::kMeasureHelp, cxxopts::value<std::string>()->default_value("on"))        //
       ("steps", "end the script after this many optimizer steps",
        cxxopts::value<std::int64_t>())  //
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
@@ -123,6 +124,10 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
   if (!on_restart.empty() && words.count("checkpoints") + words.count("run-dir") == 0)
     throw Error(Fault::config, "--on-restart needs a directory in which to look for checkpoints",
                 "add --checkpoints DIR, the directory in which the script saves");
+  script::check_start_from(words["start-from"].as<std::string>(), on_restart);
+  const auto measure = words["measure"].as<std::string>();
+  if (measure != "on" && measure != "off")
+    throw Error(Fault::config, "--measure cannot be '" + measure + "'", "use on or off");
   const script::RestartAdvice advice(command, ".");
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
@@ -132,6 +137,8 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"cpu_backend", backend},
           {"checkpoints", path_word(words, "checkpoints")},
           {"on_restart", advice.adapted(on_restart)},
+          {"start_from", path_word(words, "start-from")},
+          {"measures", measure == "on"},
           {"suggestion", advice.suggestion()},
           {"tensorboard", !config.section("run").texts("sinks").empty()},
           {"accelerator", may_have_accelerator()}};

@@ -54,9 +54,10 @@ cxxopts::Options slurm_usage() {
   add("o,script", "write the script to this file", cxxopts::value<std::string>());
   add("print-runtime", "print the shell code that the templates in slurm/ evaluate, for srun or mpirun",
       cxxopts::value<std::string>());
-  add("checkpoints", "for a script: the directory in which it saves checkpoints (default: the run directory)",
-      cxxopts::value<std::string>());
+  add("checkpoints", std::string("for a script: ") + script::kCheckpointsHelp, cxxopts::value<std::string>());
   add("on-restart", std::string("for a script: ") + script::kOnRestartHelp, cxxopts::value<std::string>());
+  add("start-from", std::string("for a script: ") + script::kStartFromHelp, cxxopts::value<std::string>());
+  add("measure", std::string("for a script: ") + script::kMeasureHelp, cxxopts::value<std::string>());
   add("python", "for a script: the interpreter (default: python3)", cxxopts::value<std::string>());
   add("cpu-backend", "for a script: what serves its Gloo process groups, lockstep (default) or gloo",
       cxxopts::value<std::string>());
@@ -94,8 +95,8 @@ Known look_up(const std::string& word) {
   for (const Setting& setting : slurm_settings())
     if (is_option(setting) && slurm_option(setting) == name)
       return {true, separate && setting.type != SettingType::boolean};
-  for (const char* known :
-       {"set", "script", "print-runtime", "checkpoints", "on-restart", "python", "cpu-backend"})
+  for (const char* known : {"set", "script", "print-runtime", "checkpoints", "on-restart", "start-from",
+                            "measure", "python", "cpu-backend"})
     if (name == known) return {true, separate};
   return {false, separate};
 }

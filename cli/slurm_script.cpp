@@ -29,10 +29,12 @@ constexpr std::array kScriptSection{
     Setting{"on_restart", SettingType::text, "", "arguments that make the script resume"},
     Setting{"python", SettingType::text, "", "the interpreter"},
     Setting{"cpu_backend", SettingType::text, "lockstep", "what serves Gloo groups", "lockstep|gloo"},
+    Setting{"start_from", SettingType::text, "", "where the first launch begins"},
+    Setting{"measure", SettingType::text, "on", "whether the script is measured", "on|off"},
     Setting{"directory", SettingType::text, "", "the working directory"},
     Setting{"command", SettingType::texts, "[]", "the script and its arguments"},
     Setting{"settings", SettingType::texts, "[]", "for `lockstep run --set`"}};
-constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(4);
+constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(6);
 
 std::string script_override(std::string_view key, const std::string& text) {
   return "script." + std::string(key) + "=" + to_text(YamlScalar{text, true});
@@ -107,6 +109,10 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   job.checkpoints = stored.text("checkpoints");
   if (!script::restart_arguments(stored.text("on_restart")).empty())
     job.run_options.push_back("--on-restart=" + stored.text("on_restart"));
+  script::check_start_from(stored.text("start_from"), script::restart_arguments(stored.text("on_restart")));
+  if (!stored.text("start_from").empty())
+    job.run_options.push_back("--start-from=" + stored.text("start_from"));
+  if (stored.text("measure") != "on") job.run_options.emplace_back("--measure=off");
   if (!stored.text("python").empty()) job.run_options.push_back("--python=" + stored.text("python"));
   if (stored.text("cpu_backend") != "lockstep")
     job.run_options.push_back("--cpu-backend=" + stored.text("cpu_backend"));

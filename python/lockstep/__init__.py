@@ -8,7 +8,7 @@ from ._base.job import is_initialized, local_rank, local_size, rank, shutdown, s
 from ._base.library import LockstepError
 from ._base.process_sets import ProcessSet, add_process_set, allgather_object, barrier, broadcast_object
 from ._base.process_sets import global_process_set, remove_process_set
-from ._base.stop import should_stop
+from ._base.stop import saved, should_stop
 from ._loop.lifetime import init
 from ._loop.queries import ccl_built, cross_rank, cross_size, cuda_built, ddl_built, gloo_built, gloo_enabled
 from ._loop.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_supported, nccl_built, rocm_built
@@ -125,6 +125,7 @@ __all__ = [
     "reducescatter_async",
     "remove_process_set",
     "rocm_built",
+    "saved",
     "should_stop",
     "shutdown",
     "size",

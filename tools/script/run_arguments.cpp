@@ -11,9 +11,9 @@ namespace lockstep::script {
 
 namespace {
 
-constexpr std::string_view kOwnOptionsWithValue[] = {"-n",        "--ranks",       "-s",           "--set",
-                                                     "--run-dir", "--checkpoints", "--on-restart", "--steps",
-                                                     "--python",  "--cpu-backend"};
+constexpr std::string_view kOwnOptionsWithValue[] = {
+    "-n",           "--ranks", "-s",       "--set",         "--run-dir",    "--checkpoints",
+    "--on-restart", "--steps", "--python", "--cpu-backend", "--start-from", "--measure"};
 
 enum class Treatment : std::uint8_t {
   ranks,

@@ -70,4 +70,11 @@ std::vector<std::string> restart_arguments(const std::string& text) {
   return arguments;
 }
 
+void check_start_from(const std::string& start_from, const std::vector<std::string>& on_restart) {
+  if (!start_from.empty() && on_restart.empty())
+    throw Error(
+        Fault::config, "--start-from needs --on-restart",
+        "add the arguments with which the script resumes, as in --on-restart '--resume {checkpoint}'");
+}
+
 }  // namespace lockstep::script

@@ -22,11 +22,20 @@ class ScriptCommand {
   std::vector<std::string> words_;
 };
 
+inline constexpr const char* kCheckpointsHelp =
+    "the directory in which the script saves, or a pattern of its checkpoints such as 'out/step_*.pt'";
+inline constexpr const char* kStartFromHelp =
+    "a checkpoint, or scratch: where --on-restart begins, until this run has saved a checkpoint";
+inline constexpr const char* kMeasureHelp =
+    "on, or off to leave out the patches that record the loss, the samples and the diagnosis";
 inline constexpr const char* kOnRestartHelp =
     "arguments to add to the script's if a complete checkpoint exists, e.g. '--resume {checkpoint}'";
 
 /// Splits the value of --on-restart at blanks outside quotes, and removes the quotes. Throws Fault::config
 /// for an unclosed quote, or a placeholder other than {checkpoint}.
 [[nodiscard]] std::vector<std::string> restart_arguments(const std::string& text);
+
+/// Throws Fault::config if --start-from is given without --on-restart, which it needs to take effect.
+void check_start_from(const std::string& start_from, const std::vector<std::string>& on_restart);
 
 }  // namespace lockstep::script

@@ -1,4 +1,4 @@
-"""lockstep.should_stop(): lets the ranks of any training loop agree on the step at which to save and exit."""
+"""lockstep.should_stop() lets the ranks of a training loop agree on when to save, and lockstep.saved() declares it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from .job import current
 from .library import LockstepError
@@ -45,6 +46,7 @@ class StopFile:
 
 
 supervisor: Callable[[], bool] | None = None  # under `lockstep run`
+on_saved: Callable[[Path], None] | None = None  # on rank 0 of `lockstep run`
 _received: list[int] | None = None
 _stop_file: StopFile | None = None
 
@@ -100,3 +102,14 @@ def should_stop() -> bool:
     flag = torch.tensor(int(requested), device="cpu" if "cpu" in devices else devices[0])
     torch.distributed.all_reduce(flag)
     return bool(flag)
+
+
+def saved(path: str | os.PathLike[str]) -> None:
+    """Declares that `path`, a file or a directory, is a complete checkpoint from which the script can resume.
+
+    Call it on rank 0, or on all ranks, once all ranks have finished writing and the checkpoint has its final name.
+    `--on-restart` then passes this path, whatever its name and format, and a Slurm job counts it as progress. It does
+    not communicate, and does nothing outside `lockstep run`.
+    """
+    if on_saved is not None:
+        on_saved(Path(os.path.abspath(path)))

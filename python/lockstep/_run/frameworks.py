@@ -16,7 +16,7 @@ TRANSFORMERS = ("transformers.trainer",)
 LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
 LOOKS_AHEAD = "accelerate.data_loader"
 CREATES_STATE = "torch.distributed.checkpoint.state_dict"
-NEAR_FRAMES = 11  # enough for the wrappers around a DataLoader's __next__()
+NEAR_FRAMES = 13  # enough for the wrappers around a DataLoader's __next__()
 
 
 def _callers(depth: int | None = None) -> set[str]:

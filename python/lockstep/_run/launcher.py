@@ -6,9 +6,8 @@ a lost rank; the other talks to the store, which still answers when a rank does 
 
 from __future__ import annotations
 
-import faulthandler
+import contextlib
 import os
-import sys
 import threading
 import time
 import traceback
@@ -20,19 +19,21 @@ from torch.optim import Optimizer
 from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import as_error
-from .._base.patching import replaced
-from . import exits, script
+from . import exits, patches, script
 from .check.probe import Probe
 from .distributed import backend, compression, ddp, rendezvous
 from .distributed.groups import Groups
+from .isolation import Observer
 from .options import Options
 from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
 from .restart.restart import Restart
 from .run_directory import STOPPED, RunDirectory
+from .supervision import workers
 from .supervision.drift import Drift
 from .supervision.hangs import Hangs
+from .supervision.stack_timer import StackTimer
 from .supervision.stop import Stop
 from .timing.monitor import Monitor
 
@@ -62,17 +63,19 @@ class Launcher:
         self.steps = Steps()
         self.except_hook = exits.ExceptHook()
         self.threads: list[threading.Thread] = []
+        Observer.warn = self.directory.print
+        self.restart = Restart(options, self.groups, self.directory)
         try:
             self.store = rendezvous.prepare(options, self.groups, self.directory)
         except Exception as raised:
             self.directory.abort(as_error(raised, COMMUNICATION))
         self.directory.announce_end = self.store.announce_end
-        self.restart = Restart(options, self.groups, self.directory)
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         self.progress = Progress(self.steps, options.steps, self.directory.rank)
         self.monitor = Monitor(self.groups, self.directory, self.drift.models, self.progress)
-        self.restart.saves.before_save = self.monitor.before_save
+        self.restart.saves.before_save = self.monitor.phases.before_save
+        self.monitor.latest_save = self.restart.latest_save
         try:
             self.log = StepLog(self.directory.path, self.groups.world, options, self.progress)
         except OSError as raised:
@@ -96,13 +99,16 @@ class Launcher:
         options = self.options
         job.default_settings.update(options.settings)
         stop.supervisor = self.stop.poll
-        sys.excepthook = self.except_hook
+        patches.assign("sys.excepthook", self.except_hook)
+        self.restart.install()
         served_by = backend.install(options, self.groups)
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
         self.steps.install(self.before_step, self.after_step)
-        self.progress.install()
-        self.monitor.phases.install()
+        if options.measures:
+            self.progress.install()
+            self.monitor.install()
         self.stop.install()
+        workers.install()
         if self.probe is not None:
             self.probe.install(self.directory.rank, lambda: bool(self.stop.requested))
         ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"
@@ -122,20 +128,27 @@ class Launcher:
         self.monitor.after_step(step, optimizer)
         if self.probe is not None:
             self.probe.after_step()
-        self.restart.saves.after_step()
+        self.restart.after_step(optimizer)
         self.log.record(step, optimizer)
         if (own := job.current()) is not None and own.optimizers:
             self.groups.own_loop = True
         self.drift.after_step(optimizer)
         compression.after_step(step)
-        if step == 1 and self.options.steps:  # for the forecast of a scaling study
-            self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
+        if self.options.steps:  # as in a scaling study
+            self.record_sizes(step)
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)
 
+    def record_sizes(self, step: int) -> None:
+        """A study forecasts from the parameters, and sees from the inputs whether the ranks divide the batch."""
+        if step == 1:
+            self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
+        if sizes := self.monitor.phases.early_inputs:
+            self.log.facts["input_elements"] = sizes
+
     def execute(self) -> None:
-        with replaced(os, "_exit", self.exit_at_once):
+        with patches.temporarily("os._exit", self.exit_at_once):
             raised = None
             try:
                 script.execute(self.restart.command)
@@ -181,15 +194,16 @@ class Launcher:
 
     def store_rounds(self) -> None:
         interval_s = max(INTERVAL_S, self.ranks / 2000)  # bounds the load on the store
-        while self.ranks > 1:
-            last = self.all_ended.wait(interval_s)
-            with self.store.connection() as store:
-                if store is not None and not self.store.is_ending(store):
-                    self.hangs.poll(store, self.ended.is_set())
-                    self.drift.poll(store)
-            if last:
-                faulthandler.cancel_dump_traceback_later()
-                return
+        if self.ranks == 1:
+            return
+        with contextlib.closing(StackTimer(self.directory.log)) as timer:
+            last = False
+            while not last:
+                last = self.all_ended.wait(interval_s)
+                with self.store.connection() as store:
+                    if store is not None and not self.store.is_ending(store):
+                        self.hangs.poll(store, self.ended.is_set(), timer)
+                        self.drift.poll(store)
 
     def finish(self) -> int:
         """Collective."""
@@ -206,7 +220,7 @@ class Launcher:
         code = STOPPED if reason else 0
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
-        fields = self.restart.after_stop() if reason else {}
+        fields = self.restart.end(stopped=bool(reason))
         self.log.close(status, {**fields, **self.monitor.finish()})
         if self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)

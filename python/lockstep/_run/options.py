@@ -16,8 +16,10 @@ class Options:
     deadline_s: float
     steps: int  # 0: no limit
     cpu_backend: str
-    checkpoints: str  # where the script saves; empty: the run directory
+    checkpoints: str  # a directory or a pattern; empty: the run directory
     on_restart: list[str]  # arguments to add if there is a checkpoint
+    start_from: str  # a checkpoint, "scratch", or empty
+    measures: bool  # the patches that only measure are installed
     suggestion: str  # a value for --on-restart, if the script is recognised
     tensorboard: bool
     accelerator: bool  # this node may have one

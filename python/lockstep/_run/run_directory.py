@@ -20,6 +20,7 @@ from typing import Any, NoReturn
 import torch
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
+from . import patches
 from .distributed.groups import Groups
 from .exits import flush_streams
 from .options import Options
@@ -58,7 +59,8 @@ def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
     )
     for name, stream in zip(("stdout", "stderr"), streams):
         vars(stream)["mode"] = "w"
-        vars(sys)[name] = vars(sys)[f"__{name}__"] = stream
+        patches.assign(f"sys.{name}", stream)
+        patches.assign(f"sys.__{name}__", stream)
     os.register_at_fork(before=flush_streams)  # or the child would write an incomplete line again
     return streams
 
@@ -93,12 +95,7 @@ class RunDirectory:
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
-            if self.rank == 0:
-                kind = "config" if opened.status == CONFIG else "busy"
-                print(f"lockstep: {kind} error: {opened}", file=sys.stderr)
-                _write_error_file(opened, f"{kind} error: {opened.message}")
-            groups.close(opened.status)
-            sys.exit(opened.status)
+            self._end_before_start(opened, "config" if opened.status == CONFIG else "busy")
         assert opened is not None
         self.path, self.launch = opened
         os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
@@ -134,6 +131,19 @@ class RunDirectory:
             library().lockstep_private_end_run(created.value, json.dumps({**fields, "launch": launch}).encode())
             return failure
         return str(path), launch
+
+    def refuse(self, error: LockstepError) -> NoReturn:
+        """Collective. Ends the job with a checkpoint error, before the script has started."""
+        if self.rank == 0:
+            self.record(**_failure_fields(error, f"checkpoint error: {error.message}"))
+        self._end_before_start(error, "checkpoint")
+
+    def _end_before_start(self, error: LockstepError, kind: str) -> NoReturn:
+        if self.rank == 0:
+            print(f"lockstep: {kind} error: {error}", file=sys.stderr, flush=True)
+            _write_error_file(error, f"{kind} error: {error.message}")
+        self.groups.close(error.status)
+        sys.exit(error.status)
 
     def note(self, text: str) -> None:
         """Only rank 0 prints. Standard output belongs to the script."""

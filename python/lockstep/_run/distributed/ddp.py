@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import functools
-import sys
-import traceback
-import warnings
 import weakref
-from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -15,7 +11,7 @@ import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
 from ..._base import torch_private
-from ..._base.patching import replaced
+from .. import patches
 from .compression import COMPRESSIBLE, Average, Context
 
 
@@ -93,17 +89,6 @@ def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list
     return [list(each.shape) for model in alive for each in model.parameters() if each.requires_grad and each.numel()]
 
 
-def _skipping_caller(warn: Callable[..., None]) -> Callable[..., None]:
-    """A warnings.warn() whose `stacklevel` does not count the frame that calls this function."""
-    hidden = id(sys._getframe(1))
-
-    def warn_beyond(message: Any, category: Any = None, stacklevel: int = 1, *rest: Any, **keywords: Any) -> None:
-        frames = [id(frame) for frame, _ in traceback.walk_stack(sys._getframe(1))]
-        warn(message, category, max(stacklevel, 1) + 1 + frames[:stacklevel].count(hidden), *rest, **keywords)
-
-    return warn_beyond
-
-
 def install(context: Context | None, models: list[weakref.ref[DistributedDataParallel]]) -> None:
     """Appends each new model to `models`. With a `context`, it gets a Hook."""
     construct = DistributedDataParallel.__init__
@@ -112,8 +97,7 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
 
     @functools.wraps(construct)
     def construct_and_attach(model: DistributedDataParallel, *arguments: Any, **keywords: Any) -> None:
-        with replaced(warnings, "warn", _skipping_caller(warnings.warn)):
-            construct(model, *arguments, **keywords)
+        construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
         if context is not None and (hook := _attach(context, model)) is not None:
             hooks[model] = hook
@@ -127,6 +111,6 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
         torch_private.ddp_comm_hooks(model).append((hook, state))
         ours.average.context.warn_not_applied(", because the script registers its own DDP hook")
 
-    DistributedDataParallel.__init__ = construct_and_attach  # type: ignore[assignment]
+    patches.assign(f"{patches.DDP}.__init__", construct_and_attach)
     if context is not None:
-        DistributedDataParallel.register_comm_hook = register_or_replace  # type: ignore[assignment]
+        patches.assign(f"{patches.DDP}.register_comm_hook", register_or_replace)

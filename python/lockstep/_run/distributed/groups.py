@@ -18,6 +18,7 @@ from ..._base import torch_private
 from ..._base.group import Group
 from ..._base.job import current
 from ..._base.library import LockstepError, check, library
+from .. import patches
 from ..exits import flush_files
 from ..options import Options
 
@@ -100,7 +101,7 @@ class Groups:
             return noticed
 
         for name in "send", "recv", "recv_anysource":
-            setattr(dist.ProcessGroup, name, notice(getattr(dist.ProcessGroup, name)))
+            patches.install(f"{patches.GROUP}.{name}", notice)
 
     def counts_all(self) -> bool:
         """Whether collectives() sees every process group. It never sees mpi4py."""

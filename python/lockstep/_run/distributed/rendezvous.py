@@ -21,6 +21,7 @@ from torch.distributed import PrefixStore, Store as Store, TCPStore  # type: ign
 from ..._base.group import Group
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.torch_private import STORE_FACTORY
+from .. import patches
 from ..options import Options
 from ..run_directory import RunDirectory
 from .accelerators import has_usable_accelerator
@@ -160,15 +161,15 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
 
 def _allow_own_port(port: int) -> None:
     """A script that chooses a port other than that of the job's store must serve a store itself."""
-    rendezvous = vars(sys.modules["torch.distributed.rendezvous"])
-    create_store = rendezvous[STORE_FACTORY]
+    name = f"torch.distributed.rendezvous.{STORE_FACTORY}"
+    create_store = patches.attribute(name)
 
     @functools.wraps(create_store)
     def create_own_store(hostname: str, wanted: int, *arguments: Any, **options: Any) -> Any:
         os.environ[AGENT_STORE] = str(int(wanted) == port)
         return create_store(hostname, wanted, *arguments, **options)
 
-    rendezvous[STORE_FACTORY] = create_own_store
+    patches.assign(name, create_own_store)
 
 
 def _run_worker(port: int, function: Callable[..., object], *arguments: object) -> None:
@@ -190,7 +191,7 @@ def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
         return start_processes(functools.partial(_run_worker, port, fn), *arguments, **options)
 
     for module in "torch.multiprocessing", "torch.multiprocessing.spawn":
-        vars(sys.modules[module])["start_processes"] = start_own_processes
+        patches.assign(f"{module}.start_processes", start_own_processes)
 
 
 def _prepare_devices(options: Options) -> None:

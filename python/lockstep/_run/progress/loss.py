@@ -12,9 +12,12 @@ from collections.abc import Callable
 from typing import Any
 
 import torch
+from torch.optim import Optimizer
 
 from ..._base.swallowed import raise_if_own_bug
 from ..._base.torch_private import grad_scale, uncompiled, version_of
+from .. import patches
+from ..isolation import Observer, isolated
 from .steps import Steps, is_capturing
 
 MOST_TERMS = 4096  # of one step; a script that never steps must not accumulate them
@@ -63,41 +66,54 @@ def _parameter_of(loss: torch.Tensor) -> torch.Tensor | None:
     return None
 
 
-class Loss:
+class Loss(Observer):
     """Collects the terms of the current step, on one rank. timing/phases.py reports the backward passes."""
+
+    subject = "the loss"
 
     def __init__(self, steps: Steps) -> None:
         self.steps = steps
         self.terms: list[Scalar] = []
+        self.cleared: list[Scalar] = []  # the terms of this step whose gradients have left the parameters
         self.scale: Scalar | None = None
         self.other_optimizers = 0  # that had stepped at the last backward pass
         # One parameter shows whether gradients were cleared between two backward passes, as by L-BFGS or SAM.
         self.witness: Callable[[], torch.Tensor | None] = unknown
         self.gradient_version: int | None = None
+        self.copies: dict[int, bool] = {}  # whether an optimizer, by id(), updates copies of the parameters
 
     def install(self) -> None:
         self._watch_scaler(getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler)
 
+    @isolated
     def before_backward(self, tensors: Any, gradients: Any) -> None:
         if self.terms:
             self._drop_unused_terms()
         self.other_optimizers = len(self.steps.others)
         several = isinstance(tensors, (list, tuple))
-        if gradients is not None or len(self.terms) >= MOST_TERMS:  # as in a pipeline stage
+        if gradients is not None or len(self.terms) + len(self.cleared) >= MOST_TERMS:  # as in a pipeline stage
             self.terms = [unknown]
+            self.cleared = []
         else:
             self.terms.extend(map(_scalar, tensors if several else [tensors]))
         if self.witness() is None and isinstance(tensors, torch.Tensor) and self.steps.count < 2:
             if (parameter := _parameter_of(tensors)) is not None:
                 self.witness = weakref.ref(parameter)
 
+    @isolated
     def after_backward(self) -> None:
         self.gradient_version = self._gradient_version()
 
-    def take(self) -> Scalar:
-        """After a step."""
+    @isolated
+    def take(self, optimizer: Optimizer) -> Scalar:
+        """Returns the loss of the step that this optimizer has just made."""
         terms, scale = self.terms, self.scale
-        self.terms, self.scale = [], None
+        if self._updates_copies(optimizer):
+            # An engine such as DeepSpeed moves the gradients into its own buffer, and accumulates them there.
+            terms = self.cleared + terms
+            if scale is None and getattr(self.witness(), "dtype", None) == torch.float16:
+                terms = [unknown]  # it also scales the loss, by a factor that only it knows
+        self._forget()
 
         def total() -> float | None:
             values = [term() for term in terms]
@@ -106,6 +122,18 @@ class Loss:
 
         return total
 
+    def _forget(self) -> None:
+        self.terms = []
+        self.cleared = []
+        self.scale = None
+
+    def _updates_copies(self, optimizer: Optimizer) -> bool:
+        witness = self.witness()
+        if witness is not None and id(optimizer) not in self.copies:
+            updated = (each for group in optimizer.param_groups for each in group["params"])
+            self.copies = {id(optimizer): not any(each is witness for each in updated)}
+        return self.copies.get(id(optimizer), False)
+
     def _gradient_version(self) -> int | None:
         parameter = self.witness()
         gradient = None if parameter is None else parameter.grad
@@ -113,7 +141,11 @@ class Loss:
 
     def _drop_unused_terms(self) -> None:
         before, now = self.gradient_version, self._gradient_version()
-        if len(self.steps.others) != self.other_optimizers or (before is not None and now is None):
+        if len(self.steps.others) != self.other_optimizers:
+            self.terms = []
+            self.cleared = []
+        elif before is not None and now is None:
+            self.cleared += self.terms
             self.terms = []
         elif before is not None and now != before:  # zeroed, or only clipped
             self.terms = [unknown]
@@ -135,9 +167,9 @@ class Loss:
         @functools.wraps(update)
         def forget_and_update(*arguments: Any, **keywords: Any) -> Any:
             if self.scale is not None:  # the step was skipped, or it was another optimizer's
-                self.take()
+                self._forget()
             return update(*arguments, **keywords)
 
-        scaler_class.unscale_ = reading_scale(scaler_class.unscale_)
-        scaler_class.step = reading_scale(scaler_class.step)
-        scaler_class.update = uncompiled(forget_and_update)
+        patches.install("torch.amp.GradScaler.unscale_", reading_scale, scaler_class)
+        patches.install("torch.amp.GradScaler.step", reading_scale, scaler_class)
+        patches.install("torch.amp.GradScaler.update", lambda _: uncompiled(forget_and_update), scaler_class)

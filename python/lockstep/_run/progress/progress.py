@@ -7,6 +7,8 @@ import math
 from array import array
 from ctypes import byref
 
+from torch.optim import Optimizer
+
 from ..._base.group import F64, HOST, Buffer, Group
 from ..frameworks import remaining_steps
 from .loss import Loss, Scalar, unknown
@@ -14,6 +16,7 @@ from .samples import Samples, Tally
 from .steps import Steps
 
 ROUNDS_PER_SUM = 8  # of supervision, about 2 s
+UNKNOWN_RATES = (math.nan, math.nan)  # of one rank; they make the sum over all ranks unknown too
 MOST_NEW_LOSSES = 1024  # between two updates of status.json
 
 
@@ -48,7 +51,7 @@ class Progress:
         self.samples_per_step: float | None = None  # of all ranks, recently
         self.rounds = 0
         self.summed = Tally()  # at the end of the last interval
-        self.rates = (math.nan, math.nan)  # of this rank, in that interval
+        self.rates = UNKNOWN_RATES  # of this rank, in that interval
 
     def install(self) -> None:
         self.samples.install()
@@ -60,7 +63,7 @@ class Progress:
         """Of this launch."""
         return min(filter(None, (self.step_limit, self.planned_steps)), default=None)
 
-    def after_step(self, step: int) -> Scalar:
+    def after_step(self, step: int, optimizer: Optimizer) -> Scalar:
         """On every rank. Returns the loss, to be read once the device has completed the step."""
         self.samples.after_step()
         if self.losses is None:
@@ -68,7 +71,7 @@ class Progress:
         if step == (self.planned_steps or 0) + 1:  # a script may call its framework again
             left = remaining_steps()
             self.planned_steps = None if left is None else step + left
-        return self.losses.take()
+        return self.losses.take(optimizer) or unknown
 
     def loss_field(self, step: object, loss: Scalar) -> dict[str, object]:
         """For metrics.jsonl."""
@@ -97,7 +100,8 @@ class Progress:
         interval = tally.since(self.summed if self.summed.steps else self.samples.first)
         if advanced := tally.steps > 0 and interval.steps > 0:
             self.summed, self.rates = tally, _rates(interval)
-        per_step, per_s = _sum(group, *(self.rates if self.samples.iterators or tally.samples else (0, 0)))
+        rates = self.rates if self.samples.iterators or tally.samples else (0, 0)
+        per_step, per_s = _sum(group, *(UNKNOWN_RATES if self.samples.failure else rates))
         self.samples_per_step = per_step if per_step > 0 else None
         if not (advanced and per_step > 0):
             return {}
@@ -106,7 +110,8 @@ class Progress:
     def summary(self, world: Group, median_ms: float | None) -> dict[str, object]:
         """Collective, after the script. The fields of summary.json, which mean the same under `lockstep train`."""
         tally = self.samples.tally
-        samples, per_step, per_s = _sum(world, tally.samples * tally.is_fed, *_rates(tally.since(self.samples.first)))
+        rates = UNKNOWN_RATES if self.samples.failure else _rates(tally.since(self.samples.first))
+        samples, per_step, per_s = _sum(world, tally.samples * tally.is_fed, *rates)
         fields: dict[str, object] = {}
         if self.loss is not None:
             fields["final_train_loss"] = _for_json(self.loss)

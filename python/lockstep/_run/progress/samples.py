@@ -13,8 +13,10 @@ import weakref
 from collections.abc import Callable, Sized
 from typing import Any, NamedTuple
 
-from ..._base.torch_private import NEXT_INDICES, LoaderIterator, batch_epoch
+from ..._base.torch_private import NEXT_INDICES, batch_epoch
+from .. import patches
 from ..frameworks import loader_looks_ahead
+from ..isolation import Observer, isolated
 
 
 class Tally(NamedTuple):
@@ -46,8 +48,10 @@ class Batches:
         self.delivered = 0  # and not yet counted for a step
 
 
-class Samples:
+class Samples(Observer):
     """Watches the DataLoaders of one rank. Any thread may read `first` and `tally`."""
+
+    subject = "the samples per second"
 
     def __init__(self) -> None:
         self.iterators: weakref.WeakKeyDictionary[Any, Batches] = weakref.WeakKeyDictionary()
@@ -55,26 +59,43 @@ class Samples:
         self.first = self.tally = Tally()
 
     def install(self) -> None:
-        next_indices = getattr(LoaderIterator, NEXT_INDICES)
+        patches.install(f"{patches.LOADER}.{NEXT_INDICES}", self._counting)
 
+    def _counting(self, next_indices: Callable[[Any], Any]) -> Callable[[Any], Any]:
         @functools.wraps(next_indices)
         def count_indices(iterator: Any) -> Any:
             indices = next_indices(iterator)
-            batches = self._batches(iterator)
-            if (epoch := batch_epoch(iterator)) != batches.epoch:  # persistent workers have started again
-                batches.epoch, batches.held = epoch, 0
-                batches.requested.clear()
-            batches.requested.append(len(indices) if epoch is not None and isinstance(indices, Sized) else 0)
+            self._request(iterator, indices)
             return indices
 
-        setattr(LoaderIterator, NEXT_INDICES, count_indices)
+        return count_indices
+
+    @isolated
+    def _request(self, iterator: Any, indices: Any) -> None:
+        batches = self._batches(iterator)
+        epoch = batch_epoch(iterator)
+        if epoch != batches.epoch:  # persistent workers have started again
+            batches.epoch = epoch
+            batches.held = 0
+            batches.requested.clear()
+        batches.requested.append(len(indices) if epoch is not None and isinstance(indices, Sized) else 0)
 
     def next_batch(self, read: Callable[[Any], Any], iterator: Any) -> Any:
         """timing/phases.py calls it in place of `read`, the iterator's __next__()."""
+        batches = self._before_batch(iterator)
+        batch = read(iterator)
+        self._after_batch(batches)
+        return batch
+
+    @isolated
+    def _before_batch(self, iterator: Any) -> Batches:
         self.last = batches = self._batches(iterator)
         batches.delivered += batches.held
         batches.held = 0
-        batch = read(iterator)
+        return batches
+
+    @isolated
+    def _after_batch(self, batches: Batches) -> None:
         size = batches.requested.popleft() if batches.requested else 0
         if batches.looks_ahead is None:
             batches.looks_ahead = loader_looks_ahead()
@@ -82,11 +103,11 @@ class Samples:
             batches.held = size
         else:
             batches.delivered += size
-        return batch
 
     def _batches(self, iterator: Any) -> Batches:
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())
 
+    @isolated
     def after_step(self) -> None:
         size, self.last.delivered = self.last.delivered, 0
         steps, fed_steps, samples, _ = self.tally

@@ -22,10 +22,11 @@ from torch.optim import Optimizer
 
 from ..._base.drift import is_comparable
 from ..progress.step_log import learning_rate
-from .checkpoints import Checkpoint, File, files_below
+from .contents import File
+from .layout import Candidate, files_below
 from .saves import Saves, now
 
-VERDICT_FILE = ".repeated"  # slurm/script/job.sh ends the job if it exists
+VERDICT_FILE = ".repeated"  # the Slurm job gives up if it exists
 START_FILE = ".start.json"
 MOST_REPEATS = 3  # as many starts as a job may have without a new checkpoint
 TENSORS = 32
@@ -59,7 +60,7 @@ class Reads:
         libc = ctypes.CDLL(None)
         self.descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         self.seen = self.descriptor < 0  # without evidence, assume that the script has resumed
-        for file in sorted(files, key=lambda each: -each.modified)[:WATCHED_FILES]:
+        for file in sorted(files, key=lambda each: -each.modified_ns)[:WATCHED_FILES]:
             watch = libc.inotify_add_watch(self.descriptor, os.fsencode(file.path), IN_ACCESS_OR_CLOSE_NOWRITE)
             self.seen = self.seen or watch < 0
 
@@ -98,11 +99,11 @@ def _is_untrained(old: list[Sample], first: Sample) -> bool:
     return all(math.dist(joined(first), joined(sample)) >= math.hypot(*joined(first)) for sample in old)
 
 
-def _names(checkpoints: Iterable[Checkpoint]) -> set[str]:
+def _names(checkpoints: Iterable[Candidate]) -> set[str]:
     return {INCIDENTAL.sub("", str(each.path)) for each in checkpoints}
 
 
-def _kinds(checkpoints: Iterable[Checkpoint]) -> set[str]:
+def _kinds(checkpoints: Iterable[Candidate]) -> set[str]:
     return {re.sub(r"-v\d+|\d+", "", each.path.name) for each in checkpoints}
 
 
@@ -123,8 +124,9 @@ class Repeats:
             since = self.previous.trained_at
             existing = list(saves.checkpoints(since=0))
             self.start.names = sorted(_names(existing))
-            self.previous_kinds = _kinds(each for each in existing if each.modified >= since)
-            recent = (file for place in saves.places for file in files_below(*place) if file.modified >= since)
+            self.previous_kinds = _kinds(each for each in existing if each.modified_ns / 1e9 >= since)
+            files = (file for place, limit in saves.places for file in files_below(place.directory, limit))
+            recent = (file for file in files if file.modified_ns / 1e9 >= since)
             self.reads = Reads(file for file in recent if not self._is_own(file.path))
 
     def _is_own(self, path: Path) -> bool:

@@ -1,54 +1,88 @@
-"""Connects one start of a script with the next: adds the arguments of --on-restart, and reports work that is lost."""
+"""Connects one launch of a script with the next: adds the arguments of --on-restart, and reports work that is lost."""
 
 from __future__ import annotations
 
+import os
 import shlex
 from pathlib import Path
 
 from torch.optim import Optimizer
 
+from ..._base import stop
+from ..._base.library import LockstepError
 from ..._base.swallowed import swallowed
 from ..distributed.groups import Groups
 from ..options import Options
 from ..run_directory import RunDirectory
-from .checkpoints import newest_checkpoint
+from .finder import Finder
+from .layout import Place
+from .record import Record
+from .recorder import Recorder
 from .repeats import Repeats
+from .resumption import apply_start_from, resume_path
 from .saves import Saves
 
 
 class Restart:
-    """The command line of this start, and what it leaves for the next one."""
+    """The command line of this launch, and what it leaves for the next one. Only rank 0 looks at the files."""
 
     def __init__(self, options: Options, groups: Groups, directory: RunDirectory) -> None:
-        """Collective."""
+        """Collective. Ends the job if a checkpoint may exist, but none can be chosen."""
         self.options = options
         self.world = groups.world
         self.directory = directory
-        self.root = Path(options.checkpoints or directory.path).absolute()
-        self.added = self._restart_arguments() if options.on_restart else []
+        self.place = Place(options.checkpoints or directory.path)
+        self.saves = Saves(self.place, options)
+        self.recorder: Recorder | None = None
+        self.repeats: Repeats | None = None
+        # Other nodes may have cached an older listing.
+        added = self.world.allgather_object(self._begin() if directory.rank == 0 else None)[0]
+        if isinstance(added, LockstepError):
+            directory.refuse(added)
+        self.added: list[str] = added or []
         self.command = options.command + self.added
-        self.saves = Saves(self.root, options)
-        self.saves.install()
-        self.repeats = None
         if directory.rank == 0:
             self.repeats = Repeats(Path(directory.path), options.command, self.saves, self._how_to_resume())
-            directory.report_loss = lambda: self._report_loss(self.saves.lost_steps(self.saves.step))
+            directory.report_loss = self._after_abrupt_stop
 
-    def _restart_arguments(self) -> list[str]:
-        """Rank 0 chooses the checkpoint, because other nodes may have cached an older listing."""
-        newest = self.world.allgather_object(newest_checkpoint(self.root) if self.directory.rank == 0 else None)[0]
-        if newest is None:
-            self.directory.note(f"no complete checkpoint in {self.root}; starting without the --on-restart arguments")
-            return []
-        added = [each.replace("{checkpoint}", str(newest)) for each in self.options.on_restart]
-        self.directory.note(f"found the checkpoint {newest}; adding {shlex.join(added)}")
+    def _begin(self) -> list[str] | LockstepError:
+        """Returns the arguments to add."""
+        options, run = self.options, Path(self.directory.path)
+        finder = Finder(self.place, Record.read(run), is_named=bool(options.checkpoints))
+        added = []
+        if options.on_restart:
+            try:
+                apply_start_from(finder, options.start_from)
+                needs_path = any("{checkpoint}" in each for each in options.on_restart)
+                path, lines = resume_path(finder, needs_path)
+            except LockstepError as error:
+                return error
+            if path is not None:
+                added = [each.replace("{checkpoint}", str(path)) for each in options.on_restart]
+                lines.append(f"found the checkpoint {path}; adding {shlex.join(added)}")
+            for line in lines:
+                self.directory.note(line)
+        self.recorder = Recorder(finder, self.saves, run)
+        self.recorder.begin()
         return added
+
+    def install(self) -> None:
+        self.saves.install()
+        if self.recorder is not None:
+            self.saves.after_save = self.recorder.after_save
+            stop.on_saved = self._declare
+
+    def _declare(self, path: Path) -> None:
+        """This is lockstep.saved()."""
+        self.saves.step = self.saves.steps
+        if self.recorder is not None and os.getpid() == self.saves.process and (problem := self.recorder.declare(path)):
+            self.directory.note(f"warning: lockstep.saved() got {path}, which is no complete checkpoint: {problem}")
 
     def _how_to_resume(self) -> str:
         if self.added:
             return f"check that the script resumes when it is given {shlex.join(self.added)}"
         if self.options.on_restart:
-            return f"--on-restart found no checkpoint in {self.root}: pass the right directory with --checkpoints"
+            return f"--on-restart found no checkpoint in {self.place.path}: pass the right directory with --checkpoints"
         if self.options.suggestion:
             return f"to resume, add --on-restart {shlex.quote(self.options.suggestion)}"
         return "make the script load its checkpoint, or pass its argument as in --on-restart '--resume {checkpoint}'"
@@ -58,22 +92,44 @@ class Restart:
             with swallowed(RuntimeError):  # a wrapper may have released the storage of a parameter
                 self.repeats.before_step(optimizer)
 
-    def after_stop(self) -> dict[str, object]:
-        """Collective. Prints the warnings, and returns fields for summary.json."""
+    def after_step(self, optimizer: Optimizer) -> None:
+        self.saves.after_step()
+        if self.recorder is not None:
+            self.recorder.after_step(optimizer)
+
+    def latest_save(self) -> dict[str, object]:
+        """Returns the field `checkpoint` of status.json, on any thread. A save to an unknown place has no path."""
+        if self.recorder is not None and self.recorder.status:
+            return self.recorder.status
+        if self.saves.step > 0 and not self.options.checkpoints:
+            return dict(step=self.saves.step, path="", time_s=self.saves.time_s)
+        return {}
+
+    def end(self, stopped: bool) -> dict[str, object]:
+        """Collective, after the script. Prints the warnings of a stop, and returns fields for summary.json."""
         saved_step = max(self.world.allgather_object(self.saves.step))
-        if self.repeats is None:
+        if self.recorder is None or self.repeats is None:
             return {}
-        verdict = self.repeats.verdict()
+        verdict = self.repeats.verdict() if stopped else ""  # first, because the recorder reads files too
+        self.recorder.end(True)
+        if not stopped:
+            return {}
         lost = self.saves.lost_steps(saved_step)
         self._report_loss(lost)
         fields: dict[str, object] = {"lost_steps": lost, "repeated": bool(verdict)}
         suggests = self.options.suggestion and not self.options.on_restart
-        advice = self._how_to_resume()
         if verdict:
             self.directory.note(f"warning: {verdict}")
         elif suggests and self.repeats.previous is None:
-            self.directory.note(f"this command probably does not resume; {advice}")
-        return {**fields, "suggested_on_restart": self.options.suggestion} if suggests else fields
+            self.directory.note(f"this command probably does not resume; {self._how_to_resume()}")
+        if suggests:
+            fields["suggested_on_restart"] = self.options.suggestion
+        return fields
+
+    def _after_abrupt_stop(self) -> None:
+        if self.recorder is not None:
+            self.recorder.end(False)
+        self._report_loss(self.saves.lost_steps(self.saves.step))
 
     def _report_loss(self, lost: int) -> None:
         if lost == 0:

@@ -7,21 +7,25 @@ from __future__ import annotations
 
 import bisect
 import functools
+import math
 import os
 import time
 from array import array
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import torch
 
+from .. import patches
 from ..frameworks import how_to_save
 from ..options import Options
-from .checkpoints import Checkpoint, complete_checkpoints
+from .assessment import Grade, assess
+from .layout import Candidate, Place
+from .record import Record
 
 GUESSED_ENTRIES = 2000  # to search in a directory that the user has not named, which may hold a dataset
 MOST_STEP_ENDS = 1 << 16  # then every other one of the older half is dropped
+CLOCK_ROUNDING_S = 1e-6  # a float has no room for the nanoseconds
 FILE_CLOCK = 5  # Linux's CLOCK_REALTIME_COARSE. A file can be older than a time.time() from before it was written.
 
 
@@ -30,38 +34,46 @@ def now() -> float:
     return time.clock_gettime(FILE_CLOCK)
 
 
-def _guesses(command: list[str]) -> list[Path]:
-    """The working directory, and whatever the script's arguments may name."""
+def _guesses(command: list[str]) -> list[str]:
+    """Returns the working directory, and the directories that the script's arguments name."""
     paths = (os.path.abspath(argument.rpartition("=")[2]) for argument in command[1:])
-    return list(map(Path, dict.fromkeys([os.getcwd(), *paths])))
+    return list(filter(os.path.isdir, dict.fromkeys([os.getcwd(), *paths])))
 
 
 class Saves:
-    """The saves of this rank, and the checkpoints that this start has written."""
+    """The saves of this rank, and the checkpoints that this launch has written."""
 
-    def __init__(self, root: Path, options: Options) -> None:
-        """Without --checkpoints, `root` is the run directory, and the script may well save elsewhere."""
-        self.places = [(root, float("inf")), *((each, GUESSED_ENTRIES) for each in _guesses(options.command))]
+    def __init__(self, place: Place, options: Options) -> None:
+        """Without --checkpoints, `place` is the run directory, and the script may well save elsewhere."""
+        guesses = [(Place(each), GUESSED_ENTRIES) for each in _guesses(options.command)]
+        self.places = [(place, math.inf), *guesses]  # the guesses serve only warnings, never the choice of a checkpoint
         self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
+        self.process = os.getpid()
         self.steps = 0
         self.step_ends = array("d")  # of the first step, of all recent ones, and of some in between
         self.ended_steps = array("q")  # their numbers
-        self.before_save: Callable[[object], None] = lambda destination: None
+        self.before_save: Callable[[], None] = lambda: None
+        self.after_save: Callable[[object], None] = lambda destination: None
         self.step = 0  # of the last call of torch.save()
+        self.time_s = 0.0  # of that call
         self.advice = ""  # how to save on a stop; known after the first step
 
     def install(self) -> None:
-        save = torch.save
+        replacement = patches.install("torch.save", self._noticing)
+        patches.assign("torch.serialization.save", replacement)  # pickle requires both to be the same
 
+    def _noticing(self, save: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(save)
         def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
             if torch.is_storage(obj):  # as in pickling a tensor
                 return save(obj, *arguments, **keywords)
-            self.before_save(arguments[0] if arguments else keywords.get("f"))
+            self.before_save()
             save(obj, *arguments, **keywords)
             self.step = self.steps
+            self.time_s = time.time()
+            self.after_save(arguments[0] if arguments else keywords.get("f"))
 
-        vars(torch)["save"] = vars(torch.serialization)["save"] = save_and_record  # pickle requires both
+        return save_and_record
 
     def after_step(self) -> None:
         self.advice = self.advice or how_to_save()
@@ -71,9 +83,20 @@ class Saves:
         if len(self.step_ends) > MOST_STEP_ENDS:
             del self.step_ends[1 : MOST_STEP_ENDS // 2 : 2], self.ended_steps[1 : MOST_STEP_ENDS // 2 : 2]
 
-    def checkpoints(self, since: float) -> Iterator[Checkpoint]:
-        for directory, limit in self.checkpoint_places:
-            yield from complete_checkpoints(directory, since, limit)
+    def checkpoints(self, since: float) -> Iterator[Candidate]:
+        """Yields what was written since that time, is complete, and may be a checkpoint."""
+        for place, limit in self.checkpoint_places:
+            for each in place.candidates(limit):
+                if each.modified_ns / 1e9 >= since and not each.is_temporary:
+                    assessed = assess(each, [], Record())
+                    if assessed.grade > Grade.HARMLESS and not assessed.damage:
+                        yield each
+
+    def step_before(self, modified_ns: int) -> int:
+        """Returns the last step that had ended when a file got this time, or 0."""
+        is_rounded = modified_ns % 10**9 == 0  # Lustre stores whole seconds
+        earlier = bisect.bisect(self.step_ends, modified_ns / 1e9 + is_rounded + CLOCK_ROUNDING_S)
+        return self.ended_steps[earlier - 1] if earlier else 0
 
     def lost_steps(self, saved_step: int) -> int:
         """`saved_step` is the last one after which any rank has called torch.save()."""
@@ -81,7 +104,5 @@ class Saves:
         if saved_step < steps:
             next_end = self.step_ends[bisect.bisect(self.ended_steps, saved_step + 1) - 1]
             for checkpoint in self.checkpoints(since=next_end - 1):
-                rounded = checkpoint.modified.is_integer()  # Lustre stores whole seconds
-                if earlier := bisect.bisect(self.step_ends, checkpoint.modified + rounded):
-                    saved_step = max(saved_step, self.ended_steps[earlier - 1])
+                saved_step = max(saved_step, self.step_before(checkpoint.modified_ns))
         return max(steps - saved_step, 0)

@@ -14,6 +14,7 @@ import time
 from typing import Any
 
 from ..._base.stop import SIGNALS
+from .. import patches
 
 # A signal within this time is a duplicate. A person who presses Ctrl-C again after a second means it.
 DUPLICATE_WITHIN_S: dict[int, float] = {signal.SIGINT: 1, signal.SIGTERM: 10, signal.SIGUSR1: 10, signal.SIGUSR2: 10}
@@ -37,8 +38,8 @@ class Handlers:
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
         for number in self._of_script:
             self._set_handler(number, self._on_signal)
-        signal.signal = self._replace
-        signal.getsignal = self._look_up
+        patches.assign("signal.signal", self._replace)
+        patches.assign("signal.getsignal", self._look_up)
         os.register_at_fork(after_in_child=self._restore_in_child)
         # cli/run.cpp has blocked all stop signals. SIGUSR1 and SIGUSR2 stay blocked for DataLoader workers to inherit,
         # because launchers send them to the whole process group. A supervising thread receives them.

@@ -8,7 +8,6 @@ have, or if it is inside a call of torch.distributed. Only a rank that waits rep
 from __future__ import annotations
 
 import contextlib
-import faulthandler
 import itertools
 import json
 import os
@@ -30,6 +29,7 @@ from ..distributed.rendezvous import Store, peek
 from ..options import Options
 from ..progress.steps import Steps
 from ..run_directory import RunDirectory
+from .stack_timer import StackTimer
 
 ANSWER_WITHIN_S = 5
 AFTER_AN_END_S = 3  # once a rank has finished the script, those that wait for it need not wait for the deadline
@@ -115,7 +115,7 @@ class Hangs:
     def _frame(self) -> Any:
         return sys._current_frames()[threading.main_thread().ident or 0]
 
-    def poll(self, store: Store, ended: bool) -> None:
+    def poll(self, store: Store, ended: bool, timer: StackTimer) -> None:
         now = time.monotonic()
         self.ended = ended
         stack = [(id(frame), frame.f_lasti) for frame, _ in traceback.walk_stack(self._frame())]
@@ -124,8 +124,8 @@ class Hangs:
             self.changed_at = now
             self.reported = False
         if now - self.armed_at > self.deadline_s / 8:
-            # If a call holds the GIL, this thread cannot answer, but faulthandler's still writes the stacks.
-            faulthandler.dump_traceback_later(max(self.deadline_s, ANSWER_WITHIN_S) * 0.9, file=self.directory.log)
+            # If a call holds the GIL, this thread cannot answer, but the timer still writes the stacks.
+            timer.set(max(self.deadline_s, ANSWER_WITHIN_S) * 0.9)
             self.armed_at = now
         if (inquiry := store.add("inquiries", 0)) != self.answered:
             self._answer(store, inquiry)

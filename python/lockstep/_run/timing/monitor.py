@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import os
-import time
 import weakref
 from array import array
+from collections.abc import Callable
 from ctypes import byref, c_char_p, c_int64, c_void_p
 from typing import Any
 
@@ -48,15 +48,22 @@ class Monitor:
         self.waits = Waits(self.timeline, models, self.ranks)
         self.phases = Phases(self.timeline, self.waits, progress)
         self.rounds = 0
+        self.is_installed = False
         self.has_warned = False
         self.to_skip = WARM_UP_STEPS - 1  # the timeline starts after the first
         self.facts: dict[str, object] = {}
         self.status: dict[str, object] = {}  # fields of status.json
+        self.latest_save: Callable[[], dict[str, object]] = dict
         if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
             self.status["deadline_s"] = int(job_end)
         self.handle = c_void_p()
         path = os.fsencode(directory.path)
         check(library().lockstep_private_open_monitor(groups.world.context, path, byref(self.handle)))
+
+    def install(self) -> None:
+        """Without it, status.json shows the step and the checkpoint, but no diagnosis."""
+        self.is_installed = True
+        self.phases.install()
 
     def before_step(self) -> None:
         if self.timeline.thread:
@@ -64,8 +71,7 @@ class Monitor:
 
     @failsafe
     def after_step(self, step: int, optimizer: Optimizer) -> None:
-        if self.timeline.failure:
-            self.progress.losses = None  # some terms of this step may be missing
+        if self.timeline.failure or not self.is_installed:
             return
         if step == 1:
             self.phases.start(device_of(optimizer))
@@ -74,14 +80,6 @@ class Monitor:
         if step >= WARM_UP_STEPS and step & (step - 1) == 0:  # scripts change these rarely
             self._find_facts(optimizer)
         self.waits.reductions = 0
-
-    @failsafe
-    def before_save(self, destination: object) -> None:
-        """Of torch.save()."""
-        self.phases.before_save()
-        path = os.fsencode(destination).decode(errors="replace") if isinstance(destination, (str, os.PathLike)) else ""
-        if self.directory.step:
-            self.status["checkpoint"] = dict(step=self.directory.step, path=path, time_s=time.time())
 
     def _find_facts(self, optimizer: Optimizer) -> None:
         device = device_of(optimizer)
@@ -120,6 +118,8 @@ class Monitor:
         times = array("f", [value for step in steps for value in step])
         # On a GPU, FSDP and other sharded models make streams wait, which no call shows.
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
+        if save := self.latest_save():
+            self.status["checkpoint"] = save
         request = dict(
             self.facts,
             knows_data=any(self.phases.training_loader),

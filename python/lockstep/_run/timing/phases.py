@@ -21,16 +21,16 @@ from typing import Any
 import torch
 from torch import nn
 from torch.nn.modules.module import register_module_forward_pre_hook
-from torch.optim import Optimizer
-from torch.utils.data import DataLoader
 
 from ..._base import torch_private
 from ..._base.torch_private import LoaderIterator, is_compiling, uncompiled
+from .. import patches
 from ..progress.progress import Progress
 from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER, OTHER, Timeline, failsafe
 from .waits import Waits
 
 DEEPEST_INPUT = 4  # containers around a tensor
+EARLY_STEPS = 4  # from step 2 on, so that they lie within the warm-up of a scaling study
 
 
 def _elements(value: Any, depth: int = DEEPEST_INPUT) -> int:
@@ -54,6 +54,8 @@ class Phases:
         self.in_backward = False
         self.seen: set[int] = set()  # activities
         self.input_size = 0  # of this step
+        self.first_inputs = 0  # the part of it in the first tensor of each call
+        self.early_inputs: list[int] = []  # that part, in each of the early steps
         self.expects_forward = False
         self.module_hook: Any = None
         self.training_loader = (0, 0)  # read last before a backward pass; see torch_private.loader_of()
@@ -63,10 +65,10 @@ class Phases:
 
     def install(self) -> None:
         """Before the script starts, because it may import these, and torch.compile may guard on them."""
-        vars(torch.autograd)["backward"] = uncompiled(self._timed_backward(torch.autograd.backward))
+        patches.install("torch.autograd.backward", self._timed_backward)
         counted = functools.partial(self.progress.samples.next_batch, LoaderIterator.__next__)
         functools.update_wrapper(counted, LoaderIterator.__next__)
-        LoaderIterator.__next__ = uncompiled(self._timed_loading(counted))  # type: ignore[method-assign]
+        patches.assign(f"{patches.LOADER}.__next__", self._timed_loading(counted))
         self.waits.watch_comm_hooks()
         train = nn.Module.train
 
@@ -78,17 +80,17 @@ class Phases:
             return train(self, mode)
 
         timeline, change_mode = self.timeline, self._change_mode
-        nn.Module.train = watched_train  # type: ignore[method-assign]
+        patches.assign("torch.nn.Module.train", watched_train)
 
     def start(self, device: torch.device) -> None:
         """After the first step."""
         self.timeline.start(device)
         self.waits.install()
-        DataLoader.__iter__ = uncompiled(self._timed_loading(DataLoader.__iter__))  # type: ignore[method-assign]
-        Optimizer.state_dict = self._saving(Optimizer.state_dict)  # type: ignore[method-assign]
-        if (wrapper := torch_private.dynamo_wrapper_class()) is not None:
+        patches.install("torch.utils.data.DataLoader.__iter__", self._timed_loading)
+        patches.install("torch.optim.Optimizer.state_dict", self._saving)
+        if torch_private.dynamo_wrapper_class() is not None:
             # Compiled code calls such wrappers too: those of torch.compiler.disable(module).
-            wrapper.__call__ = torch_private.skip_own_frame(self._watched_call(wrapper.__call__))
+            patches.install("torch._dynamo.OptimizedModule.__call__", self._watched_call)
         torch_private.before_compiling(self._stop_expecting)  # or the graph would be guarded on the hook
         self._expect_forward()
 
@@ -99,11 +101,13 @@ class Phases:
     def after_step(self) -> None:
         self.between = OTHER
         self.timeline.end_step(self.input_size)
-        self.input_size = 0
+        if self.first_inputs and len(self.early_inputs) < EARLY_STEPS:
+            self.early_inputs.append(self.first_inputs)
+        self.input_size = self.first_inputs = 0
         self._expect_forward()
-        if not self.watches_safetensors and hasattr(module := sys.modules.get("safetensors.torch"), "serialize_file"):
+        if not self.watches_safetensors and hasattr(sys.modules.get("safetensors.torch"), "serialize_file"):
             self.watches_safetensors = True
-            vars(module)["serialize_file"] = self._saving(vars(module)["serialize_file"])
+            patches.install("safetensors.torch.serialize_file", self._saving)
 
     @failsafe
     def before_save(self) -> None:
@@ -145,7 +149,7 @@ class Phases:
                 timeline.switch(self.between)
                 self._expect_forward()
 
-        return load
+        return uncompiled(load)
 
     @failsafe
     def _begin_loading(self, source: Any) -> bool:
@@ -178,7 +182,7 @@ class Phases:
                 self._begin_forward(module, arguments, keywords)
             return call(module, *arguments, **keywords)
 
-        return watched
+        return torch_private.skip_own_frame(watched)
 
     @uncompiled
     @failsafe
@@ -192,6 +196,9 @@ class Phases:
         if timeline.activity != EVALUATION or (module.training and torch.is_grad_enabled()):
             timeline.switch(FORWARD)
             self.input_size += _elements(arguments) + (_elements(keywords) if keywords else 0)
+            if len(self.early_inputs) < EARLY_STEPS:
+                inputs = (*arguments, *keywords.values())
+                self.first_inputs += next((each.numel() for each in inputs if torch.is_tensor(each) and each.ndim), 0)
 
     def _stop_expecting(self) -> None:
         self.expects_forward = False
@@ -200,26 +207,30 @@ class Phases:
             hook.remove()
 
     def _timed_backward(self, backward: Callable[..., None]) -> Any:
+        losses = self.progress.losses
+
         @functools.wraps(backward)
         def timed(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
-            if self.in_backward or self.timeline.failure:  # reentrant activation checkpointing nests them
+            if self.in_backward:  # reentrant activation checkpointing nests them
                 return backward(tensors, grad_tensors, *arguments, **keywords)
-            hook = self._begin_backward(tensors, grad_tensors)
+            if losses is not None:
+                losses.before_backward(tensors, grad_tensors)
+            hook = self._begin_backward(tensors)
             self.in_backward = True
             try:
                 backward(tensors, grad_tensors, *arguments, **keywords)
             finally:
                 self.in_backward = False
                 self._end_backward(hook)
+                if losses is not None:
+                    losses.after_backward()
 
-        return timed
+        return uncompiled(timed)
 
     @failsafe
-    def _begin_backward(self, tensors: Any, gradients: Any) -> Any:
+    def _begin_backward(self, tensors: Any) -> Any:
         """Returns the hook of Waits.watch_backward()."""
         timeline = self.timeline
-        if self.progress.losses is not None:
-            self.progress.losses.before_backward(tensors, gradients)
         if get_ident() != timeline.thread:
             return None
         self._stop_expecting()  # activation checkpointing calls modules
@@ -238,5 +249,3 @@ class Phases:
         if get_ident() == self.timeline.thread:
             self.timeline.switch(self.between)
             self._expect_forward()
-        if self.progress.losses is not None:
-            self.progress.losses.after_backward()

@@ -17,6 +17,7 @@ from typing import Any, TypeVar, cast
 import torch
 
 from ..._base.swallowed import raise_if_own_bug
+from ..isolation import FAULTS
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -25,8 +26,6 @@ ACTIVITIES = range(10)
 DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT, OWN_WAIT = ACTIVITIES
 END_OF_STEP = -1
 MOST_MARKS = 256  # before they are read without the end of a step
-# Other exceptions come from the script's signal handlers, which may run at any point.
-FAULTS = (ArithmeticError, AssertionError, AttributeError, LookupError, RuntimeError, TypeError, ValueError)
 
 
 def failsafe(method: F) -> F:

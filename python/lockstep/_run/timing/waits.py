@@ -20,16 +20,15 @@ from torch.nn.parallel import DistributedDataParallel
 from ..._base import torch_private
 from ..._base.exchange import Exchange
 from ..._base.group import Group
+from .. import patches
 from ..distributed import backend
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
 # Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream instead.
-WAITING_CALLS: tuple[tuple[Any, tuple[str, ...]], ...] = (
-    (dist.Work, ("wait",)),
-    (backend.Work, ("wait",)),
-    (dist.ProcessGroup, ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")),
-    (dist, (torch_private.BROADCAST_BUFFERS,)),
-    (Group, ("attempt",)),
+WAITING_CALLS = (
+    "torch.distributed.Work.wait",
+    *(f"{patches.GROUP}.{name}" for name in patches.COLLECTIVES),
+    f"torch.distributed.{torch_private.BROADCAST_BUFFERS}",
 )
 OLDEST_GENERATION = 2
 
@@ -55,15 +54,16 @@ class Waits:
         def register_timed(reducer: object, state: object, hook: Callable[..., Any]) -> None:
             register(reducer, state, self._timed(lambda state, bucket: hook(state, bucket), of_gradients=True))
 
-        setattr(dist, torch_private.REGISTER_COMM_HOOK, register_timed)
+        patches.assign(f"torch.distributed.{torch_private.REGISTER_COMM_HOOK}", register_timed)
 
     def install(self) -> None:
         gc.callbacks.append(self._on_garbage)
         if self.ranks == 1:
             return
-        for owner, names in WAITING_CALLS:
-            for name in names:
-                setattr(owner, name, self._timed(getattr(owner, name)))
+        for name in WAITING_CALLS:
+            patches.install(name, self._timed)
+        backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
+        Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
         Exchange.finish = self._timed(Exchange.finish, of_gradients=True)  # type: ignore[method-assign]
 
     def _timed(self, function: Callable[..., Any], of_gradients: bool = False) -> Any:

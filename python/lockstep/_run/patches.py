@@ -1,0 +1,130 @@
+"""Every attribute of PyTorch and of Python that `lockstep run` replaces, with the reason.
+
+install() accepts only the names in TABLE. docs/reference/patches.md is generated from it.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple
+
+from .._base.patching import replaced
+
+LOADER = "torch.utils.data.dataloader._BaseDataLoaderIter"
+GROUP = "torch.distributed.ProcessGroup"
+DDP = "torch.nn.parallel.DistributedDataParallel"
+COLLECTIVES = ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")
+
+
+class Patch(NamedTuple):
+    """Attributes that are replaced for one reason."""
+
+    names: tuple[str, ...]
+    reason: str
+
+
+SUPERVISING = (
+    Patch(
+        ("signal.signal", "signal.getsignal"),
+        "Calls the script's handler of a stop signal once, and at the same step on all ranks.",
+    ),
+    Patch(
+        (
+            "torch.utils.data._utils.signal_handling._set_worker_signal_handlers",
+            "torch.utils.data._utils.worker._worker_loop",
+        ),
+        "Keeps the `DataLoader` workers alive when SIGTERM reaches all processes, so that the script can still save.",
+    ),
+    Patch(("os._exit",), "Finalises MPI first. The other ranks would otherwise take this one for lost."),
+    Patch(("sys.excepthook",), "Prints an error once for the whole job, instead of once per rank."),
+    Patch(
+        ("sys.stdout", "sys.stderr", "sys.__stdout__", "sys.__stderr__"),
+        "Copies the output of each rank to its log in the run directory.",
+    ),
+    Patch(
+        ("torch.save", "torch.serialization.save"),
+        "Notices a save, in order to record the checkpoint and to report the steps that a stop loses.",
+    ),
+    Patch(
+        ("torch.distributed.rendezvous._create_c10d_store",),
+        "Lets a script that chooses its own port serve its own store.",
+    ),
+    Patch(
+        ("torch.multiprocessing.start_processes", "torch.multiprocessing.spawn.start_processes"),
+        "Does the same in the processes that the script spawns, and warns that they are not supervised.",
+    ),
+    Patch((f"{DDP}.__init__",), "Finds the models whose replicas are compared, and attaches the compressor."),
+    Patch(
+        (f"{DDP}.register_comm_hook",),
+        "Only with a compressor: gives way to the script's own hook, because DDP accepts only one.",
+    ),
+    Patch(
+        (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),
+        "Notices ranks that communicate without collectives, to avoid a false warning that they do not communicate.",
+    ),
+    Patch(
+        ("torch._dynamo.eval_frame.TorchPatcher.patch",),
+        "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would remove.",
+    ),
+)
+MEASURING = (
+    Patch(("torch.autograd.backward",), "Reads the loss, and times the backward pass."),
+    Patch(
+        tuple(f"torch.amp.GradScaler.{name}" for name in ("unscale_", "step", "update")),
+        "Removes the loss scale from the recorded loss.",
+    ),
+    Patch((f"{LOADER}._next_index",), "Counts the samples of each batch."),
+    Patch((f"{LOADER}.__next__", "torch.utils.data.DataLoader.__iter__"), "Times the loading of data."),
+    Patch(("torch.nn.Module.train",), "Tells evaluation from training."),
+    Patch(("torch._dynamo.OptimizedModule.__call__",), "Finds the start of a compiled forward pass."),
+    Patch(
+        ("torch.optim.Optimizer.state_dict", "safetensors.torch.serialize_file"),
+        "Finds the start of a save, to time it.",
+    ),
+    Patch(
+        (
+            "torch.distributed.Work.wait",
+            *(f"{GROUP}.{name}" for name in COLLECTIVES),
+            "torch.distributed._broadcast_coalesced",
+            "torch.distributed._register_comm_hook",
+        ),
+        "Times the waits for other ranks.",
+    ),
+)
+# With --measure off, only SUPERVISING is installed.
+TABLE = SUPERVISING + MEASURING
+DECLARED = frozenset(name for patch in TABLE for name in patch.names)
+
+
+def _owner_of(name: str) -> Any:
+    """Returns the module or class that has this attribute. It imports nothing, and raises KeyError instead."""
+    parts = name.split(".")[:-1]
+    known = max(count for count in range(len(parts) + 1) if count == 0 or ".".join(parts[:count]) in sys.modules)
+    return functools.reduce(getattr, parts[known:], sys.modules[".".join(parts[:known])])
+
+
+def attribute(name: str) -> Any:
+    return getattr(_owner_of(name), name.rpartition(".")[2])
+
+
+def install(name: str, wrap: Callable[[Any], Any], owner: object = None) -> Any:
+    """Replaces the attribute by `wrap(attribute)`, and returns that. Pass `owner` if a release has it elsewhere."""
+    assert name in DECLARED, f"{name} is not declared in patches.TABLE"
+    owner = owner or _owner_of(name)
+    short_name = name.rpartition(".")[2]
+    replacement = wrap(getattr(owner, short_name))
+    setattr(owner, short_name, replacement)
+    return replacement
+
+
+def assign(name: str, replacement: object) -> None:
+    """Like install(), for a replacement that does not call the attribute."""
+    install(name, lambda _: replacement)
+
+
+def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:
+    assert name in DECLARED, f"{name} is not declared in patches.TABLE"
+    return replaced(_owner_of(name), name.rpartition(".")[2], replacement)

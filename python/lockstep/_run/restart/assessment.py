@@ -1,0 +1,231 @@
+"""Assesses one candidate: what it holds, whether it is complete, and which path the script should get."""
+
+from __future__ import annotations
+
+import collections
+import enum
+import re
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import contents
+from .contents import STATE_SUFFIX, Contents, File, Kind
+from .layout import CHECKPOINT_WORD, PLAIN_NAME, STEP_NAME, STEP_WORD, Candidate
+from .layout import is_companion, is_one_save, without_numbers
+from .record import Record, Save
+
+# If a directory has a file that matches the pattern, the framework writes the named file last.
+LAST_FILES = {
+    r".*\.distcp": ".metadata",  # torch.distributed.checkpoint
+    r"rng_state(_\d+)?\.pth|training_args\.bin|checkpoint-is-incomplete\.txt": "trainer_state.json",  # Trainer
+    r"optimizer\.bin|random_states_\d+\.pkl": "random_states_0.pkl",  # Accelerate
+}
+COMPARED_PREDECESSORS = 3
+
+
+class Grade(enum.IntEnum):
+    """How much of the training state a candidate holds. A higher grade is preferred to a newer candidate."""
+
+    HARMLESS = 0  # certainly no checkpoint
+    DOUBTFUL = 1  # nothing shows that it is one
+    NAMED = 2  # only its name does
+    WEIGHTS = 3
+    FULL = 4  # with the optimizer's state, or declared
+
+
+@dataclass
+class Assessment:
+    """`damage` and `gap` make a candidate incomplete. With a `doubt`, that cannot be decided."""
+
+    candidate: Candidate
+    save: Save | None  # if it is unchanged since it was recorded
+    grade: Grade
+    counters: dict[str, float]
+    model: int
+    damage: str = ""  # its own files show it
+    gap: str = ""  # a comparison with an earlier save shows it
+    doubt: str = ""
+
+    @property
+    def is_best(self) -> bool:
+        return "best" in self.candidate.path.name.lower()
+
+    @property
+    def time_ns(self) -> int:
+        """Files that were added to a recorded checkpoint do not make it newer."""
+        if self.save is None:
+            return self.candidate.modified_ns
+        return max(modified for _, modified in self.save.files.values())
+
+    @property
+    def is_complete(self) -> bool:
+        return not (self.damage or self.gap)
+
+
+def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen: bool = False) -> Assessment:
+    """`older` are the earlier members of its series, newest first. `is_seen` means that it has just been saved."""
+    held = [contents.of(file) for file in candidate.files]
+    save = record.save_of(candidate)
+    is_repeated = is_seen or save is not None or any(each.path.parent == candidate.path.parent for each in older)
+    result = Assessment(
+        candidate,
+        save,
+        _grade(candidate, held, record.parameters, is_repeated),
+        _counters(candidate, held),
+        model=next((each.model for each in held if each.model), 0),
+        damage=_damage(candidate, held, record),
+    )
+    if candidate.is_linked and not (save or is_seen):
+        result.grade = min(result.grade, Grade.DOUBTFUL)
+    if save is None and not result.damage:
+        _compare(result, held, older, record, is_seen)
+    return result
+
+
+def _has_plain_name(file: File) -> bool:
+    return bool(PLAIN_NAME.fullmatch(file.path.stem))
+
+
+def _last_files(candidate: Candidate) -> list[str]:
+    """Returns the files that must exist, if a known framework has written this directory."""
+    names = [file.path.name for file in candidate.files if candidate.is_directory and file.path.parent == candidate.path]
+    last = [name for pattern, name in LAST_FILES.items() if any(re.fullmatch(pattern, each) for each in names)]
+    return ["trainer_state.json"] if "trainer_state.json" in last else last  # Trainer also uses the others
+
+
+def _grade_of_file(file: File, held: Contents, parameters: int, is_repeated: bool) -> Grade:
+    """`is_repeated` means that the script is known to save such a file during training."""
+    stem = file.path.stem
+    has_word = bool(CHECKPOINT_WORD.search(stem))
+    is_plain = _has_plain_name(file)
+    is_unknown = held.kind == Kind.UNKNOWN and not STATE_SUFFIX.search(file.path.name)
+    if held.kind == Kind.NONE or ((held.kind == Kind.TEXT or is_unknown) and not (has_word or is_plain)):
+        return Grade.HARMLESS
+    if is_companion(file) or not held.has_tensors:
+        if is_plain:
+            return Grade.NAMED
+    elif held.has_optimizer:
+        return Grade.FULL
+    elif is_plain or (held.counters and has_word and held.values >= parameters):
+        return Grade.WEIGHTS if held.kind > Kind.ARRAY else Grade.NAMED
+    elif held.model or 0 < held.values == parameters:
+        if held.counters or ("best" not in stem.lower() and (has_word or is_repeated or stem == "weights")):
+            return Grade.WEIGHTS
+    cannot_hold_weights = file.size < parameters or (held.kind == Kind.ARRAY and 0 < parameters != held.values)
+    return Grade.HARMLESS if cannot_hold_weights and not held.has_optimizer else Grade.DOUBTFUL
+
+
+def _grade(candidate: Candidate, held: list[Contents], parameters: int, is_repeated: bool) -> Grade:
+    is_repeated = is_repeated or candidate.is_directory or len(held) > 1
+    pairs = zip(candidate.files, held) if candidate.is_directory else [(candidate.files[0], held[0])]
+    grade = max(_grade_of_file(file, each, parameters, is_repeated) for file, each in pairs)
+    is_binary = any(each.kind >= Kind.ARRAY for each in held)
+    if candidate.is_directory and (_last_files(candidate) or any(each.has_optimizer for each in held)):
+        return Grade.FULL
+    if candidate.is_declared:
+        return max(grade, Grade.WEIGHTS if is_binary else Grade.NAMED)
+    if candidate.is_directory and re.search("checkpoint|ckpt", candidate.path.name, re.IGNORECASE):
+        return max(grade, Grade.WEIGHTS if is_binary else Grade.DOUBTFUL)
+    return grade
+
+
+def _counters(candidate: Candidate, held: list[Contents]) -> dict[str, float]:
+    """Returns the numbers that grow during training, from the contents and from the name."""
+    counters = {key: value for each in held for key, value in each.counters.items()}
+    name = candidate.path.name
+    numbers = re.findall(r"\d+", name)
+    if steps := re.findall(rf"({STEP_WORD})[=_-]?(\d+)", name):
+        counters.update({f"name {word}": int(number) for word, number in steps})
+    elif len(numbers) == 1 and not counters:
+        counters[f"name {without_numbers(name)}"] = int(numbers[0])
+    return counters
+
+
+def _damage(candidate: Candidate, held: list[Contents], record: Record) -> str:
+    is_expected = candidate.is_declared or record.save_at(candidate.path) is not None
+    for file, each in zip(candidate.files, held):
+        subject = file.path.name if len(held) > 1 or candidate.is_directory else "it"
+        is_named = _has_plain_name(file) or bool(CHECKPOINT_WORD.search(file.path.stem))
+        if each.damage and (each.kind > Kind.TEXT or candidate.is_directory or is_named or is_expected):
+            return f"{subject} {each.damage}"
+        if file.size == 0 and not candidate.is_directory and (_has_plain_name(file) or is_expected):
+            return f"{subject} is empty"
+    for name in _last_files(candidate):
+        if name not in candidate.versions:
+            return f"it lacks {name}, which is written last"
+    return ""
+
+
+def _kinds(versions: dict[str, list[int]], all_files: bool) -> collections.Counter[str]:
+    return collections.Counter(without_numbers(name) for name in versions if all_files or STATE_SUFFIX.search(name))
+
+
+def _predecessor(candidate: Candidate, older: list[Candidate], record: Record) -> dict[str, list[int]]:
+    """Returns the files of the save that this one should resemble, without those that were added to it later."""
+    if (overwritten := record.save_at(candidate.path)) is not None:
+        return overwritten.files
+    for save in reversed(record.saves):
+        if without_numbers(save.path) == candidate.series:
+            return save.files
+    choices = [
+        {name: version for name, version in each.versions.items() if version[1] <= candidate.modified_ns}
+        for each in older[:COMPARED_PREDECESSORS]
+    ]
+    return max(choices, key=len, default={})
+
+
+def _compare(result: Assessment, held: list[Contents], older: list[Candidate], record: Record, is_seen: bool) -> None:
+    """Looks for signs that a kill has interrupted this save between two files, or in a file of unknown format."""
+    candidate = result.candidate
+    may_be_cut = record.may_be_cut(candidate)
+    before = _predecessor(candidate, older, record)
+    is_one_file = len(held) == 1 and not candidate.is_directory
+    is_finished = bool(_last_files(candidate)) or (is_one_file and held[0].has_optimizer and held[0].has_tensors)
+    if is_finished and not (may_be_cut and candidate.is_directory):
+        return
+    expected, found = _kinds(before, may_be_cut), _kinds(candidate.versions, may_be_cut)
+    stale = [name for name, version in candidate.versions.items() if before.get(name) == version]
+    if len(before) > 1 and (lacking := sorted(expected.keys() - found.keys())):
+        name = next(each for each in before if without_numbers(each) == lacking[0])
+        result.gap = f"it lacks a file like {name}, which the previous save has"
+    elif expected - found and len(before) > 1:
+        result.doubt = "it has fewer files than the previous save"
+    elif may_be_cut and stale and record.save_at(candidate.path) is not None:
+        result.gap = f"it was overwritten only in part: {stale[0]} is from the previous save"
+    elif short := _shorter_file(candidate, held, before):
+        result.doubt = f"{short} is smaller than in the previous save, and its format does not show whether it is whole"
+    elif may_be_cut and not (before or is_finished or is_seen):
+        result.doubt = "the launch ended while it may have been writing this first save"
+    if may_be_cut and before and result.doubt:
+        result.gap, result.doubt = result.doubt, ""
+
+
+def _shorter_file(candidate: Candidate, held: list[Contents], before: dict[str, list[int]]) -> str:
+    sizes: dict[str, int] = {}
+    for name, (size, _) in before.items():
+        sizes[without_numbers(name)] = min(size, sizes.get(without_numbers(name), size))
+    for (name, (size, _)), each in zip(candidate.versions.items(), held):
+        is_checked = each.kind != Kind.UNKNOWN or name.endswith(".distcp") or size < contents.HEAD_BYTES
+        if not is_checked and size < sizes.get(without_numbers(name), 0):
+            return name
+    return ""
+
+
+def path_for_script(chosen: Assessment, record: Record, root: Path) -> Path | None:
+    """Returns None if the script might expect either a file or its directory."""
+    candidate = chosen.candidate
+    path, directory = candidate.path, candidate.path.parent
+    if candidate.is_directory and not STEP_NAME.fullmatch(path.name):
+        for file in candidate.files:  # lr_step30/model.pt is overwritten, and has only now reached step 30
+            earlier = record.save_at(file.path)
+            if earlier is not None and earlier.files[file.path.name] != [file.size, file.modified_ns]:
+                return file.path
+    is_numbered = re.search(r"\d", path.stem) and not re.search("rank|shard", path.stem)
+    if candidate.is_declared or candidate.is_directory or directory == root or is_numbered:
+        return path
+    if re.fullmatch(r"last|latest|\d+", directory.name):
+        return path if len(candidate.files) == 1 else None
+    if is_one_save(directory, list(candidate.files)) is False or (chosen.save is not None and chosen.save.times > 1):
+        return path
+    series = (Path(each.path) for each in record.saves if without_numbers(each.path) == candidate.series)
+    return directory if any(each.parent != directory for each in series) else None

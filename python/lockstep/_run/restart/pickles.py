@@ -1,0 +1,121 @@
+"""Summarises a pickle without importing or calling anything that it names."""
+
+from __future__ import annotations
+
+import functools
+import pickle
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import IO, Any, NamedTuple
+
+COUNTER = re.compile(r"(global_?|start_)?(step|epoch|iter(ation)?)(_num)?|global_steps")
+DEEPEST_COUNTER = 2  # deeper ones belong to configurations and schedulers
+NUMPY_ARRAYS = ("_reconstruct", "_frombuffer")
+MOST_OBJECTS = 200_000
+
+
+class Storage(NamedTuple):
+    """The data of a tensor, which torch.save() stores outside the pickle."""
+
+    type_name: str
+    key: str
+    values: int
+
+
+class Inert(dict[Any, Any]):
+    """Stands for every class, function and object in a pickle, and keeps what is passed to it."""
+
+    parts: list[Any]
+    __hash__ = object.__hash__  # type: ignore[assignment]
+
+    def __new__(cls, *arguments: Any, **_: Any) -> Inert:
+        self = super().__new__(cls)
+        self.parts = list(arguments)
+        return self
+
+    def __init__(self, *_: Any, **__: Any) -> None:
+        pass
+
+    def __call__(self, *arguments: Any) -> Inert:
+        return Inert(*arguments)
+
+    def append(self, part: Any) -> None:
+        self.parts.append(part)
+
+    __setstate__ = extend = add = append
+
+
+@functools.cache
+def _inert_class(name: str) -> type:
+    return type(name, (Inert,), {})
+
+
+class Unpickler(pickle.Unpickler):
+    """Builds only containers, numbers, strings, `Inert` objects and `Storage` descriptions."""
+
+    def __init__(self, stream: IO[bytes]) -> None:
+        super().__init__(stream, encoding="latin1")
+        self.storages: dict[str, Storage] = {}
+
+    def find_class(self, module: str, name: str) -> type:
+        return _inert_class(name)
+
+    def persistent_load(self, identity: Any) -> Any:
+        if identity[0] != "storage":
+            return identity[1]  # a module's class, in the format before PyTorch 1.6
+        storage = Storage(identity[1].__name__, identity[2], identity[4])
+        self.storages[storage.key] = storage
+        return storage
+
+
+@dataclass
+class Summary:
+    """What an unpickled object holds. `tensors` and `values` exclude the state of optimizers."""
+
+    tensors: list[str] = field(default_factory=list)  # the innermost key of each
+    values: int = 0
+    has_optimizer: bool = False
+    optimizer_steps: list[Any] = field(default_factory=list)  # one number or Storage per optimizer
+    counters: dict[str, float] = field(default_factory=dict)
+
+
+def _children(node: Any, key: str) -> Iterator[tuple[str, Any]]:
+    if isinstance(node, dict):
+        for name, child in node.items():
+            yield str(name), child
+    parts = node if isinstance(node, (list, tuple)) else getattr(node, "parts", ())
+    for child in parts:
+        yield key, child
+
+
+def _steps_of(optimizer: dict[Any, Any]) -> Any:
+    states = optimizer.get("state")
+    for state in states.values() if isinstance(states, dict) else ():
+        step = state.get("step") if isinstance(state, dict) else None
+        if isinstance(step, Inert) and step.parts:
+            return step.parts[0]
+        if step is not None:
+            return step
+    return None
+
+
+def summarise(root: Any) -> Summary:
+    """Also accepts a JSON document."""
+    summary = Summary()
+    pending: list[tuple[str, Any, int]] = [("", root, 0)]
+    seen: set[int] = set()
+    while pending and len(seen) < MOST_OBJECTS:
+        key, node, depth = pending.pop()
+        if isinstance(node, Storage) or type(node).__name__ in NUMPY_ARRAYS:
+            summary.tensors.append(key)
+            summary.values += node.values if isinstance(node, Storage) else 0
+        elif isinstance(node, dict) and "param_groups" in node:
+            summary.has_optimizer = True
+            summary.optimizer_steps.append(_steps_of(node))
+        elif type(node) is int and depth <= DEEPEST_COUNTER and COUNTER.fullmatch(key):
+            summary.counters["." * depth + key] = node
+        elif isinstance(node, (dict, list, tuple)) and id(node) not in seen:
+            seen.add(id(node))
+            pending.extend((name, child, depth + 1) for name, child in _children(node, key))
+    return summary

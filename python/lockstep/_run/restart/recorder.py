@@ -1,0 +1,246 @@
+"""Keeps the record of a script's saves up to date, on rank 0.
+
+It looks at the files at the end of a step, when no rank is in the middle of a synchronous save: after each step that
+follows a call of torch.save(), and otherwise every few seconds. Whatever has changed and is complete has been saved.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import threading
+import time
+import zlib
+from collections.abc import Iterable
+from pathlib import Path
+
+from torch.optim import Optimizer
+
+from ..isolation import Observer, isolated
+from . import contents
+from .assessment import Assessment, Grade, assess
+from .finder import Finder, Order, by_series, order_of
+from .layout import Candidate, candidate_at, checkpoint_of, shown
+from .record import ENDED, STARTING, TRAINING
+from .saves import Saves
+
+SCAN_EVERY_S = 10
+# Scans take at most these shares of the time, however many files there are.
+SHARE_OF_TIMED_SCANS = 0.002
+SHARE_AFTER_SAVES = 0.02
+FREE_SCANNING_S = 2
+MOST_ELSEWHERE = 16
+DIGESTED_FILES = 8
+LARGEST_DIGESTED_BYTES = 1 << 20
+
+
+class Recorder(Observer):
+    """Any thread may call declare() and after_save()."""
+
+    subject = "the script's saves"
+
+    def __init__(self, finder: Finder, saves: Saves, directory: Path) -> None:
+        self.finder = finder
+        self.record = finder.record
+        self.saves = saves
+        self.directory = directory
+        self.lock = threading.RLock()
+        self.unconfirmed: dict[Path, int] = {}  # they differ from the previous save, and may still grow
+        self.destinations: dict[Path, int] = {}  # of torch.save() outside the place, with their inodes
+        self.newest: Assessment | None = None
+        self.status: dict[str, object] = {}  # the latest save of this launch, for `lockstep watch`
+        self.is_declaring = False  # the script has called lockstep.saved()
+        self.is_due = False  # torch.save() has been called since the last scan
+        self.counted_step = 0  # of the last save that counted as progress
+        self.began = self.next_scan = time.monotonic()
+        self.scanning_s = 0.0
+
+    @isolated
+    def begin(self) -> None:
+        """Call it before the script starts, and after the choice of its checkpoint."""
+        record = self.record
+        candidates = self.finder.candidates()
+        self._update(candidates, counts=record.launch > 0)
+        record.launch += 1
+        if self.newest is not None and self.newest.save is None:
+            record.add(self.newest.candidate, step=0)
+        record.ignored = _signatures(filter(record.ignores, candidates + self.finder.unmatched()))
+        record.suspects = _signatures(filter(record.may_be_cut, candidates))
+        record.seen = _signatures(candidates)
+        record.phase = STARTING
+        record.write(self.directory)
+
+    def _after_first_step(self, optimizer: Optimizer) -> None:
+        """What the script has written so far is no checkpoint, unless it continues the series of the one it loaded."""
+        record = self.record
+        with self.lock:
+            candidates = self.finder.candidates()
+            resumed = self.newest.candidate.series if self.newest else None
+            for each in candidates:
+                is_new = str(each.path) not in record.seen or str(each.path) in record.ignored
+                if is_new and each.series != resumed and record.save_of(each) is None:
+                    record.ignored[str(each.path)] = each.signature
+            record.seen = _signatures(candidates)
+            record.parameters = sum(each.numel() for group in optimizer.param_groups for each in group["params"])
+            record.phase = TRAINING
+            self.is_due = False
+            self.next_scan = time.monotonic() + SCAN_EVERY_S
+            self._update(candidates, counts=False)
+            record.write(self.directory)
+
+    @isolated
+    def after_save(self, destination: object) -> None:
+        """Call it after each torch.save(). A save outside the place is recorded at once, since no scan would find it."""
+        self.is_due = True
+        if self.saves.steps == 0 or os.getpid() != self.saves.process or not isinstance(destination, (str, os.PathLike)):
+            return
+        path = Path(os.path.abspath(destination))
+        if not path.is_relative_to(self.finder.place.directory) and len(self.destinations) < MOST_ELSEWHERE:
+            with self.lock, contextlib.suppress(OSError):
+                self.destinations[path] = path.stat().st_ino
+                if self._add_elsewhere(path):
+                    self.record.write(self.directory)
+
+    @isolated
+    def after_step(self, optimizer: Optimizer) -> None:
+        if self.saves.steps == 1:
+            return self._after_first_step(optimizer)
+        now = time.monotonic()
+        can_afford = self.scanning_s <= FREE_SCANNING_S + SHARE_AFTER_SAVES * (now - self.began)
+        if (self.is_due and can_afford) or now >= self.next_scan:
+            self._scan(is_last=False)
+            seconds = time.monotonic() - now
+            self.scanning_s += seconds
+            self.next_scan = now + max(SCAN_EVERY_S, seconds / SHARE_OF_TIMED_SCANS)
+
+    @isolated
+    def declare(self, path: Path) -> str:
+        """Records a call of lockstep.saved(). Returns why the path is no complete checkpoint, or nothing."""
+        with self.lock:
+            candidate = candidate_at(path, is_declared=True)
+            if candidate is None:
+                return "it does not exist, or has no files"
+            if damage := assess(candidate, [], self.record).damage:
+                return damage
+            self.is_declaring = True
+            self.record.add(candidate, self.saves.steps, declared=True)
+            self._update([candidate], self._has_new_steps())
+            self.record.write(self.directory)
+        return ""
+
+    @isolated
+    def end(self, in_order: bool) -> None:
+        """`in_order` means that the script has ended on all ranks, so that no save is in progress."""
+        with self.lock:
+            if in_order:
+                self._scan(is_last=True)
+                self.record.phase = ENDED
+            else:
+                self._update(self.finder.candidates(), self._has_new_steps())
+            self.record.write(self.directory)
+
+    def _add_elsewhere(self, file: Path) -> bool:
+        held = contents.read(file)
+        path = str(checkpoint_of(file, Path.cwd()))
+        if path in self.record.elsewhere or not (held.has_optimizer or held.model):
+            return False
+        self.record.elsewhere = [*self.record.elsewhere, path][-MOST_ELSEWHERE:]
+        return True
+
+    def _follow_renames(self) -> None:
+        destinations, self.destinations = self.destinations, {}
+        for path, inode in destinations.items():
+            if not path.exists():
+                with contextlib.suppress(OSError), os.scandir(path.parent) as entries:
+                    for entry in entries:
+                        if entry.inode() == inode:
+                            self._add_elsewhere(Path(entry.path))
+
+    def _scan(self, is_last: bool) -> None:
+        with self.lock:
+            was_due, self.is_due = self.is_due, False
+            if self.is_declaring:
+                return
+            self._follow_renames()
+            candidates = self.finder.candidates()
+            changed = False
+            for members in by_series(candidates).values():
+                for index, each in reversed(list(enumerate(members))):
+                    if self.record.seen.get(str(each.path)) != each.signature:
+                        assessed = assess(each, members[index + 1 : index + 4], self.record, is_seen=True)
+                        changed |= self._consider(assessed, was_due, is_last)
+            if changed or is_last:
+                self._update(candidates, self._has_new_steps())
+                self.record.write(self.directory)
+
+    def _consider(self, assessed: Assessment, was_due: bool, is_last: bool) -> bool:
+        """Records a candidate that has changed, if it is a complete save. Returns whether it has been dealt with."""
+        candidate = assessed.candidate
+        if assessed.damage or candidate.is_temporary:
+            return False
+        if assessed.gap and not is_last and self.unconfirmed.get(candidate.path) != candidate.signature:
+            self.unconfirmed[candidate.path] = candidate.signature
+            return False
+        self.record.seen[str(candidate.path)] = candidate.signature
+        if assessed.grade <= Grade.DOUBTFUL:
+            return assessed.grade == Grade.DOUBTFUL
+        if assessed.save is not None:  # it has only gained files
+            if self.newest is not None and self.newest.candidate.path == candidate.path:
+                assessed.save.files = candidate.versions
+            return True
+        is_behind = self.newest is not None and order_of(assessed.counters, self.newest.counters) == Order.BEHIND
+        if is_behind and self.saves.step > 0 and not was_due:  # somebody has copied an older checkpoint
+            return False
+        self.record.add(candidate, self.saves.step if was_due else self.saves.step_before(candidate.modified_ns))
+        return True
+
+    def _has_new_steps(self) -> bool:
+        """Saving again without a new step is no progress, unless the script has no steps that could be counted."""
+        return self.saves.steps > self.counted_step or self.record.parameters == 0
+
+    def _update(self, candidates: list[Candidate], counts: bool) -> None:
+        """Sets the fields that the Slurm job reads. `counts` says whether a change would be progress."""
+        choice = self.finder.choose(needs_path=False, candidates=candidates)
+        self.newest = choice.chosen
+        self.record.latest = str(choice.path) if choice.path else None
+        chosen = choice.chosen
+        if chosen and chosen.save and self.saves.steps and chosen.save.launch == self.record.launch and chosen.save.step:
+            path = os.fsencode(shown(choice.path or chosen.candidate.path)).decode(errors="replace")
+            self.status = dict(step=chosen.save.step, path=path, time_s=chosen.time_ns / 1e9)
+        identity = self._identity(candidates, choice.examples)
+        if counts and identity and identity != self.record.identity:
+            self.record.progress += 1
+            self.counted_step = self.saves.steps
+        self.record.identity = identity
+
+    def _identity(self, candidates: list[Candidate], doubtful: list[Path]) -> str:
+        """Changes with each new checkpoint. A doubt about which file that is must not end a job that saves."""
+        if self.newest is not None and "optimizer" in self.newest.counters:
+            return json.dumps([str(self.newest.candidate.path), self.newest.counters], sort_keys=True)
+        if self.newest is not None:
+            candidates = [self.newest.candidate]
+        elif self.record.parameters:
+            candidates = [each for each in candidates if each.path in doubtful[:1]]
+        files = [file for each in candidates if not each.is_temporary for file in each.files]
+        files.sort(key=lambda each: each.modified_ns, reverse=True)
+        whole = list(itertools.islice(filter(_is_whole, files), DIGESTED_FILES))
+        return str(zlib.crc32(ascii(sorted(map(_digest, whole))).encode())) if whole else ""
+
+
+def _signatures(candidates: Iterable[Candidate]) -> dict[str, int]:
+    return {str(each.path): each.signature for each in candidates}
+
+
+def _is_whole(file: contents.File) -> bool:
+    held = contents.of(file)
+    return held.kind > contents.Kind.NONE and not held.damage
+
+
+def _digest(file: contents.File) -> tuple[int, int]:
+    """A small file that is written again with the same bytes stays the same."""
+    if file.size <= LARGEST_DIGESTED_BYTES:
+        with contextlib.suppress(OSError):
+            return file.size, zlib.crc32(file.path.read_bytes())
+    return file.size, file.modified_ns

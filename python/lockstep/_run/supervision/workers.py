@@ -1,0 +1,49 @@
+"""Keeps the DataLoader workers alive when SIGTERM reaches every process of the job, as Slurm may send it.
+
+PyTorch raises an error in the rank when a worker dies, and the script could then not save. The rank can still
+terminate its workers, and they end by themselves when it is gone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import multiprocessing
+import os
+from collections.abc import Callable
+from typing import Any
+
+from ..._base.library import LockstepError, library
+from .. import patches
+
+SET_HANDLERS = "torch.utils.data._utils.signal_handling._set_worker_signal_handlers"
+LOOP = "torch.utils.data._utils.worker._worker_loop"
+_loop: Callable[..., None] | None = None  # PyTorch's own, once install() has replaced it
+
+
+def install() -> None:
+    global _loop
+    _loop = patches.attribute(LOOP)
+    patches.install(SET_HANDLERS, _shielding)
+    patches.assign(LOOP, _run_worker)
+    # The workers of a fork server end when it does. "__main__" is the default.
+    multiprocessing.set_forkserver_preload(["__main__", f"{__package__}.fork_server"])
+
+
+def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
+    @functools.wraps(set_handlers)
+    def set_handlers_and_shield() -> None:
+        set_handlers()
+        owner = multiprocessing.parent_process()
+        with contextlib.suppress(LockstepError):
+            library().lockstep_private_shield_worker(owner.pid if owner else os.getppid())
+
+    return set_handlers_and_shield
+
+
+def _run_worker(*arguments: Any, **keywords: Any) -> None:
+    """A worker that was not forked from the rank has to install the patches again."""
+    if _loop is None:
+        install()
+    assert _loop is not None
+    _loop(*arguments, **keywords)
