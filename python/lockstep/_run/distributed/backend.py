@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from ctypes import byref, c_int64, c_void_p
 from datetime import timedelta
@@ -18,10 +19,10 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
-from ..._base.group import HOST, U8, Buffer, Group
+from ..._base.group import HOST, U8, Buffer
 from ..options import Options
+from .connections import Connection, Connections
 from .groups import Groups
-from .worker import Worker
 
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
@@ -90,12 +91,17 @@ def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None
 class LockstepBackend(torch_private.Backend):
     """Serves one process group. PyTorch calls these methods by name."""
 
-    def __init__(self, gloo: Any, group: Group, groups: Groups) -> None:
+    def __init__(self, gloo: Any, connection: Connection) -> None:
         super().__init__(gloo.rank(), gloo.size())
         self.gloo = gloo
-        self.group = group
-        self.worker = Worker(groups)
+        self.connection = connection
+        self.group = connection.group
         self.timeout_s = 0.0  # from set_timeout()
+        weakref.finalize(self, connection.release)
+
+    def count_collective(self) -> None:
+        self.collectives += 1
+        self.connection.collectives += 1
 
     def getBackendName(self) -> str:
         return "lockstep"
@@ -113,13 +119,14 @@ class LockstepBackend(torch_private.Backend):
         self.timeout_s = timeout.total_seconds()
 
     def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
-        self.collectives += 1
+        self.count_collective()
         work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
-        self.worker.submit(task, outputs, work.source, getattr(options, "asyncOp", True) or work.timeout_s > 0)
+        is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
+        self.connection.worker.submit(task, outputs, work.source, is_asynchronous)
         return work
 
     def _with_gloo(self, method: str, *arguments: Any) -> Any:
-        self.collectives += 1
+        self.count_collective()
         return getattr(self.gloo, method)(*arguments)
 
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
@@ -214,17 +221,10 @@ class LockstepBackend(torch_private.Backend):
 def _delegate(method: str) -> None:
     def delegated(self: LockstepBackend, *arguments: Any) -> Any:
         if method in GLOO_COLLECTIVES:
-            self.collectives += 1
+            self.count_collective()
         return getattr(self.gloo, method)(*arguments)
 
     setattr(LockstepBackend, method, delegated)
-
-
-def _job_ranks(gloo: Any, rank: int) -> list[int]:
-    """Collective. The script may number its ranks in another way. This also applies Gloo's timeout to an absent one."""
-    everyone = torch.empty(gloo.size(), dtype=torch.int64, device="cpu")
-    gloo.all_gather_single(everyone, torch.tensor([rank], device="cpu")).wait()
-    return everyone.tolist()
 
 
 def install(options: Options, groups: Groups) -> str:
@@ -237,17 +237,14 @@ def install(options: Options, groups: Groups) -> str:
         _delegate(method)
     place = groups.world.place
     settings = {key: value for key, value in options.settings.items() if not key.startswith("compress.")}
+    connections = Connections(groups, settings)
 
     def create(request: Any, backend_options: Any) -> Any:
         gloo = create_gloo(request, backend_options)
         world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
         if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
             return gloo
-        timeout = {"run.deadline_s": request.timeout.total_seconds()}
-        members = _job_ranks(gloo, place.rank)
-        backend = LockstepBackend(gloo, groups.connect(members, {**settings, **timeout}), groups)
-        groups.served[request.group_id] = members, backend
-        return backend
+        return LockstepBackend(gloo, connections.take(gloo, request.group_id, request.timeout.total_seconds()))
 
     # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
     dist.Backend.register_backend("gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"])

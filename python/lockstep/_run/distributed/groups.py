@@ -48,16 +48,15 @@ class Groups:
         self.connected: list[Group] = []
         self.control = self.connect(self.everyone, NO_DEADLINE)  # for the thread that exchanges stop requests
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
-        # The backends of backend.py by group name. They outlive their groups, for the ranks that wait in them.
+        # The members and the Connection of each process group that backend.py serves, by its name.
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
-        self.workers: list[Any] = []  # of those backends
+        self.workers: list[Any] = []  # of those connections
         self.has_messages = False  # the script has used send() or recv()
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
     def connect(self, members: Sequence[int], settings: Mapping[str, object], name: str = "") -> Group:
-        """Collective over `members`. It stays open until the job ends: closing is collective too, and a script that
-        destroys its process group while it handles an error must not wait for other ranks."""
+        """Collective over `members`. It stays open until the job ends; connections.py explains why."""
         group = self.world.subgroup(members, settings)
         self.connected.append(group)
         if name:
@@ -79,9 +78,9 @@ class Groups:
             with contextlib.suppress(KeyError, RuntimeError):
                 members = torch_private.group_ranks(group)
                 found[f"process group {name}"] = Count(members, torch_private.collective_count(group), exact=False)
-        for name, (ranks, backend) in list(self.served.items()):
+        for name, (ranks, connection) in list(self.served.items()):
             # A group for CPUs and GPUs has two backends, and reports the count of only one.
-            found[f"CPU backend {name}"] = Count(ranks, backend.collectives)
+            found[f"CPU backend {name}"] = Count(ranks, connection.collectives)
         return found
 
     def collectives(self) -> int:

@@ -49,6 +49,7 @@ class Worker:
     def _serve(self) -> None:
         while (entry := self.tasks.get()) is not None:
             self._run(*entry)
+            del entry  # or it would keep the process group's backend alive
 
     def _run(self, task: Task, outputs: list[torch.Tensor], result: Future[Any]) -> None:
         failure = None

@@ -99,5 +99,7 @@ def _unsettled(finder: Finder, choice: Choice) -> LockstepError:
         f"to resume, say which paths are the script's checkpoints{pattern}, or name one with --start-from PATH.\n"
         f"        To train from the beginning, which may overwrite these files, {afresh}"
     )
-    message = f"cannot choose a checkpoint in {shown(finder.place.path)}, so the script was not started"
+    first = shown(next(iter(choice.rejected)))
+    others = " or the other candidates" if len(listed) > 1 else ""
+    message = f"the script was not started, because it cannot safely resume from {first}{others}"
     return LockstepError("\n".join([message, *listed]), hint, CHECKPOINT)
