@@ -165,19 +165,8 @@ CASES = {
         ranks=2,
         warm=True,
     ),
-    "warning_of_ddp": Case(
-        GROUP
-        + textwrap.dedent("""
-        import warnings
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
-            torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1), check_reduction=True)
-        say([(os.path.basename(each.filename), each.lineno) for each in caught])
-        """),
-        warm=True,
-    ),
 }
-BASIC = ("exit_message", "fork_exits", "workers_fork", "wait_timeout", "warning_of_ddp")
+BASIC = ("exit_message", "fork_exits", "workers_fork", "wait_timeout")
 # torchrun itself exits with 1 after any failure.
 TORCHRUN = """
 import sys

@@ -11,7 +11,7 @@ from conftest import PROGRAM
 from scripted import DDP_SCRIPT
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
-from lockstep._run import loss as _loss  # noqa: E402
+from lockstep._run.progress import loss as _loss  # noqa: E402
 
 # Each loop appends the expected loss of each step to `own`; None means that there must be none.
 LOOPS = """
@@ -151,6 +151,36 @@ def test_loss_is_that_of_the_applied_gradients_or_absent(scripts):
 
 
 @pytest.mark.basic
+# As DeepSpeed's ZeRO does, it moves the gradients into its own buffer after each backward pass.
+ENGINE = """
+import json, sys, torch
+from torch.nn.utils import parameters_to_vector
+torch.manual_seed(0)
+own = []
+net = torch.nn.Linear(4, 4).to(getattr(torch, sys.argv[1]))
+flat = parameters_to_vector(net.parameters()).detach().float().requires_grad_()
+optimizer = torch.optim.SGD([flat], 0.01)
+for _ in range(3):
+    flat.grad, losses = torch.zeros_like(flat), []
+    for _ in range(4):
+        losses.append((net.weight.float() * torch.randn(4, 4) + net.bias.float()).square().mean() / 4)
+        losses[-1].backward()
+        flat.grad += parameters_to_vector(each.grad for each in net.parameters())
+        net.zero_grad()
+    optimizer.step()
+    own.append(sum(losses).item())
+json.dump(own, open("own.json", "w"))
+"""
+
+
+def test_loss_of_an_engine_with_its_own_buffer_covers_all_microbatches(scripts):
+    scripts.write(ENGINE)
+    scripts.run("train.py", "float32")
+    assert_own_losses(scripts)
+    scripts.run("train.py", "float16")  # such an engine scales the loss by itself
+    assert "final_train_loss" not in scripts.read("summary.json")
+
+
 def test_steps_are_counted_if_the_model_is_compiled_before_the_optimizer_exists(scripts):
     scripts.write(
         """
@@ -221,7 +251,7 @@ def test_loss_on_a_gpu_is_read_only_after_its_copy_has_arrived(monkeypatch):
     monkeypatch.setattr(torch.cuda, "current_stream", lambda _: SimpleNamespace(record_event=lambda: event))
     losses = _loss.Loss(SimpleNamespace(others=(), count=2))
     losses.before_backward(torch.tensor(3.0).as_subclass(OnGpu), None)
-    value = losses.take()
+    value = losses.take(None)
     assert value() is None
     on_host.fill_(3)
     event.query = lambda: True

@@ -1,67 +1,13 @@
-"""`lockstep run --on-restart`: which checkpoint is chosen, and when the arguments are added."""
+"""`lockstep run --on-restart`: when the arguments are added, when the script is not started, and what a stop loses."""
 
-import io
 import json
 import os
-import pickle
-import runpy
 
 import pytest
-import torch
-from conftest import ROOT
+from saved_layouts import contents_at
 from scripted import DDP_SCRIPT
 
-# Importing the package here would pass it on to the fork server.
-newest_checkpoint = runpy.run_path(ROOT / "python/lockstep/_run/restart/checkpoints.py")["newest_checkpoint"]
-
-
-def saved(value):
-    torch.save(value, buffer := io.BytesIO())
-    return buffer.getvalue()
-
-
-WEIGHTS = saved({"weight": torch.ones(4)})
-FULL = saved({"weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
-HEADER = json.dumps({"weight": {"dtype": "F32", "shape": [4], "data_offsets": [0, 16]}}).encode()
-SAFE = len(HEADER).to_bytes(8, "little") + HEADER + bytes(16)
-TRAINER = {"model.safetensors": SAFE, "training_args.bin": WEIGHTS, "optimizer.pt": FULL, "trainer_state.json": b"{}"}
-ACCELERATE = {"model.safetensors": SAFE, "optimizer.bin": FULL, "random_states_0.pkl": WEIGHTS}
-SHARDED = {"__0_0.distcp": b"shard", ".metadata": pickle.dumps({})}
-OWN = {"model.pt": WEIGHTS, "optimizer.pt": FULL}
-
-
-def inside(directory, files, count=None):
-    return {f"{directory}/{name}": data for name, data in list(files.items())[:count]}
-
-
-# The files from oldest to newest, and the checkpoint to resume from.
-LAYOUTS = {
-    "only_logs": ({"train.log": b"x", "args.json": b"{}", "epoch_log.txt": b"1", "wandb/last.pt": FULL}, None),
-    "status_of_a_run": ({"ckpt-1/status.json": b"{}"}, None),
-    "by_age": ({"epoch-9.pt": FULL, "epoch-10.pt": FULL, "summary.csv": b"1"}, "epoch-10.pt"),
-    "truncated": ({"1.pt": FULL, "2.pt": FULL[:-30], "3.pt": b"", "4.pt.tmp": FULL}, "1.pt"),
-    "truncated_safetensors": ({"1.safetensors": SAFE, "2.safetensors": SAFE[:-1]}, "1.safetensors"),
-    "truncated_pickle": ({"1.pkl": pickle.dumps([1]), "2.pkl": pickle.dumps([1])[:-1]}, "1.pkl"),
-    "json": ({"state-1.json": b"{}", "state-2.json": b"{"}, "state-1.json"),
-    "exported_weights": ({"checkpoint.pth": FULL, "model.pth": WEIGHTS}, "checkpoint.pth"),
-    "best": ({"last.pt": WEIGHTS, "best.pt": WEIGHTS, "state.json": b"{}"}, "last.pt"),
-    "separate_optimizer": (OWN, "model.pt"),
-    "directory_per_launch": ({"a/last.ckpt": FULL, "b/last.ckpt": FULL, "c/x.log": b"x"}, "b/last.ckpt"),
-    "trainer": ({**inside("checkpoint-4", TRAINER), **inside("checkpoint-8", TRAINER, 3), **TRAINER}, "checkpoint-4"),
-    "accelerate": ({**inside("saved", ACCELERATE), **inside("step_8", ACCELERATE, 2)}, "saved"),
-    "sharded": ({**inside("4", SHARDED), **inside("8", SHARDED, 1)}, "4"),
-    "own_directories": ({**inside("step-4", OWN), **inside("step-8", OWN), **inside("step-9", OWN, 1)}, "step-8"),
-}
-
-
-@pytest.mark.parametrize("layout", LAYOUTS)
-def test_the_newest_complete_checkpoint_is_chosen(tmp_path, layout):
-    files, expected = LAYOUTS[layout]
-    for age, (name, data) in enumerate(files.items(), 1):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_bytes(data)
-        os.utime(tmp_path / name, (age, age))
-    assert newest_checkpoint(tmp_path) == (expected and tmp_path / expected)
+FULL = contents_at(1, adam=True, counts=True).full
 
 
 def test_arguments_are_added_only_if_there_is_a_checkpoint(scripts):
@@ -86,6 +32,131 @@ def test_a_path_for_hydra_is_quoted(scripts):
     (scripts.path / "epoch=1.ckpt").write_bytes(FULL)
     log = scripts.run("--checkpoints", ".", "--on-restart", "ckpt_path={checkpoint}")
     assert f"\nckpt_path='{scripts.path}/epoch=1.ckpt'\n" in log
+
+
+# It trains to the step in its first argument, and is killed there if that is odd. A test supplies save().
+RESUMING_SCRIPT = """
+import os, signal, sys, torch, lockstep
+model = torch.nn.Linear(8, 8)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+print("ARGUMENTS", *map(os.path.relpath, sys.argv[2:]))
+def state():
+    return {"model": model.state_dict(), "optimizer": optimizer.state_dict()}
+def write(value, path):
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    torch.save(value, path)
+def train():
+    for step in range(1, int(sys.argv[1]) + 1):
+        optimizer.zero_grad(); model(torch.randn(8)).square().mean().backward(); optimizer.step()
+        if step % 2 == 0:
+            save(step)
+    if int(sys.argv[1]) % 2:
+        os._exit(9)
+"""
+
+
+def resume(scripts, steps, *options, status=None, place="out"):
+    """Returns the path that the script got, "" for none, and None if it was not started."""
+    status = 9 * (steps % 2) if status is None else status
+    scripts.run("--checkpoints", place, "--on-restart", "{checkpoint}", *options, "train.py", steps, status=status)
+    lines = [line for line in scripts.log.splitlines() if line.startswith("ARGUMENTS")]
+    return lines[0].removeprefix("ARGUMENTS").strip() if lines else None
+
+
+def progress(scripts):
+    return scripts.read(".saves.json")["progress"]
+
+
+def test_a_damaged_only_checkpoint_ends_the_job_until_the_user_decides(scripts):
+    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(state(), 'out/last.pt')", "train()")
+    assert resume(scripts, 3) == ""
+    os.truncate(last := scripts.path / "out/last.pt", 500)
+    assert resume(scripts, 2, status=6) is None and last.stat().st_size == 500
+    assert "out/last.pt: it is truncated" in scripts.log and "--start-from scratch" in scripts.log
+    assert scripts.read("outcome.json")["exit_code"] == 6
+    assert resume(scripts, 2, "--start-from", "scratch") == ""
+    assert resume(scripts, 2, "--start-from", "scratch") == "out/last.pt"  # as after a requeue
+    assert "Lockstep saw it saved after step 2 of launch 2" in scripts.log
+
+
+def test_start_from_a_path_holds_until_the_run_has_saved(scripts):
+    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(state(), f'out/step_{step}.pt')", "train()")
+    resume(scripts, 8)
+    assert resume(scripts, 0, "--start-from", "out/step_5.pt", status=6) is None
+    assert [resume(scripts, steps, "--start-from", "out/step_4.pt") for steps in (1, 2, 0)] == [
+        "out/step_4.pt",
+        "out/step_4.pt",
+        "out/step_2.pt",
+    ]
+
+
+def test_files_from_before_the_first_step_are_no_checkpoints_and_no_progress(scripts):
+    scripts.write(
+        RESUMING_SCRIPT,
+        """
+        import numpy
+        write(state(), "out/lr_step30/initial.pt")
+        numpy.save("out/class_weights.npy", numpy.ones(1000))
+        def save(step):
+            numpy.save("out/predictions.npy", numpy.ones(1000))
+            print('{"step": 1}\\n{"step": 2}', file=open("out/scalars.json", "a"))
+            if step == 4:
+                write(state(), "out/lr_step30/last.pt")
+        train()
+        """,
+    )
+    assert (resume(scripts, 3), resume(scripts, 3), progress(scripts)) == ("", "", 0)
+    assert "before its first step" in scripts.log
+    assert (resume(scripts, 5), progress(scripts)) == ("", 1)
+    assert (resume(scripts, 5), progress(scripts)) == ("out/lr_step30/last.pt", 2)
+    assert (resume(scripts, 3), progress(scripts)) == ("out/lr_step30/last.pt", 2)
+
+
+def test_a_pattern_settles_an_unusual_name_and_a_mistake_in_it_is_noticed(scripts):
+    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(model.weight, f'out/w{step}.pt')", "train()")
+    assert resume(scripts, 4, place="out/w*.pt") == ""
+    assert resume(scripts, 0, place="out/w*.pt") == "out/w4.pt"
+    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(state(), f'other/step_{step}.pt')", "train()")
+    for mistake in "other/step-*.pt", "others":
+        assert resume(scripts, 2, "--run-dir", mistake[-2:] + "_run", "--start-from", "scratch", place=mistake) == ""
+        assert resume(scripts, 2, "--run-dir", mistake[-2:] + "_run", place=mistake, status=6) is None
+        assert "other/step_2.pt: it looks like a checkpoint, but --checkpoints does not cover it" in scripts.log
+
+
+def test_a_declared_save_comes_first_whatever_its_format(scripts):
+    scripts.write(
+        RESUMING_SCRIPT,
+        """
+        def save(step):
+            os.makedirs(f"kept/{step}")
+            open(f"kept/{step}/weights.txt", "w").write("1\\n2\\n")
+            if step < 6:
+                lockstep.saved(f"kept/{step}")
+            write(state(), "out/teacher.pt")
+            lockstep.saved("missing")
+        train()
+        """,
+    )
+    assert (resume(scripts, 7), progress(scripts)) == ("", 2)
+    assert "missing, which is no complete checkpoint" in scripts.log
+    assert resume(scripts, 0) == "kept/4" and "the script declared it after step 4" in scripts.log
+
+
+def test_without_the_option_the_saves_that_were_seen_count(scripts):
+    save = "def save(step): write(state(), 'out/a.tmp'); os.rename('out/a.tmp', 'out/a.pt')"
+    scripts.write(RESUMING_SCRIPT, save, "train()")
+    scripts.run("--on-restart", "{checkpoint}", "train.py", 4)
+    assert scripts.read("status.json")["checkpoint"]["path"] == "out/a.pt" and progress(scripts) == 2
+    assert "ARGUMENTS out/a.pt" in scripts.run("--on-restart", "{checkpoint}", "train.py", 0)
+
+
+def test_a_script_without_optimizer_steps_makes_progress_when_its_state_changes(scripts):
+    scripts.write("import os, sys; os.makedirs('out', exist_ok=True); open('out/done.json', 'w').write(sys.argv[1])")
+    counts = []
+    for done in 1, 2, 2:
+        scripts.run("--checkpoints", "out", "train.py", json.dumps({"items": done}))
+        counts.append(progress(scripts))
+    assert counts == [1, 2, 2]
 
 
 # train() asks for a stop in its last step, and calls save() after step 3.

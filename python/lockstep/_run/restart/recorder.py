@@ -7,13 +7,14 @@ follows a call of torch.save(), and otherwise every few seconds. Whatever has ch
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import itertools
 import json
 import os
 import threading
 import time
-import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from torch.optim import Optimizer
@@ -47,6 +48,7 @@ class Recorder(Observer):
         self.saves = saves
         self.directory = directory
         self.lock = threading.RLock()
+        self.reading: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext  # around its own reads
         self.unconfirmed: dict[Path, int] = {}  # they differ from the previous save, and may still grow
         self.destinations: dict[Path, int] = {}  # of torch.save() outside the place, with their inodes
         self.newest: Assessment | None = None
@@ -75,7 +77,7 @@ class Recorder(Observer):
     def _after_first_step(self, optimizer: Optimizer) -> None:
         """What the script has written so far is no checkpoint, unless it continues the series of the one it loaded."""
         record = self.record
-        with self.lock:
+        with self.lock, self.reading():
             candidates = self.finder.candidates()
             resumed = self.newest.candidate.series if self.newest else None
             for each in candidates:
@@ -98,7 +100,7 @@ class Recorder(Observer):
             return
         path = Path(os.path.abspath(destination))
         if not path.is_relative_to(self.finder.place.directory) and len(self.destinations) < MOST_ELSEWHERE:
-            with self.lock, contextlib.suppress(OSError):
+            with self.lock, self.reading(), contextlib.suppress(OSError):
                 self.destinations[path] = path.stat().st_ino
                 if self._add_elsewhere(path):
                     self.record.write(self.directory)
@@ -118,7 +120,7 @@ class Recorder(Observer):
     @isolated
     def declare(self, path: Path) -> str:
         """Records a call of lockstep.saved(). Returns why the path is no complete checkpoint, or nothing."""
-        with self.lock:
+        with self.lock, self.reading():
             candidate = candidate_at(path, is_declared=True)
             if candidate is None:
                 return "it does not exist, or has no files"
@@ -133,7 +135,7 @@ class Recorder(Observer):
     @isolated
     def end(self, in_order: bool) -> None:
         """`in_order` means that the script has ended on all ranks, so that no save is in progress."""
-        with self.lock:
+        with self.lock, self.reading():
             if in_order:
                 self._scan(is_last=True)
                 self.record.phase = ENDED
@@ -159,7 +161,7 @@ class Recorder(Observer):
                             self._add_elsewhere(Path(entry.path))
 
     def _scan(self, is_last: bool) -> None:
-        with self.lock:
+        with self.lock, self.reading():
             was_due, self.is_due = self.is_due, False
             if self.is_declaring:
                 return
@@ -220,13 +222,13 @@ class Recorder(Observer):
         if self.newest is not None and "optimizer" in self.newest.counters:
             return json.dumps([str(self.newest.candidate.path), self.newest.counters], sort_keys=True)
         if self.newest is not None:
-            candidates = [self.newest.candidate]
-        elif self.record.parameters:
-            candidates = [each for each in candidates if each.path in doubtful[:1]]
-        files = [file for each in candidates if not each.is_temporary for file in each.files]
+            files = list(self.newest.candidate.files)
+        else:
+            kept = [each for each in candidates if each.path in doubtful[:1] or not self.record.parameters]
+            files = [file for each in kept if not each.is_temporary for file in each.files]
         files.sort(key=lambda each: each.modified_ns, reverse=True)
-        whole = list(itertools.islice(filter(_is_whole, files), DIGESTED_FILES))
-        return str(zlib.crc32(ascii(sorted(map(_digest, whole))).encode())) if whole else ""
+        whole = (file for file in files if self.newest is not None or _is_whole(file))
+        return " ".join(sorted(map(_digest, itertools.islice(whole, DIGESTED_FILES))))
 
 
 def _signatures(candidates: Iterable[Candidate]) -> dict[str, int]:
@@ -238,9 +240,9 @@ def _is_whole(file: contents.File) -> bool:
     return held.kind > contents.Kind.NONE and not held.damage
 
 
-def _digest(file: contents.File) -> tuple[int, int]:
+def _digest(file: contents.File) -> str:
     """A small file that is written again with the same bytes stays the same."""
     if file.size <= LARGEST_DIGESTED_BYTES:
         with contextlib.suppress(OSError):
-            return file.size, zlib.crc32(file.path.read_bytes())
-    return file.size, file.modified_ns
+            return hashlib.blake2b(file.path.read_bytes(), digest_size=8).hexdigest()
+    return f"{file.size}-{file.modified_ns}"

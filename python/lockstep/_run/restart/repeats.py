@@ -14,7 +14,7 @@ import json
 import math
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import torch
@@ -68,6 +68,18 @@ class Reads:
         with contextlib.suppress(OSError):
             self.seen = self.seen or bool(os.read(self.descriptor, 4096))
         return bool(self.seen)
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Lockstep's own reads are no sign that the script has resumed."""
+        seen = self.any()
+        try:
+            yield
+        finally:
+            with contextlib.suppress(OSError):
+                while os.read(self.descriptor, 1 << 16):
+                    pass
+            self.seen = seen
 
 
 def _sample(optimizer: Optimizer) -> Sample:

@@ -43,6 +43,8 @@ class Restart:
         self.command = options.command + self.added
         if directory.rank == 0:
             self.repeats = Repeats(Path(directory.path), options.command, self.saves, self._how_to_resume())
+            if self.recorder is not None and self.repeats.previous is not None:
+                self.recorder.reading = self.repeats.reads.paused
             directory.report_loss = self._after_abrupt_stop
 
     def _begin(self) -> list[str] | LockstepError:
@@ -110,10 +112,10 @@ class Restart:
         saved_step = max(self.world.allgather_object(self.saves.step))
         if self.recorder is None or self.repeats is None:
             return {}
-        verdict = self.repeats.verdict() if stopped else ""  # first, because the recorder reads files too
         self.recorder.end(True)
         if not stopped:
             return {}
+        verdict = self.repeats.verdict()
         lost = self.saves.lost_steps(saved_step)
         self._report_loss(lost)
         fields: dict[str, object] = {"lost_steps": lost, "repeated": bool(verdict)}

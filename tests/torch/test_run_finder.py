@@ -1,0 +1,162 @@
+"""The checkpoint finder: directories without a record, the formats of files, and drawn histories."""
+
+import json
+import os
+import pickle
+import sys
+from pathlib import Path
+
+import numpy
+import pytest
+import torch
+from conftest import PROGRAM, launch
+from saved_layouts import array, contents_at, serialised
+
+sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+from lockstep._run.restart import contents  # noqa: E402
+from lockstep._run.restart.finder import Finder  # noqa: E402
+from lockstep._run.restart.layout import Place  # noqa: E402
+from lockstep._run.restart.record import Record  # noqa: E402
+
+WEIGHTS = serialised({"weight": torch.ones(4)})
+FULL = serialised({"weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
+OTHER_MODEL = serialised({"head.weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
+AT_4, AT_8 = (contents_at(step, adam=True, counts=True).full for step in (4, 8))
+SAFE = contents_at(1, adam=True, counts=True).safetensors
+TRAINER = {"model.safetensors": SAFE, "training_args.bin": WEIGHTS, "optimizer.pt": FULL, "trainer_state.json": b"{}"}
+ACCELERATE = {"model.safetensors": SAFE, "optimizer.bin": FULL, "random_states_0.pkl": WEIGHTS}
+SHARDED = {"__0_0.distcp": b"shard", ".metadata": pickle.dumps({})}
+OWN = {"model.pt": WEIGHTS, "optimizer.pt": FULL}
+ERROR = "an error"
+
+
+def inside(directory, files, count=None):
+    return {f"{directory}/{name}": data for name, data in list(files.items())[:count]}
+
+
+# The files from oldest to newest, and the checkpoint to resume from. Release 0.5.0 chose the same in the first group.
+LAYOUTS = {
+    "only_logs": ({"train.log": b"x", "args.json": b"{}", "epoch_log.txt": b"1", "wandb/last.pt": FULL}, None),
+    "status_of_a_run": ({"ckpt-1/status.json": b"{}"}, None),
+    "by_age": ({"epoch-9.pt": FULL, "epoch-10.pt": FULL, "summary.csv": b"1"}, "epoch-10.pt"),
+    "truncated": ({"1.pt": FULL, "2.pt": FULL[:-30], "3.pt": b"", "4.pt.tmp": FULL}, "1.pt"),
+    "truncated_safetensors": ({"1.safetensors": SAFE, "2.safetensors": SAFE[:-1]}, "1.safetensors"),
+    "truncated_pickle": ({"1.pkl": pickle.dumps([1]), "2.pkl": pickle.dumps([1])[:-1]}, "1.pkl"),
+    "json": ({"state-1.json": b"{}", "state-2.json": b"{"}, "state-1.json"),
+    "exported_weights": ({"checkpoint.pth": FULL, "model.pth": WEIGHTS}, "checkpoint.pth"),
+    "best": ({"last.pt": WEIGHTS, "best.pt": WEIGHTS, "state.json": b"{}"}, "last.pt"),
+    "separate_optimizer": (OWN, "model.pt"),
+    "directory_per_launch": ({"a/last.ckpt": FULL, "b/last.ckpt": FULL, "c/x.log": b"x"}, "b/last.ckpt"),
+    "trainer": ({**inside("checkpoint-4", TRAINER), **inside("checkpoint-8", TRAINER, 3), **TRAINER}, "checkpoint-4"),
+    "accelerate": ({**inside("saved", ACCELERATE), **inside("step_8", ACCELERATE, 2)}, "saved"),
+    "sharded": ({**inside("4", SHARDED), **inside("8", SHARDED, 1)}, "4"),
+    "own_directories": ({**inside("step-4", OWN), **inside("step-8", OWN), **inside("step-9", OWN, 1)}, "step-8"),
+    "prefixed_directory": ({"gpt_step_8/state.pt": AT_8}, "gpt_step_8"),
+    "prefixed_directories": ({**inside("my_epoch_1", OWN), **inside("my_epoch_2", OWN)}, "my_epoch_2"),
+    "numbered_weights": ({"net_1.pth": WEIGHTS, "net_2.pth": WEIGHTS}, "net_2.pth"),
+    "named_array": ({"checkpoint.npy": array(4)}, "checkpoint.npy"),
+    "ring_of_two": ({"ckpt_1.pt": AT_4, "ckpt_0.pt": AT_8}, "ckpt_0.pt"),
+    # That release chose another, or none.
+    "empty_marker": ({"checkpoint-8/state.pt": FULL, "checkpoint-8/DONE": b""}, "checkpoint-8"),
+    "experiment_with_a_number": ({"resnet_epochs90/last.pt": FULL}, "resnet_epochs90/last.pt"),
+    "experiment_with_another_step": ({"lr_step30/ckpt.pt": AT_8}, "lr_step30/ckpt.pt"),
+    "directory_in_an_experiment": (inside("bs32_epochs3/checkpoint-8", TRAINER), "bs32_epochs3/checkpoint-8"),
+    "best_of_the_same_step": ({"checkpoint.pth": AT_8, "best_checkpoint.pth": AT_8}, "checkpoint.pth"),
+    "hidden_directory": ({".checkpoints/last.pt": FULL}, ".checkpoints/last.pt"),
+    "unfinished_temporary_file": ({"last.pt.tmp": FULL[:99]}, None),
+    "outputs_by_epoch": ({"last.pt": FULL, "epoch_3/predictions.npy": array(9)}, "last.pt"),
+    "only_damaged": ({"last.pt": FULL[:99]}, ERROR),
+    "damaged_beside_an_export": ({"model.pt": WEIGHTS, "checkpoint.pt": FULL[:99]}, ERROR),
+    "only_temporary": ({"last.pt.tmp": FULL}, ERROR),
+    "other_array": ({"class_weights.npy": array(9)}, ERROR),
+    "other_tensors": ({"predictions_epoch3.pt": serialised({"scores": torch.ones(9)})}, ERROR),
+    "pretrained_weights": ({"resnet50.pt": WEIGHTS}, ERROR),
+    "only_best_weights": ({"best.pt": WEIGHTS}, ERROR),
+    "copy_of_an_older_one": ({"step_8.pt": AT_8, "kept.pt": AT_4}, ERROR),
+    "two_models": ({"generator.pt": FULL, "critic.pt": OTHER_MODEL}, ERROR),
+    "file_or_directory": (inside("last", OWN), ERROR),
+    "save_or_experiment": ({"lr_step30/ckpt.pt": FULL}, ERROR),
+}
+
+
+def chosen_in(directory, files, place=""):
+    for age, (name, data) in enumerate(files.items(), 1):
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(data)
+        os.utime(directory / name, (age, age))
+    choice = Finder(Place(str(directory / place)), Record()).choose()
+    return choice.path and str(choice.path.relative_to(directory)) if choice.is_settled else ERROR
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_the_files_alone_give_the_newest_complete_checkpoint_or_an_error(tmp_path, layout):
+    files, expected = LAYOUTS[layout]
+    assert chosen_in(tmp_path, files) == expected
+
+
+@pytest.mark.parametrize(
+    "layout, pattern, expected",
+    [
+        ("two_models", "generator.pt", "generator.pt"),
+        ("file_or_directory", "las[t]", "last"),
+        ("save_or_experiment", "*/ckpt.pt", "lr_step30/ckpt.pt"),
+        ("copy_of_an_older_one", "step_*.pt", "step_8.pt"),
+        ("other_array", "step_*.pt", None),
+        ("truncated", "*.pt*", "1.pt"),
+    ],
+)
+def test_a_pattern_settles_the_choice(tmp_path, layout, pattern, expected):
+    assert chosen_in(tmp_path, LAYOUTS[layout][0], pattern) == expected
+
+
+def test_checkpoints_behind_a_link_are_not_overlooked(tmp_path):
+    for name, expected in ("checkpoints", "out/checkpoints/last.pt"), ("teacher", ERROR):
+        (tmp_path / name / "out").mkdir(parents=True)
+        (tmp_path / name / "out" / name).symlink_to("../scratch")
+        assert chosen_in(tmp_path / name, {"scratch/last.pt": FULL}, "out") == expected
+
+
+def write_hdf5(path):
+    with pytest.importorskip("h5py").File(path, "w") as file:
+        file["weight"] = numpy.ones(4)
+
+
+WRITERS = {
+    "zip.pt": lambda path: torch.save(torch.nn.Linear(2, 2).state_dict(), path),
+    "module.pt": lambda path: torch.save(torch.nn.Linear(2, 2), path),
+    "old.pt": lambda path: torch.save(torch.nn.Linear(2, 2).half(), path, _use_new_zipfile_serialization=False),
+    "two.pkl": lambda path: path.write_bytes(pickle.dumps({"weight": numpy.ones(4), "name": "a.b."}, 2)),
+    "five.pkl": lambda path: path.write_bytes(pickle.dumps({"weight": numpy.ones(4), "name": "a.b."}, 5)),
+    "a.npy": lambda path: numpy.save(path, numpy.ones(4)),
+    "a.npz": lambda path: numpy.savez(path, weight=numpy.ones(4)),
+    "a.safetensors": lambda path: pytest.importorskip("safetensors.torch").save_file({"weight": torch.ones(4)}, path),
+    "a.h5": write_hdf5,
+}
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_a_file_that_is_cut_at_any_byte_is_damaged(tmp_path, name):
+    WRITERS[name](path := tmp_path / name)
+    assert contents.read(path).has_tensors and not contents.read(path).damage
+    for size in reversed(range(path.stat().st_size)):
+        os.truncate(path, size)
+        assert contents.read(path).damage, size
+
+
+def test_reading_a_pickle_calls_nothing_in_it(tmp_path):
+    class Marker:
+        def __reduce__(self):
+            return Path.touch, (tmp_path / "called",)
+
+    torch.save({"step": 7, "marker": Marker()}, tmp_path / "a.pt")
+    assert list(contents.read(tmp_path / "a.pt").counters.values()) == [7] and not (tmp_path / "called").exists()
+
+
+@pytest.mark.parametrize("count", [100, 1000])
+def test_drawn_histories_give_the_newest_complete_checkpoint_or_an_error(tmp_path, warm_python, count):
+    directory = Path(__file__).parent
+    log = launch([warm_python, directory / "saved_histories.py", 0, count], directory)
+    totals = json.loads(log.splitlines()[-1])
+    assert sum(totals.values()) == count and not any("wrong" in key for key in totals), log
+    errors = totals.get("error, seen, undamaged", 0)
+    assert errors < 0.05 * (errors + totals["right, seen, undamaged"]), log
