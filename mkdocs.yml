@@ -32,6 +32,7 @@ nav:
   - Run a script:
       - guides/tutorial-script.md
       - guides/scripts.md
+      - guides/resuming-scripts.md
       - guides/checking-scripts.md
       - guides/own-loop.md
   - Train a net.py:
@@ -57,6 +58,7 @@ nav:
       - reference/settings.md
       - reference/python-api.md
       - reference/python.md
+      - reference/patches.md
       - reference/net-file.md
       - reference/models.md
       - reference/data-format.md

@@ -11,7 +11,7 @@ from pathlib import Path
 from ..._base.library import CHECKPOINT, LockstepError
 from .assessment import Assessment, assess
 from .finder import Choice, Finder
-from .layout import candidate_at, shown
+from .layout import CHECKPOINT_WORD, candidate_at, shown
 from .record import Record
 
 SCRATCH = "scratch"
@@ -90,7 +90,7 @@ def _unsettled(finder: Finder, choice: Choice) -> LockstepError:
     listed = [f"  {shown(path)}: {why}" for path, why in list(choice.rejected.items())[:MOST_LISTED]]
     if len(choice.rejected) > MOST_LISTED:
         listed.append(f"  and {len(choice.rejected) - MOST_LISTED} more")
-    example = next(iter(choice.examples), None)
+    example = max(choice.examples, key=lambda each: bool(CHECKPOINT_WORD.search(each.name)), default=None)
     pattern = f", as in --checkpoints {_as_pattern(example)}" if example else " with --checkpoints PATTERN"
     afresh = f"add --start-from {SCRATCH}"
     if finder.record.start_from == SCRATCH:
