@@ -68,7 +68,7 @@ the name of a pending call of the same kind raises `ValueError`. Calls without a
 TOPICS = [
     ("Initialisation and ranks", "", "init shutdown is_initialized rank size local_rank local_size cross_rank "
      "cross_size is_homogeneous"),
-    ("Scripts", "A script that uses `torch.distributed` can call these functions.", "should_stop compress_replicas"),
+    ("Scripts", "A script that uses `torch.distributed` can call these functions.", "should_stop saved compress_replicas"),
     ("Training", "See also [how the optimizer behaves](python.md#distributedoptimizer).", "DistributedOptimizer "
      "broadcast_parameters broadcast_optimizer_state SyncBatchNorm"),
     ("Model files", "The [functions of a model file](net-file.md#functions) receive this object.", "Task"),

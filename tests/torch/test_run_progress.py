@@ -150,7 +150,6 @@ def test_loss_is_that_of_the_applied_gradients_or_absent(scripts):
     assert not events(scripts, "throughput") and "samples_per_s" not in scripts.read("summary.json")
 
 
-@pytest.mark.basic
 # As DeepSpeed's ZeRO does, it moves the gradients into its own buffer after each backward pass.
 ENGINE = """
 import json, sys, torch
@@ -181,6 +180,7 @@ def test_loss_of_an_engine_with_its_own_buffer_covers_all_microbatches(scripts):
     assert "final_train_loss" not in scripts.read("summary.json")
 
 
+@pytest.mark.basic
 def test_steps_are_counted_if_the_model_is_compiled_before_the_optimizer_exists(scripts):
     scripts.write(
         """
