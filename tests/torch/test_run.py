@@ -165,7 +165,7 @@ def test_accelerator_counts_only_if_pytorch_is_built_for_it(scripts, version, bu
         f"""
         import os, types, torch
         from unittest.mock import patch
-        from lockstep._run import rendezvous
+        from lockstep._run.distributed import rendezvous
         torch.__version__ = type(torch.__version__)("{version}")
         torch.version = types.SimpleNamespace({build}="1")
         with patch.dict(os.environ, clear=True), patch("os.path.exists", "{device}".__eq__):
@@ -179,7 +179,7 @@ def test_accelerator_counts_only_if_pytorch_is_built_for_it(scripts, version, bu
 def test_store_starts_if_its_default_server_refuses_a_socket(scripts):
     scripts.write(
         """
-        from lockstep._run import rendezvous
+        from lockstep._run.distributed import rendezvous
         def refuse(*arguments, use_libuv=True, real=rendezvous.TCPStore, **options):
             if use_libuv and "master_listen_fd" in options:
                 raise NotImplementedError("as in PyTorch 2.4 to 2.7")

@@ -117,7 +117,7 @@ def test_exchange_on_a_gpu_never_overlaps_other_nccl_calls(scripts, device, call
         f"""
         from unittest.mock import Mock
         import torch
-        from lockstep._run import compression
+        from lockstep._run.distributed import compression
         log = Mock()
         torch.cuda.synchronize = log.synchronize
         torch.distributed.get_process_group_ranks = lambda group: [0, 1]

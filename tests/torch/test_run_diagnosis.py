@@ -374,10 +374,10 @@ def test_status_has_the_load_that_nvml_reports(scripts):
 def test_a_long_run_keeps_a_bounded_number_of_step_ends(monkeypatch, tmp_path):
     saves = importlib.import_module("lockstep._run.restart.saves")
     monkeypatch.setattr(saves, "MOST_STEP_ENDS", 64)
-    record = saves.Saves(tmp_path, SimpleNamespace(command=["train.py"], checkpoints="out"))
+    record = saves.Saves(saves.Place(str(tmp_path)), SimpleNamespace(command=["train.py"], checkpoints="out"))
     monkeypatch.setattr(saves, "now", lambda: record.steps + 0.25)
     for _ in range(1000):
         record.after_step()
     assert len(record.step_ends) <= 64 and record.step_ends[0] == 1.25 and record.lost_steps(0) == 1000
-    record.checkpoints = lambda since: [SimpleNamespace(modified=990.5)]
+    record.checkpoints = lambda since: [SimpleNamespace(modified_ns=990_500_000_000)]
     assert record.lost_steps(0) == 10

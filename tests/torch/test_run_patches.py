@@ -140,7 +140,7 @@ if __name__ == "__main__":
                 subprocess.run(["sh", "-c", f"kill -TERM {process}"], check=True)
         model(x).sum().backward()
         optimizer.step()
-        if step > 9 and lockstep.should_stop():  # these steps have needed the worker after the signal
+        if lockstep.should_stop() and step > 9:  # these steps have needed the worker after the signal
             print("saved step", step)
             break
 """

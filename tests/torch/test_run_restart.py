@@ -37,6 +37,7 @@ def test_a_path_for_hydra_is_quoted(scripts):
 # It trains to the step in its first argument, and is killed there if that is odd. A test supplies save().
 RESUMING_SCRIPT = """
 import os, signal, sys, torch, lockstep
+torch.seed()
 model = torch.nn.Linear(8, 8)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
 print("ARGUMENTS", *map(os.path.relpath, sys.argv[2:]))

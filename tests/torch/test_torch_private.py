@@ -18,6 +18,7 @@ from lockstep._base import torch_private as private  # noqa: E402
 
 pytestmark = pytest.mark.basic
 MODULE = Path(private.__file__)
+HOMES = (MODULE, MODULE.parents[1] / "_run/patches.py")
 RECENT = torch.__version__ >= "2.16"  # earlier versions may lack the names of optional features
 CUDA_BUILD = torch.version.cuda is not None
 # The other private names that modules use without defining them.
@@ -26,7 +27,7 @@ NOT_PYTORCH = {
     "Python": "_asdict _current_frames _exit _fields _frozen_importlib _getframe _inheriting _inst _obj _replace "
     "_run_exitfuncs _run_module_as_main _shutdown",
     "Lightning": "_trainer",
-    "NumPy": "_bit_generator _rand",
+    "NumPy": "_bit_generator _frombuffer _rand _reconstruct",
     "torchmetrics": "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions _update_count",
     "webdataset": "_shuffle",
 }
@@ -63,10 +64,18 @@ def unknown_names(source):
 
 def test_no_other_module_uses_private_names():
     package = MODULE.parents[1]
-    sources = {path.relative_to(package): path.read_text() for path in package.rglob("*.py") if path != MODULE}
+    sources = {path.relative_to(package): path.read_text() for path in package.rglob("*.py") if path not in HOMES}
     methods = set(re.findall(r"def (_\w+)\(self", "".join(sources.values())))  # another module may inherit them
     found = [f"{path}: {name}" for path, source in sources.items() for name in unknown_names(source) - methods]
     assert sources and not found, "\n".join(["move these to torch_private.py, or list them in NOT_PYTORCH:", *found])
+
+
+def test_every_declared_patch_names_an_attribute():
+    import torch._dynamo  # noqa: F401
+    from lockstep._run import patches
+
+    optional = ("safetensors", "TorchPatcher") + (() if RECENT else ("GradScaler",))
+    assert all(patches.attribute(name) for name in patches.DECLARED if not any(each in name for each in optional))
 
 
 @pytest.mark.parametrize(

@@ -134,18 +134,11 @@ class Launcher:
             self.groups.own_loop = True
         self.drift.after_step(optimizer)
         compression.after_step(step)
-        if self.options.steps:  # as in a scaling study
-            self.record_sizes(step)
+        if step == 1 and self.options.steps:  # for the forecast of a scaling study
+            self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)
-
-    def record_sizes(self, step: int) -> None:
-        """A study forecasts from the parameters, and sees from the inputs whether the ranks divide the batch."""
-        if step == 1:
-            self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
-        if sizes := self.monitor.phases.early_inputs:
-            self.log.facts["input_elements"] = sizes
 
     def execute(self) -> None:
         with patches.temporarily("os._exit", self.exit_at_once):

@@ -14,6 +14,9 @@ from typing import Any, NamedTuple
 from .._base.patching import replaced
 
 LOADER = "torch.utils.data.dataloader._BaseDataLoaderIter"
+WORKER_HANDLERS = "torch.utils.data._utils.signal_handling._set_worker_signal_handlers"
+WORKER_LOOP = "torch.utils.data._utils.worker._worker_loop"
+COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 GROUP = "torch.distributed.ProcessGroup"
 DDP = "torch.nn.parallel.DistributedDataParallel"
 COLLECTIVES = ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")
@@ -32,10 +35,7 @@ SUPERVISING = (
         "Calls the script's handler of a stop signal once, and at the same step on all ranks.",
     ),
     Patch(
-        (
-            "torch.utils.data._utils.signal_handling._set_worker_signal_handlers",
-            "torch.utils.data._utils.worker._worker_loop",
-        ),
+        (WORKER_HANDLERS, WORKER_LOOP),
         "Keeps the `DataLoader` workers alive when SIGTERM reaches all processes, so that the script can still save.",
     ),
     Patch(("os._exit",), "Finalises MPI first. The other ranks would otherwise take this one for lost."),
@@ -79,7 +79,7 @@ MEASURING = (
     Patch((f"{LOADER}._next_index",), "Counts the samples of each batch."),
     Patch((f"{LOADER}.__next__", "torch.utils.data.DataLoader.__iter__"), "Times the loading of data."),
     Patch(("torch.nn.Module.train",), "Tells evaluation from training."),
-    Patch(("torch._dynamo.OptimizedModule.__call__",), "Finds the start of a compiled forward pass."),
+    Patch((COMPILED_CALL,), "Finds the start of a compiled forward pass, and the size of its input."),
     Patch(
         ("torch.optim.Optimizer.state_dict", "safetensors.torch.serialize_file"),
         "Finds the start of a save, to time it.",

@@ -25,6 +25,7 @@ from torch.optim import Optimizer
 from ..._base.group import Group
 from ..._base.torch_private import group_backend
 from ..options import Options
+from .input_sizes import InputSizes
 from .loss import Scalar
 from .progress import Progress
 from .tensorboard import TensorBoard
@@ -72,6 +73,7 @@ class StepLog:
         self.times_ms = array("d")
         self.sampler = random.Random(0)  # not the script's generator
         self.facts: dict[str, object] = {}
+        self.inputs = InputSizes()
         # The end of a step is a host time in seconds, or a CUDA event.
         self.pending: collections.deque[tuple[dict[str, object], Any, Scalar]] = collections.deque()
         self.last_end: tuple[object, Any] = (None, None)
@@ -97,6 +99,8 @@ class StepLog:
         self._queue_finished()
         if step == 1:
             self.facts = dict(device=device.type, backend=_backend(device), threads=torch.get_num_threads())
+        if self.options.steps and self.options.measures:  # as in a scaling study
+            self.inputs.after_step(step)
 
     def _queue_finished(self, wait: bool = False) -> None:
         while self.pending and self.file is not None:
@@ -150,6 +154,8 @@ class StepLog:
         if self.times_ms:
             p95 = sorted(self.times_ms)[math.ceil(0.95 * len(self.times_ms)) - 1]
             summary["step_ms"] = {"median": statistics.median(self.times_ms), "p95": p95}
+        if self.inputs.per_step:
+            summary["input_elements"] = self.inputs.per_step
         with contextlib.suppress(OSError):
             self.file.close()
             (self.directory / "summary.json").write_text(json.dumps(summary, indent=2) + "\n")

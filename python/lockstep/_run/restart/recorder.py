@@ -93,10 +93,10 @@ class Recorder(Observer):
             record.write(self.directory)
 
     @isolated
-    def after_save(self, destination: object) -> None:
-        """Call it after each torch.save(). A save outside the place is recorded at once, since no scan would find it."""
+    def after_save(self, destination: str) -> None:
+        """Call it after each torch.save(). A path outside the place is recorded at once, since no scan would find it."""
         self.is_due = True
-        if self.saves.steps == 0 or os.getpid() != self.saves.process or not isinstance(destination, (str, os.PathLike)):
+        if self.saves.steps == 0 or os.getpid() != self.saves.process or not destination:
             return
         path = Path(os.path.abspath(destination))
         if not path.is_relative_to(self.finder.place.directory) and len(self.destinations) < MOST_ELSEWHERE:
@@ -220,7 +220,7 @@ class Recorder(Observer):
     def _identity(self, candidates: list[Candidate], doubtful: list[Path]) -> str:
         """Changes with each new checkpoint. A doubt about which file that is must not end a job that saves."""
         if self.newest is not None and "optimizer" in self.newest.counters:
-            return json.dumps([str(self.newest.candidate.path), self.newest.counters], sort_keys=True)
+            return json.dumps([self.record.latest, self.newest.counters], sort_keys=True)
         if self.newest is not None:
             files = list(self.newest.candidate.files)
         else:
@@ -228,7 +228,8 @@ class Recorder(Observer):
             files = [file for each in kept if not each.is_temporary for file in each.files]
         files.sort(key=lambda each: each.modified_ns, reverse=True)
         whole = (file for file in files if self.newest is not None or _is_whole(file))
-        return " ".join(sorted(map(_digest, itertools.islice(whole, DIGESTED_FILES))))
+        digests = sorted(map(_digest, itertools.islice(whole, DIGESTED_FILES)))
+        return json.dumps([self.record.latest, digests]) if digests else ""
 
 
 def _signatures(candidates: Iterable[Candidate]) -> dict[str, int]:

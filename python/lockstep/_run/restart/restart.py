@@ -100,11 +100,12 @@ class Restart:
             self.recorder.after_step(optimizer)
 
     def latest_save(self) -> dict[str, object]:
-        """Returns the field `checkpoint` of status.json, on any thread. A save to an unknown place has no path."""
+        """Returns the field `checkpoint` of status.json, on any thread. Without a place, any torch.save() counts."""
         if self.recorder is not None and self.recorder.status:
             return self.recorder.status
         if self.saves.step > 0 and not self.options.checkpoints:
-            return dict(step=self.saves.step, path="", time_s=self.saves.time_s)
+            path = os.fsencode(self.saves.path).decode(errors="replace")
+            return dict(step=self.saves.step, path=path, time_s=self.saves.time_s)
         return {}
 
     def end(self, stopped: bool) -> dict[str, object]:

@@ -53,9 +53,10 @@ class Saves:
         self.step_ends = array("d")  # of the first step, of all recent ones, and of some in between
         self.ended_steps = array("q")  # their numbers
         self.before_save: Callable[[], None] = lambda: None
-        self.after_save: Callable[[object], None] = lambda destination: None
+        self.after_save: Callable[[str], None] = lambda path: None
         self.step = 0  # of the last call of torch.save()
         self.time_s = 0.0  # of that call
+        self.path = ""  # of that call; empty for a stream
         self.advice = ""  # how to save on a stop; known after the first step
 
     def install(self) -> None:
@@ -71,7 +72,9 @@ class Saves:
             save(obj, *arguments, **keywords)
             self.step = self.steps
             self.time_s = time.time()
-            self.after_save(arguments[0] if arguments else keywords.get("f"))
+            destination = arguments[0] if arguments else keywords.get("f")
+            self.path = os.fsdecode(destination) if isinstance(destination, (str, os.PathLike)) else ""
+            self.after_save(self.path)
 
         return save_and_record
 

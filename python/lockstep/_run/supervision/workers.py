@@ -16,16 +16,14 @@ from typing import Any
 from ..._base.library import LockstepError, library
 from .. import patches
 
-SET_HANDLERS = "torch.utils.data._utils.signal_handling._set_worker_signal_handlers"
-LOOP = "torch.utils.data._utils.worker._worker_loop"
 _loop: Callable[..., None] | None = None  # PyTorch's own, once install() has replaced it
 
 
 def install() -> None:
     global _loop
-    _loop = patches.attribute(LOOP)
-    patches.install(SET_HANDLERS, _shielding)
-    patches.assign(LOOP, _run_worker)
+    _loop = patches.attribute(patches.WORKER_LOOP)
+    patches.install(patches.WORKER_HANDLERS, _shielding)
+    patches.assign(patches.WORKER_LOOP, _run_worker)
     # The workers of a fork server end when it does. "__main__" is the default.
     multiprocessing.set_forkserver_preload(["__main__", f"{__package__}.fork_server"])
 

@@ -30,7 +30,6 @@ from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER
 from .waits import Waits
 
 DEEPEST_INPUT = 4  # containers around a tensor
-EARLY_STEPS = 4  # from step 2 on, so that they lie within the warm-up of a scaling study
 
 
 def _elements(value: Any, depth: int = DEEPEST_INPUT) -> int:
@@ -54,8 +53,6 @@ class Phases:
         self.in_backward = False
         self.seen: set[int] = set()  # activities
         self.input_size = 0  # of this step
-        self.first_inputs = 0  # the part of it in the first tensor of each call
-        self.early_inputs: list[int] = []  # that part, in each of the early steps
         self.expects_forward = False
         self.module_hook: Any = None
         self.training_loader = (0, 0)  # read last before a backward pass; see torch_private.loader_of()
@@ -90,7 +87,7 @@ class Phases:
         patches.install("torch.optim.Optimizer.state_dict", self._saving)
         if torch_private.dynamo_wrapper_class() is not None:
             # Compiled code calls such wrappers too: those of torch.compiler.disable(module).
-            patches.install("torch._dynamo.OptimizedModule.__call__", self._watched_call)
+            patches.install(patches.COMPILED_CALL, self._watched_call)
         torch_private.before_compiling(self._stop_expecting)  # or the graph would be guarded on the hook
         self._expect_forward()
 
@@ -101,9 +98,7 @@ class Phases:
     def after_step(self) -> None:
         self.between = OTHER
         self.timeline.end_step(self.input_size)
-        if self.first_inputs and len(self.early_inputs) < EARLY_STEPS:
-            self.early_inputs.append(self.first_inputs)
-        self.input_size = self.first_inputs = 0
+        self.input_size = 0
         self._expect_forward()
         if not self.watches_safetensors and hasattr(sys.modules.get("safetensors.torch"), "serialize_file"):
             self.watches_safetensors = True
@@ -196,9 +191,6 @@ class Phases:
         if timeline.activity != EVALUATION or (module.training and torch.is_grad_enabled()):
             timeline.switch(FORWARD)
             self.input_size += _elements(arguments) + (_elements(keywords) if keywords else 0)
-            if len(self.early_inputs) < EARLY_STEPS:
-                inputs = (*arguments, *keywords.values())
-                self.first_inputs += next((each.numel() for each in inputs if torch.is_tensor(each) and each.ndim), 0)
 
     def _stop_expecting(self) -> None:
         self.expects_forward = False
