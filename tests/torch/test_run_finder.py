@@ -1,5 +1,6 @@
 """The checkpoint finder: directories without a record, the formats of files, and drawn histories."""
 
+import errno
 import json
 import os
 import pickle
@@ -51,6 +52,7 @@ LAYOUTS = {
     "accelerate": ({**inside("saved", ACCELERATE), **inside("step_8", ACCELERATE, 2)}, "saved"),
     "sharded": ({**inside("4", SHARDED), **inside("8", SHARDED, 1)}, "4"),
     "own_directories": ({**inside("step-4", OWN), **inside("step-8", OWN), **inside("step-9", OWN, 1)}, "step-8"),
+    "sharded_in_parts": ({**inside("step_4/model", SHARDED), **inside("step_4/optim", SHARDED)}, "step_4"),
     "prefixed_directory": ({"gpt_step_8/state.pt": AT_8}, "gpt_step_8"),
     "prefixed_directories": ({**inside("my_epoch_1", OWN), **inside("my_epoch_2", OWN)}, "my_epoch_2"),
     "numbered_weights": ({"net_1.pth": WEIGHTS, "net_2.pth": WEIGHTS}, "net_2.pth"),
@@ -62,6 +64,8 @@ LAYOUTS = {
     "experiment_with_another_step": ({"lr_step30/ckpt.pt": AT_8}, "lr_step30/ckpt.pt"),
     "directory_in_an_experiment": (inside("bs32_epochs3/checkpoint-8", TRAINER), "bs32_epochs3/checkpoint-8"),
     "best_of_the_same_step": ({"checkpoint.pth": AT_8, "best_checkpoint.pth": AT_8}, "checkpoint.pth"),
+    "unfinished_part": ({**inside("step_4/model", SHARDED), **inside("step_8/model", SHARDED, 1)}, "step_4"),
+    "step_in_an_epoch": ({"epoch_1/step_8/state.pt": FULL}, "epoch_1/step_8"),
     "hidden_directory": ({".checkpoints/last.pt": FULL}, ".checkpoints/last.pt"),
     "unfinished_temporary_file": ({"last.pt.tmp": FULL[:99]}, None),
     "outputs_by_epoch": ({"last.pt": FULL, "epoch_3/predictions.npy": array(9)}, "last.pt"),
@@ -114,6 +118,15 @@ def test_checkpoints_behind_a_link_are_not_overlooked(tmp_path):
         (tmp_path / name / "out").mkdir(parents=True)
         (tmp_path / name / "out" / name).symlink_to("../scratch")
         assert chosen_in(tmp_path / name, {"scratch/last.pt": FULL}, "out") == expected
+
+
+def test_a_directory_that_cannot_be_listed_is_not_taken_for_empty(tmp_path, monkeypatch):
+    def stale(path):
+        raise OSError(errno.ESTALE, os.strerror(errno.ESTALE), path)
+
+    assert chosen_in(tmp_path, {}) is None and chosen_in(tmp_path, {}, "missing") is None
+    monkeypatch.setattr(os, "scandir", stale)
+    assert chosen_in(tmp_path, {"last.pt": FULL}) == chosen_in(tmp_path, {}, "*.pt") == ERROR
 
 
 def write_hdf5(path):

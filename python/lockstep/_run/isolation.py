@@ -11,7 +11,16 @@ from .._base.swallowed import raise_if_own_bug
 F = TypeVar("F", bound=Callable[..., Any])
 
 # Other exceptions come from the script's signal handlers, which may run at any point.
-FAULTS = (ArithmeticError, AssertionError, AttributeError, LookupError, RuntimeError, TypeError, ValueError)
+FAULTS = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    FileNotFoundError,  # the script may have removed its working directory
+    LookupError,
+    RuntimeError,
+    TypeError,
+    ValueError,
+)
 
 
 class Observer:

@@ -75,7 +75,9 @@ def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen
         model=next((each.model for each in held if each.model), 0),
         damage=_damage(candidate, held, record),
     )
-    if candidate.is_linked and not (save or is_seen):
+    if (earlier := record.save_at(candidate.path)) is not None and earlier.declared:
+        result.grade = Grade.FULL
+    elif candidate.is_linked and not (save or is_seen):
         result.grade = min(result.grade, Grade.DOUBTFUL)
     if save is None and not result.damage:
         _compare(result, held, older, record, is_seen)
@@ -87,10 +89,13 @@ def _has_plain_name(file: File) -> bool:
 
 
 def _last_files(candidate: Candidate) -> list[str]:
-    """Returns the files that must exist, if a known framework has written this directory."""
-    names = [file.path.name for file in candidate.files if candidate.is_directory and file.path.parent == candidate.path]
-    last = [name for pattern, name in LAST_FILES.items() if any(re.fullmatch(pattern, each) for each in names)]
-    return ["trainer_state.json"] if "trainer_state.json" in last else last  # Trainer also uses the others
+    """Returns the files that must exist, if a known framework has written this directory or one inside it."""
+    last = set()
+    for path in map(Path, candidate.versions if candidate.is_directory else ()):
+        last |= {path.with_name(name) for pattern, name in LAST_FILES.items() if re.fullmatch(pattern, path.name)}
+    if Path("trainer_state.json") in last:  # Trainer also uses the files of the others, in its own way
+        return ["trainer_state.json"]
+    return sorted(map(str, last))
 
 
 def _grade_of_file(file: File, held: Contents, parameters: int, is_repeated: bool) -> Grade:
@@ -180,7 +185,8 @@ def _compare(result: Assessment, held: list[Contents], older: list[Candidate], r
     may_be_cut = record.may_be_cut(candidate)
     before = _predecessor(candidate, older, record)
     is_one_file = len(held) == 1 and not candidate.is_directory
-    is_finished = bool(_last_files(candidate)) or (is_one_file and held[0].has_optimizer and held[0].has_tensors)
+    is_finished = any("/" not in name for name in _last_files(candidate))
+    is_finished |= is_one_file and held[0].has_optimizer and held[0].has_tensors
     if is_finished and not (may_be_cut and candidate.is_directory):
         return
     expected, found = _kinds(before, may_be_cut), _kinds(candidate.versions, may_be_cut)

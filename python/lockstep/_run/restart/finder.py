@@ -14,7 +14,8 @@ from pathlib import Path
 
 from .assessment import Assessment, Grade, assess, path_for_script
 from .layout import CHECKPOINT_WORD, Candidate, Place, candidate_at, without_numbers
-from .record import TRAINING, Record
+from .listing import Listing
+from .record import Record
 
 
 class Order(enum.Enum):
@@ -100,6 +101,7 @@ class Finder:
             if not reasons and candidates is None:
                 reasons = self._missed()
                 examples = list(reasons)
+                reasons.update(self._unreadable())
             return Choice(rejected=reasons, examples=examples)
         chosen, conflicts = self._newest(usable, needs_path)
         conflicts = conflicts or self._obstacles(chosen, assessed, series)
@@ -118,9 +120,9 @@ class Finder:
         declared = [each for each in candidates if each.is_declared and self.record.save_at(each.path)]
         if not (saves and saves[-1].declared and declared):
             return candidates
-        if self.record.phase == TRAINING:
-            return declared
-        return [each for each in candidates if each.series in {save.series for save in declared}]
+        series = {each.series for each in declared}
+        others = (each for each in candidates if each.series in series and each not in declared)
+        return declared + [each for each in others if not self.record.may_be_cut(each)]
 
     def _contenders(self, members: list[Candidate]) -> Iterator[Assessment]:
         """Assesses a series down to its newest full checkpoint, by time and by number. The others are not opened."""
@@ -148,6 +150,10 @@ class Finder:
                 if assessed.grade >= Grade.WEIGHTS and (assessed.grade == Grade.FULL or not assessed.is_best):
                     missed[members[0].path] = "it looks like a checkpoint, but --checkpoints does not cover it"
         return missed
+
+    def _unreadable(self) -> dict[Path, str]:
+        """A directory that cannot be listed is not empty."""
+        return Listing(self.place.directory).errors if self.place.is_pattern else self.place.errors
 
     def _newest(self, usable: list[Assessment], needs_path: bool) -> tuple[Assessment, dict[Path, str]]:
         """`usable` is sorted newest first. Also returns a conflict between two of them, if there is one."""

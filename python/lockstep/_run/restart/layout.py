@@ -8,19 +8,19 @@ finder.py decides whether it is a checkpoint.
 from __future__ import annotations
 
 import collections
-import contextlib
 import functools
 import glob
 import math
 import os
 import re
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import contents
 from .contents import STATE_SUFFIX, File, Kind
+from .listing import Listing
 
 STEP_WORD = r"(?:checkpoint|ckpt|step|epoch|iter(?:ation)?)"
 STEP_NAME = re.compile(rf"((global_?)?{STEP_WORD}[=_+-]?\d[\d._+-]*)+|.*\.ckpt", re.IGNORECASE)
@@ -32,7 +32,6 @@ CHECKPOINT_WORD = re.compile(rf"(?<![a-z])({STEP_WORD}|snapshot|state|last|lates
 PLAIN_NAME = re.compile(rf"({STEP_WORD}|snapshot|state|last|latest|model|train(ing)?|global|pth|[\d._=+-])+", re.I)
 COMPANION = re.compile(r"(opt|optim(izer)?|(lr_)?scheduler|scaler|rng|training_args|trainer_state)([._-]|$)")
 TEMPORARY = re.compile(r"\.(tmp|temp|part|partial|incomplete)[/._-]|/tmp([._-]|[a-z0-9_]{8}/)|[_-]tmp/|/\.[^/]*/$")
-SKIPPED_DIRECTORIES = {"wandb", "mlruns", "__pycache__"}
 # These files show that their directory is one checkpoint, of torch.distributed.checkpoint or of Accelerate.
 MEMBER = re.compile(r".*\.distcp|optimizer\.bin|random_states_\d+\.pkl")
 LINKED_ENTRIES = 2000  # to list behind a link that may lead to a data set
@@ -85,36 +84,10 @@ class Candidate:
         return zlib.crc32(ascii(sorted(self.versions.items())).encode())
 
 
-def files_below(root: Path, limit: float = math.inf, links: list[Path] | None = None) -> Iterator[File]:
-    """Lists breadth first, until it has seen `limit` entries. It adds links to directories to `links`."""
-    directories = collections.deque([root])
-    while directories:
-        with contextlib.suppress(OSError), os.scandir(directories.popleft()) as entries:  # others may remove files
-            for entry in entries:
-                limit -= 1
-                if limit < 0:
-                    return
-                is_hidden = entry.name.startswith(".") and entry.name != ".metadata"
-                if entry.name in SKIPPED_DIRECTORIES or (is_hidden and not CHECKPOINT_WORD.search(entry.name)):
-                    continue
-                with contextlib.suppress(OSError):
-                    if entry.is_dir(follow_symlinks=False):
-                        directories.append(Path(entry.path))
-                    elif entry.is_file():
-                        yield File(Path(entry.path), entry.stat().st_size, entry.stat().st_mtime_ns)
-                    elif links is not None and entry.is_dir():
-                        links.append(Path(entry.path))
-
-
-def state_files(files: Iterable[File]) -> list[File]:
-    """Returns the files that are neither logs nor media, in the order of their paths."""
-    return sorted(file for file in files if not contents.is_log_or_media(file.path.name))
-
-
 def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
     """Treats a file, or a directory with all its files, as one candidate."""
     try:
-        files = state_files(files_below(path)) if path.is_dir() else [File.at(path)]
+        files = Listing(path).files if path.is_dir() else [File.at(path)]
     except OSError:
         return None
     return Candidate(path, tuple(files), is_declared) if files else None
@@ -148,7 +121,7 @@ class _Directories:
                 self.files[file.path.parent].append(file)
         directories = {each for directory in self.files for each in self._down_to(directory)} - {root}
         self.series = collections.Counter((each.parent, without_numbers(each.name)) for each in directories)
-        self.outer = {outer for each in directories if self._is_marked(each) for outer in each.parents}
+        self.outer = {outer for each in directories if STEP_NAME.fullmatch(each.name) for outer in each.parents}
         self.owner_of = functools.cache(self._owner_of)
 
     def _down_to(self, directory: Path) -> list[Path]:
@@ -166,7 +139,8 @@ class _Directories:
         if directory == self.root or not ENDS_IN_STEP.search(directory.name):
             return False
         below = [file for each, files in self.files.items() if each.is_relative_to(directory) for file in files]
-        if not below or any(ENDS_IN_STEP.search(file.path.parent.name) for file in below if file.path.parent != directory):
+        inner = {file.path.parent.name for file in below if file.path.parent != directory}
+        if not below or any(name.isdigit() or ENDS_IN_STEP.search(name) for name in inner):
             return False
         verdict = is_one_save(directory, below)
         return self.series[directory.parent, without_numbers(directory.name)] > 1 if verdict is None else verdict
@@ -179,7 +153,7 @@ def checkpoint_of(file: Path, root: Path) -> Path:
     """Returns the directory below `root` that is a checkpoint and has this file, or else the file. It need not exist."""
     if not file.parent.is_relative_to(root):
         root = Path(os.path.commonpath([root, file.parent]))
-    beside = [File(file, 0, 0), *files_below(file.parent, limit=LINKED_ENTRIES)]
+    beside = [File(file, 0, 0), *Listing(file.parent, LINKED_ENTRIES).files]
     return _Directories(root, beside).owner_of(file.parent) or file
 
 
@@ -230,28 +204,36 @@ class Place:
     def __init__(self, text: str) -> None:
         self.path = Path(text).absolute()
         self.pattern = os.path.join(glob.escape(os.getcwd()), text)
-        self.has_wildcards = glob.has_magic(text) and not self.path.exists()
+        self.errors: dict[Path, str] = {}  # of the last search
         fixed = Path(text)
-        while self.has_wildcards and glob.has_magic(str(fixed)):
+        while glob.has_magic(str(fixed)):
             fixed = fixed.parent
         self._fixed = fixed.absolute()
 
     @property
+    def has_wildcards(self) -> bool:
+        """A directory may also have a name such as `run[1]`."""
+        return self._fixed != self.path and not os.path.exists(self.path)
+
+    @property
     def is_pattern(self) -> bool:
         """The path of a file is a pattern with one match."""
-        return self.has_wildcards or self.path.is_file()
+        return self.has_wildcards or os.path.isfile(self.path)
 
     @property
     def directory(self) -> Path:
         """All candidates are below it."""
-        return self.path.parent if self.path.is_file() else self._fixed
+        if self.has_wildcards:
+            return self._fixed
+        return self.path.parent if os.path.isfile(self.path) else self.path
 
     def candidates(self, limit: float = math.inf) -> list[Candidate]:
         """In a directory, it lists at most `limit` entries."""
         found = self._matches() if self.is_pattern else self._search(limit)
-        ignores_names = self.is_pattern and TEMPORARY.search(f"/{self.path.relative_to(self.directory)}/")
+        directory = self.directory
+        ignores_names = self.is_pattern and TEMPORARY.search(f"/{self.path.relative_to(directory)}/")
         for index, candidate in enumerate(found):
-            relative = candidate.path.relative_to(self.directory)
+            relative = candidate.path.relative_to(directory)
             if relative.parts and TEMPORARY.search(f"/{relative}/") and not ignores_names:
                 found[index] = replace(candidate, is_temporary=True)
         return found
@@ -262,15 +244,18 @@ class Place:
         return [each for each in found if each is not None]
 
     def _search(self, limit: float) -> list[Candidate]:
-        links: list[Path] = []
-        files = list(files_below(self.path, limit, links))
+        listing = Listing(self.path, limit)
+        self.errors = listing.errors
+        files = listing.files
         unnamed = []
         root = self.path.resolve()
-        for link in links:
+        for link in listing.links:
             if link.resolve().is_relative_to(root) or root.is_relative_to(link.resolve()):
                 continue
-            is_named = CHECKPOINT_WORD.search(link.name)
-            files += files_below(link, limit if is_named else min(limit, LINKED_ENTRIES))
-            unnamed += [] if is_named else [link]
-        found = _grouped(self.path, state_files(files))
+            if CHECKPOINT_WORD.search(link.name):
+                files += Listing(link, limit).files
+            else:
+                files += Listing(link, min(limit, LINKED_ENTRIES)).files
+                unnamed.append(link)
+        found = _grouped(self.path, files)
         return [replace(each, is_linked=True) if any(map(each.path.is_relative_to, unnamed)) else each for each in found]

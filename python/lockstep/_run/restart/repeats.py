@@ -23,7 +23,8 @@ from torch.optim import Optimizer
 from ..._base.drift import is_comparable
 from ..progress.step_log import learning_rate
 from .contents import File
-from .layout import Candidate, files_below
+from .layout import Candidate
+from .listing import Listing
 from .saves import Saves, now
 
 VERDICT_FILE = ".repeated"  # the Slurm job gives up if it exists
@@ -137,7 +138,8 @@ class Repeats:
             existing = list(saves.checkpoints(since=0))
             self.start.names = sorted(_names(existing))
             self.previous_kinds = _kinds(each for each in existing if each.modified_ns / 1e9 >= since)
-            files = (file for place, limit in saves.places for file in files_below(place.directory, limit))
+            listings = (Listing(place.directory, limit, with_logs=True) for place, limit in saves.places)
+            files = (file for listing in listings for file in listing.files)
             recent = (file for file in files if file.modified_ns / 1e9 >= since)
             self.reads = Reads(file for file in recent if not self._is_own(file.path))
 
