@@ -16,7 +16,7 @@ import itertools
 import sys
 import sysconfig
 import types
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -129,10 +129,11 @@ class Search:
     With `libraries`, it searches objects of all classes, but of a module only what a function names.
     """
 
-    def __init__(self, home: str, *, libraries: bool = False) -> None:
-        """`home` is the directory of the user's script."""
+    def __init__(self, home: str, *, libraries: bool = False, opens: Callable[[type], bool] = lambda _: False) -> None:
+        """`home` is the directory of the user's script. `opens` selects more classes whose objects are searched."""
         self.home = home
         self.libraries = libraries
+        self.opens = opens
 
     def find(self, kinds: tuple[type, ...], roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> Iterator[Find]:
         """Yields each object of these types once, but a number once per place. Paths start with the keys of `roots`."""
@@ -220,7 +221,7 @@ class Search:
                 yield from _fixed(value, "func", "args", "keywords")
             elif with_entries:
                 yield from _entries(value)
-            if self.libraries or issubclass(kind, NAMESPACES) or self._is_users(kind.__module__):
+            if self.libraries or issubclass(kind, NAMESPACES) or self._is_users(kind.__module__) or self.opens(kind):
                 yield from _attributes(value)
             elif issubclass(kind, nn.Module):
                 yield from ((name, child, None, None) for name, child in own_modules(value).items())
