@@ -64,6 +64,7 @@ nav:
       - reference/weight-files.md
       - reference/run-files.md
       - reference/slurm.md
+      - reference/check.md
       - reference/collectives.md
       - reference/compression.md
       - reference/synchronisation.md

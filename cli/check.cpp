@@ -27,8 +27,8 @@ cxxopts::Options check_usage() {
       "recipe\n"
       "and the checks before step 1, and tests a last partial evaluation batch, export and resume.\n"
       "A PyTorch model is also compared with a plain loop, or with Lightning's Trainer.\n"
-      "With a script after `--`, tests whether it saves on a stop signal and resumes exactly, without\n"
-      "changing your files. See docs/guides/checking-scripts.md.\n"
+      "With a script after `--`, tests whether it saves on a stop signal and resumes exactly.\n"
+      "Your Python code changes neither your files nor your jobs. See docs/guides/checking-scripts.md.\n"
       "Exit code: 0 if nothing is found, 1 for a warning or a wrong result, otherwise that of the first "
       "error.\n");
   options.positional_help("MODEL.py | CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
@@ -40,6 +40,8 @@ cxxopts::Options check_usage() {
        "number of ranks of the real run, which determines the batch sizes; the check uses one process. "
        "A script runs on this many ranks, and on 2 without the option",
        cxxopts::value<int>()->default_value("1"))  //
+      ("time-limit", "end the check after this many minutes",
+       cxxopts::value<double>()->default_value("20"))  //
       ("h,help", "show this help");
   add_script_check_options(options);
   options.add_options("lockstep check (internal)")                                              //
@@ -78,6 +80,9 @@ int run_check(Context& context) {
   if (!words) return 0;
   const int ranks = (*words)["ranks"].as<int>();
   if (ranks < 1) throw Error(Fault::config, "--ranks must be at least 1", "omit it for a run on one rank");
+  const auto time_limit_min = (*words)["time-limit"].as<double>();
+  if (!(time_limit_min > 0))
+    throw Error(Fault::config, "--time-limit must be positive", "pass a number of minutes, or omit it");
   if (separator != all.end()) {
     detach_from_launcher();
     check_script(*words, {separator + 1, all.end()});
@@ -105,9 +110,12 @@ int run_check(Context& context) {
     return 0;
   }
   detach_from_launcher();
+  const bool in_python = trainer::workload_of(config)->needs().python.has_value();
   check::Request request{.program = program_path(),
                          .trial = all,
-                         .extension = trainer::workload_of(config)->needs().python ? ".pt" : ".safetensors"};
+                         .extension = in_python ? ".pt" : ".safetensors",
+                         .time_limit_min = time_limit_min,
+                         .redirect_library = in_python ? redirect_library() : ""};
   request.trial.emplace_back("--trial");
   if (const std::string rule = config.part_name("sync");
       check::trial_config(config, ranks).part_name("sync") != rule)

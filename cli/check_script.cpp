@@ -1,11 +1,13 @@
 #include "cli/check_script.h"
 
+#include <cstdlib>
 #include <fstream>
 #include <nlohmann/json.hpp>
 
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/input_file.h"
+#include "tools/check/verdict.h"
 #include "tools/ranks/launch_command.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
@@ -18,7 +20,8 @@ void add_script_check_options(cxxopts::Options& options) {
   // Periodic checkpoints and epochs seldom end at step 7.
   options.add_options("Script")  //
       ("checkpoints",
-       "the directory in which the script saves; the check hides its contents (default: detected)",
+       "the directory in which the script saves, or a pattern such as 'out/step_*.pt'; the check hides the "
+       "existing checkpoints there (default: detected)",
        cxxopts::value<std::string>()->default_value(""))                                        //
       ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
       ("steps", "send the stop signal in this step", cxxopts::value<int>()->default_value("7"));
@@ -31,6 +34,8 @@ void reject_script_check_options(const cxxopts::ParseResult& words) {
       throw Error(Fault::config, "--" + option + " applies only to a script",
                   "put the script and its arguments after `--`");
 }
+
+std::string redirect_library() { return require_installed("lib/liblockstep_redirect.so").string(); }
 
 bool is_training_script(const std::string& file) {
   if (!file.ends_with(".py")) return false;
@@ -59,17 +64,20 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
   // The fields of Request in python/lockstep/_run/check/trial.py.
   const nlohmann::json request{
       {"program", program_path().string()},
-      {"redirect_library", require_installed("lib/liblockstep_redirect.so").string()},
+      {"redirect_library", redirect_library()},
       {"has_mpirun", ranks::is_installed(slurm::own_mpirun(comm::mpi_library()).mpirun)},
       {"python", path_word(words, "python")},
       {"settings", overrides_of(words)},
       {"ranks", words.count("ranks") > 0 ? words["ranks"].as<int>() : 0},
       {"steps", words["steps"].as<int>()},
+      {"time_limit_min", words["time-limit"].as<double>()},
       {"checkpoints", path_word(words, "checkpoints")},
       {"on_restart", words["on-restart"].as<std::string>()},
       {"suggestion", script::RestartAdvice(command, ".").suggestion()}};
   std::vector<std::string> arguments{"check-script", request.dump()};
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
+  check::print_if_unconfined();
+  ::setenv("LOCKSTEP_CHECK_DIRECTORY", "", 1);  // shows that the interpreter gets its environment
   exec_python({.python = path_word(words, "python"), .setting = "--python", .arguments = arguments});
 }
 

@@ -12,7 +12,11 @@ void add_script_check_options(cxxopts::Options& options);
 /// Throws Fault::config if `words` have an option that applies only to a script.
 void reject_script_check_options(const cxxopts::ParseResult& words);
 
-/// Whether `file` has a training loop and no function model(). Importing it as a recipe would run it.
+/// The path of the library of tools/check/redirect. Throws Fault::config if it is missing.
+[[nodiscard]] std::string redirect_library();
+
+/// Whether the text of `file` suggests a training loop and no function model(). This only saves time: any
+/// other file is imported under the redirection.
 [[nodiscard]] bool is_training_script(const std::string& file);
 
 /// `script` is what follows `--`. Throws Fault::config.

@@ -103,10 +103,11 @@ lockstep_library(
   LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)
 
-# Preloaded into the script under `lockstep check`. It must not load a C++ library before Python loads its own.
-add_library(lockstep_redirect MODULE check/redirect/directories.cpp check/redirect/files.cpp check/redirect/overlay.cpp)
+# Preloaded into the user's code under `lockstep check`. It must not load a C++ library before Python loads its own.
+add_library(lockstep_redirect MODULE check/redirect/directories.cpp check/redirect/files.cpp check/redirect/overlay.cpp
+  check/redirect/programs.cpp check/redirect/sockets.cpp check/redirect/start.cpp)
 target_link_libraries(lockstep_redirect PRIVATE lockstep_compile ${CMAKE_DL_LIBS})
-target_compile_options(lockstep_redirect PRIVATE -fno-exceptions -fno-sanitize=all)
+target_compile_options(lockstep_redirect PRIVATE -fno-exceptions -fno-sanitize=all -O2) # dlopen() in programs.cpp needs -O2
 target_compile_definitions(lockstep_redirect PRIVATE __NO_INLINE__) # before 2.33, glibc defines stat() in its header
 target_link_options(lockstep_redirect PRIVATE -fno-sanitize=all LINKER:--as-needed)
 set_target_properties(lockstep_redirect PROPERTIES CXX_VISIBILITY_PRESET hidden UNITY_BUILD OFF LIBRARY_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}/lib")

@@ -4,6 +4,7 @@ Any Python 3 must be able to parse this file, so that an old one gets a clear er
 """
 
 import contextlib
+import ctypes
 import importlib.util
 import json
 import os
@@ -83,10 +84,29 @@ def limit_threads() -> None:
         os.environ.setdefault("OMP_NUM_THREADS", threads)
 
 
+def preload_redirection(directory: str) -> None:
+    """Starts again with the library of tools/check/redirect, which a wrapper around Python might have dropped."""
+    library = directory + "/liblockstep_redirect.so"
+    if " " in library or ":" in library:  # they separate the entries of LD_PRELOAD
+        library = os.path.realpath(library)
+    others = os.environ.get("LD_PRELOAD", "")
+    if library in others or hasattr(ctypes.CDLL(None), "lockstep_redirect_start"):
+        return
+    os.environ["LD_PRELOAD"] = library + ":" + others
+    flags = vars(subprocess)["_args_from_interpreter_flags"]()  # as multiprocessing does
+    os.execv(sys.executable, [sys.executable] + flags + sys.argv)
+
+
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
     runs_script = sys.argv[2] == "run"
     checks_script = sys.argv[2] == "check-script"
+    check_directory = os.environ.get("LOCKSTEP_CHECK_DIRECTORY")  # not empty in a trial of `lockstep check`
+    if check_directory:
+        preload_redirection(check_directory)
+    elif check_directory is None and sys.argv[2] in ("check", "check-script"):
+        problem = "output cannot be redirected, because the wrapper around Python drops environment variables"
+        reject(problem, "use the interpreter itself, or run `lockstep check` inside its container")
     if runs_script:
         limit_threads()
     elif not (is_rank_zero() and os.isatty(2)):
@@ -99,6 +119,10 @@ def main() -> None:
     from lockstep._base.library import LockstepError
 
     try:
+        if check_directory:
+            from lockstep._run.check.confinement import confine
+
+            confine(check_directory)
         if runs_script:
             from lockstep._run.launcher import run_script
 

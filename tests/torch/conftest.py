@@ -12,11 +12,12 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ.get("LOCKSTEP_PROGRAM", ROOT / "build/release/lockstep")).absolute()
 DEVICE = os.environ.get("LOCKSTEP_DEVICE", "cpu")
+REDIRECT_LIBRARY = PROGRAM.parent / "lib/liblockstep_redirect.so"
 HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
-pytest.register_assert_rewrite("harness")
+pytest.register_assert_rewrite("checked", "harness")
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects
@@ -77,6 +78,26 @@ def warm_python():
     """A value for model.torch.python that has already imported PyTorch."""
     with fork_server.running("fork" if DEVICE == "cpu" else "spawn") as interpreter:  # CUDA does not survive a fork
         yield interpreter
+
+
+@pytest.fixture(scope="session")
+def preloaded_python():
+    """As `warm_python`, for `lockstep check`."""
+    with fork_server.preloading(REDIRECT_LIBRARY, "torch._dynamo", "torch.distributed.optim") as interpreter:
+        yield interpreter
+
+
+@pytest.fixture
+def check(tmp_path, tmp_path_factory, preloaded_python):
+    """Runs `lockstep check` in the test's directory, and returns its lines by their levels."""
+    from checked import run_check
+
+    temporary = tmp_path_factory.mktemp("t")
+
+    def run(*arguments, python=preloaded_python, **options):
+        return run_check(tmp_path, temporary, python, *arguments, **options)
+
+    return run
 
 
 @pytest.fixture

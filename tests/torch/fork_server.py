@@ -15,6 +15,7 @@ import os
 import runpy
 import signal
 import socket
+import subprocess
 import sys
 import tempfile
 import traceback
@@ -97,3 +98,16 @@ def running(start_method):
         finally:
             server.kill()
             server.join()
+
+
+@contextlib.contextmanager
+def preloading(library, *modules):
+    """As running(), but a fork cannot preload a library, so this server is a new process that imports `modules`."""
+    code = f"import fork_server, sys, {', '.join(modules)}\n"
+    code += "with fork_server.running('fork') as python: print(python, flush=True); sys.stdin.readline()"
+    options = dict(cwd=os.path.dirname(__file__), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    with subprocess.Popen([sys.executable, "-c", code], env={**os.environ, "LD_PRELOAD": library}, **options) as server:
+        try:
+            yield server.stdout.readline().strip()
+        finally:
+            server.stdin.write("\n")  # closing the pipe is not enough, because a later fork server has inherited it

@@ -4,7 +4,7 @@ import re
 
 import pytest
 from conftest import DEVICE
-from harness import overrides
+from harness import Project, overrides
 
 COUNTING = """
     class Data(torch.utils.data.TensorDataset):
@@ -15,6 +15,11 @@ COUNTING = """
             return x * (self.reads / 999), y
     def dataset(split): return Data(*pairs(split)) if split == "train" else torch.utils.data.TensorDataset(*pairs(split))
 """
+
+
+@pytest.fixture
+def project(tmp_path, preloaded_python):
+    return Project(tmp_path, preloaded_python)
 
 
 @pytest.fixture
@@ -40,7 +45,12 @@ def only(**failed):
 
 @pytest.mark.basic
 def test_a_correct_file_passes(project, check):
+    (project.path / "notes.txt").write_text("the user's")
+    (project.path / "sbatch").write_text("#!/bin/sh\nexit 1")
+    (project.path / "sbatch").chmod(0o755)
     project.write("""
+        open("notes.txt", "w").close()
+        assert os.system("./sbatch job.sh") == 0
         def model(task):
             assert task.steps in (0, 700)
             return network(nn.BatchNorm1d(16), nn.Dropout())
@@ -50,6 +60,19 @@ def test_a_correct_file_passes(project, check):
     assert "5 of 700 steps" in project.log and f"batch of {101 % 12} sample" in project.log
     assert "8 steps in epochs of 3, with evaluations and a resume, agree with a plain loop" in project.log
     assert "no problem found" in project.log
+    assert (project.path / "notes.txt").read_text() == "the user's" and "called 'sbatch job.sh'" in project.log
+
+
+def test_a_file_may_import_its_model_after_fitting_something_and_load_with_workers(project, check):
+    project.write()
+    (project.path / "net.py").rename(project.path / "nets.py")
+    (project.path / "net.py").write_text(
+        "import torch\n"
+        "torch.optim.SGD([torch.ones(1, requires_grad=True)], lr=1).step()\n"
+        "assert len(list(torch.utils.data.DataLoader(range(4), num_workers=1))) == 4\n"
+        "from nets import dataset, model\n"
+    )
+    assert check() == only()
 
 
 def test_the_first_departure_from_the_plain_loop_is_named(project, check):

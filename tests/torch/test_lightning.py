@@ -3,10 +3,11 @@
 import runpy
 import sys
 
+import fork_server
 import pytest
 import torch
-from conftest import DEVICE, launch
-from harness import BATCH, SEED, assert_weights
+from conftest import DEVICE, REDIRECT_LIBRARY, launch
+from harness import BATCH, SEED, Project, assert_weights
 
 lightning = pytest.importorskip("lightning")
 environments = pytest.importorskip("lightning.fabric.plugins.environments")
@@ -162,8 +163,15 @@ def test_a_datamodule_hooks_and_logged_values_equal_those_of_the_trainer(project
         assert summary["eval"][name] == pytest.approx(value.item(), rel=1e-5), name
 
 
+@pytest.fixture(scope="module")
+def python_for_check():
+    with fork_server.preloading(REDIRECT_LIBRARY, "torch._dynamo", "lightning") as interpreter:
+        yield interpreter
+
+
 @pytest.mark.parametrize("status", [0, 1])
-def test_check_compares_with_the_trainer(project, status):
+def test_check_compares_with_the_trainer(tmp_path, python_for_check, status):
+    project = Project(tmp_path, python_for_check)
     halving = "Classifier.on_after_backward = lambda self: self.net[0].bias.grad.mul_(0.5)" if status else ""
     project.write(MODULE, "def network(width, net=network): return net(nn.Dropout(), width=width)", halving)
     project.unset("optimizer", "rate")

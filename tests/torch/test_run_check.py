@@ -1,19 +1,13 @@
 """`lockstep check -- train.py`: it names each planted fault, accepts correct scripts, and changes no file."""
 
-import os
-import re
 import shutil
-import subprocess
-import sys
 import textwrap
 
-import fork_server
 import pytest
 import torch
-from conftest import PROGRAM, ROOT, launch
+from conftest import ROOT
 from scripted import SCRIPTS
 
-LIBRARY = PROGRAM.parent / "lib/liblockstep_redirect.so"
 FAULTS = {
     "optimizer": "optimizer state: it is empty before step 8",
     "scheduler": "scheduler: before step 8, StepLR.last_epoch is 0 instead of 7",
@@ -26,39 +20,9 @@ FAULTS = {
 }
 
 
-@pytest.fixture(scope="module")
-def preloaded_python():
-    """As `warm_python`, but a fork cannot preload a library, so this server starts with it."""
-    code = "import fork_server, sys, torch._dynamo, torch.distributed.optim\n"
-    code += "with fork_server.running('fork') as python: print(python, flush=True); sys.stdin.readline()"
-    options = dict(cwd=os.path.dirname(fork_server.__file__), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    with subprocess.Popen([sys.executable, "-c", code], env={**os.environ, "LD_PRELOAD": LIBRARY}, **options) as server:
-        yield server.stdout.readline().strip()
-        server.stdin.write("\n")  # closing the pipe is not enough, because a later fork server has inherited it
-
-
-def contents(directory):
-    return {each: each.is_file() and (each.read_bytes(), each.stat().st_mtime_ns) for each in directory.rglob("*")}
-
-
-@pytest.fixture
-def check(tmp_path, tmp_path_factory, preloaded_python):
-    """Returns the lines by their levels. No check may change a file, or leave one behind."""
+@pytest.fixture(autouse=True)
+def script(tmp_path):
     shutil.copy(SCRIPTS / "resumable.py", tmp_path / "train.py")
-    temporary = tmp_path_factory.mktemp("t")
-
-    def run(*arguments, status=0, python=preloaded_python):
-        before = contents(tmp_path)
-        command = [PROGRAM, "check", "--python", python, *arguments]
-        log = launch(command, tmp_path, status=status, env={"TMPDIR": str(temporary)})
-        assert contents(tmp_path) == before
-        assert not list(temporary.glob("lockstep-check-*"))
-        levels = {"log": log, "ok": [], "warning": [], "FAILED": [], "skipped": [], "files": []}
-        for level, text in re.findall(r"^(\w+) +(.*)", log, re.MULTILINE):
-            levels.setdefault(level, []).append(text)
-        return levels
-
-    return run
 
 
 def needs_scaler(case):
@@ -99,6 +63,8 @@ def test_periodic_checkpoint_is_tested_if_the_signal_saves_nothing(check):
     assert len(lines["warning"]) == 1 and "does not save on the stop signal" in lines["warning"][0]
     assert "resume: the restart loads the periodic checkpoint of step 12" in lines["ok"]
     assert "bit for bit" in lines["ok"][-1] and not lines["FAILED"]
+    assert lines["log"].index("bit for bit") < lines["log"].index("warning")
+    assert lines["note"][-1].startswith("the script resumes exactly")
 
 
 def test_script_that_needs_an_argument_resumes_only_with_on_restart(check):
@@ -165,7 +131,7 @@ def test_average_that_differs_between_the_ranks_from_the_start_is_only_a_warning
     (tmp_path / "train.py").write_text(code)
     lines = check("--", "train.py", "data", status=1)
     assert not lines["FAILED"] and "those of rank 1 differ from rank 0's before the stop" in lines["warning"][0]
-    assert lines["note"][0].startswith("the script resumes")
+    assert lines["note"][-1].startswith("the script resumes")
 
 
 def test_pretrained_weights_stay_visible_if_the_optimizer_reloads_its_empty_state(check, tmp_path):
@@ -187,11 +153,10 @@ def test_script_that_saves_only_the_dtensors_of_rank_0_is_told_so(check, tmp_pat
     assert check("--", "fsdp.py", status=1)["FAILED"][0].startswith("sharded state: only rank 0 gets its shard")
 
 
-def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check, tmp_path, warm_python):
+def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check):
     assert "is a script, not a model file" in check("train.py", status=2)["log"]
     assert "invalid choice" in check("--ranks=1", "--", "train.py", "wrong", status=2)["log"]
     assert "--out {tmp}/out" in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
-    assert "cannot be redirected" in check("--ranks=1", "--", "train.py", "data", status=2, python=warm_python)["log"]
 
 
 def test_long_error_message_is_shown_once_without_colours_and_with_its_place(check, tmp_path):
@@ -204,51 +169,3 @@ def test_unseeded_generator_is_named_only_if_the_script_draws_from_it(check, tmp
     code = textwrap.dedent(HANDLER).replace("optimizer.step()", "optimizer.step(); model.bias.data += random.random()")
     (tmp_path / "draws.py").write_text("import random, numpy.random" + code)
     assert "the script draws from random without a fixed seed" in check("-n1", "--", "draws.py", 1, 30)["log"]
-
-
-def test_system_call_that_bypasses_the_redirection_is_denied(check, tmp_path):
-    (tmp_path / "kept").write_text("the user's")
-    code = """
-        import ctypes, os, platform
-        libc = ctypes.CDLL(None, use_errno=True)
-        if libc.syscall(444, 0, 0, 1) < 2 or platform.machine() != "x86_64":
-            raise OSError("no Landlock")
-        if libc.syscall(87, b"kept") < 0:  # unlink
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        """
-    (tmp_path / "raw.py").write_text(textwrap.dedent(code))
-    log = check("--ranks=1", "--", "raw.py", "argument", status=2)["log"]
-    if "no Landlock" in log.splitlines()[1]:
-        pytest.skip("this kernel has no Landlock")
-    assert "Permission denied" in log and "--out {tmp}/out" in log
-
-
-CHANGES = """
-    set -e
-    echo new >a/new; echo more >>a/kept; echo other >link/replaced; rm a/removed; mv a/moved a/b/moved
-    mv c d; rm -r e; mkdir e; echo again >e/second; ln -s b a/latest; ln a/b/moved a/hard; chmod 600 a/hard
-    cp -r a/latest/ copy; (cd copy; echo up >../a/up; mv "$(mktemp XXXXXX)" made); sed -i s/old/edited/ a/b/deep
-    rmdir a 2>&1 || mkdir a 2>&1 || cat a/removed 2>&1 || true
-    "$0" -c 'if True:
-        import os, pathlib, shutil, sqlite3
-        shutil.copytree("a", "tree", symlinks=True); shutil.rmtree("f"); os.replace("a/new", "a/kept2")
-        sqlite3.connect("a/base.db").execute("create table t (x)").connection.commit()
-        print(pathlib.Path("a/latest/moved").resolve().relative_to(os.getcwd()))'
-    find . -printf '%p %y %m %l\\n' | sort; grep -rI '' . | sort
-"""
-
-
-def test_redirected_programs_see_what_they_would_see_without_it(tmp_path):
-    for root in tmp_path / "real", tmp_path / "view":
-        for name in "a/kept a/kept2 a/replaced a/removed a/moved a/b/deep c/x/y e/first f/g/h".split():
-            (root / name).parent.mkdir(parents=True, exist_ok=True)
-            (root / name).write_text("old\n")
-        (root / "link").symlink_to("a")
-    for layer in "upper", "hidden":
-        (tmp_path / "work/trial" / layer).mkdir(parents=True)
-    before = contents(tmp_path / "view")
-    view = {"LD_PRELOAD": str(LIBRARY), "LOCKSTEP_CHECK_DIRECTORY": str(tmp_path / "work")}
-    command = ["sh", "-c", CHANGES, sys.executable]
-    assert launch(command, tmp_path / "view", env=view) == launch(command, tmp_path / "real")
-    assert contents(tmp_path / "view") == before
-    assert not (tmp_path / "real/c").exists()

@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <chrono>
 #include <cmath>
 #include <csignal>
 #include <cstdio>
@@ -13,6 +14,7 @@
 #include <filesystem>
 #include <fstream>
 #include <optional>
+#include <set>
 
 #include "core/excerpt.h"
 #include "core/system/input_file.h"
@@ -29,6 +31,12 @@ using trainer::NamedValues, trainer::RunOutcome;
 
 /// Exit code for a result that would be wrong although nothing fails.
 constexpr int kWrongExitCode = 1;
+constexpr double kProgressEveryS = 30;
+
+void print_line(const std::string& level, const std::string& text) {
+  std::printf("%-9s %s\n", level.c_str(), text.c_str());
+  std::fflush(stdout);
+}
 
 class CheckDirectory {
  public:
@@ -78,6 +86,7 @@ class Verdict {
       : request_(request), signals_(signals) {}
 
   int print() {
+    if (!request_.redirect_library.empty()) prepare_redirection();
     const RunOutcome training = launch_trial(run_);
     trial_ = read_trial(run_);
     if (!trial_.recipe.empty()) line("recipe", "", trial_.recipe);
@@ -94,6 +103,7 @@ class Verdict {
     } else if (!succeeded("training", training)) {
       line("skipped", "", "evaluation, export and resume need a trained model");
     }
+    print_job_commands();
     if (interrupted()) return trainer::kStoppedExitCode;
     line("verdict", "", problems_ == 0 ? "no problem found" : fmt::format("{} problem(s)", problems_));
     return error_code_ != 0 ? error_code_ : problems_ > 0 ? kWrongExitCode : 0;
@@ -105,8 +115,7 @@ class Verdict {
   void line(const std::string& level, const std::string& topic, const std::string& text) {
     if (interrupted()) return;
     if (level == "warning" || level == "FAILED") ++problems_;
-    std::printf("%-9s %s%s\n", level.c_str(), topic.empty() ? "" : (topic + ": ").c_str(), text.c_str());
-    std::fflush(stdout);
+    print_line(level, topic.empty() ? text : topic + ": " + text);
   }
   void fail(const std::string& topic, const std::string& text, const std::string& hint) {
     std::string lines;
@@ -130,6 +139,39 @@ class Verdict {
     return false;
   }
 
+  /// All launches share one view (redirect/overlay.h). python/lockstep/_launch.py enters it.
+  void prepare_redirection() const {
+    print_if_unconfined();
+    const fs::path work = fs::canonical(directory_.path());
+    for (const char* layer : {"upper", "hidden"}) fs::create_directories(work / "trial" / layer);
+    fs::create_symlink(request_.redirect_library, work / "liblockstep_redirect.so");
+    ::setenv("LOCKSTEP_CHECK_DIRECTORY", work.c_str(), 1);
+  }
+
+  void print_job_commands() {
+    std::ifstream lines = open_if_regular(directory_.path() + "/commands");
+    std::set<std::string> commands;
+    for (std::string each; read_line(lines, each);) commands.insert(each);
+    for (const std::string& each : commands)
+      line("note", "jobs", "the model file called '" + each + "', which the check did not run");
+  }
+
+  /// Returns false if the child was killed at the time limit.
+  bool await(Subprocess& child) const {
+    const auto elapsed_s = [&] {
+      return std::chrono::duration<double>(std::chrono::steady_clock::now() - began_).count();
+    };
+    bool in_time = true;
+    for (double shown_s = elapsed_s(); !child.wait_for(0.05);) {
+      in_time = elapsed_s() < 60 * request_.time_limit_min;
+      if (interrupted() || !in_time) child.signal(SIGKILL);  // it has nothing worth saving
+      if (elapsed_s() < shown_s + kProgressEveryS) continue;
+      shown_s = elapsed_s();
+      std::fprintf(stderr, "running   %.0f s of at most %g min\n", shown_s, request_.time_limit_min);
+    }
+    return in_time;
+  }
+
   [[nodiscard]] RunOutcome launch(const std::vector<std::string>& arguments) const {
     if (interrupted()) return {.status = "failed"};
     const std::string log = directory_.path() + "/output.log", error = directory_.path() + "/error.json";
@@ -139,8 +181,10 @@ class Verdict {
         error, log,  request_.program};
     command.insert(command.end(), arguments.begin(), arguments.end());
     Subprocess child(command, {.redirects = {{STDIN_FILENO, Subprocess::kDevNull}}, .own_group = false});
-    while (!child.wait_for(0.05))
-      if (interrupted()) child.signal(SIGKILL);  // it has nothing worth saving
+    if (!await(child))
+      return {.status = "failed",
+              .reason = fmt::format("the check has not finished within {:g} min", request_.time_limit_min),
+              .hint = "raise --time-limit, or pass a smaller model or dataset"};
     const int code = child.wait();
     if (code == 0) return {};
     const RunOutcome recorded = trainer::read_outcome(directory_.path(), "error.json");
@@ -265,6 +309,7 @@ class Verdict {
 
   const Request& request_;
   const trainer::SignalWatch& signals_;
+  std::chrono::steady_clock::time_point began_ = std::chrono::steady_clock::now();
   CheckDirectory directory_;
   std::string run_ = directory_.path() + "/run";
   Trial trial_;
@@ -272,6 +317,15 @@ class Verdict {
 };
 
 }  // namespace
+
+void print_if_unconfined() {
+  // As in python/lockstep/_run/check/confinement.py. Older headers lack these names.
+  constexpr long kCreateRuleset = 444, kQueryVersion = 1, kOldestVersion = 2;
+  if (::syscall(kCreateRuleset, nullptr, 0L, kQueryVersion) >= kOldestVersion) return;
+  print_line("note",
+             "files: Landlock (Linux 5.19) is not available, so statically linked programs and direct system "
+             "calls can change your files");
+}
 
 int print_verdict(const Request& request, const trainer::SignalWatch& signals) {
   return Verdict(request, signals).print();

@@ -13,8 +13,13 @@ struct Request {
   std::string program;             ///< the `lockstep` executable
   std::vector<std::string> trial;  ///< its arguments for run_trial(), to which the directory is appended
   std::string extension;           ///< of the exported file
-  std::string replaced_rule = {};  ///< the synchronisation rule, if the trials use bulk instead
+  double time_limit_min;
+  std::string redirect_library = {};  ///< for a model in Python; its files are then redirected
+  std::string replaced_rule = {};     ///< the synchronisation rule, if the trials use bulk instead
 };
+
+/// Prints a line if the kernel cannot deny the writes that bypass the redirection.
+void print_if_unconfined();
 
 /// Returns the exit code of the first error, else 1 if there is a warning or a wrong result, else 0. A stop
 /// signal ends the current process of the check; the result is then kStoppedExitCode.

@@ -18,6 +18,41 @@ LOOKS_AHEAD = "accelerate.data_loader"
 CREATES_STATE = "torch.distributed.checkpoint.state_dict"
 NEAR_FRAMES = 11  # enough for the wrappers around a DataLoader's __next__()
 
+AT_A_STOP = "when lockstep.should_stop() returns True"
+# A framework comes before those that it may use for its steps.
+HOW_TO_SAVE = (
+    (TRANSFORMERS, "set enable_jit_checkpoint=True in TrainingArguments (transformers 5)"),
+    (LIGHTNING, "set save_on_exception=True in ModelCheckpoint (Lightning 2.5.3)"),
+    (
+        ("mmengine.runner.loops",),
+        "use a subclass of CheckpointHook with by_epoch=False, whose after_train_iter() also calls "
+        f"self._save_checkpoint(runner) and sys.exit() {AT_A_STOP}",
+    ),
+    (
+        ("speechbrain.core",),
+        "in your Brain's on_fit_batch_end(), if should_step is set, call self._save_intra_epoch_ckpt() "
+        f"and sys.exit() {AT_A_STOP}",
+    ),
+    (
+        ("ignite.engine.engine",),
+        f"in a handler of Events.ITERATION_COMPLETED, call your Checkpoint and engine.terminate() {AT_A_STOP}",
+    ),
+    (("mace.tools.train",), "MACE saves only after an evaluation; pass --eval_interval 1 and --save_all_checkpoints"),
+    (
+        ("lightning.fabric.wrappers", "lightning_fabric.wrappers"),
+        f"after optimizer.step(), call fabric.save() on every rank and exit {AT_A_STOP}",
+    ),
+    (
+        ("accelerate.optimizer", "accelerate.accelerator"),
+        f"after a step with accelerator.sync_gradients, call accelerator.save_state() on every rank and exit {AT_A_STOP}",
+    ),
+    (
+        ("deepspeed.runtime.engine",),
+        "after an engine.step() that ends the gradient accumulation, call engine.save_checkpoint() on every rank "
+        f"and exit {AT_A_STOP}",
+    ),
+)
+
 
 def _callers(depth: int | None = None) -> set[str]:
     """Returns the modules of the innermost `depth` frames, or of all."""
@@ -58,8 +93,7 @@ def remaining_steps() -> int | None:
 def how_to_save() -> str:
     """Returns advice on saving at a stop. Call it during a step."""
     callers = _callers()
-    if callers.intersection(TRANSFORMERS):
-        return "set enable_jit_checkpoint=True in TrainingArguments (transformers 5)"
-    if callers.intersection(LIGHTNING):
-        return "set save_on_exception=True in ModelCheckpoint"
-    return "save when lockstep.should_stop() returns True"
+    for modules, advice in HOW_TO_SAVE:
+        if callers.intersection(modules):
+            return advice
+    return f"save {AT_A_STOP}"

@@ -18,8 +18,6 @@ namespace {
 
 using Name = const char*;
 
-[[gnu::constructor]] void start_at_load() { start_overlay(); }
-
 /// Calls `call` with the path for the kernel. `flags` may have AT_SYMLINK_NOFOLLOW.
 template <typename Call, typename Result = int>
 Result redirected(int directory, Name name, Use use, int flags, Call call, Result failed = -1) {
@@ -53,7 +51,7 @@ bool prepare_open(int directory, Name name, int flags, Path& real) {
   const bool writes = (flags & O_ACCMODE) != O_RDONLY || (flags & O_TRUNC) != 0;
   if (place.exists() ? !writes : !creates && !(place.direct && writes))
     return prepare(place, Use::read, real);
-  return prepare(place, (flags & O_TRUNC) != 0 ? Use::replace : Use::modify, real);
+  return prepare(place, (flags & O_TRUNC) != 0 ? Use::truncate : Use::modify, real);
 }
 
 int open_at(int directory, Name name, int flags, mode_t mode) {
@@ -131,6 +129,12 @@ LOCKSTEP_REPLACE(FILE*, fopen, Name name, Name mode) {
 }
 LOCKSTEP_REPLACE(FILE*, freopen, Name name, Name mode, FILE* stream) {
   return open_stream(name, mode, [&](Name real) { return LOCKSTEP_ORIGINAL(freopen)(real, mode, stream); });
+}
+LOCKSTEP_REPLACE(int, posix_spawn_file_actions_addopen, void* actions, int descriptor, Name name, int flags,
+                 mode_t mode) {
+  Path real(name);
+  if (has_overlay() && !prepare_open(AT_FDCWD, name, flags, real)) return errno;
+  return LOCKSTEP_ORIGINAL(posix_spawn_file_actions_addopen)(actions, descriptor, real.text, flags, mode);
 }
 LOCKSTEP_REPLACE(int, mkostemps, char* name, int suffix, int flags) {
   return create_temporary(name, suffix,

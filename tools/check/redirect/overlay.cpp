@@ -1,5 +1,6 @@
 #include "tools/check/redirect/overlay.h"
 
+#include <dlfcn.h>
 #include <fcntl.h>
 #include <sys/sendfile.h>
 #include <sys/syscall.h>
@@ -17,6 +18,7 @@ constexpr int kMostLinks = 40;             // as in Linux
 constexpr off_t kLargestCopy = 1LL << 30;  // a dataset that is opened for writing could fill the disk
 
 char work[PATH_MAX], upper[PATH_MAX + 16], hidden[PATH_MAX + 16], journal[PATH_MAX];
+const char* library = "";
 
 bool failure(int code) {
   errno = code;
@@ -161,21 +163,25 @@ Walk walk(Path& pending, bool follow, Place& place) {
 }
 
 /// Another rank may do the same at once, so the copy appears complete or not at all.
-bool copy_up(const Place& place, const Path& real) {
+bool copy_up(const Place& place, Use use, const Path& real) {
   if (S_ISDIR(place.status.st_mode)) return make_directories(real);
   if (Path target; S_ISLNK(place.status.st_mode))
     return read_link(place.path.text, target) &&
            ::syscall(SYS_symlinkat, target.text, AT_FDCWD, real.text) == 0;
-  if (place.status.st_size > kLargestCopy) {
+  const bool has_contents = use != Use::truncate;
+  if (has_contents && place.status.st_size > kLargestCopy) {
     record("X", place.path);
     return failure(EROFS);
   }
   const Path copy = scratch_path();
-  const int from = open_file(place.path.text, O_RDONLY);
+  const int from = open_file(place.path.text, has_contents ? O_RDONLY : O_PATH);
   if (from < 0) return false;
   const int to = open_file(copy.text, O_WRONLY | O_CREAT | O_EXCL, place.status.st_mode & 0777);
-  ssize_t sent = to < 0 ? -1 : 1;
+  ssize_t sent = has_contents ? 1 : 0;
+  if (to < 0) sent = -1;
   while (sent > 0) sent = ::sendfile(to, from, nullptr, kLargestCopy);
+  const timespec times[] = {place.status.st_atim, place.status.st_mtim};  // build tools compare them
+  if (has_contents && sent == 0) ::futimens(to, times);
   const bool copied = sent == 0 && (::syscall(SYS_linkat, AT_FDCWD, copy.text, AT_FDCWD, real.text, 0) == 0 ||
                                     errno == EEXIST);
   const int error = errno;
@@ -214,9 +220,13 @@ void start_overlay() {
   std::snprintf(hidden, sizeof hidden, "%s/trial/hidden", directory);
   std::snprintf(journal, sizeof journal, "%s", file != nullptr ? file : "");
   std::snprintf(work, sizeof work, "%s", directory);
+  if (Dl_info found{}; ::dladdr(work, &found) != 0) library = found.dli_fname;
 }
 
 bool has_overlay() { return work[0] != '\0'; }
+const char* work_directory() { return work; }
+const char* journal_file() { return journal; }
+const char* own_library() { return library; }
 
 Path upper_path(const Path& path) { return Path(upper, path.text); }
 
@@ -245,7 +255,7 @@ bool prepare(const Place& place, Use use, Path& real) {
   real = upper_path(place.path);
   if (place.in_upper) return true;
   if (!may_change(place) || !make_directories(parent_of(real))) return false;
-  return !place.in_lower || (use == Use::replace && !S_ISDIR(mode)) || copy_up(place, real);
+  return !place.in_lower || (use == Use::replace && !S_ISDIR(mode)) || copy_up(place, use, real);
 }
 
 bool hide(const Place& place) {

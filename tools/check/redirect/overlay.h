@@ -37,14 +37,19 @@ struct Place {
 enum class Use {
   inspect,  ///< needs only the metadata
   read,
-  create,   ///< fails if it exists
-  replace,  ///< does not need the old contents
+  create,    ///< fails if it exists
+  replace,   ///< by another file
+  truncate,  ///< needs the file, but not its contents
   modify,
 };
 
 /// Reads LOCKSTEP_CHECK_DIRECTORY (WORK) and LOCKSTEP_CHECK_JOURNAL. Without the first, there is no view.
 void start_overlay();
 [[nodiscard]] bool has_overlay();
+[[nodiscard]] const char* work_directory();
+[[nodiscard]] const char* journal_file();
+/// The path by which this library was preloaded.
+[[nodiscard]] const char* own_library();
 
 // These return false and set errno if they fail.
 

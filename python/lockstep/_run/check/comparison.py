@@ -54,7 +54,7 @@ class Difference(NamedTuple):
     level: str = "FAILED"
 
 
-def _record(launch: Launch, rank: int, step: int) -> Record:
+def record_of(launch: Launch, rank: int, step: int) -> Record:
     """Empty if the launch has no such step."""
     steps = launch.journals[rank].steps
     return steps[step - 1] if 0 < step <= len(steps) else {}
@@ -92,7 +92,7 @@ def _agrees(actual: Part, expected: Part) -> bool:
 
 def is_sharded(launch: Launch) -> bool:
     """Whether the ranks hold different weights or optimizer state."""
-    first, *others = (_record(launch, rank, launch.steps) for rank in range(len(launch.journals)))
+    first, *others = (record_of(launch, rank, launch.steps) for rank in range(len(launch.journals)))
     return any(each.get(key) != first.get(key) for each in others for key in ("weights", "optimizer"))
 
 
@@ -118,14 +118,14 @@ def first_irreproducible(one: Launch, other: Launch) -> str:
     for step in range(1, min(one.steps, other.steps) + 1):
         for name, aspect in aspects.items():
             ranks = range(len(one.journals))
-            if any(aspect(_record(one, rank, step)) != aspect(_record(other, rank, step)) for rank in ranks):
+            if any(aspect(record_of(one, rank, step)) != aspect(record_of(other, rank, step)) for rank in ranks):
                 return f"{name} step {step}"
     return ""
 
 
 def unseeded_generators(one: Launch, other: Launch) -> list[str]:
     """The global generators that the script draws from, and whose state differs between two launches from the start."""
-    first, last, again = _record(one, 0, 1), _record(one, 0, one.steps), _record(other, 0, 1)
+    first, last, again = record_of(one, 0, 1), record_of(one, 0, one.steps), record_of(other, 0, 1)
     return [
         name
         for name, state in first.get("random", {}).items()
@@ -154,22 +154,22 @@ class Comparison:
         return []
 
     def _actual(self, rank: int, step: int) -> Record:
-        return _record(self.restart, rank, step - self.resumed)
+        return record_of(self.restart, rank, step - self.resumed)
 
     def _reproducible(self, rank: int, step: int, aspect: Callable[[Record], Any]) -> Any:
         """None if it is not."""
-        one, other = (_record(each, rank, step) for each in self.straight)
+        one, other = (record_of(each, rank, step) for each in self.straight)
         return aspect(one) if one and other and aspect(one) == aspect(other) else None
 
     def _expected(self, key: str, rank: int, step: int) -> list[Part]:
         """The part must agree with one of these, unless there is none."""
         straight = self._reproducible(rank, step, lambda record: record[key])
         before = self._reproducible(rank, self.resumed, lambda record: record[key])
-        if straight is not None and (self.resumed == 0 or before == _record(self.stopped, rank, self.resumed).get(key)):
+        if straight is not None and (self.resumed == 0 or before == record_of(self.stopped, rank, self.resumed).get(key)):
             return [straight]
         if step > self.resumed + 1:
             return []
-        if own := _record(self.stopped, rank, step):
+        if own := record_of(self.stopped, rank, step):
             return [own[key]]
         events = self.stopped.journals[rank].events
         if key == "rate" or ("at_exit" not in events and key not in ("weights", "optimizer")):
@@ -177,7 +177,7 @@ class Comparison:
         return [events[name][key] for name in ("at_exit", "after_last_step") if name in events]
 
     def _changing(self, part: Part, rank: int) -> Part:
-        initial = _record(self.stopped, rank, 1)["copies"]
+        initial = record_of(self.stopped, rank, 1)["copies"]
         return {name: value for name, value in part.items() if initial.get(name, value) != value}
 
     def _state(self, step: int) -> Iterator[Difference]:
@@ -208,7 +208,7 @@ class Comparison:
             reported.add(key)
 
     def _passes(self, rank: int, step: int) -> int:
-        launches = [_record(each, rank, step) for each in self.straight] + [self._actual(rank, step)]
+        launches = [record_of(each, rank, step) for each in self.straight] + [self._actual(rank, step)]
         return min(len(each.get("passes", [])) for each in launches)
 
     def _gradients_agree(self, step: int) -> bool:
@@ -229,8 +229,8 @@ class Comparison:
 
     def _generators(self, rank: int, step: int, count: int) -> list[str]:
         """Those that the script draws from, and that differ when the step begins."""
-        expected = _record(self.straight[0], rank, step)
-        previous = _record(self.straight[0], rank, step - 1).get("random_after", {})
+        expected = record_of(self.straight[0], rank, step)
+        previous = record_of(self.straight[0], rank, step - 1).get("random_after", {})
         actual = _start(self._actual(rank, step), count)["random"]
         used = [name for name, state in expected.get("random_after", {}).items() if previous.get(name, state) != state]
 
@@ -268,7 +268,7 @@ class Comparison:
         actual = self._actual(0, step)
         # DistributedDataParallel gives every rank the buffers of rank 0.
         buffers = self._reproducible(0, step, lambda record: _start(record, count)["buffers"])
-        if buffers is None and step == self.resumed + 1 and (own := _record(self.stopped, 0, step)):
+        if buffers is None and step == self.resumed + 1 and (own := record_of(self.stopped, 0, step)):
             buffers = _start(own, count)["buffers"]
         if buffers and not _agrees(_start(actual, count)["buffers"], buffers):
             text = f"before step {step}, {_describe(_start(actual, count)['buffers'], buffers)}"
@@ -278,10 +278,10 @@ class Comparison:
             actual = self._actual(rank, step)
             if self._reproducible(rank, step, lambda record: record["result"]) in (None, actual["result"]):
                 continue
-            expected = _record(self.straight[0], rank, step)
+            expected = record_of(self.straight[0], rank, step)
             if len(self.ranks) > 2 and math.isclose(actual["norm"], expected["norm"], rel_tol=ROUNDING):
                 self.rounding_at = step
             else:
-                text = f"step {step} gives other weights, although no state that the check can see differs"
+                text = f"step {step} gives other weights from the same weights, optimizer state and batch"
                 yield Difference("other state", text, OTHER)
             return

@@ -1,7 +1,7 @@
-"""Keeps a rank from changing the user's files.
+"""Keeps the user's script or model file from changing the user's files.
 
 The preloaded library of tools/check/redirect redirects all file functions of the C library. For code that makes its
-own system calls, Landlock (Linux 5.19) denies writing anywhere else.
+own system calls, Landlock (Linux 5.19) denies writing anywhere else. Without it, tools/check/verdict.cpp prints a note.
 """
 
 from __future__ import annotations
@@ -33,15 +33,19 @@ TRUNCATE_ACCESS = 1 << 14  # from version 3 on
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def confine(directory: Path) -> None:
+def confine(directory: str) -> None:
     """Applies to the calling thread, and to the threads and processes that it starts."""
     if not hasattr(libc, "lockstep_redirect_start") or not libc.lockstep_redirect_start():
         raise LockstepError(
-            "the script was not started, because its output cannot be redirected",
-            "pass --python with an interpreter that honours LD_PRELOAD, and not a wrapper that starts a container",
+            "your code was not started, because its output cannot be redirected",
+            "use a dynamically linked Python, and a TMPDIR without blanks",
         )
     _redirect_safetensors()
-    _deny_writes_outside([str(directory), "/dev", "/proc"])
+    try:
+        _deny_writes_outside([directory, "/dev", "/proc"])
+    except OSError as error:
+        problem = f"your code was not started, because Landlock has failed: {error.strerror}"
+        raise LockstepError(problem, "set TMPDIR to a directory on a local file system") from None
 
 
 def journal_to(path: Path) -> None:
@@ -72,19 +76,24 @@ def _system_call(*arguments: int | bytes) -> int:
     return int(libc.syscall(*(each if isinstance(each, bytes) else ctypes.c_long(each) for each in arguments)))
 
 
+def _checked(result: int) -> int:
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
+
 def _deny_writes_outside(directories: list[str]) -> None:
+    libc.prctl(*map(ctypes.c_ulong, (SET_NO_NEW_PRIVS, 1, 0, 0, 0)))  # a setuid program would ignore LD_PRELOAD
     version = _system_call(CREATE_RULESET, 0, 0, QUERY_VERSION)
     if version < 2:  # version 1 forbids every move between directories
         return
     access = WRITE_ACCESS | (TRUNCATE_ACCESS if version >= 3 else 0)
-    if (ruleset := _system_call(CREATE_RULESET, struct.pack("=Q", access), 8, 0)) < 0:
-        return
+    ruleset = _checked(_system_call(CREATE_RULESET, struct.pack("=Q", access), 8, 0))
     with contextlib.ExitStack() as opened:
         opened.callback(os.close, ruleset)
         for directory in directories:
             descriptor = os.open(directory, os.O_PATH)
             opened.callback(os.close, descriptor)
-            if _system_call(ADD_RULE, ruleset, RULE_PATH_BENEATH, struct.pack("=Qi", access, descriptor), 0) < 0:
-                return
-        libc.prctl(*map(ctypes.c_ulong, (SET_NO_NEW_PRIVS, 1, 0, 0, 0)))
-        _system_call(RESTRICT_SELF, ruleset, 0)
+            rule = struct.pack("=Qi", access, descriptor)
+            _checked(_system_call(ADD_RULE, ruleset, RULE_PATH_BENEATH, rule, 0))
+        _checked(_system_call(RESTRICT_SELF, ruleset, 0))

@@ -1,4 +1,4 @@
-"""Ends the processes that a trial has left, although the launcher and each rank have a session of their own."""
+"""Finds and ends the processes of a trial, although the launcher and each rank have a session of their own."""
 
 from __future__ import annotations
 
@@ -18,14 +18,32 @@ def adopt_orphans() -> None:
     libc.prctl(*map(ctypes.c_ulong, (SET_CHILD_SUBREAPER, 1, 0, 0, 0)))
 
 
-def children() -> set[int]:
-    found = set()
-    for name in filter(str.isdigit, os.listdir("/proc")):
-        with contextlib.suppress(OSError):
-            _state, parent, *_ = Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()
-            if int(parent) == os.getpid():
-                found.add(int(name))
+def _processes() -> dict[int, tuple[int, str]]:
+    """Returns the parent and the name of each process."""
+    found = {}
+    for process in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError, ValueError):
+            status = Path("/proc", process, "stat").read_text(errors="replace")
+            name, _, fields = status.partition("(")[2].rpartition(")")
+            _state, parent, *_rest = fields.split()
+            found[int(process)] = int(parent), name
     return found
+
+
+def children() -> set[int]:
+    return {process for process, (parent, _) in _processes().items() if parent == os.getpid()}
+
+
+def program_names() -> set[str]:
+    """Returns the names of all descendants."""
+    processes = _processes()
+    names = set()
+    generation = {os.getpid()}
+    while generation:
+        generation = {process for process, (parent, _) in processes.items() if parent in generation}
+        for process in generation:
+            names.add(processes.pop(process)[1])
+    return names
 
 
 def kill_descendants(spared: set[int]) -> None:

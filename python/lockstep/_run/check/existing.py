@@ -54,6 +54,8 @@ def named_checkpoints(request: Request) -> set[Path]:
 
 def _resumed_from(launch: Launch, request: Request) -> list[Path]:
     """The last checkpoint that a first start has read, if it has loaded an optimizer or had nothing left to do."""
+    if launch.event("passes_without_step"):
+        return []
     restored = launch.event("restored")
     if not (isinstance(restored, list) and "optimizer" in restored) and (launch.steps > 0 or launch.failed):
         return []

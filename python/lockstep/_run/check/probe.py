@@ -16,7 +16,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -30,20 +30,23 @@ from ..._base.nested import tensors_in
 from ..._base.swallowed import swallowed
 from ..._base.torch_private import uncompiled
 from ..frameworks import how_to_save
-from . import confinement, journal
+from ..script import Ended
+from . import confinement, journal, variables
 from .journal import Journal, Record
 from .state import State, buffers, combined, digest, random_state
 
 PLAN_VARIABLE = "LOCKSTEP_CHECK_PLAN"
 KEPT_PASSES = 64  # of one step
+MOST_BACKWARD_PASSES = 1024  # before the first step; far more than gradient accumulation has in a check
 AGREEMENT_S = 10  # the ranks normally agree on a stop within a second
 
 
 class Plan(NamedTuple):
-    """When the probe sends the stop signal. By default, it does not."""
+    """When the probe sends the stop signal, and when it searches the script's variables. By default, it does neither."""
 
     signal_at: int = 0  # during this step
     await_save_s: float = 0  # during the step after the first checkpoint, or after training for this long
+    observed: Sequence[int] = ()  # before these steps
 
 
 class Probe:
@@ -51,19 +54,19 @@ class Probe:
 
     @staticmethod
     def if_checked() -> Probe | None:
-        """Confines this process, so call it before anything is written."""
         plan = os.environ.pop(PLAN_VARIABLE, None)
         return Probe(Plan(*json.loads(plan))) if plan else None
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.directory = Path(os.environ[confinement.DIRECTORY_VARIABLE])
-        confinement.confine(self.directory)
         self.process = os.getpid()
         self.state: State | None = None
         self.record: Record = {}
         self.passes: collections.deque[Record] = collections.deque(maxlen=KEPT_PASSES)
         self.in_forward = False
+        self.in_backward = False
+        self.backward_passes = 0  # before the first step
         self.restored: set[str] = set()  # what the script has loaded before its first forward pass
         self.began = 0.0  # the first step
         self.signalled = False
@@ -74,6 +77,7 @@ class Probe:
         self.journal = Journal(self.directory / f"journal-{rank}")
         confinement.journal_to(self.journal.path)
         self._watch_forward_passes()
+        self._watch_backward_passes()
         setters = [(torch, "set_rng_state"), (torch.random, "set_rng_state"), (random, "setstate")]
         setters += [(torch.cuda, "set_rng_state"), (torch.cuda, "set_rng_state_all")]
         if "numpy" in sys.modules:
@@ -82,6 +86,7 @@ class Probe:
             self._watch_restore(module, name, module.__name__.replace("torch.random", "torch"))
         # Accelerate loads an optimizer's own, empty state to move it to the device.
         self._watch_restore(Optimizer, "load_state_dict", "optimizer", lambda optimizer, *_: bool(optimizer.state))
+        self._watch_restore(nn.Module, "load_state_dict", "weights")
         atexit.register(self._record_end)
         gc.freeze()  # State then searches only the objects of the script
 
@@ -121,6 +126,26 @@ class Probe:
 
         nn.Module.__call__ = record_and_call  # type: ignore[method-assign]
 
+    def _watch_backward_passes(self) -> None:
+        """Ends a script that updates its weights without torch.optim, since no stop signal would be sent to it."""
+        backward = torch.autograd.backward
+
+        @functools.wraps(backward)
+        def count_and_call(*arguments: Any, **options: Any) -> None:
+            if self.began or self.in_backward or os.getpid() != self.process:  # activation checkpointing nests them
+                return backward(*arguments, **options)
+            if self.backward_passes == MOST_BACKWARD_PASSES:
+                self._event(passes_without_step=self.backward_passes)
+                raise Ended
+            self.backward_passes += 1
+            self.in_backward = True
+            try:
+                backward(*arguments, **options)
+            finally:
+                self.in_backward = False
+
+        vars(torch.autograd)["backward"] = uncompiled(count_and_call)
+
     def _record_pass(self, module: nn.Module, inputs: object) -> bool:
         """Returns whether this is a training pass of a model, and not of a transform, a loss or an evaluation."""
         if os.getpid() != self.process or threading.current_thread() is not threading.main_thread():
@@ -148,6 +173,9 @@ class Probe:
                 idle_scaler=any(not each.is_enabled() for each in self.state.scalers),
             )
         self.record = dict(self.state.snapshot(), random=random_state())
+        if completed + 1 in self.plan.observed:
+            with swallowed(RuntimeError):  # another thread may change a container
+                self.record["variables"] = variables.observe(self.state)
         if not self.signalled and self._is_due(completed):
             self._signal(completed + 1)
 

@@ -57,7 +57,9 @@ class Report:
             details = details[: next((i for i, each in enumerate(details) if LAUNCHER.match(each)), None)]
         summary = summary or f"the process ended with exit code {launch.code}"
         text = COLOUR.sub("", "\n".join([summary, *_last_lines(details, summary)]))
-        if refused := launch.accesses(REFUSED):
+        if launch.timeout and not launch.event("signal_at"):
+            hint = "the check needs an optimizer of torch.optim; if the script is only slow, raise --time-limit"
+        elif refused := launch.accesses(REFUSED):
             text = f"the script opens '{shown(refused[0].path)}' for writing, which is too large to copy\n{text}"
             hint = "open it read-only, or pass the script another path below {tmp}, as in --out {tmp}/out"
         elif DENIED.search(text):

@@ -121,6 +121,22 @@ class State:
         numbered = (each for optimizer in self.optimizers for each in enumerate(_parameters(optimizer)))
         return {id(each): (self.names.get(id(each), f"parameter {index}"), each) for index, each in numbered}
 
+    def trained_parameters(self) -> list[torch.Tensor]:
+        return [each for _, each in self._trained().values()]
+
+    def parameters(self) -> list[torch.Tensor]:
+        """Returns those of all optimizers and models, each once."""
+        found = self.trained_parameters() + [each for _, each in self._named_parameters()]
+        return list({id(each): each for each in found}.values())
+
+    def tensors(self) -> list[torch.Tensor]:
+        """Returns all that the other methods cover."""
+        parameters = self.parameters()
+        gradients = [each.grad for each in parameters if each.is_leaf and each.grad is not None]
+        states = [state for each in self.optimizers for state in getattr(each, "state", {}).values()]
+        values = [value for state in states if isinstance(state, Mapping) for value in state.values()]
+        return parameters + gradients + [each for each in values if isinstance(each, torch.Tensor)]
+
     def weights(self) -> Part:
         return _merged((name, digest(each)) for name, each in self._trained().values())
 

@@ -6,26 +6,26 @@ A trial is one such view. It has one launch, or two for a stop and a restart. Ev
 from __future__ import annotations
 
 import contextlib
+import getpass
 import json
 import os
 import shutil
 import subprocess
-import time
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import torch
 
+from .clock import Clock
 from .confinement import DIRECTORY_VARIABLE
 from .descendants import adopt_orphans, children, kill_descendants
 from .journal import WRITE, Access, Journal, Record, is_checkpoint_file
 from .probe import PLAN_VARIABLE, Plan
 
 REDIRECT_LIBRARY = "liblockstep_redirect.so"
-SILENT_S = 300  # without a step, a file access or any output
-STOP_WITHIN_S = 120  # after the stop signal; a first Slurm job has as long
-COMPILER_CACHES = ("TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR")  # dlopen() is not redirected
+INDUCTOR_CACHE = "TORCHINDUCTOR_CACHE_DIR"
 DEFAULTS = {
     "PYTHONDONTWRITEBYTECODE": "1",
     "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
@@ -52,6 +52,7 @@ class Request:
     settings: list[str]
     ranks: int  # 0: chosen by the check
     steps: int  # before the stop
+    time_limit_min: float
     checkpoints: str
     on_restart: str
     suggestion: str  # for --on-restart
@@ -96,8 +97,10 @@ class Trials:
         self.ranks = ranks
         self.trial = directory / "trial"
         self.hidden: set[Path] = set()  # the user's files that the script does not see
+        self.clock = Clock(request.time_limit_min)
+        self.caches = _compiler_caches()
         self.inherited = children()  # such as the `tee` of a shell's process substitution
-        (directory / REDIRECT_LIBRARY).symlink_to(request.redirect_library)  # LD_PRELOAD cannot have blanks
+        (directory / REDIRECT_LIBRARY).symlink_to(request.redirect_library)  # for _launch.py
         adopt_orphans()
 
     def expand(self, argument: str) -> str:
@@ -107,30 +110,51 @@ class Trials:
         return self.trial / name / path.relative_to("/")
 
     def begin(self) -> None:
-        """Discards all that earlier launches have written."""
-        shutil.rmtree(self.trial, ignore_errors=True)
+        """Discards all that earlier launches have written, except what they have compiled."""
+        shutil.rmtree(self._replace_trial("discarded"), ignore_errors=True)
+
+    @contextlib.contextmanager
+    def aside(self) -> Iterator[None]:
+        """Begins another trial, and then returns to the current one."""
+        kept = self._replace_trial("kept")
+        yield
+        self._move_caches(self.trial, kept)
+        shutil.rmtree(self.trial)
+        kept.rename(self.trial)
+
+    def _replace_trial(self, prefix: str) -> Path:
+        """Returns the new place of the previous trial."""
+        previous = Path(tempfile.mkdtemp(prefix=prefix, dir=self.directory))
+        if self.trial.exists():
+            self.trial.rename(previous)
         for name in "upper", "hidden", "tmp", "out":
             (self.trial / name).mkdir(parents=True)
+        self._move_caches(previous, self.trial)
         for path in self.hidden:
             if self.hidden.isdisjoint(path.parents):
                 for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
                     self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
                 self.layer("hidden", path).touch()
+        return previous
 
-    @contextlib.contextmanager
-    def aside(self) -> Iterator[None]:
-        """Begins another trial, and then returns to the current one."""
-        kept = self.trial.rename(self.directory / "kept")
-        self.begin()
-        yield
-        shutil.rmtree(self.trial)
-        kept.rename(self.trial)
+    def _move_caches(self, source: Path, destination: Path) -> None:
+        for cache in self.caches:
+            inner = Path("upper", cache.relative_to("/"))
+            if (source / inner).is_dir() and not Path.cwd().is_relative_to(cache):
+                shutil.rmtree(destination / inner, ignore_errors=True)
+                (destination / inner).parent.mkdir(parents=True, exist_ok=True)
+                (source / inner).rename(destination / inner)
+
+    def refused_commands(self) -> list[str]:
+        """Returns the commands of a batch system that tools/check/redirect/start.cpp has not run."""
+        with contextlib.suppress(FileNotFoundError):
+            lines = (self.directory / "commands").read_text(errors="replace").splitlines()
+            return list(dict.fromkeys(lines))
+        return []
 
     def _command(self, plan: Plan, steps: int, checkpoints: str, restarts: int) -> list[str]:
         request = self.request
-        preloaded = [str(self.directory / REDIRECT_LIBRARY), os.environ.get("LD_PRELOAD", "")]
         variables = {
-            "LD_PRELOAD": ":".join(filter(None, preloaded)),
             "SLURM_RESTART_COUNT": restarts,
             DIRECTORY_VARIABLE: self.directory,
             PLAN_VARIABLE: json.dumps(plan),
@@ -147,12 +171,12 @@ class Trials:
         """Without the allocation: the ranks must stay on this node, and the script must not requeue the user's job."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
         kept.pop("LOCKSTEP_STOP_FILE", None)
-        caches = {name: str(self.directory / "cache" / name) for name in COMPILER_CACHES}
+        caches = {INDUCTOR_CACHE: str(self.caches[0])}  # its default would follow TMPDIR
         files = {"TMPDIR": str(self.trial / "tmp"), "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json")}
         return {**DEFAULTS, **kept, **caches, **files, **WITHOUT_CROSS_MEMORY_ATTACH, "WANDB_MODE": "disabled"}
 
-    def launch(self, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
-        """`steps` ends the script early. `checkpoints` replaces the directory of the request."""
+    def launch(self, purpose: str, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
+        """`purpose` is shown meanwhile. `steps` ends the script early. `checkpoints` replaces that of the request."""
         journals = [Journal(self.directory / f"journal-{rank}") for rank in range(self.ranks)]
         results = [self.directory / "error.json", self.trial / "run/outcome.json"]
         for stale in (*(each.path for each in journals), results[0]):
@@ -168,7 +192,7 @@ class Trials:
                 start_new_session=True,
             )
         try:
-            timeout = _wait(process, journals, log)
+            timeout = self.clock.wait(process, journals, purpose)
         finally:
             process.kill()
             process.wait()
@@ -184,22 +208,17 @@ def _read_json(path: Path) -> Record:
     return {}
 
 
-def _wait(process: subprocess.Popen[bytes], journals: list[Journal], log: Path) -> str:
-    """Returns the reason if it gives up."""
-    progress = -1
-    progressed = unsignalled = time.monotonic()
-    while process.poll() is None:
-        time.sleep(0.05)
-        now = time.monotonic()
-        if progress != (progress := log.stat().st_size + sum(each.update().position for each in journals)):
-            progressed = now
-        if not any("signal_at" in each.events for each in journals):
-            unsignalled = now
-        if now - unsignalled > STOP_WITHIN_S:
-            return f"the script has not ended within {STOP_WITHIN_S} s of the stop signal"
-        if now - progressed > SILENT_S:
-            return f"the script has made no progress for {SILENT_S} s"
-    return ""
+def _compiler_caches() -> list[Path]:
+    """Returns the directories of Inductor, of torch.utils.cpp_extension and of Triton, in this order."""
+    user = f"uid_{os.getuid()}"
+    with contextlib.suppress(KeyError, OSError):
+        user = getpass.getuser()
+    defaults = {
+        INDUCTOR_CACHE: f"{tempfile.gettempdir()}/torchinductor_{user}",
+        "TORCH_EXTENSIONS_DIR": f"{os.environ.get('XDG_CACHE_HOME', '~/.cache')}/torch_extensions",
+        "TRITON_CACHE_DIR": "~/.triton",
+    }
+    return [Path(os.environ.get(name) or os.path.expanduser(default)).resolve() for name, default in defaults.items()]
 
 
 def default_ranks(request: Request) -> int:

@@ -19,12 +19,14 @@ from ..._base.library import CONFIG, LockstepError
 from ..._base.messages import listing
 from ..run_directory import STOPPED
 from . import existing
+from .clock import OutOfTime
 from .comparison import PARTS, SHARDED, Comparison, Difference, first_irreproducible, is_sharded, resumed_step
 from .comparison import unseeded_generators
-from .journal import READ_OWN, is_checkpoint_file
+from .journal import READ_OWN
 from .probe import Plan
 from .report import Report, shown
 from .trial import Launch, Request, Trials, default_ranks
+from .variable_comparison import VariableComparison, observed_steps
 
 AWAIT_SAVE_S = 15.0  # of training, for a periodic checkpoint
 COMPARE_S = 10.0  # of training after the restart, within these numbers of steps:
@@ -66,6 +68,13 @@ def _last_save(launch: Launch) -> int:
     return max((each.step for each in launch.saves()), default=0)
 
 
+def _loaded_save(stopped: Launch, restart: Launch) -> int:
+    """Returns the step of the last save from which the restart has read a file, or 0."""
+    files = {each.path for each in restart.accesses(READ_OWN) if each.step == 0}
+    read = files.union(*(each.parents for each in files))
+    return max((each.step for each in stopped.saves() if each.path in read), default=0)
+
+
 class Verdict:
     """Runs the trials, and prints one line per item."""
 
@@ -74,9 +83,25 @@ class Verdict:
         self.trials = trials
         self.report = Report()
         self.line = self.report.line
+        self.stop_warning: Difference | None = None  # it follows the result of the restart, which matters more
+        self.conclusion = ""  # for a script that resumes despite a problem
         trials.hidden = existing.named_checkpoints(request)
 
     def run(self) -> int:
+        """Returns the exit code."""
+        try:
+            self.check()
+        except OutOfTime as error:
+            self.line("FAILED", "time", str(error), "raise --time-limit, or pass the script a smaller model or batch")
+        if self.stop_warning is not None:
+            self.report.difference(self.stop_warning)
+        for command in self.trials.refused_commands():
+            self.line("note", "jobs", f"the script called '{command}', which the check did not run")
+        if self.report.problems and self.conclusion:
+            self.line("note", "", self.conclusion)
+        return self.report.verdict()
+
+    def check(self) -> None:
         launch = self.first_launch(Plan(signal_at=self.request.steps))
         ranks = self.trials.ranks
         self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
@@ -84,14 +109,13 @@ class Verdict:
             self.line("files", "", f"the script does not see the existing {listing(hidden)}")
         if self.has_trained(launch) and (stopped := self.check_stop(launch)) is not None:
             self.check_restart(stopped)
-        return self.report.verdict()
 
     def first_launch(self, plan: Plan) -> Launch:
         """Repeats the launch until it is that of a new job, and long enough for the signal."""
         trials = self.trials
         for _ in range(MOST_ATTEMPTS):
             trials.begin()
-            launch = trials.launch(plan)
+            launch = trials.launch("until a periodic save" if plan.await_save_s else "until the stop", plan)
             if used := existing.used_checkpoints(launch, self.request) - trials.hidden:
                 trials.hidden |= used
             elif launch.event("distributed") is False and trials.ranks > 1 and not self.request.ranks:
@@ -106,16 +130,18 @@ class Verdict:
     def check_stop(self, launch: Launch) -> Launch | None:
         """Returns the launch whose files are now in the trial, if it has left a checkpoint."""
         signalled = launch.event("signal_at")
+        advice = str(launch.event("how_to_save"))
+        saved = _last_save(launch)
         if launch.outcome["status"] == "done" or self.has_ignored_signal(launch):
             text = f"the script ignores the stop signal in step {signalled}, and trains to its end"
-            self.line("warning", "stop", text, str(launch.event("how_to_save")))
-        elif (saved := _last_save(launch)) == launch.steps:
+            self.stop_warning = Difference("stop", text, advice, "warning")
+        elif saved == launch.steps:
             files = shown(self.checkpoint_directory(launch))
             self.line("ok", "stop", f"on a signal in step {signalled}, it saves step {saved} in '{files}' and exits")
             return launch
         else:
             text = "the script does not save on the stop signal, so each stop loses the steps since its last checkpoint"
-            self.line("warning", "stop", text, str(launch.event("how_to_save")))
+            self.stop_warning = Difference("stop", text, advice, "warning")
             if saved > 0:
                 return launch
         return self.await_periodic_checkpoint()
@@ -130,10 +156,15 @@ class Verdict:
     def is_complete(self, launch: Launch) -> bool:
         """Whether an uninterrupted run has no more steps."""
         with self.trials.aside():
-            return self.trials.launch(Plan(), steps=launch.steps + 1).steps == launch.steps
+            return self.trials.launch("to the end", Plan(), steps=launch.steps + 1).steps == launch.steps
 
     def has_trained(self, launch: Launch) -> bool:
-        if launch.failed and launch.event("signal_at"):
+        if passes := launch.event("passes_without_step"):
+            self.report.error_code = CONFIG
+            text = f"the script has made {passes} backward passes without a step of a torch.optim optimizer"
+            hint = "the check needs such an optimizer; if the script has one, accumulate fewer gradients for the check"
+            self.line("FAILED", "training", text, hint)
+        elif launch.failed and launch.event("signal_at"):
             hint = "all ranks must take part in saving sharded state, and exit afterwards" if launch.timeout else ""
             self.report.error("stop", launch, hint)
         elif launch.failed:
@@ -173,21 +204,20 @@ class Verdict:
         step_s = statistics.median([later - earlier for earlier, later in zip(times, times[1:])] or [COMPARE_S])
         compared = min(max(int(COMPARE_S / step_s), FEWEST_COMPARED), MOST_COMPARED)
         directory = self.request.checkpoints or str(self.checkpoint_directory(stopped))
-        restart = self.trials.launch(Plan(), steps=compared, checkpoints=directory, restarts=1)
+        plan = Plan(observed=observed_steps(0, compared))
+        restart = self.trials.launch("the restart", plan, steps=compared, checkpoints=directory, restarts=1)
         if (resumed := self.check_resume(stopped, restart)) is None:
             return
         straight = []
+        plan = Plan(observed=observed_steps(resumed, compared))
         for _ in range(2):
             self.trials.begin()
-            straight.append(self.trials.launch(Plan(), steps=resumed + compared))
+            straight.append(self.trials.launch("uninterrupted", plan, steps=resumed + compared))
             if straight[-1].failed:
                 return self.report.error("training", straight[-1])
         for warning in dict.fromkeys(each for each in straight[0].output if each.startswith("lockstep: warning: ")):
             self.line("warning", "", warning.removeprefix("lockstep: warning: "))
         self.compare(Comparison(stopped, restart, straight, resumed))
-        if self.report.problems:
-            text = "the script resumes, so a job can run; the findings above show what a restart changes"
-            self.line("note", "", text)
 
     def check_resume(self, stopped: Launch, restart: Launch) -> int | None:
         """Returns the step after which the restart continues, if it does."""
@@ -208,14 +238,13 @@ class Verdict:
             hint = "save the number of completed steps, and mark a run as finished only after its last one"
             self.line("FAILED", "resume", "the restart ends without a step", hint)
             return None
-        loads = any(each.step == 0 and is_checkpoint_file(each.path) for each in restart.accesses(READ_OWN))
+        loaded = _loaded_save(stopped, restart)
         resumed = resumed_step(stopped, restart)
-        if not resumed and not (loads and restart.event("restored")):
-            self.line("FAILED", "resume", "the restart begins at step 0 again", self.how_to_resume(restart))
-            return None
+        has_initial_weights = resumed == 0 and restart.event("restored") == ["weights"]  # pretrained ones
+        if not resumed and loaded and restart.event("restored") and not has_initial_weights:
+            return loaded  # compare() reports the weights
         if not resumed:
-            text = "the restart loads a checkpoint, but its weights are not those of any step before the stop"
-            self.line("FAILED", "weights", text, PARTS[0][2])
+            self.line("FAILED", "resume", "the restart begins at step 0 again", self.how_to_resume(restart))
             return None
         periodic = "periodic " if _last_save(stopped) < stopped.steps else ""
         text = f"the restart loads the {periodic}checkpoint of step {resumed}"
@@ -246,12 +275,29 @@ class Verdict:
         else:
             self.line("ok", "repeat", f"two uninterrupted runs are equal for {comparison.straight[0].steps} steps")
         differences = comparison.differences() or _different_length(comparison)
+        is_exact = not (irreproducible or differences or comparison.rounding_at)
+        variables = VariableComparison(comparison, is_exact)
+        if resumed_step(comparison.stopped, comparison.restart):
+            self.conclusion = "the script resumes, so a job can run; the findings above show what a restart changes"
+            differences += variables.lost_averages()
+        else:
+            others = [each for each in differences if each.topic not in ("weights", "other state")]
+            differences = [variables.foreign_weights(), *others]
         for difference in differences:
-            self.report.difference(difference)
+            suspects = variables.suspects() if difference.topic == "other state" else ""
+            self.report.difference(difference._replace(text=difference.text + suspects))
         if not differences:
             self.line("ok", "continue", _agreement(comparison, exact=not irreproducible))
+            if is_exact and not self.report.problems:
+                self.conclusion = "the script resumes exactly, so a job can run; a stop only costs time"
+            for remark in variables.remarks():
+                self.report.difference(remark)
+        self.print_limits(comparison, bool(differences))
+
+    def print_limits(self, comparison: Comparison, differs: bool) -> None:
+        """Prints what this stop could not test."""
         steps = comparison.stopped.journals[0].steps
-        if steps[0]["scheduler"] and steps[0]["scheduler"] == steps[-1]["scheduler"] and not differences:
+        if steps[0]["scheduler"] and steps[0]["scheduler"] == steps[-1]["scheduler"] and not differs:
             self.line("skipped", "scheduler", "it has not changed before the stop; stop later with --steps")
         if comparison.stopped.event("idle_scaler"):
             self.line("skipped", "gradient scaler", "it is disabled in this run")

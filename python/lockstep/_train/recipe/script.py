@@ -10,6 +10,7 @@ import hashlib
 import inspect
 import json
 import os
+import re
 import sys
 import types
 from collections.abc import Callable, Iterator
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from torch import nn
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ..._base.library import LockstepError
 from ..._base.messages import note
@@ -27,6 +29,8 @@ from .code import Snapshot, Source, Submission, keep_version, write_json
 from .local_modules import LocalModules, read_source, show_in_tracebacks
 
 RECORD = "torch.json"
+MAY_DEFINE_MODEL = re.compile(rb"^\s*(def model\b|from .* import .*(\bmodel\b|[*(]))", re.MULTILINE)
+FOR_A_SCRIPT = "put the script and its arguments after `lockstep check --`, or after `lockstep run`"
 
 _opened: list[Script] = []  # a sweep may have several files; only the last one can import modules
 
@@ -60,6 +64,7 @@ class Script:
                 raise LockstepError(f"'{name}' must be a function, but in '{file}' it is a module", hint)
         if not self.defines("model"):
             hint = "add `def model(task):`, which returns a torch.nn.Module (docs/guides/pytorch.md)"
+            hint += f"; if it is a training script, {FOR_A_SCRIPT}"
             raise LockstepError(f"'{file}' defines no function model(task)", hint)
 
     def _read_record(self) -> None:
@@ -158,12 +163,23 @@ class Script:
         sys.argv = [file]
         for name in file, origin:
             show_in_tracebacks(name, self.source)
-        with self.setting_up():
+        with self.setting_up(), self._refusing_to_train(module):
             try:
                 exec(compile(self.source, origin, "exec", dont_inherit=True), module.__dict__)
             finally:  # a login node may fail to import what a compute node can
                 self.local.scan(self.source)
         return module
+
+    def _refusing_to_train(self, module: types.ModuleType) -> contextlib.AbstractContextManager[object]:
+        """Ends the import of a training script at its first step. A model file may fit something while it loads."""
+
+        def refuse_script(*_: object) -> None:
+            model = vars(module).get("model")
+            is_variable = isinstance(model, nn.Module) and b"def model(" not in self.source
+            if is_variable or (model is None and not MAY_DEFINE_MODEL.search(self.source)):
+                raise LockstepError(f"'{self.setting}' is a script, not a model file", FOR_A_SCRIPT)
+
+        return register_optimizer_step_pre_hook(refuse_script)
 
     def _snapshot(self) -> Snapshot:
         """Scans again, because the file's functions may have imported more or extended sys.path."""

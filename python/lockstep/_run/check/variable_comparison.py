@@ -1,0 +1,157 @@
+"""Compares the variables (see variables.py) of a restart with those of two uninterrupted launches.
+
+Most variables need no checkpoint: they hold the last batch or a log. Those that training depends on show in the
+weights. That leaves the averages, which are a result of their own. Values are looked up among all tensors of the
+restart, because the path to a tensor may change when a checkpoint is loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ..._base.messages import listing
+from .comparison import Comparison, Difference, record_of
+from .journal import Record
+
+TOPIC = "weights outside the optimizer"
+SAVE_AVERAGE = "save the moving average with the checkpoint, and load it"
+SWAPPED = "save the model's own weights, and a moving average separately instead of swapped into the model"
+UNSEEN = "Python numbers, NumPy arrays and own generators are compared only by their effect on the weights"
+
+
+def observed_steps(resumed: int, compared: int) -> list[int]:
+    """Returns the steps of a launch before which the probe searches. The later ones allow for a script that ends early."""
+    return sorted({1, 2, *(resumed + each for each in (1, 2, 5, compared))})
+
+
+def _digests(record: Record) -> dict[str, list[str]]:
+    return dict(record.get("variables", {}).get("digests", {}))
+
+
+def _flat(values: dict[str, list[str]]) -> set[str]:
+    return {each for value in values.values() for each in (value if isinstance(value, list) else [value])}
+
+
+def _everything(record: Record) -> set[str]:
+    return _flat(_digests(record)) | _flat(record["weights"]) | _flat(record["copies"])
+
+
+class RankVariables:
+    """The variables of one rank. Steps are those of the uninterrupted launches."""
+
+    def __init__(self, comparison: Comparison, rank: int) -> None:
+        self.comparison = comparison
+        self.rank = rank
+        self.first = comparison.resumed + 1
+        steps = range(self.first, comparison.last + 1)
+        self.steps = [each for each in steps if "variables" in self.expected(each) and "variables" in self.actual(each)]
+        records = comparison.straight[0].journals[rank].steps
+        observations = [each["variables"] for each in records if "variables" in each]
+        self.averages = {name for each in observations for name in each["averages"]}
+        self.unread = {name for each in observations for name in each["unread"]}
+
+    def expected(self, step: int, launch: int = 0) -> Record:
+        return record_of(self.comparison.straight[launch], self.rank, step)
+
+    def actual(self, step: int) -> Record:
+        return record_of(self.comparison.restart, self.rank, step - self.comparison.resumed)
+
+    def irreproducible(self, step: int) -> set[str]:
+        other = _digests(self.expected(step, launch=1))
+        return {name for name, values in _digests(self.expected(step)).items() if other.get(name) != values}
+
+    def differing(self, step: int) -> set[str]:
+        """Returns the reproducible variables that have a value which the restart lacks."""
+        present = _everything(self.actual(step))
+        names = {name for name, values in _digests(self.expected(step)).items() if not present.issuperset(values)}
+        return names - self.irreproducible(step) - self.unread
+
+    def changing(self, earlier: int, later: int) -> set[str]:
+        """A list that only grows does not count."""
+        before = _digests(self.expected(earlier))
+        after = _digests(self.expected(later))
+        return {name for name in before if any(old != new for old, new in zip(before[name], after.get(name, [])))}
+
+    def diverged_averages(self) -> set[str]:
+        """Returns those that still differ after an update. A plain copy of the weights would then be right again."""
+        last = self.steps[-1]
+        return self.averages & self.changing(self.first, last) & self.differing(self.first) & self.differing(last)
+
+    def reset_averages(self) -> set[str]:
+        """Returns those that the restart has created anew. This needs no reproducible values."""
+        initial = _flat(_digests(self.expected(1)))
+
+        def are_new(record: Record) -> set[str]:
+            new = initial | _flat(record["weights"])
+            return {name for name, values in _digests(record).items() if new.issuperset(values)}
+
+        reset = are_new(self.actual(self.first)) - are_new(self.expected(self.first))
+        return reset & self.averages & self.changing(self.first, self.first + 1)
+
+
+class VariableComparison:
+    """`is_exact`: the restart has had the weights of the uninterrupted launches in every step."""
+
+    def __init__(self, comparison: Comparison, is_exact: bool) -> None:
+        self.comparison = comparison
+        self.is_exact = is_exact
+        ranks = [RankVariables(comparison, rank) for rank in comparison.ranks]
+        self.ranks = ranks if all(each.first in each.steps for each in ranks) else []
+
+    def lost_averages(self) -> Iterator[Difference]:
+        """Where the ranks have equal weights, only the averages of rank 0 count."""
+        for each in self.ranks:
+            is_replica = each.expected(each.first)["weights"] == self.ranks[0].expected(each.first)["weights"]
+            if each.rank > 0 and is_replica:
+                continue
+            lost = each.diverged_averages() if self.is_exact else each.reset_averages()
+            if lost:
+                where = f" on rank {each.rank}" if each.rank > 0 else ""
+                text = f"the restart does not restore the moving average {listing(sorted(lost))}{where}"
+                yield Difference(TOPIC, text, SAVE_AVERAGE)
+                return
+
+    def suspects(self) -> str:
+        """Returns a clause with the variables that differ in the first step of the restart, if any do."""
+        names = sorted({name for each in self.ranks for name in each.differing(each.first)})
+        return f"; these tensors of the script differ too: {listing(names)}" if names else ""
+
+    def foreign_weights(self) -> Difference:
+        """For a restart whose weights the script has never trained."""
+        text = "the restart loads a checkpoint, but its weights are not those of any step before the stop"
+        for each in self.ranks[:1]:
+            loaded = _flat(each.actual(each.first)["weights"])
+            record = each.expected(each.first)
+            copies = {f"the moving average '{name}'": set(values) for name, values in _digests(record).items()}
+            copies["a copy of the model"] = _flat(record["copies"])
+            for name, values in copies.items():
+                if values.issuperset(loaded):
+                    return Difference("weights", f"the restart continues from {name}, not from the weights", SWAPPED)
+        return Difference("weights", text, f"load the weights before training continues; {SWAPPED}")
+
+    def remarks(self) -> Iterator[Difference]:
+        """Yields what is no problem, and what was not compared. Call it if no difference was found."""
+        harmless: set[str] = set()
+        uncertain: set[str] = set()
+        constant: set[str] = set()
+        unread: set[str] = set()
+        for each in self.ranks:
+            last = each.steps[-1]
+            (harmless if self.is_exact else uncertain).update(each.differing(last))
+            uncertain |= each.irreproducible(last)
+            constant |= each.averages - each.changing(1, last) - each.changing(each.first, last)
+            unread |= each.unread
+        if harmless:
+            text = f"a restart changes {listing(sorted(harmless))}, without effect up to step {self.comparison.last}"
+            yield Difference("variables", text, "", "note")
+        reasons = {
+            "not reproducible": uncertain,
+            "copies of the weights that have not changed yet": constant - harmless - uncertain,
+            "too large or unreadable": unread,
+        }
+        clauses = [f"{listing(sorted(names))} ({reason})" for reason, names in reasons.items() if names]
+        if not self.ranks:
+            clauses = ["the script's own tensors, which could not be searched"]
+        if clauses:
+            yield Difference("variables", f"not compared: {'; '.join(clauses)}", "", "skipped")
+        yield Difference("other state", UNSEEN, "", "skipped")

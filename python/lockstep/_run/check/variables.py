@@ -1,0 +1,139 @@
+"""Finds the tensors that a script keeps outside its parameters and optimizers, and reduces them to digests.
+
+A variable is one such tensor, or all that one container holds. An average is a variable that has been proportional to
+a parameter, as every kind of moving average of the weights is when it starts.
+"""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import os
+import re
+import sys
+import traceback
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+from ..._base.messages import OWN_FILES
+from ..._base.search import CONTAINERS, LONG, Search
+from ..._base.swallowed import swallowed
+from .. import script
+from .journal import Record
+from .state import State, digest, local
+
+CLOSED_PACKAGES = ("torch", "lockstep", "logging")  # State has the tensors of PyTorch's objects
+MOST_ENTRIES = 4096  # of a container; more are samples
+MOST_ELEMENTS = 1 << 24  # of a tensor that is larger than the model; more are a dataset
+SAMPLED_ELEMENTS = 256
+FEWEST_ELEMENTS = 4  # fewer are too often proportional by chance
+CORRELATION = 0.999  # allows for a copy in bfloat16
+REGISTRY = re.compile(r"\._(modules|buffers)\b")  # the dictionaries of an nn.Module
+
+
+def _is_searched(kind: type) -> bool:
+    return issubclass(kind, nn.Module) or str(kind.__module__).partition(".")[0] not in CLOSED_PACKAGES
+
+
+def _roots() -> dict[str, Any]:
+    """Returns the script's globals, and the local variables of the functions that are running the step."""
+    frames = []
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if frame.f_code is script.execute.__code__:
+            break
+        is_torch = frame.f_globals.get("__name__", "").startswith("torch.")
+        if not is_torch and not frame.f_code.co_filename.startswith(OWN_FILES):
+            frames.append(frame)
+    roots = dict(vars(sys.modules["__main__"]))
+    for frame in reversed(frames):
+        for name, value in frame.f_locals.items():
+            if roots.setdefault(name, value) is not value:
+                roots[f"{frame.f_code.co_name}().{name}"] = value
+    return {name: value for name, value in roots.items() if not name.startswith("__")}
+
+
+def _entries(value: Any) -> list[Any]:
+    """Returns the first entries of a container, without running any code of its class."""
+    for kind in CONTAINERS:
+        if issubclass(type(value), kind):
+            entries = dict.values(value) if kind is dict else vars(kind)["__iter__"](value)
+            return list(itertools.islice(entries, MOST_ENTRIES + 1))
+    return []
+
+
+def _variables() -> Iterator[tuple[str, list[torch.Tensor]]]:
+    """The search skips the tensors of long containers, so this takes those of all containers itself."""
+    home = os.path.dirname(os.path.abspath(getattr(sys.modules["__main__"], "__file__", None) or "."))
+    for find in Search(home, opens=_is_searched).find((torch.Tensor, *CONTAINERS), _roots()):
+        if issubclass(type(find.value), torch.Tensor):
+            is_entry = find.parent is not None and issubclass(type(find.parent.value), CONTAINERS)
+            values = [] if is_entry else [find.value]
+        else:
+            values = _entries(find.value)
+            if len(values) > LONG or issubclass(type(find.value), collections.deque):
+                values += [field for each in values for field in _entries(each)[:LONG]]
+        if tensors := [each for each in values if issubclass(type(each), torch.Tensor)]:
+            yield REGISTRY.sub("", find.path), tensors
+
+
+def _address(tensor: torch.Tensor) -> int:
+    with swallowed(RuntimeError, ValueError):  # a sparse or lazy tensor has none
+        return local(tensor).data_ptr()
+    return id(tensor)
+
+
+def _profile(values: torch.Tensor) -> torch.Tensor:
+    """Returns a sample with mean 0 and norm 1, so that the product of two is their correlation."""
+    sample = values[:: len(values) // SAMPLED_ELEMENTS + 1].cpu().double()
+    centred = sample - sample.mean()
+    return torch.div(centred, centred.norm())
+
+
+class Weights:
+    """Recognises tensors that are proportional to a parameter, or to all trained ones as one vector."""
+
+    def __init__(self, state: State) -> None:
+        self.profiles: dict[int, list[torch.Tensor]] = collections.defaultdict(list)  # by the number of elements
+        for parameter in state.parameters():
+            with swallowed(RuntimeError, ValueError):
+                if digest(parameter) and local(parameter).numel() >= FEWEST_ELEMENTS:
+                    self.profiles[local(parameter).numel()].append(_profile(local(parameter).flatten()))
+        sizes = [local(each).numel() for each in state.trained_parameters()]
+        self.total = sum(sizes)
+        self.first = sizes[0] if sizes else 0
+
+    def resemble(self, tensor: torch.Tensor) -> bool:
+        size = local(tensor).numel()
+        if size == self.total and size not in self.profiles:
+            size = self.first
+        if size not in self.profiles or not tensor.is_floating_point():
+            return False
+        correlations = torch.stack(self.profiles[size]) @ _profile(local(tensor).flatten()[:size])
+        return bool((correlations > CORRELATION).any())
+
+
+def observe(state: State) -> Record:
+    """Returns the digests of each variable, the names of the averages, and those of the variables that it cannot read."""
+    known = set(map(_address, state.tensors()))
+    weights = Weights(state)
+    largest = max(MOST_ELEMENTS, weights.total)
+    digests = {}
+    averages = set()
+    unread = set()
+    for name, found in _variables():
+        tensors = [each for each in found if _address(each) not in known and _address(each) != 0]
+        if not tensors:
+            continue
+        unread.add(name)
+        with swallowed(RuntimeError, ValueError):
+            if len(found) > MOST_ENTRIES or any(each.numel() > largest for each in tensors):
+                continue
+            digests[name] = list(map(digest, tensors))
+            if all(digests[name]):
+                unread.remove(name)
+                if any(map(weights.resemble, tensors)):
+                    averages.add(name)
+    return dict(digests=digests, averages=sorted(averages), unread=sorted(unread))
