@@ -29,6 +29,8 @@ if os.path.exists("model.pt"):
 while step < 30 and not stop:
     optimizer.zero_grad()
     model(torch.full((4,), step / 100)).square().sum().backward()
+    if torch.distributed.is_initialized():
+        torch.distributed.all_reduce(model.weight.grad)
     optimizer.step()
     step += 1
 if os.environ["RANK"] == "0":
@@ -64,6 +66,7 @@ def test_script_in_an_allocation_starts_programs_but_changes_no_file_and_no_job(
     (tmp_path / "extensions").mkdir()
     (tmp_path / "extensions/built").touch()
     start = """
+        torch.distributed.init_process_group("gloo")
         subprocess.run(["sh", "-c", "echo changed >kept"], env={"PATH": os.environ["PATH"]}, check=True)
         assert os.path.exists(os.environ["TORCH_EXTENSIONS_DIR"] + "/built")
         assert subprocess.check_output(["mocks/squeue"]) == b"ran squeue\\n"

@@ -1,8 +1,7 @@
 """Compares the variables (see variables.py) of a restart with those of two uninterrupted launches.
 
 Most variables need no checkpoint: they hold the last batch or a log. Those that training depends on show in the
-weights. That leaves the averages, which are a result of their own. Values are looked up among all tensors of the
-restart, because the path to a tensor may change when a checkpoint is loaded.
+weights. That leaves the averages, which are a result of their own.
 """
 
 from __future__ import annotations
@@ -61,9 +60,14 @@ class RankVariables:
         return {name for name, values in _digests(self.expected(step)).items() if other.get(name) != values}
 
     def differing(self, step: int) -> set[str]:
-        """Returns the reproducible variables that have a value which the restart lacks."""
-        present = _everything(self.actual(step))
-        names = {name for name, values in _digests(self.expected(step)).items() if not present.issuperset(values)}
+        """Returns the reproducible variables whose values the restart lacks. Loading may have changed their paths."""
+        actual = _digests(self.actual(step))
+        anywhere = _everything(self.actual(step))
+        names = set()
+        for name, values in _digests(self.expected(step)).items():
+            present = set(actual[name]) if name in actual else anywhere
+            if not present.issuperset(values):
+                names.add(name)
         return names - self.irreproducible(step) - self.unread
 
     def changing(self, earlier: int, later: int) -> set[str]:
@@ -73,9 +77,11 @@ class RankVariables:
         return {name for name in before if any(old != new for old, new in zip(before[name], after.get(name, [])))}
 
     def diverged_averages(self) -> set[str]:
-        """Returns those that still differ after an update. A plain copy of the weights would then be right again."""
+        """Returns those that differ after an update, except plain copies of the weights of some step."""
         last = self.steps[-1]
-        return self.averages & self.changing(self.first, last) & self.differing(self.first) & self.differing(last)
+        weights = set().union(*(_flat(self.expected(step)["weights"]) for step in range(1, last + 1)))
+        copies = {name for name, values in _digests(self.expected(last)).items() if weights.issuperset(values)}
+        return (self.averages - copies) & self.changing(self.first, last) & self.differing(last)
 
     def reset_averages(self) -> set[str]:
         """Returns those that the restart has created anew. This needs no reproducible values."""
