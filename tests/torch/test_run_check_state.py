@@ -91,7 +91,8 @@ model = torch.nn.Linear(4, 4)
 model, optimizer = accelerator.prepare(model, torch.optim.Adam(model.parameters()))
 if os.path.exists("out"):
     accelerator.load_state("out")
-for step in range(int(optimizer.state[model.bias]["step"]) if optimizer.state else 0, 30):
+done = max((int(each["step"]) for each in optimizer.state.values()), default=0)
+for step in range(done, 30):
     optimizer.zero_grad()
     accelerator.backward(model(torch.randn(4)).square().sum())
     optimizer.step()

@@ -104,7 +104,7 @@ def resumed_step(stopped: Launch, restart: Launch) -> int | None:
     steps = {step for step, each in enumerate(states) if each.get("weights") == loaded["weights"]}
     result = combined(sorted(loaded["weights"].items()))
     steps.update(step for step, each in enumerate(journal.steps, 1) if each["result"] == result)
-    saved = steps & {each.step for each in stopped.saves()}  # a learning rate of 0 leaves the weights unchanged
+    saved = steps & {each.step for each in stopped.saves}  # a learning rate of 0 leaves the weights unchanged
     return max(saved) if saved else min(steps, default=None)
 
 

@@ -12,8 +12,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..restart.checkpoints import LOG, NAMED_CHECKPOINT, TENSORS
-
 STEP = "S"
 EVENT = "E"  # a JSON object, which updates Journal.events
 WRITE = "W"
@@ -21,18 +19,7 @@ READ_USERS = "R"  # a file that existed before the check
 READ_OWN = "r"  # a file that the trial has written
 REFUSED = "X"  # a file of the user that is too large to copy for a change
 
-CACHES = {".cache", "wandb", "mlruns"}
 Record = dict[str, Any]
-
-
-def is_checkpoint_file(path: Path) -> bool:
-    """From the name alone, because the file may have been renamed since."""
-    if not CACHES.isdisjoint(path.parts):
-        return False
-    if any(TENSORS.search(suffix) for suffix in path.suffixes):
-        return True
-    is_text = LOG.search(path.name) or path.suffix in (".json", ".txt")
-    return not is_text and bool(NAMED_CHECKPOINT.search(path.name))
 
 
 class Access(NamedTuple):
@@ -57,7 +44,6 @@ class Journal:
     steps: list[Record] = field(default_factory=list)
     events: Record = field(default_factory=dict)
     accesses: list[Access] = field(default_factory=list)
-    last_save: int = 0  # the last step after which a checkpoint file was written
     position: int = 0
 
     def update(self) -> Journal:
@@ -76,5 +62,3 @@ class Journal:
             self.events.update(json.loads(text))
         else:
             self.accesses.append(Access(kind, Path(text), len(self.steps)))
-            if kind == WRITE and is_checkpoint_file(Path(text)):
-                self.last_save = len(self.steps)

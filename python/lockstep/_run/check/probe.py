@@ -30,9 +30,11 @@ from ..._base.nested import tensors_in
 from ..._base.swallowed import swallowed
 from ..._base.torch_private import uncompiled
 from ..frameworks import how_to_save
+from ..restart import record
 from ..script import Ended
 from . import confinement, journal, variables
 from .journal import Journal, Record
+from .saves import declared_saves, saves_among
 from .state import State, buffers, combined, digest, random_state
 
 PLAN_VARIABLE = "LOCKSTEP_CHECK_PLAN"
@@ -182,7 +184,14 @@ class Probe:
     def _is_due(self, completed: int) -> bool:
         if not self.plan.await_save_s:
             return completed + 1 == self.plan.signal_at
-        return self.journal.update().last_save > 0 or time.monotonic() - self.began > self.plan.await_save_s
+        return self._has_saved() or time.monotonic() - self.began > self.plan.await_save_s
+
+    def _has_saved(self) -> bool:
+        """Returns whether the script has saved since the previous call."""
+        seen = len(self.journal.accesses)
+        accesses = self.journal.update().accesses[seen:]
+        recorded = record.Record.read(self.directory / "trial/run")
+        return bool(declared_saves(recorded) or saves_among(accesses, lambda path: path, recorded))
 
     def _signal(self, step: int) -> None:
         """Waits for the agreement, so that the script stops at the same step whatever its speed."""

@@ -6,7 +6,6 @@ A trial is one such view. It has one launch, or two for a stop and a restart. Ev
 from __future__ import annotations
 
 import contextlib
-import getpass
 import json
 import os
 import shutil
@@ -18,14 +17,16 @@ from pathlib import Path
 
 import torch
 
+from ..restart import record
+from ..restart.layout import checkpoint_of
 from .clock import Clock
 from .confinement import DIRECTORY_VARIABLE
 from .descendants import adopt_orphans, children, kill_descendants
-from .journal import WRITE, Access, Journal, Record, is_checkpoint_file
+from .journal import Access, Journal, Record
 from .probe import PLAN_VARIABLE, Plan
+from .saves import INDUCTOR_CACHE, compiler_caches, declared_saves, saves_among
 
 REDIRECT_LIBRARY = "liblockstep_redirect.so"
-INDUCTOR_CACHE = "TORCHINDUCTOR_CACHE_DIR"
 DEFAULTS = {
     "PYTHONDONTWRITEBYTECODE": "1",
     "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
@@ -68,6 +69,7 @@ class Launch:
     output: list[str]
     journals: list[Journal]  # by rank
     timeout: str  # why it was killed, if it was
+    saves: list[Access]  # the writes of checkpoints, by all ranks
 
     @property
     def steps(self) -> int:
@@ -83,10 +85,6 @@ class Launch:
     def accesses(self, *kinds: str) -> list[Access]:
         return [access for each in self.journals for access in each.accesses if access.kind in kinds]
 
-    def saves(self) -> list[Access]:
-        """Checkpoint files that were written after a step."""
-        return [each for each in self.accesses(WRITE) if each.step > 0 and is_checkpoint_file(each.path)]
-
 
 class Trials:
     """The temporary directory of the check, with the current trial in it."""
@@ -98,7 +96,6 @@ class Trials:
         self.trial = directory / "trial"
         self.hidden: set[Path] = set()  # the user's files that the script does not see
         self.clock = Clock(request.time_limit_min)
-        self.caches = _compiler_caches()
         self.inherited = children()  # such as the `tee` of a shell's process substitution
         (directory / REDIRECT_LIBRARY).symlink_to(request.redirect_library)  # for _launch.py
         adopt_orphans()
@@ -108,6 +105,20 @@ class Trials:
 
     def layer(self, name: str, path: Path) -> Path:
         return self.trial / name / path.relative_to("/")
+
+    def stored(self, path: Path) -> Path:
+        """Returns where a file is that the current trial has written."""
+        return path if path.is_relative_to(self.directory) else self.layer("upper", path)
+
+    def checkpoint_of(self, path: Path) -> Path:
+        """Returns the checkpoint to which such a file belongs."""
+        if path.is_relative_to(self.directory):
+            return checkpoint_of(path, self.trial / "out")
+        found = checkpoint_of(self.stored(path), self.layer("upper", Path.cwd()))
+        return Path("/", found.relative_to(self.trial / "upper"))
+
+    def outermost_hidden(self) -> list[Path]:
+        return [each for each in self.hidden if self.hidden.isdisjoint(each.parents)]
 
     def begin(self) -> None:
         """Discards all that earlier launches have written, except what they have compiled."""
@@ -130,15 +141,14 @@ class Trials:
         for name in "upper", "hidden", "tmp", "out":
             (self.trial / name).mkdir(parents=True)
         self._move_caches(previous, self.trial)
-        for path in self.hidden:
-            if self.hidden.isdisjoint(path.parents):
-                for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
-                    self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
-                self.layer("hidden", path).touch()
+        for path in self.outermost_hidden():
+            for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
+                self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
+            self.layer("hidden", path).touch()
         return previous
 
     def _move_caches(self, source: Path, destination: Path) -> None:
-        for cache in self.caches:
+        for cache in compiler_caches():
             inner = Path("upper", cache.relative_to("/"))
             if (source / inner).is_dir() and not Path.cwd().is_relative_to(cache):
                 shutil.rmtree(destination / inner, ignore_errors=True)
@@ -171,7 +181,7 @@ class Trials:
         """Without the allocation: the ranks must stay on this node, and the script must not requeue the user's job."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
         kept.pop("LOCKSTEP_STOP_FILE", None)
-        caches = {INDUCTOR_CACHE: str(self.caches[0])}  # its default would follow TMPDIR
+        caches = {INDUCTOR_CACHE: str(compiler_caches()[0])}  # its default would follow TMPDIR
         files = {"TMPDIR": str(self.trial / "tmp"), "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json")}
         return {**DEFAULTS, **kept, **caches, **files, **WITHOUT_CROSS_MEMORY_ATTACH, "WANDB_MODE": "disabled"}
 
@@ -199,26 +209,16 @@ class Trials:
             kill_descendants(spared=self.inherited)
         outcome = next(filter(None, map(_read_json, results)), {})
         lines = log.read_text(errors="replace").splitlines()
-        return Launch(process.returncode, outcome, lines, [each.update() for each in journals], timeout)
+        accesses = [access for each in journals for access in each.update().accesses]
+        recorded = record.Record.read(self.trial / "run")
+        saves = saves_among(accesses, self.stored, recorded) + declared_saves(recorded)
+        return Launch(process.returncode, outcome, lines, journals, timeout, saves)
 
 
 def _read_json(path: Path) -> Record:
     with contextlib.suppress(OSError, ValueError):
         return dict(json.loads(path.read_text()))
     return {}
-
-
-def _compiler_caches() -> list[Path]:
-    """Returns the directories of Inductor, of torch.utils.cpp_extension and of Triton, in this order."""
-    user = f"uid_{os.getuid()}"
-    with contextlib.suppress(KeyError, OSError):
-        user = getpass.getuser()
-    defaults = {
-        INDUCTOR_CACHE: f"{tempfile.gettempdir()}/torchinductor_{user}",
-        "TORCH_EXTENSIONS_DIR": f"{os.environ.get('XDG_CACHE_HOME', '~/.cache')}/torch_extensions",
-        "TRITON_CACHE_DIR": "~/.triton",
-    }
-    return [Path(os.environ.get(name) or os.path.expanduser(default)).resolve() for name, default in defaults.items()]
 
 
 def default_ranks(request: Request) -> int:

@@ -12,6 +12,7 @@ from ..._base.messages import listing
 from .comparison import Comparison, Difference, record_of
 from .journal import Record
 
+MOST_SUSPECTS = 16
 TOPIC = "weights outside the optimizer"
 SAVE_AVERAGE = "save the moving average with the checkpoint, and load it"
 SWAPPED = "save the model's own weights, and a moving average separately instead of swapped into the model"
@@ -120,7 +121,9 @@ class VariableComparison:
     def suspects(self) -> str:
         """Returns a clause with the variables that differ in the first step of the restart, if any do."""
         names = sorted({name for each in self.ranks for name in each.differing(each.first)})
-        return f"; these tensors of the script differ too: {listing(names)}" if names else ""
+        quoted = ", ".join(f"'{name}'" for name in names[:MOST_SUSPECTS])
+        more = f" and {len(names) - MOST_SUSPECTS} more" if len(names) > MOST_SUSPECTS else ""
+        return f"; these tensors of the script differ too: {quoted}{more}" if names else ""
 
     def foreign_weights(self) -> Difference:
         """For a restart whose weights the script has never trained."""

@@ -30,7 +30,8 @@ MOST_ENTRIES = 4096  # of a container; more are samples
 MOST_ELEMENTS = 1 << 24  # of a tensor that is larger than the model; more are a dataset
 SAMPLED_ELEMENTS = 256
 FEWEST_ELEMENTS = 4  # fewer are too often proportional by chance
-CORRELATION = 0.999  # allows for a copy in bfloat16
+LEAST_SPREAD = 0.1  # the scales of a normalisation layer would be proportional to any balanced counts
+LEAST_COSINE = 0.9999  # allows for a copy in bfloat16
 REGISTRY = re.compile(r"\._(modules|buffers)\b")  # the dictionaries of an nn.Module
 
 
@@ -86,10 +87,11 @@ def _address(tensor: torch.Tensor) -> int:
 
 
 def _profile(values: torch.Tensor) -> torch.Tensor:
-    """Returns a sample with mean 0 and norm 1, so that the product of two is their correlation."""
+    """Returns a sample with norm 1, so that the product of two is their cosine. Nearly equal values give zeros."""
     sample = values[:: len(values) // SAMPLED_ELEMENTS + 1].cpu().double()
-    centred = sample - sample.mean()
-    return torch.div(centred, centred.norm())
+    if not sample.std() > LEAST_SPREAD * sample.abs().mean():
+        return torch.zeros_like(sample)
+    return torch.div(sample, sample.norm())
 
 
 class Weights:
@@ -111,8 +113,8 @@ class Weights:
             size = self.first
         if size not in self.profiles or not tensor.is_floating_point():
             return False
-        correlations = torch.stack(self.profiles[size]) @ _profile(local(tensor).flatten()[:size])
-        return bool((correlations > CORRELATION).any())
+        cosines = torch.stack(self.profiles[size]) @ _profile(local(tensor).flatten()[:size])
+        return bool((cosines > LEAST_COSINE).any())
 
 
 def observe(state: State) -> Record:

@@ -65,14 +65,14 @@ def _temporary_directory() -> tempfile.TemporaryDirectory[str]:
 
 
 def _last_save(launch: Launch) -> int:
-    return max((each.step for each in launch.saves()), default=0)
+    return max((each.step for each in launch.saves), default=0)
 
 
 def _loaded_save(stopped: Launch, restart: Launch) -> int:
     """Returns the step of the last save from which the restart has read a file, or 0."""
     files = {each.path for each in restart.accesses(READ_OWN) if each.step == 0}
     read = files.union(*(each.parents for each in files))
-    return max((each.step for each in stopped.saves() if each.path in read), default=0)
+    return max((each.step for each in stopped.saves if each.path in read), default=0)
 
 
 class Verdict:
@@ -105,7 +105,7 @@ class Verdict:
         launch = self.first_launch(Plan(signal_at=self.request.steps))
         ranks = self.trials.ranks
         self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
-        if hidden := sorted(map(shown, self.trials.hidden)):
+        if hidden := sorted(map(shown, self.trials.outermost_hidden())):
             self.line("files", "", f"the script does not see the existing {listing(hidden)}")
         if self.has_trained(launch) and (stopped := self.check_stop(launch)) is not None:
             self.check_restart(stopped)
@@ -116,7 +116,7 @@ class Verdict:
         for _ in range(MOST_ATTEMPTS):
             trials.begin()
             launch = trials.launch("until a periodic save" if plan.await_save_s else "until the stop", plan)
-            if used := existing.used_checkpoints(launch, self.request) - trials.hidden:
+            if used := existing.used_checkpoints(launch, trials) - trials.hidden:
                 trials.hidden |= used
             elif launch.event("distributed") is False and trials.ranks > 1 and not self.request.ranks:
                 trials.ranks = 1
@@ -195,9 +195,9 @@ class Verdict:
         return None
 
     def checkpoint_directory(self, launch: Launch) -> Path:
-        saves = [each.path for each in launch.saves() if each.step == _last_save(launch)]
+        saves = [each.path for each in launch.saves if each.step == _last_save(launch)]
         kept = [each for each in saves if not each.is_relative_to(self.trials.trial / "tmp")] or saves
-        return Path(os.path.commonpath([existing.checkpoint_of(each).parent for each in kept]))
+        return Path(os.path.commonpath([self.trials.checkpoint_of(each).parent for each in kept]))
 
     def check_restart(self, stopped: Launch) -> None:
         times = [each["time"] for each in stopped.journals[0].steps]
@@ -226,7 +226,7 @@ class Verdict:
             if any("Weights only load failed" in each for each in restart.output):
                 hint = "for checkpoints that you trust, export TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1, in the job too"
             self.report.error("restart", restart, hint)
-            savers = [each for each in stopped.journals if each.last_save > 0]
+            savers = [each for each in stopped.journals if not set(stopped.saves).isdisjoint(each.accesses)]
             if savers == stopped.journals[:1] and is_sharded(stopped):
                 self.line("FAILED", "sharded state", "the ranks hold different state, but only rank 0 saves", SHARDED)
             return None
@@ -301,7 +301,7 @@ class Verdict:
             self.line("skipped", "scheduler", "it has not changed before the stop; stop later with --steps")
         if comparison.stopped.event("idle_scaler"):
             self.line("skipped", "gradient scaler", "it is disabled in this run")
-        saves = {each.step for each in comparison.straight[0].saves()}
+        saves = {each.step for each in comparison.straight[0].saves}
         stop = comparison.stopped.steps
         if stop == comparison.stopped.event("signal_at") and stop in saves and stop - 1 not in saves:
             self.line("skipped", "stop", f"step {stop} also has a periodic checkpoint; try --steps {stop + 1}")
