@@ -20,8 +20,7 @@ void add_script_check_options(cxxopts::Options& options) {
   // Periodic checkpoints and epochs seldom end at step 7.
   options.add_options("Script")  //
       ("checkpoints",
-       "the directory in which the script saves, or a pattern such as 'out/step_*.pt'; the check hides the "
-       "existing checkpoints there (default: detected)",
+       std::string(script::kCheckpointsHelp) + "; the check hides the existing ones (default: detected)",
        cxxopts::value<std::string>()->default_value(""))                                        //
       ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
       ("steps", "send the stop signal in this step", cxxopts::value<int>()->default_value("7"));

@@ -64,6 +64,42 @@ def test_existing_directory_with_an_unknown_name_is_hidden_as_a_whole(check, scr
     assert lines["files"] == ["the script does not see the existing 'out/saved_40'"], lines["log"]
 
 
+def test_pattern_hides_its_matches_and_selects_the_checkpoint_of_the_restart(check, scripts, tmp_path):
+    code = (SCRIPTS / "resumable.py").read_text()
+    (tmp_path / "train.py").write_text(code.replace('".tmp"), own)', '".tmp"), args.out / f"step_{step}.pt")'))
+    scripts.run("--steps=31", "train.py", "optimizer", "--save-every=30")
+    shutil.copy(tmp_path / "out/step_30.pt", tmp_path / "out/pretrained.pt")
+    lines = check("-n1", "--checkpoints=out/step_*.pt", "--on-restart=--resume {checkpoint}", "--", "train.py", "data")
+    assert lines["files"] == ["the script does not see the existing 'out/step_30.pt'"]
+
+
+DECLARING = """
+import json, os, lockstep, torch
+weight = torch.zeros(4, requires_grad=True)
+optimizer, step = torch.optim.SGD([weight], lr=0.01), 0
+if os.path.exists("progress.txt"):
+    step, values = json.load(open("progress.txt"))
+    weight.data = torch.tensor(values)
+while step < 30:
+    optimizer.zero_grad()
+    (weight - step).square().sum().backward()
+    optimizer.step()
+    step += 1
+    if step % 10 == 0:
+        with open("progress.txt", "w") as file:
+            json.dump([step, weight.tolist()], file)
+        lockstep.saved("progress.txt")
+"""
+
+
+def test_declared_periodic_save_in_any_format_is_tested_and_reported_first(check, tmp_path):
+    (tmp_path / "train.py").write_text(DECLARING)
+    lines = check("-n1", "--", "train.py", status=1)
+    assert lines["ok"][0] == "resume: the restart loads the periodic checkpoint of step 10", lines["log"]
+    assert lines["log"].index("bit for bit") < lines["log"].index("warning   stop")
+    assert lines["note"][-1].startswith("the script resumes exactly")
+
+
 @pytest.mark.parametrize(
     ("modules", "expected"),
     [

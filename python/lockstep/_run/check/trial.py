@@ -174,7 +174,8 @@ class Trials:
         options += [f"--set={each}" for each in request.settings]
         options += [f"--steps={steps}"] if steps else []
         options += [f"--checkpoints={checkpoints}"] if checkpoints else []
-        options += [f"--on-restart={request.on_restart}"] if request.on_restart else []
+        # This applies once per trial, so its restart finds only what its first launch has saved.
+        options += [f"--on-restart={request.on_restart}", "--start-from=scratch"] if request.on_restart else []
         return [request.program, "run", *map(self.expand, [*options, "--", *request.command])]
 
     def _environment(self) -> dict[str, str]:

@@ -256,7 +256,7 @@ class Verdict:
         return resumed
 
     def how_to_resume(self, restart: Launch) -> str:
-        if any("no complete checkpoint" in each for each in restart.output):
+        if any("without the --on-restart arguments" in each for each in restart.output):
             return "--on-restart has found no complete checkpoint; pass the right directory with --checkpoints"
         if self.request.on_restart:
             return f"check that the script loads its weights when it is given {self.request.on_restart}"
