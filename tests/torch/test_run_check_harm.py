@@ -133,8 +133,9 @@ CHANGES = """
 
 
 def test_redirected_programs_see_what_they_would_see_without_it(tmp_path, view):
+    names = "a/kept a/kept2 a/replaced a/removed a/moved a/target a/spawned a/b/deep c/x/y e/first f/g/h"
     for root in tmp_path / "real", tmp_path / "view":
-        for name in "a/kept a/kept2 a/replaced a/removed a/moved a/target a/spawned a/b/deep c/x/y e/first f/g/h".split():
+        for name in names.split():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
             (root / name).write_text("old\n")
         (root / "link").symlink_to("a")

@@ -44,7 +44,8 @@ HOW_TO_SAVE = (
     ),
     (
         ("accelerate.optimizer", "accelerate.accelerator"),
-        f"after a step with accelerator.sync_gradients, call accelerator.save_state() on every rank and exit {AT_A_STOP}",
+        "after a step with accelerator.sync_gradients, call accelerator.save_state() on every rank "
+        f"and exit {AT_A_STOP}",
     ),
     (
         ("deepspeed.runtime.engine",),

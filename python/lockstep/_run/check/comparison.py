@@ -165,7 +165,8 @@ class Comparison:
         """The part must agree with one of these, unless there is none."""
         straight = self._reproducible(rank, step, lambda record: record[key])
         before = self._reproducible(rank, self.resumed, lambda record: record[key])
-        if straight is not None and (self.resumed == 0 or before == record_of(self.stopped, rank, self.resumed).get(key)):
+        stopped = record_of(self.stopped, rank, self.resumed).get(key)
+        if straight is not None and (self.resumed == 0 or before == stopped):
             return [straight]
         if step > self.resumed + 1:
             return []

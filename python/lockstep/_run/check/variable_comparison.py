@@ -20,7 +20,7 @@ UNSEEN = "Python numbers, NumPy arrays and own generators are compared only by t
 
 
 def observed_steps(resumed: int, compared: int) -> list[int]:
-    """Returns the steps of a launch before which the probe searches. The later ones allow for a script that ends early."""
+    """Returns the steps before which the probe searches. There are several, because the script may end early."""
     return sorted({1, 2, *(resumed + each for each in (1, 2, 5, compared))})
 
 

@@ -118,7 +118,7 @@ class Weights:
 
 
 def observe(state: State) -> Record:
-    """Returns the digests of each variable, the names of the averages, and those of the variables that it cannot read."""
+    """Returns the digests of each variable, and the names of the averages and of those that it cannot read."""
     known = set(map(_address, state.tensors()))
     weights = Weights(state)
     largest = max(MOST_ELEMENTS, weights.total)
