@@ -10,22 +10,23 @@ import json
 import os
 import shutil
 import subprocess
-import time
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import torch
 
+from ..restart import record
+from ..restart.layout import checkpoint_of
+from .clock import Clock
 from .confinement import DIRECTORY_VARIABLE
 from .descendants import adopt_orphans, children, kill_descendants
-from .journal import WRITE, Access, Journal, Record, is_checkpoint_file
+from .journal import Access, Journal, Record
 from .probe import PLAN_VARIABLE, Plan
+from .saves import INDUCTOR_CACHE, compiler_caches, declared_saves, saves_among
 
 REDIRECT_LIBRARY = "liblockstep_redirect.so"
-SILENT_S = 300  # without a step, a file access or any output
-STOP_WITHIN_S = 120  # after the stop signal; a first Slurm job has as long
-COMPILER_CACHES = ("TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "TORCH_EXTENSIONS_DIR")  # dlopen() is not redirected
 DEFAULTS = {
     "PYTHONDONTWRITEBYTECODE": "1",
     "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
@@ -52,6 +53,7 @@ class Request:
     settings: list[str]
     ranks: int  # 0: chosen by the check
     steps: int  # before the stop
+    time_limit_min: float
     checkpoints: str
     on_restart: str
     suggestion: str  # for --on-restart
@@ -67,6 +69,7 @@ class Launch:
     output: list[str]
     journals: list[Journal]  # by rank
     timeout: str  # why it was killed, if it was
+    saves: list[Access]  # the writes of checkpoints, by all ranks
 
     @property
     def steps(self) -> int:
@@ -82,10 +85,6 @@ class Launch:
     def accesses(self, *kinds: str) -> list[Access]:
         return [access for each in self.journals for access in each.accesses if access.kind in kinds]
 
-    def saves(self) -> list[Access]:
-        """Checkpoint files that were written after a step."""
-        return [each for each in self.accesses(WRITE) if each.step > 0 and is_checkpoint_file(each.path)]
-
 
 class Trials:
     """The temporary directory of the check, with the current trial in it."""
@@ -96,8 +95,9 @@ class Trials:
         self.ranks = ranks
         self.trial = directory / "trial"
         self.hidden: set[Path] = set()  # the user's files that the script does not see
+        self.clock = Clock(request.time_limit_min)
         self.inherited = children()  # such as the `tee` of a shell's process substitution
-        (directory / REDIRECT_LIBRARY).symlink_to(request.redirect_library)  # LD_PRELOAD cannot have blanks
+        (directory / REDIRECT_LIBRARY).symlink_to(request.redirect_library)  # for _launch.py
         adopt_orphans()
 
     def expand(self, argument: str) -> str:
@@ -106,31 +106,65 @@ class Trials:
     def layer(self, name: str, path: Path) -> Path:
         return self.trial / name / path.relative_to("/")
 
+    def stored(self, path: Path) -> Path:
+        """Returns where a file is that the current trial has written."""
+        return path if path.is_relative_to(self.directory) else self.layer("upper", path)
+
+    def checkpoint_of(self, path: Path) -> Path:
+        """Returns the checkpoint to which such a file belongs."""
+        if path.is_relative_to(self.directory):
+            return checkpoint_of(path, self.trial / "out")
+        found = checkpoint_of(self.stored(path), self.layer("upper", Path.cwd()))
+        return Path("/", found.relative_to(self.trial / "upper"))
+
+    def outermost_hidden(self) -> list[Path]:
+        return [each for each in self.hidden if self.hidden.isdisjoint(each.parents)]
+
     def begin(self) -> None:
-        """Discards all that earlier launches have written."""
-        shutil.rmtree(self.trial, ignore_errors=True)
-        for name in "upper", "hidden", "tmp", "out":
-            (self.trial / name).mkdir(parents=True)
-        for path in self.hidden:
-            if self.hidden.isdisjoint(path.parents):
-                for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
-                    self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
-                self.layer("hidden", path).touch()
+        """Discards all that earlier launches have written, except what they have compiled."""
+        shutil.rmtree(self._replace_trial("discarded"), ignore_errors=True)
 
     @contextlib.contextmanager
     def aside(self) -> Iterator[None]:
         """Begins another trial, and then returns to the current one."""
-        kept = self.trial.rename(self.directory / "kept")
-        self.begin()
+        kept = self._replace_trial("kept")
         yield
+        self._move_caches(self.trial, kept)
         shutil.rmtree(self.trial)
         kept.rename(self.trial)
 
+    def _replace_trial(self, prefix: str) -> Path:
+        """Returns the new place of the previous trial."""
+        previous = Path(tempfile.mkdtemp(prefix=prefix, dir=self.directory))
+        if self.trial.exists():
+            self.trial.rename(previous)
+        for name in "upper", "hidden", "tmp", "out":
+            (self.trial / name).mkdir(parents=True)
+        self._move_caches(previous, self.trial)
+        for path in self.outermost_hidden():
+            for name in "upper", "hidden":  # as hide() in tools/check/redirect/overlay.cpp
+                self.layer(name, path.parent).mkdir(parents=True, exist_ok=True)
+            self.layer("hidden", path).touch()
+        return previous
+
+    def _move_caches(self, source: Path, destination: Path) -> None:
+        for cache in compiler_caches():
+            inner = Path("upper", cache.relative_to("/"))
+            if (source / inner).is_dir() and not Path.cwd().is_relative_to(cache):
+                shutil.rmtree(destination / inner, ignore_errors=True)
+                (destination / inner).parent.mkdir(parents=True, exist_ok=True)
+                (source / inner).rename(destination / inner)
+
+    def refused_commands(self) -> list[str]:
+        """Returns the commands of a batch system that tools/check/redirect/start.cpp has not run."""
+        with contextlib.suppress(FileNotFoundError):
+            lines = (self.directory / "commands").read_text(errors="replace").splitlines()
+            return list(dict.fromkeys(lines))
+        return []
+
     def _command(self, plan: Plan, steps: int, checkpoints: str, restarts: int) -> list[str]:
         request = self.request
-        preloaded = [str(self.directory / REDIRECT_LIBRARY), os.environ.get("LD_PRELOAD", "")]
         variables = {
-            "LD_PRELOAD": ":".join(filter(None, preloaded)),
             "SLURM_RESTART_COUNT": restarts,
             DIRECTORY_VARIABLE: self.directory,
             PLAN_VARIABLE: json.dumps(plan),
@@ -140,19 +174,20 @@ class Trials:
         options += [f"--set={each}" for each in request.settings]
         options += [f"--steps={steps}"] if steps else []
         options += [f"--checkpoints={checkpoints}"] if checkpoints else []
-        options += [f"--on-restart={request.on_restart}"] if request.on_restart else []
+        # This applies once per trial, so its restart finds only what its first launch has saved.
+        options += [f"--on-restart={request.on_restart}", "--start-from=scratch"] if request.on_restart else []
         return [request.program, "run", *map(self.expand, [*options, "--", *request.command])]
 
     def _environment(self) -> dict[str, str]:
         """Without the allocation: the ranks must stay on this node, and the script must not requeue the user's job."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
         kept.pop("LOCKSTEP_STOP_FILE", None)
-        caches = {name: str(self.directory / "cache" / name) for name in COMPILER_CACHES}
+        caches = {INDUCTOR_CACHE: str(compiler_caches()[0])}  # its default would follow TMPDIR
         files = {"TMPDIR": str(self.trial / "tmp"), "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json")}
         return {**DEFAULTS, **kept, **caches, **files, **WITHOUT_CROSS_MEMORY_ATTACH, "WANDB_MODE": "disabled"}
 
-    def launch(self, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
-        """`steps` ends the script early. `checkpoints` replaces the directory of the request."""
+    def launch(self, purpose: str, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
+        """`purpose` is shown meanwhile. `steps` ends the script early. `checkpoints` replaces that of the request."""
         journals = [Journal(self.directory / f"journal-{rank}") for rank in range(self.ranks)]
         results = [self.directory / "error.json", self.trial / "run/outcome.json"]
         for stale in (*(each.path for each in journals), results[0]):
@@ -168,38 +203,23 @@ class Trials:
                 start_new_session=True,
             )
         try:
-            timeout = _wait(process, journals, log)
+            timeout = self.clock.wait(process, journals, purpose)
         finally:
             process.kill()
             process.wait()
             kill_descendants(spared=self.inherited)
         outcome = next(filter(None, map(_read_json, results)), {})
         lines = log.read_text(errors="replace").splitlines()
-        return Launch(process.returncode, outcome, lines, [each.update() for each in journals], timeout)
+        accesses = [access for each in journals for access in each.update().accesses]
+        recorded = record.Record.read(self.trial / "run")
+        saves = saves_among(accesses, self.stored, recorded) + declared_saves(recorded)
+        return Launch(process.returncode, outcome, lines, journals, timeout, saves)
 
 
 def _read_json(path: Path) -> Record:
     with contextlib.suppress(OSError, ValueError):
         return dict(json.loads(path.read_text()))
     return {}
-
-
-def _wait(process: subprocess.Popen[bytes], journals: list[Journal], log: Path) -> str:
-    """Returns the reason if it gives up."""
-    progress = -1
-    progressed = unsignalled = time.monotonic()
-    while process.poll() is None:
-        time.sleep(0.05)
-        now = time.monotonic()
-        if progress != (progress := log.stat().st_size + sum(each.update().position for each in journals)):
-            progressed = now
-        if not any("signal_at" in each.events for each in journals):
-            unsignalled = now
-        if now - unsignalled > STOP_WITHIN_S:
-            return f"the script has not ended within {STOP_WITHIN_S} s of the stop signal"
-        if now - progressed > SILENT_S:
-            return f"the script has made no progress for {SILENT_S} s"
-    return ""
 
 
 def default_ranks(request: Request) -> int:
