@@ -16,7 +16,7 @@ from .record import Record, Save
 
 # If a directory has a file that matches the pattern, the framework writes the named file last.
 LAST_FILES = {
-    r".*\.distcp": ".metadata",  # torch.distributed.checkpoint
+    r"[^/]*\.distcp": ".metadata",  # torch.distributed.checkpoint
     r"rng_state(_\d+)?\.pth|training_args\.bin|checkpoint-is-incomplete\.txt": "trainer_state.json",  # Trainer
     r"optimizer\.bin|random_states_\d+\.pkl": "random_states_0.pkl",  # Accelerate
 }
@@ -90,12 +90,11 @@ def _has_plain_name(file: File) -> bool:
 
 def _last_files(candidate: Candidate) -> list[str]:
     """Returns the files that must exist, if a known framework has written this directory or one inside it."""
-    last = set()
-    for path in map(Path, candidate.versions if candidate.is_directory else ()):
-        last |= {path.with_name(name) for pattern, name in LAST_FILES.items() if re.fullmatch(pattern, path.name)}
-    if Path("trainer_state.json") in last:  # Trainer also uses the files of the others, in its own way
+    paths = [Path(name) for name in candidate.versions] if candidate.is_directory else []
+    last = {name for pattern, name in LAST_FILES.items() if any(re.fullmatch(pattern, str(path)) for path in paths)}
+    if "trainer_state.json" in last:  # Trainer also uses the files of the others, in its own way
         return ["trainer_state.json"]
-    return sorted(map(str, last))
+    return sorted(last | {str(path.with_name(".metadata")) for path in paths if path.suffix == ".distcp"})
 
 
 def _grade_of_file(file: File, held: Contents, parameters: int, is_repeated: bool) -> Grade:
