@@ -13,7 +13,8 @@ from pathlib import Path
 from ..restart import contents
 from ..restart.assessment import Grade, assess
 from ..restart.contents import STATE_SUFFIX, Kind
-from ..restart.layout import SKIPPED_DIRECTORIES, candidate_at
+from ..restart.layout import candidate_at
+from ..restart.listing import SKIPPED_DIRECTORIES
 from ..restart.record import Record
 from .journal import WRITE, Access
 

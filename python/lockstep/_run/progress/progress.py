@@ -71,7 +71,8 @@ class Progress:
         if step == (self.planned_steps or 0) + 1:  # a script may call its framework again
             left = remaining_steps()
             self.planned_steps = None if left is None else step + left
-        return self.losses.take(optimizer) or unknown
+        loss = self.losses.take(optimizer)
+        return unknown if self.losses.failure else loss
 
     def loss_field(self, step: object, loss: Scalar) -> dict[str, object]:
         """For metrics.jsonl."""
