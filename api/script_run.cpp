@@ -53,7 +53,8 @@ extern "C" int lockstep_private_end_run(const char* directory, const char* field
                                   .error = given.value("error", ""),
                                   .hint = given.value("hint", ""),
                                   .launch = recorded.launch,
-                                  .failed_host = given.value("failed_host", "")},
+                                  .failed_host = given.value("failed_host", ""),
+                                  .script_exit = given.value("script_exit", false)},
                                  {.step = given.value("step", std::int64_t{0})});
   });
 }

@@ -10,12 +10,14 @@
 #include <cstdlib>
 #include <exception>
 #include <filesystem>
+#include <iostream>
 #include <new>
 #include <stdexcept>
 #include <string>
 #include <thread>
 
 #include "cli/command.h"
+#include "cli/installation.h"
 #include "cli/recipe.h"
 #include "cli/version.h"
 #include "comm/collectives.h"
@@ -26,6 +28,8 @@
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
 #include "core/system/output.h"
+#include "slurm/supervisor/job_supervisor.h"
+#include "tools/ranks/job_rank.h"
 #include "tools/ranks/wrapper.h"
 #include "trainer/report/run_files.h"
 #include "trainer/run/outcome_file.h"
@@ -56,8 +60,22 @@ const Command* const kCommands[] = {&kTrain,   &kRun,      &kWatch,  &kCheck, &k
                                     &kScale,   &kForecast, &kReport, &kSlurm, &kDoctor};
 
 int run_wrapper(Context& context) {
-  return ranks::wrap_rank(ranks::decode_order({context.argv() + 1, context.argv() + context.argc()}));
+  ranks::RankOrder order = ranks::decode_order({context.argv() + 1, context.argv() + context.argc()});
+  if (order.command.front().empty()) order.command.front() = program_path();
+  return ranks::wrap_rank(order);
 }
+
+int run_job_supervisor(Context& context) {
+  if (context.argc() == 1) return 0;
+  slurm::BatchShell shell(std::cin, std::cout);
+  slurm::supervise_job({context.argv() + 1, context.argv() + context.argc()}, shell,
+                       ranks::job_wrapper_arguments);
+  return 0;
+}
+
+/// Lockstep starts these itself, so the help does not list them.
+const Command kInternalCommands[] = {{ranks::kWrapperCommand, "", run_wrapper},
+                                     {slurm::kSupervisorCommand, "", run_job_supervisor}};
 
 void print_overview() {
   std::printf(
@@ -207,9 +225,10 @@ int dispatch(int argc, char** argv) {
     std::printf("%s", version_text().c_str());
     return 0;
   }
-  if (name == ranks::kWrapperCommand) {
+  for (const Command& command : kInternalCommands) {
+    if (command.name != name) continue;
     Context context(argc - 1, argv + 1);
-    return run({name, "", run_wrapper}, context);
+    return run(command, context);
   }
   std::vector<std::string> names;
   for (const Command* command : kCommands) {

@@ -1,8 +1,8 @@
 # Floor 2: jobs for the batch system Slurm. Knows core/ only.
 
 # Embeds each script/NAME.sh, without its first two lines, as a constant in script_parts.h.
-set(parts hydra job launch mpirun nodes open_mpi run srun train)
-set(constants kHydra kJob kLaunch kMpirun kNodes kOpenMpi kRun kSrun kTrain)
+set(parts hydra job mpirun open_mpi srun)
+set(constants kHydra kJob kMpirun kOpenMpi kSrun)
 set(definitions "")
 foreach(part constant IN ZIP_LISTS parts constants)
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS script/${part}.sh)
@@ -24,6 +24,13 @@ lockstep_library(
           script.cpp
           shell_text.cpp
           site.cpp
+          supervisor/batch_shell.cpp
+          supervisor/job_files.cpp
+          supervisor/job_machine.cpp
+          supervisor/job_order.cpp
+          supervisor/job_supervisor.cpp
+          supervisor/launch_watch.cpp
+          supervisor/node_prober.cpp
           sweep.cpp
   LINKS lockstep::core
   PRIVATE_LINKS nlohmann_json::nlohmann_json ${CMAKE_DL_LIBS})

@@ -57,7 +57,7 @@ struct Job {
   /// `snapshot` then only records the submission.
   std::vector<std::string> script = {};
   std::vector<std::string> run_options = {};  ///< of `lockstep run`: "--python=PATH"
-  std::string checkpoints = {};               ///< where the script saves; empty: the run directory
+  std::string checkpoints = {};               ///< a directory or a pattern; empty: the run directory
 
   /// Whether the job keeps its allocation when it loses a node.
   [[nodiscard]] bool elastic() const { return spare_nodes > 0 || !fewer_nodes.empty(); }

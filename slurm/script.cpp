@@ -1,10 +1,11 @@
 // Generates the batch script: #SBATCH lines, variables that describe this job, then the parts in script/,
-// which are the same for all jobs.
+// which are the same for all jobs. They only call Slurm; supervisor/ makes the decisions.
 #include <script_parts.h>
 
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
+#include "slurm/supervisor/job_files.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -23,6 +24,21 @@ constexpr auto kTemplateDefaults =
 trap - ERR; set +eufmC +o pipefail; shopt -u nullglob failglob; IFS=$' \t\n' # undo what the setup may have changed
 cpus=${SLURM_CPUS_PER_TASK:-1}
 [ -n "${node_counts+set}" ] || node_counts=("$SLURM_JOB_NUM_NODES") # to train on, largest first; further nodes are spares
+# `program` may start a container, which may not pass signals on. '' stands for the wrapper's executable.
+supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') container='' relay=1
+)bash";
+
+constexpr auto kTrainCommands = R"bash(
+# The arguments of lockstep for training, and for checking the nodes.
+train=(train "$recipe" --run-dir "$run" --resume "${settings[@]}")
+check=(doctor "$recipe" "${settings[@]}")
+checkpoints='' # only for a PyTorch script
+)bash";
+
+constexpr auto kScriptCommands = R"bash(
+# The arguments of lockstep for training, and for checking the nodes.
+train=(run --run-dir "$run" "${settings[@]}" "${script[@]}")
+check=(doctor --for-script)
 )bash";
 
 constexpr auto kSnapshotBegin = R"bash(
@@ -132,9 +148,9 @@ void add_program(const Job& job, Script& script) {
   script.line(R"(mounts=$(realpath -ms -- "$run"))");
   script.line("mounts=$PWD:$PWD,$mounts:$mounts");
   std::vector<std::string> mounts = job.mounts;
-  if (!job.checkpoints.empty()) {
-    script.line("mkdir -p -- " + shell_path(job.checkpoints) + " || exit 2");
-    mounts.insert(mounts.begin(), job.checkpoints);
+  if (const std::string saves = checkpoint_directory(job.checkpoints); !saves.empty() && saves != "/") {
+    script.line("mkdir -p -- " + shell_path(saves) + " || exit 2");
+    mounts.insert(mounts.begin(), saves);
   }
   for (const std::string& mount : mounts) {
     const std::size_t colon = mount.find(':');
@@ -150,10 +166,20 @@ void add_program(const Job& job, Script& script) {
 
 void add_srun_options(const Job& job, Script& script) {
   script.line("srun_options=(--job-name=lockstep)");
-  if (!job.pyxis.empty())  // a named container is reused by a relaunch
-    script.line(
-        R"(srun_options+=(--container-image="$image")"
-        R"( --container-name="lockstep-$SLURM_JOB_ID" --container-mounts="$mounts" --container-workdir="$PWD"))");
+  if (job.pyxis.empty()) return;
+  script.line(
+      R"(pyxis=(--container-image="$image" --container-mounts="$mounts" --container-workdir="$PWD"))");
+  script.line(R"(srun_options+=("${pyxis[@]}" --container-name="lockstep-$SLURM_JOB_ID"))",
+              "a relaunch reuses a named container");
+}
+
+/// pyxis puts the whole task into the container, so the wrapper is that of the image.
+void add_supervisor(const Job& job, Script& script) {
+  const std::string program = shell_quote(job.program);
+  script.line("supervisor=(" + program + ")", "decides what the job does");
+  script.line("wrapper=(" + (job.pyxis.empty() ? program : "lockstep") + ")", "the parent of each rank");
+  const char* const container = !job.pyxis.empty() ? "pyxis" : job.apptainer.empty() ? "''" : "apptainer";
+  script.line(std::string("container=") + container + " relay=''");
 }
 
 void add_launcher(const Job& job, Script& script) {
@@ -258,8 +284,8 @@ void add_launcher_words(JobLauncher::Kind kind, Script& script) {
   script.line("add_search_paths() { launch+=(env" + paths + "); }", "mpirun puts its own prefix first");
 }
 
-/// `command` is the part that defines what the ranks run.
-void add_supervision(JobLauncher::Kind launcher, const char* command, Script& script) {
+/// The launcher's part defines prepare_launch(), which sets `launch` to the command that starts the ranks.
+void add_supervision(JobLauncher::Kind launcher, Script& script) {
   add_launcher_words(launcher, script);
   if (launcher == JobLauncher::Kind::srun) {
     script.raw(script_parts::kSrun);
@@ -267,8 +293,7 @@ void add_supervision(JobLauncher::Kind launcher, const char* command, Script& sc
     script.raw(script_parts::kMpirun);
     script.raw(launcher == JobLauncher::Kind::hydra ? script_parts::kHydra : script_parts::kOpenMpi);
   }
-  for (const char* part : {script_parts::kNodes, script_parts::kLaunch, command, script_parts::kJob})
-    script.raw(part);
+  script.raw(script_parts::kJob);
 }
 
 }  // namespace
@@ -278,9 +303,10 @@ std::string template_runtime(const JobLauncher& launcher) {
   script.raw(kTemplateDefaults);
   script.raw(kSignals);
   script.raw(kCopyRecipe);
+  script.raw(kTrainCommands);
   script.line(R"(mpirun=${mpirun:-mpirun} srun_options=(--job-name=lockstep "${srun_options[@]}"))");
   script.line("mpi=${mpi:-${SLURM_MPI_TYPE:-" + shell_quote(launcher.mpi) + "}}");
-  add_supervision(launcher.kind, script_parts::kTrain, script);
+  add_supervision(launcher.kind, script);
   return script.text();
 }
 
@@ -297,9 +323,11 @@ std::string batch_script(const Job& job) {
   add_run(job, script);
   if (!job.script.empty()) add_pytorch_script(job, script);
   add_program(job, script);
+  add_supervisor(job, script);
   add_snapshot(job, script);
+  script.raw(job.script.empty() ? kTrainCommands : kScriptCommands);
   add_launcher(job, script);
-  add_supervision(job.launcher.kind, job.script.empty() ? script_parts::kTrain : script_parts::kRun, script);
+  add_supervision(job.launcher.kind, script);
   return script.text();
 }
 

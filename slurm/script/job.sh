@@ -1,116 +1,91 @@
 #!/bin/bash
-# shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
+# shellcheck disable=SC2016,SC2034,SC2154,SC2317 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
-# ---- The job: launch until training is complete.
-# Counts consecutive launches without a new checkpoint, including this one. A requeued job keeps its ID, and therefore its run directory.
-count_start() {
-  local last=1 old=''
-  before=$(progress) starts=1
-  if ((${SLURM_RESTART_COUNT:-0} + LOCKSTEP_RELAUNCH > 0)); then
-    [ ! -f "$run/.starts" ] || read -r last old <"$run/.starts"
-    [ "$before" != "$old" ] || starts=$((last + 1))
-  fi
-  echo "$starts $before" >"$run/.starts"
+# ---- The job. Lockstep's supervisor decides when to launch, requeue or give up, and requests these calls to Slurm.
+say() { echo "$(date '+%F %T') $*"; }
+job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
+job=${job:-$SLURM_JOB_ID} launcher='' sentinel=''
+# Stop signals must not kill a program that has no handlers yet, or a container runtime.
+ignoring_stops=(sh -c 'trap "" INT HUP TERM USR1 USR2; exec "$@"' sh)
+
+request_exit() { exit "$1"; } # if RequeueExit in slurm.conf lists the code, Slurm requeues the job itself
+request_sleep() { sleep "$1"; }
+request_warn() { kill -USR1 "$launcher" 2>/dev/null; }
+request_scontrol() { output=$("${ignoring_stops[@]}" scontrol "$@" 2>&1); }
+
+request_probe() { # SECONDS COUNT:NODES...
+  output=$(for step in "${@:2}"; do
+    timeout --foreground -s KILL "$1" srun --job-name=probe --mpi=none --nodelist="${step#*:}" --nodes="${step%%:*}" \
+      --ntasks="${step%%:*}" --quiet --ntasks-per-node=1 sh -c 'cd "$0" && echo "$SLURMD_NODENAME $(uname -n)"' "$PWD" &
+  done)
 }
 
-require_progress() {
-  if [ -s "$run/.repeated" ]; then # written by `lockstep run`
-    say "not requeuing: $(<"$run/.repeated")"
-    exit 78
-  fi
-  if [ "$starts" -ge 3 ] && [ "$(progress)" = "$before" ]; then
-    say "no new checkpoint after three launches: not requeuing; $no_progress_hint"
-    exit 78
-  fi
+request_launch() { # RELAUNCH RANKS COUNT NODES ARGUMENT...; a count of 0 means the whole allocation
+  export LOCKSTEP_RELAUNCH=$1
+  ranks=$2 count=$3 nodes=$4
+  prepare_launch
+  # setsid: `scancel --full` signals the process group of this script, and srun kills the ranks on SIGTERM.
+  setsid "${launch[@]}" "${ignoring_stops[@]}" "${wrapper[@]}" "${@:5}" &
+  launcher=$!
 }
 
-# Requeues the job, unless it makes no progress, was cancelled, or is already being requeued by Slurm.
-requeue() {
-  require_progress
-  mapfile -t unfit < <(without "${flaky[*]}" "${unfit[@]}")
-  if scontrol show job "$job" | grep -qE 'JobState=RUNNING|Reason=TimeLimit' && (
-    trap '' TERM
-    scontrol requeue "$job" || { say "Slurm did not requeue the job; to continue it, run: lockstep slurm --run-dir $(printf %q "$run") --submit" && exit 1; }
-    ((${#unfit[@]} > 0)) || exit 0
-    excluded=$(job_field ExcNodeList) # can be changed only while the job is pending
-    scontrol update JobId="$job" ExcNodeList="${excluded:+$excluded,}$(commas "${unfit[@]}")" || true
-  ); then
-    for _ in {1..60}; do [ -n "$terminated" ] || sleep 1; done
-  fi
-  exit 75 # if RequeueExit in slurm.conf lists this code, Slurm requeues the job itself
+kill_tree() { # spares the helper process of srun, which then cancels the job step
+  local child children=''
+  grep -qsx srun "/proc/$1/comm" || children=$(pgrep -P "$1")
+  kill -KILL "$1"
+  for child in $children; do kill_tree "$child"; done
+}
+request_reap() { # bash can lose the exit code if a signal interrupts `wait`, so the launcher must have ended first
+  local process=$launcher
+  launcher=''
+  if kill -0 "$process"; then kill_tree "$process"; fi
+  wait "$process"
+} 2>/dev/null
+
+# With --no-kill, Slurm 22.05 leaves a job idle until its time limit if this host dies. A task on another node then requeues it.
+request_sentinel() { # SECONDS [NODE]
+  [ -z "$sentinel" ] || kill -KILL "$sentinel" 2>/dev/null
+  sentinel=''
+  [ $# = 2 ] || return 0
+  srun --job-name=sentinel --mpi=none --nodelist="$2" --nodes=1 --ntasks=1 --ntasks-per-node=1 sh -c 'trap "" USR1 USR2
+    while sleep "$2"; do
+      nodes=$(squeue --noheader --jobs="$0" --states=RUNNING --format=%N) && [ -n "$nodes" ] &&
+        nodes=$(scontrol show hostnames "$nodes") && ! echo "$nodes" | grep -qxF "$1" && scontrol requeue "$0"
+    done >/dev/null 2>&1' "$job" "$SLURMD_NODENAME" "$1" &>/dev/null &
+  sentinel=$!
+  disown
 }
 
-# Sets `code` to 0 if the active nodes pass. Exits if other nodes would not help.
-check_nodes() {
-  local report=$run/doctor.json verdict=$run/.doctor known=${#unfit[@]} node
-  rm -f -- "$report" "$verdict"
-  run_doctor --run-dir "$run" --json "$report" --verdict "$verdict" --time-limit 300
-  if [ ! -s "$verdict" ]; then
-    ((code != 0)) || code=4
-  elif grep -qx fit=true "$verdict"; then
-    code=0
-  else
-    code=77
-    while read -r node; do unfit+=("$node"); done < <(sed -n 's/^exclude=//p' "$verdict")
-    ((${#unfit[@]} > known)) || ((${#lost[@]} > 0)) || lost_at_startup ||
-      { say "exited with code 77: lockstep doctor found a problem that other nodes would not fix; see above, or $report" && exit 77; }
-  fi
-}
+on_this_node=(--mpi=none --nodelist="${SLURMD_NODENAME:-}" --nodes=1 --ntasks=1 --ntasks-per-node=1 --mem=0 --gres=none)
+if [ -n "$container" ] && ! "${ignoring_stops[@]}" "${supervisor[@]}" job-supervisor &>/dev/null; then # use the lockstep of the image
+  case $container in
+    apptainer) supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') relay=1 ;; # '': the wrapper's executable
+    pyxis) supervisor=(srun --job-name=supervisor "${on_this_node[@]}" "${pyxis[@]}" "${ignoring_stops[@]}" lockstep) ;;
+  esac
+fi
+if [ -n "$relay" ]; then # preemption and `scancel --signal` signal only the tasks of job steps: this one passes them on
+  srun --job-name=signal-sentinel "${on_this_node[@]}" sh -c '
+    for signal in INT HUP TERM USR1 USR2; do trap "kill -s $signal $0" $signal; done
+    while kill -0 "$0"; do sleep 1; done' $$ &>/dev/null &
+  disown
+fi
 
-train() {
-  run_training
-  # mpirun may return 0 after losing a node. summary.json is no proof either: it may be from an earlier, shorter run.
-  if [ "$code" = 0 ] && [ "$(outcome status)" != 'done' ]; then code=4; fi
-}
-
-# Classifies the host that the ranks reported, if any, after the nodes were probed.
-handle_failed_host() {
-  local previous=$suspect count=${#active[@]}
-  suspect=${1:+${node_of[$1]:-${1%%.*}}}
-  [ -n "$suspect" ] || return 0
-  if ((code == 77)) && [ -n "${node_of[$1]:-}" ]; then
-    record_gpu_fault "$suspect"
-  elif [[ " ${active[*]} " != *" $suspect "* ]]; then
-    dead+=("$suspect")
-  elif ((${#lost[@]} == 0)) && [ "$suspect" = "$previous" ] && [ "$(progress)" = "$before" ]; then
-    refill $((count + 1))
-    ((${#active[@]} > count)) || return 0
-    say "$suspect failed twice without a new checkpoint: replacing it with a spare"
-    unfit+=("$suspect") flaky+=("$suspect")
-  fi
-}
-
-mkdir -p -- "$run" || exit 2
-rm -f -- "$run/.repeated"
-export LOCKSTEP_RELAUNCH=0
-mapfile -t active < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
-fit_nodes || { say "the job has ${#active[@]} node(s), but needs at least ${node_counts[-1]}" && exit 2; }
-count_start
-say "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, restart ${SLURM_RESTART_COUNT:-0}: $run from $(newest || echo the beginning)"
-while [ -z "$warned$terminated" ] && ((starts <= 3)); do
-  code=0 retired=${#unfit[@]}
-  start_sentinel
-  [ -z "$doctor" ] || check_nodes
-  if ((code == 0)); then
-    [ -z "$warned$terminated" ] || break
-    doctor=''
-    train
-  fi
-  say "exited with code $code; latest checkpoint: $(newest || echo none)"
-  if is_final; then exit "$code"; fi
-  ((code != 73 && code != 75)) || break # the run directory is in use, or training stopped cleanly
-  [ -z "$warned$terminated" ] || break
-
-  # A rank, node or link failed. Probe all nodes, because the rank that reported it may be the one that was cut off.
-  short_probe "${active[@]}"
-  lost+=("${silent[@]}")
-  drop_silent
-  handle_failed_host "$(outcome failed_host)"
-  ((${#unfit[@]} > retired)) || require_progress # retiring a node is progress too
-  replace_nodes || { say "too few healthy nodes: ${#active[@]} of at least ${node_counts[-1]}" && break; }
-  rm -f -- "$run"/.rescue-*
-  LOCKSTEP_RELAUNCH=$((LOCKSTEP_RELAUNCH + 1))
-  if ((${#unfit[@]} == retired)) || [ "$(progress)" != "$before" ]; then count_start; fi
-  say "relaunch $LOCKSTEP_RELAUNCH on $(scontrol show hostlist "$(commas "${active[@]}")"): $run from $(newest || echo the beginning)"
+trap : PIPE # in case the supervisor dies
+coproc setsid "${ignoring_stops[@]}" "${supervisor[@]}" job-supervisor id="$SLURM_JOB_ID" name="$job" \
+  restart="${SLURM_RESTART_COUNT:-0}" node_list="${SLURM_JOB_NODELIST:-}" batch_node="${SLURMD_NODENAME:-}" \
+  nodes="$SLURM_JOB_NUM_NODES" tasks="${SLURM_NTASKS:-}" tasks_per_node="${SLURM_NTASKS_PER_NODE:-}" \
+  probe_s="${LOCKSTEP_PROBE_S:-4}" run="$run" checkpoints="$checkpoints" doctor="$doctor" \
+  "${node_counts[@]/#/node_count=}" "${program[@]/#/program=}" "${train[@]/#/train=}" "${check[@]/#/check=}"
+while IFS= read -r line 2>/dev/null <&"${COPROC[0]:--}"; do
+  [[ $line == '>> '* ]] || { say "$line"; continue; }
+  read -ra request <<<"${line#>> }"
+  output=''
+  "request_${request[0]}" "${request[@]:1}"
+  reply=">> $?${warned:+ warned}${terminated:+ terminated}"
+  if kill -0 "$launcher" 2>/dev/null; then reply+=' running'; fi
+  printf '%s\n' "$output" "$reply" >&"${COPROC[1]:-2}"
 done
-requeue
+say "lost the job's supervisor, which needs Lockstep 0.6 or later on this node or in the container: ${supervisor[*]}"
+request_warn && wait "$launcher" # let the ranks save
+[ -z "$terminated" ] || exit 75
+exit 78

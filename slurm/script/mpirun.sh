@@ -6,11 +6,4 @@
 shield=(env "--block-signal=TERM,INT,HUP")
 "${shield[@]}" true 2>/dev/null || shield=(env)
 export SLURM_NO_KILL=set SLURM_KILL_BAD_EXIT=0 SLURM_WAIT=0 # for the srun that starts the daemons
-
-# Preemption and `scancel --signal` signal only the tasks of job steps, and the ranks of mpirun are not tasks.
-# An idle job step passes those signals on to this script.
-# shellcheck disable=SC2016
-srun --job-name=signal-sentinel --mpi=none --nodelist="$SLURMD_NODENAME" --nodes=1 --ntasks=1 --ntasks-per-node=1 --mem=0 --gres=none \
-  sh -c 'for signal in INT HUP TERM USR1 USR2; do trap "kill -s $signal $0" $signal; done
-    while kill -0 "$0"; do sleep 1; done' $$ &>/dev/null &
-disown
+relay=1 # the ranks are not the tasks of a job step

@@ -9,12 +9,10 @@ if [[ $("$mpirun" --version) == *') '[1-4].* ]]; then
 else
   recovery=(--runtime-options "recoverable,error-nonzero-status=false") agent="PRTE_MCA_prte_launch_agent=${shield[*]} $(daemon prted)"
 fi
-
-# Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
 prepare_launch() {
   launch=("${shield[@]}" "$agent")
   add_launcher
   launch+=("${recovery[@]}")
-  [ -z "$subset" ] || launch+=(--host "$(commas "${active[@]/%/:$per_node}")")
+  ((count == 0)) || launch+=(--host "${nodes//,/:$((ranks / count)),}:$((ranks / count))")
   add_search_paths
 }

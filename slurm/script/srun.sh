@@ -1,12 +1,11 @@
 #!/bin/bash
 # shellcheck disable=SC2034,SC2154 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
-# Sets `launch` to the command that starts $ranks ranks on the `active` nodes.
 prepare_launch() {
   launch=()
   add_launcher
-  launch+=(--kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}") # after a failure, the other ranks must live on to save a checkpoint
-  [ -z "$subset" ] || launch+=(--nodes="${#active[@]}" --nodelist="$(commas "${active[@]}")")
+  launch+=(--kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}") # after a failure, the other ranks must live on to save
+  ((count == 0)) || launch+=(--nodes="$count" --nodelist="$nodes")
 }
 # A crashed node keeps stale PMIx sockets, named by job and step ID, and step IDs restart at 0 after a requeue.
 # Run empty job steps to reach an unused ID.

@@ -76,7 +76,7 @@ def survives(lockstep: Path, launcher: str) -> str:
     as_root(f"{torchrun} --master-port {29500 + int(job.number)} {command_of(name, name + '-undisturbed')}")
     until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"), 2 * PATIENCE_S)
     assert job.show("ExitCode") == "0:0" and job.show("Restarts") == "2" and "relaunch 1 on n[1,3]:" in job.log()
-    resumed = [int(step) for step in re.findall(r"restart \d: \S+ from \w+-(\d+)/", job.log())]
+    resumed = [int(step) for step in re.findall(r"restart \d: \S+ from \w+-(\d+)\b", job.log())]
     assert len(resumed) == 2 and 0 < resumed[0] < resumed[1] < STEPS, f"it resumed from {resumed}"
     assert any(step % SAVE_EVERY for step in resumed), "the script did not save when it was warned"
     assert final_weights(name, HOME / name) == final_weights(name, HOME / f"{name}-undisturbed"), "the weights differ"

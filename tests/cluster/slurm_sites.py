@@ -28,6 +28,11 @@ shift 5
 "$@"
 exit $?
 """
+# Runs the job step without the container.
+PYXIS_SRUN = """#!/bin/bash
+for word; do [[ $word == --container-* ]] || words+=("$word"); done
+PATH=${PATH#*:} exec srun "${words[@]}"
+"""
 SCRIPT = """import signal, sys, time
 from pathlib import Path
 import torch, torch.distributed as dist
@@ -49,6 +54,7 @@ Path(sys.argv[1], f"saved-{dist.get_rank()}.pt").write_text(str(step))
 
 Event = Callable[[Job], object]
 Check = Callable[[Event, str], str]
+Submit = Callable[[str, str], Job]
 
 
 def scancel(options: str) -> Event:
@@ -73,8 +79,18 @@ def stop(job: Job, event: Event) -> float:
     return time.monotonic() - begun
 
 
-def trains(event: Event, launcher: str, options: str = "", requeued: bool = True) -> str:
-    job = submit(launcher, f"{SLOW} {options}")
+def submit_from_image(launcher: str, options: str) -> Job:
+    """The lockstep that has written the batch script does not exist on the nodes."""
+    script = HOME / f"image-{threading.get_ident()}.sh"
+    text = user(f"./lockstep slurm q.yaml --nodes 2 --launcher {launcher} {options}")
+    script.write_text(text.replace(f"({HOME}/lockstep)", "(/only/in/the/image)"))
+    assert "supervisor=(/only/in/the/image)" in script.read_text()
+    MINE.jobs.append(Job(user(f"sbatch --parsable {script}").strip()))
+    return MINE.jobs[-1]
+
+
+def trains(event: Event, launcher: str, options: str = "", requeued: bool = True, start: Submit = submit) -> str:
+    job = start(launcher, f"{SLOW} {options}")
     job.at_work()
     took = stop(job, event)
     done = job.steps()
@@ -137,8 +153,12 @@ def loses_ranks(victims: int, launcher: str) -> str:
 def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
     script = partial(runs_script, lockstep)
     container = f"--apptainer {HOME}/q.yaml --setup 'PATH={HOME}/bin:$PATH'"
+    pyxis = f"--pyxis image --setup 'PATH={HOME}/pyxis:{HOME}/bin:$PATH'"
+    in_image = partial(trains, start=submit_from_image)
     read_only = f"--set allreduce.name=auto --set allreduce.auto.cache=true --setup 'export HOME={LAB}/log'"
     usr1 = scancel("--signal=USR1")
+    term = scancel("--full --signal=TERM")
+    cancelled_in_image = partial(in_image, scancel(""), requeued=False)
     preempt = preemption(5 if with_scripts else 3)
     found = [
         Row("signals", f"scancel {options}", partial(trains, scancel(options)))
@@ -148,6 +168,10 @@ def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
         Row("signals", "scancel", partial(trains, scancel(""), requeued=False)),
         Row("signals", "one node: mpirun starts no job step", partial(trains, usr1, options="--nodes 1"), ("mpirun",)),
         Row("signals", "a container that swallows signals", partial(trains, usr1, options=container)),
+        Row("images", "only in the image: Apptainer", partial(in_image, usr1, options=container)),
+        Row("images", "only in the image: pyxis", partial(in_image, usr1, options=pyxis), ("srun",)),
+        Row("images", "only in the image: pyxis, TERM", partial(in_image, term, options=pyxis), ("srun",)),
+        Row("images", "only in the image: pyxis, scancel", partial(cancelled_in_image, options=pyxis), ("srun",)),
         Row("settings", "--export=NONE", partial(trains, usr1, options="--export=NONE")),
         Row("settings", "a read-only home", partial(trains, usr1, options=read_only), ("srun",)),
         Row("settings", "a job that must not be requeued", not_requeued, ("srun",)),
@@ -165,7 +189,7 @@ def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("lockstep", type=Path)
-    parser.add_argument("--groups", default="signals,settings,preemption")
+    parser.add_argument("--groups", default="signals,images,settings,preemption")
     parser.add_argument("--only", default="", help="rows whose name has this text; not for preemption")
     parser.add_argument("--scripts", action="store_true", help="also PyTorch scripts")
     arguments = parser.parse_args()
@@ -173,8 +197,10 @@ def main() -> int:
     (HOME / "script.py").write_text(SCRIPT)
     (HOME / "bin").mkdir()
     (HOME / "bin/lockstep").symlink_to("../lockstep")
-    (HOME / "bin/apptainer").write_text(APPTAINER)
-    (HOME / "bin/apptainer").chmod(0o755)
+    (HOME / "pyxis").mkdir()
+    for name, text in ("bin/apptainer", APPTAINER), ("pyxis/srun", PYXIS_SRUN):
+        (HOME / name).write_text(text)
+        (HOME / name).chmod(0o755)
     every = rows(arguments.lockstep.resolve(), arguments.scripts)
     right = []
     for group in arguments.groups.split(","):

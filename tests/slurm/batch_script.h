@@ -1,4 +1,5 @@
 // Runs a batch script under bash, with stand-ins for srun, mpirun and scontrol that record their calls.
+// The supervisor and the rank's wrapper are the real ones.
 #pragma once
 
 #include <gtest/gtest.h>
@@ -11,6 +12,7 @@
 #include "slurm/job.h"
 #include "slurm/shell_text.h"
 #include "tests/slurm/read_file.h"
+#include "tests/support/paths.h"
 #include "tests/support/scratch_directory.h"
 #include "tests/support/slow_machine.h"
 
@@ -22,7 +24,9 @@ class BatchScript : public testing::Test {
   /// fails as a whole, as does a short one with the node $SLOW. Each scontrol request times out $BUSY times.
   /// scontrol refuses to requeue, so that the script exits by itself.
   BatchScript() {
+    tool("launch", kLaunch);
     tool("srun", R"sh([[ $2 != true && $1 != *sentinel ]] || exit 0
+[[ $1 != *supervisor ]] || { echo "$*" >../supervisor; while [[ $1 == -* ]]; do shift; done; exec "$@"; }
 if [ "$1" = --job-name=probe ]; then
   nodes=,${3#*=},
   echo "$LIMIT$nodes" >>../probes
@@ -31,11 +35,9 @@ if [ "$1" = --job-name=probe ]; then
   for node in ${nodes//,/ }; do echo "$node $node.example"; done
   exit 0
 fi
-record() { printf 'status=%s\nexit_code=%s\nfailed_host=%s\n' "$@" >new; mv new runs/q-7/.outcome; }
-save() { mkdir -p runs/q-7/checkpoints/step-$LOCKSTEP_RELAUNCH; }
-printf '%s\0' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
+source launch)sh");
     tool("mpirun", R"sh([ "$1" != --version ] || exec echo "mpirun (Open MPI) ${VERSION:-4.1.4}"
-printf '%s ' "$@" >../words; eval "$MEANWHILE"; exit $CODE)sh");
+source launch)sh");
     tool("scontrol",
          R"sh(if [[ $BUSY && $2 != host* ]] && echo >>"../busy-$1" && (($(wc -l <"../busy-$1") <= BUSY)); then
   echo 'Socket timed out on send/recv operation' >&2; exit 1
@@ -48,6 +50,7 @@ case $2 in
 esac)sh");
     tool("timeout", R"sh(LIMIT=$4 exec "${@:5}")sh");
     tool("sleep", "exec /bin/sleep 0.02");
+    std::filesystem::create_symlink(build_path("lockstep"), place("bin/lockstep"));
     std::filesystem::create_directories(place("work/runs/q-7"));
     std::ofstream(place("dead")) << "";
   }
@@ -74,7 +77,8 @@ esac)sh");
     std::filesystem::remove(place("calls"));
     return text;
   }
-  /// Whether "log", or "words", the arguments of the last launch, contains `text`.
+  /// Whether a file contains `text`. "words" has the arguments of the last launch, and "line" has them
+  /// separated by spaces.
   [[nodiscard]] testing::AssertionResult has(const std::string& file, const std::string& text) const {
     const std::string all = read_all(place(file));
     return testing::AssertionResult(all.find(text) != std::string::npos) << all;
@@ -86,6 +90,20 @@ esac)sh");
   }
 
  private:
+  /// Decodes the rank's command in the arguments. `wrapped WORD` runs another command as that rank.
+  static constexpr auto kLaunch = R"sh(
+record() { printf 'status=%s\nexit_code=%s\nfailed_host=%s\n' "$@" >new; mv new runs/q-7/.outcome; }
+save() { mkdir -p runs/q-7/checkpoints/step-$LOCKSTEP_RELAUNCH; }
+wrapped() { exec "${task[@]}" "${@/#/A}"; }
+words=() task=()
+for word; do
+  [[ $word != A* ]] || { printf -v word %b "${word//%/\\x}"; words+=("${word#A}"); continue; }
+  words+=("$word")
+  [[ $word != sh && ${#task[@]} = 0 ]] || task+=("$word")
+done
+set -- "${words[@]}"
+printf '%s\0' "$@" >../words; echo "$* " >../line; eval "$MEANWHILE"; exit $CODE)sh";
+
   ScratchDirectory scratch_;
 };
 

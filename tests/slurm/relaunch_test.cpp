@@ -1,4 +1,5 @@
-// The batch script after a failure: which nodes it relaunches on, and when it gives up.
+// A job after a failure: how the supervisor and the batch script carry out the decisions that
+// job_machine_test.cpp checks.
 #include <algorithm>
 
 #include "tests/slurm/batch_script.h"
@@ -15,14 +16,6 @@ std::string in_turn(const std::vector<std::string>& launches) {
   return text + "*) record done 0;; esac";
 }
 std::string losing(const std::string& nodes) { return "save; echo " + nodes + " >../dead"; }
-
-TEST_F(Relaunch, failed_ranks_restart_in_place_while_there_is_progress) {
-  EXPECT_EQ(run({.name = "q"}, "CODE=137"), 78);
-  EXPECT_TRUE(has("log", "relaunch 2 on n1:"));
-  EXPECT_FALSE(has("log", "relaunch 3"));
-  EXPECT_EQ(run({.name = "q"}, "CODE=137", in_turn({":", ":", "save", ":", ":"})), 0);
-  EXPECT_EQ(calls(), "");
-}
 
 TEST_F(Relaunch, uses_spares_then_supported_sizes_then_the_queue) {
   const Job job{.name = "q", .nodes = 4, .fewer_nodes = {2}, .spare_nodes = 1};
@@ -50,15 +43,6 @@ TEST_F(Relaunch, only_a_gpu_fault_retires_a_node_that_responds) {
   EXPECT_TRUE(read_all(place("lockstep/bad-nodes")).starts_with("n2 "));
 }
 
-TEST_F(Relaunch, a_lost_cuda_context_is_retried_once_per_checkpoint) {
-  const std::string lost = "record failed 5 $'\\ncontext_lost=true'";
-  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({lost, lost})), 5);
-  EXPECT_TRUE(has("log", "relaunch 1 on n1:"));
-  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({":"})), 5) << "the outcome is that of the last job";
-  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({"record failed 5"})), 5);
-  EXPECT_EQ(run({.name = "q"}, "CODE=5", in_turn({lost, "save; " + lost})), 0);
-}
-
 TEST_F(Relaunch, a_hanging_launcher_is_killed_after_the_survivor_has_saved) {
   const std::string rescue =
       "touch runs/q-7/.rescue-1; record failed 4; /bin/sleep 0.5; save; rm runs/q-7/.rescue-1; exec "
@@ -68,7 +52,7 @@ TEST_F(Relaunch, a_hanging_launcher_is_killed_after_the_survivor_has_saved) {
 }
 
 TEST_F(Relaunch, a_rank_reports_its_exit_code_past_the_launcher) {
-  const std::string rank = R"(while [ "$1" != sh ]; do shift; done; "${@:1:4}" sh -c 'exit 3')";
+  const std::string rank = "(wrapped sh -c 'exit 3')";
   for (const char* then : {"", "; exec /bin/sleep 3600"})
     EXPECT_EQ(run({.name = "q"}, "CODE=0", rank + then), 3);
 }
@@ -92,30 +76,6 @@ TEST_F(Relaunch, a_slow_node_is_not_lost_at_startup_and_lengthens_the_probe) {
   EXPECT_FALSE(has("log", "relaunch 1"));
   EXPECT_EQ(run(job, "CODE=0", in_turn({losing("n2") + "; exec /bin/sleep 3600"})), 0);
   EXPECT_TRUE(has("log", "1 on n1,n3:"));
-}
-
-TEST_F(Relaunch, only_shrinking_by_an_unreported_node_needs_a_long_probe) {
-  const Job job{.name = "q", .nodes = 3, .fewer_nodes = {2, 1}};
-  EXPECT_EQ(run({.name = "q", .nodes = 2, .spare_nodes = 1}, "CODE=4",
-                in_turn({"record running; " + losing("n2") + "; record failed 4"})),
-            0);
-  EXPECT_EQ(run(job, "CODE=4",
-                in_turn({"record failed 4 n2.example", losing("n2 n3") + "; record failed 4 n3.example"})),
-            0);
-  EXPECT_TRUE(has("log", "2 on n1:"));
-  EXPECT_FALSE(has("probes", "150,"));
-  EXPECT_EQ(run(job, "CODE=4 SLOW=n2", in_turn({losing("")})), 0);
-  EXPECT_TRUE(has("log", "1 on n1,n3,n2:"));
-  EXPECT_TRUE(has("probes", "150,n2"));
-}
-
-TEST_F(Relaunch, a_node_that_fails_twice_without_progress_is_replaced_by_a_spare) {
-  const Job job{.name = "q", .nodes = 2, .spare_nodes = 1};
-  const std::string fails = "record failed 4 n2.example";
-  EXPECT_EQ(run(job, "CODE=4", in_turn({fails, "save; " + fails, fails})), 0);
-  for (const char* line : {"2 on n1,n2:", "3 on n1,n3:"}) EXPECT_TRUE(has("log", line));
-  EXPECT_EQ(run(job, "CODE=4", fails), 78);
-  EXPECT_EQ(run({.name = "q", .nodes = 2}, "CODE=4", fails), 78);
 }
 
 TEST_F(Relaunch, a_busy_controller_neither_prevents_a_requeue_nor_hides_spares) {

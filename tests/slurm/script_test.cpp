@@ -20,6 +20,7 @@ TEST_F(BatchScript, names_reach_the_program_as_they_are) {
                 .recipe = odd,
                 .run_directory = odd,
                 .settings = {"data.files=[" + odd + "]"}};
+  fs::create_symlink("lockstep", place("bin/" + odd));
   EXPECT_EQ(run(job, "CODE=2"), 2) << read_all(place("log"));
   std::string expected;
   for (const std::string& word : {odd, std::string("train"), odd, std::string("--run-dir"), odd,
@@ -33,9 +34,9 @@ TEST_F(BatchScript, mpirun_is_told_how_many_ranks_the_job_has) {
   job.launcher.kind = JobLauncher::Kind::open_mpi;
   const std::string places = "CODE=2 SLURM_CPUS_PER_TASK=8 SLURM_JOB_NUM_NODES=3 SLURM_NTASKS_PER_NODE=4 ";
   EXPECT_EQ(run(job, places), 2) << read_all(place("log"));
-  EXPECT_TRUE(read_all(place("words")).starts_with("-n 12 --map-by slot:PE=8 ")) << read_all(place("words"));
+  EXPECT_TRUE(read_all(place("line")).starts_with("-n 12 --map-by slot:PE=8 ")) << read_all(place("line"));
   EXPECT_EQ(run(job, places + "SLURM_NTASKS=6"), 2) << read_all(place("log"));
-  EXPECT_TRUE(read_all(place("words")).starts_with("-n 6 ")) << "sbatch --ntasks";
+  EXPECT_TRUE(read_all(place("line")).starts_with("-n 6 ")) << "sbatch --ntasks";
 }
 
 TEST_F(BatchScript, ranks_follow_the_nodes_that_the_job_got_whatever_another_job_left_behind) {
@@ -45,26 +46,18 @@ TEST_F(BatchScript, ranks_follow_the_nodes_that_the_job_got_whatever_another_job
     for (const char* inherited : {"1", "3", "9"}) {
       const std::string places = "CODE=2 SLURM_JOB_NUM_NODES=4 SLURM_NTASKS_PER_NODE=2 SLURM_NTASKS=";
       EXPECT_EQ(run(job, places + inherited), 2) << read_all(place("log"));
-      EXPECT_NE(read_all(place("words")).find(mpirun ? "-n 8 " : "--ntasks=8"), std::string::npos)
-          << inherited << ": " << read_all(place("words"));
-      fs::remove(place("words"));
+      EXPECT_TRUE(has("line", mpirun ? "-n 8 " : "--ntasks=8")) << inherited;
+      fs::remove(place("line"));
     }
   }
 }
 
 TEST_F(BatchScript, permanent_errors_end_the_job_and_clean_stops_requeue_it) {
   EXPECT_EQ(run(kPlain, "CODE=0", "record done 0"), 0);
-  for (const int code : {2, 3, 5, 6, 7}) EXPECT_EQ(run(kPlain, "CODE=" + std::to_string(code)), code);
+  EXPECT_EQ(run(kPlain, "CODE=3"), 3);
   EXPECT_EQ(calls(), "");
-  for (const int code : {73, 75}) {
-    EXPECT_EQ(run(kPlain, "CODE=" + std::to_string(code)), 75) << "RequeueExit may name it";
-    EXPECT_EQ(calls(), "requeue 7\n") << code;
-  }
-}
-
-TEST_F(BatchScript, an_extended_run_that_lost_a_node_is_not_done_because_it_was) {
-  EXPECT_EQ(run(kPlain, "CODE=0", "record done 0"), 0);
-  for (const char* launch : {"", "record running null"}) EXPECT_EQ(run(kPlain, "CODE=0", launch), 78);
+  EXPECT_EQ(run(kPlain, "CODE=75"), 75) << "RequeueExit may name it";
+  EXPECT_EQ(calls(), "requeue 7\n");
 }
 
 TEST_F(BatchScript, setup_reaches_the_ranks_and_its_failure_ends_the_job) {
@@ -101,6 +94,41 @@ TEST_F(BatchScript, containers_mount_the_run_directory) {
   EXPECT_TRUE(has("log", mounts + "--container-workdir"));
 }
 
+TEST_F(BatchScript, the_lockstep_of_the_image_supervises_if_the_host_has_none) {
+  tool("apptainer", R"(echo a banner; shift 5; "$@")");
+  tool("rank", "exit 3");
+  Job job{.name = "q", .program = "/only/in/the/image", .apptainer = "a.sif"};
+  EXPECT_EQ(run(job, "CODE=0", "wrapped rank"), 3);
+  EXPECT_TRUE(has("line", "a.sif lockstep rank-wrapper"));
+  EXPECT_EQ(run(job, "CODE=0", "wrapped '' --version"), 78);
+  EXPECT_TRUE(has("log", "\nlockstep 0.")) << "the wrapper runs its own executable";
+  job.pyxis.swap(job.apptainer);
+  EXPECT_EQ(run(job, "CODE=75"), 75);
+  EXPECT_TRUE(has("supervisor", "--container-image=a.sif"));
+  EXPECT_EQ(calls(), "requeue 7\n");
+}
+
+TEST_F(BatchScript, a_missing_supervisor_is_reported_before_any_launch) {
+  EXPECT_EQ(run({.name = "q", .program = "/removed/lockstep"}, "CODE=0"), 78);
+  EXPECT_TRUE(has("log", "needs Lockstep 0.6 or later on this node or in the container: /removed/lockstep"));
+  EXPECT_FALSE(fs::exists(place("words")));
+}
+
+TEST_F(BatchScript, the_ranks_can_save_if_the_supervisor_dies) {
+  const std::string ranks =
+      "trap 'sleep; echo saved; exit' USR1; kill -KILL $(pgrep -P $PPID -x lockstep); while :; do sleep; "
+      "done";
+  EXPECT_EQ(run(kPlain, "CODE=0", ranks), 78);
+  EXPECT_TRUE(has("log", "saved"));
+}
+
+TEST_F(BatchScript, signals_to_all_processes_spare_the_supervisor) {
+  EXPECT_EQ(run(kPlain, "CODE=75",
+                "for name in INT HUP TERM USR1 USR2; do kill -$name $(pgrep -P $PPID -x lockstep); done"),
+            75);
+  EXPECT_EQ(calls(), "requeue 7\n");
+}
+
 TEST_F(BatchScript, container_paths_expand_variables_but_not_commands) {
   const Job job{.name = "q", .pyxis = "${IMAGE}.sqsh", .mounts = {"~/d", "$DATA/$(id)$:/y:ro"}};
   std::ofstream(place("work/a.sqsh")) << "";
@@ -114,26 +142,19 @@ TEST_F(BatchScript, container_paths_expand_variables_but_not_commands) {
 TEST_F(BatchScript, each_mpirun_gets_its_own_options) {
   Job job{.name = "q", .nodes = 2, .spare_nodes = 1, .launcher = {.kind = JobLauncher::Kind::open_mpi}};
   EXPECT_EQ(run(job, "CODE=3", "echo $OMPI_MCA_orte_launch_agent"), 3);
-  EXPECT_TRUE(has("words", "--enable-recovery --host n1:1,n2:1 "));
+  EXPECT_TRUE(has("line", "--enable-recovery --host n1:1,n2:1 "));
   EXPECT_TRUE(has("log", "orted"));
   EXPECT_EQ(run(job, "CODE=3 VERSION=5.0.1", "echo $PRTE_MCA_prte_launch_agent"), 3);
-  EXPECT_TRUE(has("words", "--runtime-options recoverable,error-nonzero-status=false"));
+  EXPECT_TRUE(has("line", "--runtime-options recoverable,error-nonzero-status=false"));
   EXPECT_TRUE(has("log", "prted"));
   job.launcher.kind = JobLauncher::Kind::hydra;
   EXPECT_EQ(run(job, "CODE=3"), 3);
-  EXPECT_TRUE(has("words", "-n 2 -disable-auto-cleanup -hosts n1,n2 -ppn 1 "));
+  EXPECT_TRUE(has("line", "-n 2 -disable-auto-cleanup -hosts n1,n2 -ppn 1 "));
 }
 
 TEST_F(BatchScript, a_task_of_an_array_is_requeued_alone) {
   EXPECT_EQ(run(kPlain, "CODE=75 SLURM_ARRAY_JOB_ID=5 SLURM_ARRAY_TASK_ID=2"), 75);
   EXPECT_EQ(calls(), "requeue 5_2\n");
-}
-
-TEST_F(BatchScript, the_run_directory_knows_better_than_the_launcher) {
-  const std::string run_ends = "MEANWHILE='mkdir -p runs/q-7; echo exit_code=3 >runs/q-7/.outcome' ";
-  EXPECT_EQ(run(kPlain, run_ends + "CODE=143"), 3);
-  EXPECT_EQ(calls(), "");
-  EXPECT_EQ(run(kPlain, "CODE=143"), 78) << "that outcome is of another start";
 }
 
 TEST_F(BatchScript, three_starts_without_a_newer_checkpoint_are_enough) {
@@ -150,15 +171,6 @@ TEST_F(BatchScript, three_starts_without_a_newer_checkpoint_are_enough) {
   EXPECT_EQ(restart(5), 78);
   EXPECT_EQ(calls(), "");
   EXPECT_EQ(restart(0), 75) << "submitted again, it has three more";
-}
-
-TEST_F(BatchScript, checkpoints_count_without_symbolic_links) {
-  for (const char* step : {"8", "9", "10", "11", "12"})
-    EXPECT_EQ(
-        run(kPlain,
-            std::string("CODE=75 SLURM_RESTART_COUNT=1 MEANWHILE='mkdir -p runs/q-7/checkpoints/step-") +
-                step + "'"),
-        75);
 }
 
 TEST_F(BatchScript, a_template_keeps_the_recipe_of_its_first_start) {

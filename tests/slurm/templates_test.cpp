@@ -15,7 +15,8 @@ class Templates : public BatchScript {
     std::ofstream(place("srun.sh")) << template_runtime({});
     std::ofstream(place("mpirun.sh")) << template_runtime({.kind = JobLauncher::Kind::open_mpi});
     std::ofstream(place("work/recipe.yaml")) << "model: mlp\n";
-    tool("lockstep", R"([ "$1 $2" = "slurm --print-runtime" ] && cat "../$3.sh")");
+    std::filesystem::rename(place("bin/lockstep"), place("bin/real-lockstep"));
+    tool("lockstep", R"([ "$1 $2" = "slurm --print-runtime" ] || exec real-lockstep "$@"; cat "../$3.sh")");
   }
   /// `setup` goes where a user loads modules. A launch leaves its outcome in the run directory `run`.
   [[nodiscard]] int submit(const std::string& name, const std::string& variables,
@@ -31,10 +32,10 @@ class Templates : public BatchScript {
 TEST_F(Templates, train_on_a_copy_of_the_config_with_either_launcher) {
   EXPECT_EQ(submit("train.sbatch", "CODE=0"), 0);
   EXPECT_TRUE(has("words", "--ntasks=2\0--cpus-per-task=8"s));
-  EXPECT_TRUE(has("words", "lockstep\0train\0runs/train-7/job-7.yaml\0--run-dir\0runs/train-7\0--resume"s));
+  EXPECT_TRUE(has("words", "\0train\0runs/train-7/job-7.yaml\0--run-dir\0runs/train-7\0--resume"s));
   EXPECT_TRUE(has("work/runs/train-7/job-7.yaml", "model: mlp"));
   EXPECT_EQ(submit("train-mpirun.sbatch", "CODE=0"), 0);
-  EXPECT_TRUE(has("words", "-n 2 --map-by slot:PE=8"));
+  EXPECT_TRUE(has("line", "-n 2 --map-by slot:PE=8"));
   EXPECT_EQ(calls(), "");
 }
 

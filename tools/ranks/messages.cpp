@@ -93,6 +93,7 @@ struct StreamsMessage {
 
 std::vector<std::string> encode_order(const RankOrder& order) {
   std::vector<std::string> words{escaped_field('S', order.socket)};
+  if (!order.exit_file.empty()) words.push_back(escaped_field('X', order.exit_file));
   if (order.handles_stops) words.emplace_back("H");
   for (const auto& [name, value] : order.environment)
     words.push_back(escaped_field('E', value ? name + "=" + *value : name));
@@ -105,6 +106,7 @@ RankOrder decode_order(const std::vector<std::string>& arguments) {
   for (const std::string& word : arguments) {
     const std::string text = unescaped_field(word);
     if (word.starts_with('S')) order.socket = text;
+    if (word.starts_with('X')) order.exit_file = text;
     if (word.starts_with('H')) order.handles_stops = true;
     if (word.starts_with('A')) order.command.push_back(text);
     if (!word.starts_with('E')) continue;

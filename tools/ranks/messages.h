@@ -20,7 +20,8 @@ struct RankOrder {
   std::string socket = {};     ///< the supervisor's; empty under srun
   bool handles_stops = false;  ///< the command unblocks the stop signals once it has handlers for them
   Environment environment = {};
-  std::vector<std::string> command = {};
+  std::vector<std::string> command = {};  ///< an empty program stands for the wrapper's own executable
+  std::string exit_file = {};             ///< not empty: the rank belongs to a Slurm job (job_rank.h)
 };
 
 /// The wrapper's arguments. They are escaped, because launchers interpret arguments such as ":" and "--mca"

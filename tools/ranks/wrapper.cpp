@@ -18,6 +18,7 @@
 #include "core/system/launcher.h"
 #include "core/system/subprocess.h"
 #include "core/system/wrapped_rank.h"
+#include "tools/ranks/job_rank.h"
 #include "tools/ranks/job_status.h"
 #include "tools/ranks/signal_queue.h"
 #include "trainer/run/signals.h"
@@ -27,10 +28,8 @@ namespace lockstep::ranks {
 namespace {
 
 /// In the child. The rank leads a process group, which stands for a terminal's foreground group.
-[[noreturn]] void become_rank(const RankOrder& order, const std::optional<Attachment>& attachment, int rank,
-                              pid_t wrapper) {
+void prepare_supervised_rank(const std::optional<Attachment>& attachment, int rank, pid_t wrapper) {
   ::setsid();  // as under torchrun: on a busy machine, Linux divides the CPU time among sessions
-  ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   if (rank != 0) ::dup2(::open("/dev/null", O_RDWR | O_CLOEXEC), STDIN_FILENO);  // Hydra's would never end
   if (attachment) {
     const auto [input, output, error] = attachment->streams;
@@ -39,9 +38,14 @@ namespace {
     ::dup2(output, STDOUT_FILENO);
     ::dup2(error, STDERR_FILENO);
   }
-  change_environment(order.environment);
   ::setenv(kWrapperVariable, std::to_string(wrapper).c_str(), 1);
   std::signal(SIGPIPE, SIG_DFL);
+}
+
+/// In the child.
+[[noreturn]] void become_rank(const RankOrder& order) {
+  ::prctl(PR_SET_PDEATHSIG, SIGKILL);
+  change_environment(order.environment);
   block_only(order.handles_stops ? kStopSignals : std::span<const int>());
   replace_process(order.command);
   throw Error(Fault::config, "cannot run '" + order.command.front() + "': " + std::strerror(errno),
@@ -51,18 +55,32 @@ namespace {
 class RankWrapper {
  public:
   explicit RankWrapper(const RankOrder& order) : attachment_(attach_to_supervisor(order.socket)) {
+    if (!order.exit_file.empty()) job_.emplace(order.exit_file);
     std::signal(SIGPIPE, SIG_IGN);
     const pid_t wrapper = ::getpid();
     child_ = ::fork();
     if (child_ < 0)
       throw Error(Fault::device, std::string("cannot start a rank: ") + std::strerror(errno),
                   "start fewer ranks, or raise `ulimit -u`");
-    if (child_ == 0) become_rank(order, attachment_, rank_, wrapper);
+    if (child_ == 0) {
+      if (job_)
+        job_->prepare_rank();
+      else
+        prepare_supervised_rank(attachment_, rank_, wrapper);
+      become_rank(order);
+    }
     if (attachment_)
       for (const int stream : attachment_->streams) ::close(stream);
   }
 
   int run() {
+    if (!job_) return run_for_supervisor();
+    const int status = wait_for_rank();
+    return job_->finish(WIFSIGNALED(status) ? 128 + WTERMSIG(status) : WEXITSTATUS(status));
+  }
+
+ private:
+  int run_for_supervisor() {
     const char* const step = environment_variable("SLURM_STEP_ID");
     report(RankReport::Kind::started, step != nullptr ? static_cast<int>(std::strtol(step, nullptr, 10)) : 0);
     const int status = wait_for_rank();
@@ -81,7 +99,6 @@ class RankWrapper {
     return 0;
   }
 
- private:
   int wait_for_rank() {
     std::array<pollfd, 2> sources{
         {{signals_.descriptor(), POLLIN, 0}, {attachment_ ? attachment_->socket : -1, POLLIN, 0}}};
@@ -105,6 +122,7 @@ class RankWrapper {
     const bool to_group =
         number == SIGINT || number == SIGQUIT || number == SIGSTOP || number == SIGCONT || number == SIGKILL;
     if (!to_group || ::kill(-child_, number) != 0) ::kill(child_, number);  // it may have no group yet
+    if (job_) job_->record_signal(number);
   }
 
   void report(RankReport::Kind kind, int value) const {
@@ -114,6 +132,7 @@ class RankWrapper {
 
   SignalQueue signals_{{SIGINT, SIGTERM, SIGHUP, SIGUSR1, SIGUSR2, SIGQUIT, kAbortSignal}};
   std::optional<Attachment> attachment_;
+  std::optional<JobRank> job_;
   int rank_ = read_launch().rank;
   pid_t child_ = -1;
   bool aborted_ = false;

@@ -1,4 +1,4 @@
-// The parent process of each rank under `-n`. See supervisor.h.
+// The parent process of each rank, under `-n` (supervisor.h) and in a Slurm job (job_rank.h).
 #pragma once
 
 #include "tools/ranks/messages.h"

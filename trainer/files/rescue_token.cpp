@@ -17,7 +17,7 @@ namespace lockstep::trainer {
 namespace {
 
 constexpr auto kRescuePrefix = ".rescue-";
-/// As long as the batch script waits for a rescue.
+/// As long as a Slurm job waits for a rescue.
 constexpr double kLongestRescue_s = 900;
 
 /// If the file does not grow for `limit_s`, removes it and returns false. Opens it, because network file

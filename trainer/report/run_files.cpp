@@ -60,6 +60,7 @@ void list_fields(JsonFields& field, RunOutcome& self) {
   LOCKSTEP_FIELDS(step, checkpoint, save_s);
   field.when(failed || self.status == "running", "launch", self.launch);
   field.when(failed, "failed_host", self.failed_host);
+  field.when(self.script_exit, "script_exit", self.script_exit);
   LOCKSTEP_FIELDS(host, job);
 }
 

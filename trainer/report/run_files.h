@@ -65,6 +65,7 @@ struct RunOutcome {
   std::string checkpoint;
   double save_s = 0;
   std::string launch, failed_host, host, job;
+  bool script_exit = false;  ///< the failure is a script's own sys.exit()
 };
 /// Sets the fields up to `hint`. `where`, such as " [rank 1 on n2]", becomes part of the reason.
 [[nodiscard]] RunOutcome failed_outcome(const Error& error, const std::string& where = "");

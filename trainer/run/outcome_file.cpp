@@ -25,14 +25,15 @@ constexpr auto kContextLostMark = "(the CUDA context is lost)";
 /// The launch ID until the ranks have connected and agreed on one. python/lockstep/_launch.py knows it too.
 constexpr auto kStartingLaunch = "starting";
 
-/// The fields on which the batch script acts, which cannot parse JSON.
+/// The fields on which a Slurm job acts. The batch scripts of earlier releases cannot parse JSON.
 std::string key_value_lines(const RunOutcome& outcome) {
-  // The script takes a status as the sign that the ranks have connected.
+  // The job takes a status as the sign that the ranks have connected.
   if (outcome.status == "running" && outcome.launch == kStartingLaunch) return "launch=starting\n";
   std::string lines = "status=" + outcome.status + "\n";
   if (outcome.exit_code) lines += "exit_code=" + std::to_string(*outcome.exit_code) + "\n";
   if (!outcome.failed_host.empty()) lines += "failed_host=" + outcome.failed_host + "\n";
   if (outcome.error.find(kContextLostMark) != std::string::npos) lines += "context_lost=true\n";
+  if (outcome.script_exit) lines += "script_exit=true\n";
   return lines;
 }
 
@@ -89,7 +90,7 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   outcome.job = job ? job->id : "";
   if (outcome.host.empty()) outcome.host = this_host();
   store_outcome(directory + "/outcome.json", [&](std::size_t room) { return outcome_json(outcome, room); });
-  // Second, because the script may end the job as soon as it sees this file.
+  // Second, because the job may end the launch as soon as it sees this file.
   store_outcome(directory + "/.outcome", [&](std::size_t /*room*/) { return key_value_lines(outcome); });
 }
 

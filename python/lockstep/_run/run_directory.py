@@ -165,6 +165,7 @@ class RunDirectory:
             self.record(
                 **_failure_fields(error, reason + error.message),
                 failed_host=socket.gethostname() if error.status == UNFIT else self.groups.lost_host(),
+                script_exit=error.message.startswith(OWN_EXIT),
             )
             self.print(f"{reason}{error}")
             self.announce_end()

@@ -20,7 +20,7 @@ COMMUNICATION_TEXT = re.compile(
     r"gloo/transport/|Connection closed by peer|NCCL (error|communicator)|monitoredBarrier|Socket Timeout"
     r"|Operation timed out!"
 )
-OWN_EXIT = "the script exited"  # slurm/script/run.sh does not retry after this error
+OWN_EXIT = "the script exited"  # the batch scripts of 0.4 and 0.5 search outcome.json for these words
 USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|Duplicate GPU")  # a retry would fail again
 
 

@@ -1,0 +1,239 @@
+#include "slurm/supervisor/job_supervisor.h"
+
+#include <sstream>
+#include <utility>
+
+#include "core/error.h"
+#include "slurm/bad_nodes.h"
+#include "slurm/shell_text.h"
+#include "slurm/supervisor/job_files.h"
+#include "slurm/supervisor/job_machine.h"
+#include "slurm/supervisor/job_order.h"
+#include "slurm/supervisor/launch_watch.h"
+#include "slurm/supervisor/node_prober.h"
+
+namespace lockstep::slurm {
+namespace {
+
+/// From the output of `scontrol show job`; empty if it is not set.
+std::string job_field(const ShellReply& job, const std::string& key) {
+  for (const std::string& line : job.lines) {
+    std::istringstream fields(line);
+    for (std::string field; fields >> field;)
+      if (field.starts_with(key + "=") && field != key + "=(null)") return field.substr(key.size() + 1);
+  }
+  return "";
+}
+
+JobPolicy policy_of(const JobOrder& order) {
+  JobPolicy policy{.node_counts = order.node_counts,
+                   .check_first = !order.check.empty(),
+                   .is_script = !order.checkpoints.empty(),
+                   .no_progress_hint = "check the log above"};
+  if (policy.is_script)
+    policy.no_progress_hint +=
+        ", and that the script saves in " + order.checkpoints +
+        " within one time limit. If it saves elsewhere, give --checkpoints a directory "
+        "or a pattern, or call lockstep.saved(path) after each save";
+  return policy;
+}
+
+class JobSupervisor {
+ public:
+  JobSupervisor(const JobOrder& order, BatchShell& shell, const WrapCommand& wrap)
+      : order_(order),
+        shell_(shell),
+        wrap_(wrap),
+        files_(order.run, order.checkpoints),
+        prober_(shell, order.probe_s),
+        machine_(policy_of(order), expand(order.node_list),
+                 order.restart > 0 ? files_.read_count() : LaunchCount()) {}
+
+  /// Returns the exit code of the job.
+  int run() {
+    log_launch("job " + order_.id + " on " + order_.node_list + ", restart " +
+               std::to_string(order_.restart));
+    LaunchCount stored;
+    for (Event event;;) {
+      event.run = files_.state();
+      event.stop_requested = shell_.warned() || shell_.terminated();
+      event.node_of_host = prober_.node_of_host();
+      const Action action = machine_.next(std::exchange(event, {}));
+      if (std::exchange(stored, machine_.count()) != machine_.count()) files_.write_count(stored);
+      for (const std::string& line : action.log) shell_.log(line);
+      for (const std::string& node : action.gpu_faults) record_gpu_fault(node);
+      switch (action.kind) {
+        case Action::Kind::check:
+          event.launch = check(action.nodes);
+          break;
+        case Action::Kind::train:
+          event.launch = launch(action.nodes, order_.train);
+          break;
+        case Action::Kind::list_nodes:
+          event.nodes = remaining_nodes();
+          break;
+        case Action::Kind::probe:
+          event.nodes = prober_.short_probe(action.nodes);
+          break;
+        case Action::Kind::long_probe:
+          event.nodes = prober_.long_probe(action.nodes);
+          break;
+        case Action::Kind::find_lost:
+          event.nodes = prober_.find_lost(action.nodes);
+          break;
+        case Action::Kind::requeue:
+          requeue(action.nodes);
+          return action.code;
+        case Action::Kind::exit:
+          return action.code;
+      }
+    }
+  }
+
+ private:
+  LaunchResult check(const Nodes& nodes) {
+    std::vector<std::string> arguments = order_.check;
+    for (const std::string& option : files_.prepare_check()) arguments.push_back(option);
+    LaunchResult result = launch(nodes, arguments);
+    files_.read_verdict(result);
+    return result;
+  }
+
+  /// Runs `lockstep ARGUMENT...` on `nodes`.
+  LaunchResult launch(const Nodes& nodes, const std::vector<std::string>& arguments) {
+    const int relaunch = machine_.relaunches();
+    if (std::exchange(prepared_relaunch_, relaunch) != relaunch) prepare(nodes, relaunch);
+    const LaunchFiles files(order_.run, order_.id,
+                            std::to_string(order_.restart) + "-" + std::to_string(relaunch));
+    std::vector<std::string> command = order_.program;
+    command.insert(command.end(), arguments.begin(), arguments.end());
+    std::vector<std::string> request{std::to_string(relaunch), std::to_string(ranks_on(nodes)),
+                                     is_rigid() ? "0" : std::to_string(nodes.size()), comma_separated(nodes)};
+    for (const std::string& argument : wrap_(files.exit_file(), command)) request.push_back(argument);
+    shell_.call("launch", request);
+    const Nodes lost = watch(files, nodes);
+    LaunchResult result = files.result(shell_.call("reap").code);
+    result.lost = lost;
+    return result;
+  }
+
+  void prepare(const Nodes& nodes, int relaunch) {
+    if (relaunch > 0) {
+      files_.remove_rescue_tokens();
+      const ShellReply ranges = shell_.scontrol({"show", "hostlist", comma_separated(nodes)});
+      const std::string list = ranges.lines.empty() ? comma_separated(nodes) : ranges.lines.front();
+      log_launch("relaunch " + std::to_string(relaunch) + " on " + list);
+    }
+    if (!is_rigid()) start_sentinel(nodes);
+  }
+
+  /// Returns when the launcher has exited or must be killed, with the nodes that were lost at startup.
+  Nodes watch(const LaunchFiles& files, const Nodes& nodes) {
+    for (LaunchWatch watch; shell_.launcher_runs();) {
+      shell_.sleep(1);
+      pass_on_stop(files);
+      const LaunchWatch::Advice advice = watch.tick(files.signs());
+      if (advice == LaunchWatch::Advice::kill) break;
+      if (advice == LaunchWatch::Advice::wait || nodes.size() == 1) continue;
+      const Nodes lost = prober_.find_lost(nodes);
+      if (!lost.empty() && files.signs().status.empty()) return lost;
+    }
+    return {};
+  }
+
+  /// A launcher would kill the ranks on SIGTERM. SIGUSR1 also travels as a signal, in case the file system is
+  /// full or slow.
+  void pass_on_stop(const LaunchFiles& files) {
+    files.repeat_stop_request(shell_.terminated() ? "TERM" : shell_.warned() ? "USR1" : "");
+    if (shell_.warned() && !std::exchange(has_warned_, true)) shell_.call("warn");
+  }
+
+  /// Prefers an active node, because those have just responded.
+  void start_sentinel(const Nodes& active) {
+    Nodes candidates = without(active, {order_.batch_node});
+    if (candidates.empty())
+      candidates = without(without(remaining_nodes(), machine_.lost()), {order_.batch_node});
+    std::vector<std::string> arguments{std::to_string(6 * prober_.short_s())};
+    if (!candidates.empty()) arguments.push_back(candidates.back());
+    shell_.call("sentinel", arguments);
+  }
+
+  /// Does nothing if the job was cancelled, or if Slurm is already requeueing it.
+  void requeue(const Nodes& excluded) {
+    const ShellReply job = show_job();
+    if (job_field(job, "JobState") != "RUNNING" && job_field(job, "Reason") != "TimeLimit") return;
+    if (shell_.scontrol({"requeue", order_.name}).code != 0)
+      return shell_.log("Slurm did not requeue the job; to continue it, run: lockstep slurm --run-dir " +
+                        shell_quote(order_.run) + " --submit");
+    if (!excluded.empty()) {  // the list can be changed only while the job is pending
+      const std::string earlier = job_field(job, "ExcNodeList");
+      const std::string list = (earlier.empty() ? "" : earlier + ",") + comma_separated(excluded);
+      shell_.scontrol({"update", "JobId=" + order_.name, "ExcNodeList=" + list});
+    }
+    constexpr int kAwaitTermination_s = 60;
+    for (int waited_s = 0; waited_s < kAwaitTermination_s && !shell_.terminated(); ++waited_s)
+      shell_.sleep(1);
+  }
+
+  /// Whether every launch uses the whole allocation.
+  [[nodiscard]] bool is_rigid() const { return order_.node_counts == std::vector{order_.nodes}; }
+
+  [[nodiscard]] int ranks_on(const Nodes& nodes) const {
+    const int count = static_cast<int>(nodes.size());
+    const int most = count * order_.tasks_per_node;
+    // With a node range Slurm does not set SLURM_NTASKS, so it may be that of the job that submitted this
+    // one.
+    const bool tasks_fit = order_.tasks >= count && order_.tasks < most;
+    return is_rigid() && tasks_fit ? order_.tasks : most;
+  }
+
+  /// Slurm removes nodes that are down.
+  Nodes remaining_nodes() {
+    const std::string list = job_field(show_job(), "NodeList");
+    return expand(list.empty() ? order_.node_list : list);
+  }
+  Nodes expand(const std::string& node_list) {
+    return shell_.scontrol({"show", "hostnames", node_list}).lines;
+  }
+  ShellReply show_job() { return shell_.scontrol({"show", "job", order_.name}); }
+
+  void record_gpu_fault(const std::string& node) {
+    try {
+      record_bad_node(node, "GPU hardware fault in job " + order_.name);
+    } catch (const Error& error) {
+      shell_.log(error.what());
+    }
+  }
+
+  /// `lockstep watch` reads the run directory from this line. Until a script's ranks have looked for its
+  /// checkpoints, the job knows of none.
+  void log_launch(const std::string& launch) {
+    const std::string latest = files_.state().latest;
+    const char* const unknown =
+        order_.checkpoints.empty() ? "the beginning" : "its checkpoint, if it has one";
+    shell_.log(launch + ": " + order_.run + " from " + (latest.empty() ? unknown : latest));
+  }
+
+  const JobOrder& order_;
+  BatchShell& shell_;
+  const WrapCommand& wrap_;
+  JobFiles files_;
+  NodeProber prober_;
+  JobMachine machine_;
+  int prepared_relaunch_ = -1;  ///< a check and the training after it share the preparation
+  bool has_warned_ = false;
+};
+
+}  // namespace
+
+void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell, const WrapCommand& wrap) {
+  try {
+    const JobOrder order = parse_job_order(arguments);
+    shell.exit(JobSupervisor(order, shell, wrap).run());
+  } catch (const Error& error) {
+    shell.log(error.what() + (error.hint().empty() ? "" : "; " + error.hint()));
+    shell.exit(error.exit_code());
+  }
+}
+
+}  // namespace lockstep::slurm

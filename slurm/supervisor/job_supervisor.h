@@ -1,0 +1,23 @@
+// The supervisor of a Slurm job: the driver of its JobMachine. The batch script runs it as a coprocess.
+#pragma once
+
+#include <functional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "slurm/supervisor/batch_shell.h"
+
+namespace lockstep::slurm {
+
+/// The hidden command of `lockstep`. Without arguments it only exits with 0, which shows that it can run.
+inline constexpr std::string_view kSupervisorCommand = "job-supervisor";
+
+/// Returns the arguments of `lockstep`, without white space, that run `command` in a rank's wrapper.
+using WrapCommand = std::function<std::vector<std::string>(const std::string& exit_file,
+                                                           const std::vector<std::string>& command)>;
+
+/// Runs one start of the job that `arguments` describe (job_order.h), and ends the batch script.
+void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell, const WrapCommand& wrap);
+
+}  // namespace lockstep::slurm
