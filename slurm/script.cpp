@@ -25,7 +25,7 @@ trap - ERR; set +eufmC +o pipefail; shopt -u nullglob failglob; IFS=$' \t\n' # u
 cpus=${SLURM_CPUS_PER_TASK:-1}
 [ -n "${node_counts+set}" ] || node_counts=("$SLURM_JOB_NUM_NODES") # to train on, largest first; further nodes are spares
 # `program` may start a container, which may not pass signals on. '' stands for the wrapper's executable.
-supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') container='' relay=1
+supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') container_runtime='' relay=1
 )bash";
 
 constexpr auto kTrainCommands = R"bash(
@@ -179,7 +179,7 @@ void add_supervisor(const Job& job, Script& script) {
   script.line("supervisor=(" + program + ")", "decides what the job does");
   script.line("wrapper=(" + (job.pyxis.empty() ? program : "lockstep") + ")", "the parent of each rank");
   const char* const container = !job.pyxis.empty() ? "pyxis" : job.apptainer.empty() ? "''" : "apptainer";
-  script.line(std::string("container=") + container + " relay=''");
+  script.line(std::string("container_runtime=") + container + " relay=''");
 }
 
 void add_launcher(const Job& job, Script& script) {

@@ -1,23 +1,26 @@
 #!/bin/bash
-# shellcheck disable=SC2016,SC2034,SC2154,SC2317 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
+# shellcheck disable=SC2006,SC2016,SC2034,SC2154,SC2317 # A part of the batch script (slurm/script.cpp), embedded without these two lines.
 
 # ---- The job. Lockstep's supervisor decides when to launch, requeue or give up, and requests these calls to Slurm.
-say() { echo "$(date '+%F %T') $*"; }
+# This part uses backquotes, because bash 5.2 fails if a trapped signal arrives while it parses the other form.
+say() { printf '%(%F %T)T %s\n' -1 "$*"; }
 job=${SLURM_ARRAY_JOB_ID:+${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID}
-job=${job:-$SLURM_JOB_ID} launcher='' sentinel=''
+job=${job:-$SLURM_JOB_ID}
+launcher='' sentinel=''
 # Stop signals must not kill a program that has no handlers yet, or a container runtime.
 ignoring_stops=(sh -c 'trap "" INT HUP TERM USR1 USR2; exec "$@"' sh)
 
 request_exit() { exit "$1"; } # if RequeueExit in slurm.conf lists the code, Slurm requeues the job itself
 request_sleep() { sleep "$1"; }
 request_warn() { kill -USR1 "$launcher" 2>/dev/null; }
-request_scontrol() { output=$("${ignoring_stops[@]}" scontrol "$@" 2>&1); }
+request_scontrol() { reply_text=`trap '' INT HUP TERM USR1 USR2 && scontrol "$@" 2>&1`; } # a requeue signals this job
+request_probe() { reply_text=`start_probes "$@"`; }
 
-request_probe() { # SECONDS COUNT:NODES...
-  output=$(for step in "${@:2}"; do
+start_probes() { # SECONDS COUNT:NODES...
+  for step in "${@:2}"; do
     timeout --foreground -s KILL "$1" srun --job-name=probe --mpi=none --nodelist="${step#*:}" --nodes="${step%%:*}" \
       --ntasks="${step%%:*}" --quiet --ntasks-per-node=1 sh -c 'cd "$0" && echo "$SLURMD_NODENAME $(uname -n)"' "$PWD" &
-  done)
+  done
 }
 
 request_launch() { # RELAUNCH RANKS COUNT NODES ARGUMENT...; a count of 0 means the whole allocation
@@ -31,7 +34,7 @@ request_launch() { # RELAUNCH RANKS COUNT NODES ARGUMENT...; a count of 0 means 
 
 kill_tree() { # spares the helper process of srun, which then cancels the job step
   local child children=''
-  grep -qsx srun "/proc/$1/comm" || children=$(pgrep -P "$1")
+  grep -qsx srun "/proc/$1/comm" || children=`pgrep -P "$1"`
   kill -KILL "$1"
   for child in $children; do kill_tree "$child"; done
 }
@@ -57,13 +60,15 @@ request_sentinel() { # SECONDS [NODE]
 }
 
 on_this_node=(--mpi=none --nodelist="${SLURMD_NODENAME:-}" --nodes=1 --ntasks=1 --ntasks-per-node=1 --mem=0 --gres=none)
-if [ -n "$container" ] && ! "${ignoring_stops[@]}" "${supervisor[@]}" job-supervisor &>/dev/null; then # use the lockstep of the image
-  case $container in
+# If the lockstep that wrote this script does not run on this node, the one in the image takes its place.
+if [ -n "$container_runtime" ] && ! "${ignoring_stops[@]}" "${supervisor[@]}" job-supervisor &>/dev/null; then
+  case $container_runtime in
     apptainer) supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') relay=1 ;; # '': the wrapper's executable
     pyxis) supervisor=(srun --job-name=supervisor "${on_this_node[@]}" "${pyxis[@]}" "${ignoring_stops[@]}" lockstep) ;;
   esac
 fi
-if [ -n "$relay" ]; then # preemption and `scancel --signal` signal only the tasks of job steps: this one passes them on
+# Preemption and `scancel --signal` signal only the tasks of job steps. An idle one passes those signals on to this script.
+if [ -n "$relay" ]; then
   srun --job-name=signal-sentinel "${on_this_node[@]}" sh -c '
     for signal in INT HUP TERM USR1 USR2; do trap "kill -s $signal $0" $signal; done
     while kill -0 "$0"; do sleep 1; done' $$ &>/dev/null &
@@ -77,13 +82,16 @@ coproc setsid "${ignoring_stops[@]}" "${supervisor[@]}" job-supervisor id="$SLUR
   probe_s="${LOCKSTEP_PROBE_S:-4}" run="$run" checkpoints="$checkpoints" doctor="$doctor" \
   "${node_counts[@]/#/node_count=}" "${program[@]/#/program=}" "${train[@]/#/train=}" "${check[@]/#/check=}"
 while IFS= read -r line 2>/dev/null <&"${COPROC[0]:--}"; do
-  [[ $line == '>> '* ]] || { say "$line"; continue; }
+  if [[ $line != '>> '* ]]; then # not a request
+    say "$line"
+    continue
+  fi
   read -ra request <<<"${line#>> }"
-  output=''
+  reply_text=''
   "request_${request[0]}" "${request[@]:1}"
   reply=">> $?${warned:+ warned}${terminated:+ terminated}"
   if kill -0 "$launcher" 2>/dev/null; then reply+=' running'; fi
-  printf '%s\n' "$output" "$reply" >&"${COPROC[1]:-2}"
+  printf '%s\n' "$reply_text" "$reply" >&"${COPROC[1]:-2}"
 done
 say "lost the job's supervisor, which needs Lockstep 0.6 or later on this node or in the container: ${supervisor[*]}"
 request_warn && wait "$launcher" # let the ranks save

@@ -52,8 +52,9 @@ ShellReply BatchShell::scontrol(const std::vector<std::string>& arguments) {
       return reply;
     }
     for (const std::string& line : reply.lines) std::cerr << line << '\n';
-    if (pause_s > kLongestPause_s || std::ranges::none_of(reply.lines, is_passing_error))
-      return {.code = reply.code};
+    const bool was_signalled = reply.code > 128;  // before scontrol had started
+    const bool may_pass = was_signalled || std::ranges::any_of(reply.lines, is_passing_error);
+    if (!may_pass || pause_s > kLongestPause_s) return {.code = reply.code};
     sleep(pause_s);
   }
 }

@@ -80,7 +80,7 @@ def with_traceback(error: BaseException, status: int, context: str = "") -> Lock
     elif PEER_FAILURE.search(summary):
         status, hint = COMMUNICATION, "another GPU has probably failed: check nvidia-smi, then resume the run"
     elif CONTEXT_LOSS.search(summary):
-        summary += " (the CUDA context is lost)"  # slurm/script/job.sh relaunches once
+        summary += " (the CUDA context is lost)"  # a Slurm job relaunches once
         status, hint = DEVICE, "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
     return LockstepError(f"{context}{summary}\n{text}", hint, status)
 
