@@ -220,13 +220,6 @@ def _delegate(method: str) -> None:
     setattr(LockstepBackend, method, delegated)
 
 
-def _job_ranks(gloo: Any, rank: int) -> list[int]:
-    """Collective. The script may number its ranks in another way. This also applies Gloo's timeout to an absent one."""
-    everyone = torch.empty(gloo.size(), dtype=torch.int64, device="cpu")
-    gloo.all_gather_single(everyone, torch.tensor([rank], device="cpu")).wait()
-    return everyone.tolist()
-
-
 def install(options: Options, groups: Groups) -> str:
     """Returns what serves the CPU collectives."""
     if options.cpu_backend == "gloo":
@@ -243,11 +236,7 @@ def install(options: Options, groups: Groups) -> str:
         world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
         if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
             return gloo
-        timeout = {"run.deadline_s": request.timeout.total_seconds()}
-        members = _job_ranks(gloo, place.rank)
-        backend = LockstepBackend(gloo, groups.connect(members, {**settings, **timeout}), groups)
-        groups.served[request.group_id] = members, backend
-        return backend
+        return LockstepBackend(gloo, connections.take(gloo, request.group_id, request.timeout.total_seconds()))
 
     # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
     dist.Backend.register_backend("gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"])

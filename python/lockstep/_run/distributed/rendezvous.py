@@ -9,7 +9,6 @@ import json
 import os
 import socket
 import struct
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from datetime import timedelta
