@@ -8,23 +8,15 @@ from __future__ import annotations
 
 import collections
 import functools
-import itertools
-import sys
 import time
-import traceback
 import weakref
 from collections.abc import Callable, Sized
 from typing import Any, NamedTuple
 
-from ..._base.torch_private import NEXT_INDICES, LoaderIterator, batch_epoch
-
-LOOKS_AHEAD = "accelerate.data_loader"  # it reads the next batch before it yields one
-NEAR_FRAMES = 10  # enough for the wrappers around __next__()
-
-
-def _is_called_by(module: str) -> bool:
-    frames = itertools.islice(traceback.walk_stack(sys._getframe()), NEAR_FRAMES)
-    return any(frame.f_globals.get("__name__") == module for frame, _ in frames)
+from ..._base.torch_private import NEXT_INDICES, batch_epoch
+from .. import patches
+from ..frameworks import loader_looks_ahead
+from ..isolation import Observer, isolated
 
 
 class Tally(NamedTuple):
@@ -56,8 +48,10 @@ class Batches:
         self.delivered = 0  # and not yet counted for a step
 
 
-class Samples:
+class Samples(Observer):
     """Watches the DataLoaders of one rank. Any thread may read `first` and `tally`."""
+
+    subject = "the samples per second"
 
     def __init__(self) -> None:
         self.iterators: weakref.WeakKeyDictionary[Any, Batches] = weakref.WeakKeyDictionary()
@@ -65,38 +59,55 @@ class Samples:
         self.first = self.tally = Tally()
 
     def install(self) -> None:
-        next_indices = getattr(LoaderIterator, NEXT_INDICES)
+        patches.install(f"{patches.LOADER}.{NEXT_INDICES}", self._counting)
 
+    def _counting(self, next_indices: Callable[[Any], Any]) -> Callable[[Any], Any]:
         @functools.wraps(next_indices)
         def count_indices(iterator: Any) -> Any:
             indices = next_indices(iterator)
-            batches = self._batches(iterator)
-            if (epoch := batch_epoch(iterator)) != batches.epoch:  # persistent workers have started again
-                batches.epoch, batches.held = epoch, 0
-                batches.requested.clear()
-            batches.requested.append(len(indices) if epoch is not None and isinstance(indices, Sized) else 0)
+            self._request(iterator, indices)
             return indices
 
-        setattr(LoaderIterator, NEXT_INDICES, count_indices)
+        return count_indices
+
+    @isolated
+    def _request(self, iterator: Any, indices: Any) -> None:
+        batches = self._batches(iterator)
+        epoch = batch_epoch(iterator)
+        if epoch != batches.epoch:  # persistent workers have started again
+            batches.epoch = epoch
+            batches.held = 0
+            batches.requested.clear()
+        batches.requested.append(len(indices) if epoch is not None and isinstance(indices, Sized) else 0)
 
     def next_batch(self, read: Callable[[Any], Any], iterator: Any) -> Any:
         """timing/phases.py calls it in place of `read`, the iterator's __next__()."""
+        batches = self._before_batch(iterator)
+        batch = read(iterator)
+        self._after_batch(batches)
+        return batch
+
+    @isolated
+    def _before_batch(self, iterator: Any) -> Batches:
         self.last = batches = self._batches(iterator)
         batches.delivered += batches.held
         batches.held = 0
-        batch = read(iterator)
+        return batches
+
+    @isolated
+    def _after_batch(self, batches: Batches) -> None:
         size = batches.requested.popleft() if batches.requested else 0
         if batches.looks_ahead is None:
-            batches.looks_ahead = _is_called_by(LOOKS_AHEAD)
+            batches.looks_ahead = loader_looks_ahead()
         if batches.looks_ahead:
             batches.held = size
         else:
             batches.delivered += size
-        return batch
 
     def _batches(self, iterator: Any) -> Batches:
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())
 
+    @isolated
     def after_step(self) -> None:
         size, self.last.delivered = self.last.delivered, 0
         steps, fed_steps, samples, _ = self.tally
