@@ -113,4 +113,4 @@ def test_a_stored_batch_script_requeues_a_script_and_recognises_its_own_exit(job
 
 def test_a_stored_batch_script_trains_a_config(job):
     job.unpack("train")
-    assert "exited with code 0; latest checkpoint: step-3" in job.start(status=0)
+    assert "exited with code 0; latest checkpoint: step-512" in job.start(status=0)
