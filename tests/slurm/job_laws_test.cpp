@@ -86,7 +86,7 @@ class RandomJob {
       for (const std::string& line : action.log)
         if (line.find(" failed twice") != std::string::npos)
           retired.push_back(line.substr(0, line.find(' ')));
-      if (action.kind == Kind::requeue && without(action.nodes, job_.allocated) != Nodes())
+      if (action.kind == Kind::requeue && !without(action.nodes, job_.allocated).empty())
         return "it excludes a foreign node";
       if (action.kind != Kind::check && action.kind != Kind::train) continue;
       if (without(action.nodes, retired) != action.nodes) return "it uses a retired node";
