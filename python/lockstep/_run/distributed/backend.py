@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from ctypes import byref, c_int64, c_void_p
 from datetime import timedelta
@@ -18,10 +19,10 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
-from ..._base.group import HOST, U8, Buffer, Group
+from ..._base.group import HOST, U8, Buffer
 from ..options import Options
+from .connections import Connection, Connections
 from .groups import Groups
-from .worker import Worker
 
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
@@ -90,12 +91,17 @@ def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None
 class LockstepBackend(torch_private.Backend):
     """Serves one process group. PyTorch calls these methods by name."""
 
-    def __init__(self, gloo: Any, group: Group, groups: Groups) -> None:
+    def __init__(self, gloo: Any, connection: Connection) -> None:
         super().__init__(gloo.rank(), gloo.size())
         self.gloo = gloo
-        self.group = group
-        self.worker = Worker(groups)
+        self.connection = connection
+        self.group = connection.group
         self.timeout_s = 0.0  # from set_timeout()
+        weakref.finalize(self, connection.release)
+
+    def count_collective(self) -> None:
+        self.collectives += 1
+        self.connection.collectives += 1
 
     def getBackendName(self) -> str:
         return "lockstep"
@@ -113,13 +119,14 @@ class LockstepBackend(torch_private.Backend):
         self.timeout_s = timeout.total_seconds()
 
     def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
-        self.collectives += 1
+        self.count_collective()
         work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
-        self.worker.submit(task, outputs, work.source, getattr(options, "asyncOp", True) or work.timeout_s > 0)
+        is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
+        self.connection.worker.submit(task, outputs, work.source, is_asynchronous)
         return work
 
     def _with_gloo(self, method: str, *arguments: Any) -> Any:
-        self.collectives += 1
+        self.count_collective()
         return getattr(self.gloo, method)(*arguments)
 
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
@@ -214,7 +221,7 @@ class LockstepBackend(torch_private.Backend):
 def _delegate(method: str) -> None:
     def delegated(self: LockstepBackend, *arguments: Any) -> Any:
         if method in GLOO_COLLECTIVES:
-            self.collectives += 1
+            self.count_collective()
         return getattr(self.gloo, method)(*arguments)
 
     setattr(LockstepBackend, method, delegated)
@@ -230,6 +237,7 @@ def install(options: Options, groups: Groups) -> str:
         _delegate(method)
     place = groups.world.place
     settings = {key: value for key, value in options.settings.items() if not key.startswith("compress.")}
+    connections = Connections(groups, settings)
 
     def create(request: Any, backend_options: Any) -> Any:
         gloo = create_gloo(request, backend_options)
