@@ -13,7 +13,7 @@ constexpr int kFirstSignalCode = 128;
 
 constexpr int code_of(Fault fault) { return static_cast<int>(fault); }
 
-bool is_one_of(int code, std::initializer_list<Fault> faults) {
+bool is_code_among(int code, std::initializer_list<Fault> faults) {
   return std::ranges::find(faults, code, code_of) != faults.end();
 }
 
@@ -212,13 +212,14 @@ JobMachine::Retry JobMachine::retry_rule() {
     return recurs ? after_error : Retry::always;
   }
   if (!policy_.is_script) {
-    const bool permanent = is_one_of(code, {Fault::config, Fault::data, Fault::checkpoint, Fault::diverged});
+    const bool permanent =
+        is_code_among(code, {Fault::config, Fault::data, Fault::checkpoint, Fault::diverged});
     return permanent ? Retry::never : Retry::always;
   }
   if (code == code_of(Fault::config)) return after_error;  // an exception in the script
   if (!reported || code >= kFirstSignalCode || code == kExitStopped) return Retry::always;
   if (code == code_of(Fault::checkpoint)) return Retry::never;  // the ranks could not choose a checkpoint
-  return is_one_of(code, {Fault::communication, Fault::busy, Fault::unfit}) ? Retry::always : after_error;
+  return is_code_among(code, {Fault::communication, Fault::busy, Fault::unfit}) ? Retry::always : after_error;
 }
 
 /// Also if training has stopped cleanly, or if another job uses the run directory.
