@@ -33,7 +33,7 @@ BEFORE_TRAINING = {
     "vocabulary.pt": serialised({"table": torch.ones(99)}),
 }
 DURING_TRAINING = {"predictions.npy": array(50), "samples/epoch_{epoch}/x.png": b"\x89PNG", "eval_{epoch}.json": b"{}"}
-OPTIMIZER = types.SimpleNamespace(param_groups=[{"params": [torch.zeros(4, 4), torch.zeros(4)]}])
+OPTIMIZER = types.SimpleNamespace(param_groups=[{"params": list(torch.nn.Linear(4, 4).parameters())}])
 PERIOD = 4
 
 

@@ -22,6 +22,8 @@ from lockstep._run.restart.record import Record  # noqa: E402
 WEIGHTS = serialised({"weight": torch.ones(4)})
 FULL = serialised({"weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
 OTHER_MODEL = serialised({"head.weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
+TRAINING_STATE = serialised({"iter": 8, "optimizers": [{"state": {}, "param_groups": []}]})
+WITH_HISTORY = serialised({"optimizer": {"param_groups": []}, "losses": [{} for _ in range(210_000)]})
 AT_4, AT_8 = (contents_at(step, adam=True, counts=True).full for step in (4, 8))
 SAFE = contents_at(1, adam=True, counts=True).safetensors
 TRAINER = {"model.safetensors": SAFE, "training_args.bin": WEIGHTS, "optimizer.pt": FULL, "trainer_state.json": b"{}"}
@@ -57,6 +59,10 @@ LAYOUTS = {
     "prefixed_directories": ({**inside("my_epoch_1", OWN), **inside("my_epoch_2", OWN)}, "my_epoch_2"),
     "numbered_weights": ({"net_1.pth": WEIGHTS, "net_2.pth": WEIGHTS}, "net_2.pth"),
     "named_array": ({"checkpoint.npy": array(4)}, "checkpoint.npy"),
+    "state_beside_weights": ({"models/net_g_8.pth": WEIGHTS, "states/8.state": TRAINING_STATE}, "states/8.state"),
+    "adapters": ({"ckpt_lora.pt": serialised({"lora_A": torch.ones(4)})}, "ckpt_lora.pt"),
+    "pickled_module": ({"net-snapshot-8.pkl": pickle.dumps({"G": torch.nn.Linear(1, 1)})}, "net-snapshot-8.pkl"),
+    "long_history": ({"model.pt": WEIGHTS, "run.pt": WITH_HISTORY}, "run.pt"),
     "ring_of_two": ({"ckpt_1.pt": AT_4, "ckpt_0.pt": AT_8}, "ckpt_0.pt"),
     # That release chose another, or none.
     "empty_marker": ({"checkpoint-8/state.pt": FULL, "checkpoint-8/DONE": b""}, "checkpoint-8"),
@@ -66,6 +72,7 @@ LAYOUTS = {
     "best_of_the_same_step": ({"checkpoint.pth": AT_8, "best_checkpoint.pth": AT_8}, "checkpoint.pth"),
     "unfinished_part": ({**inside("step_4/model", SHARDED), **inside("step_8/model", SHARDED, 1)}, "step_4"),
     "step_in_an_epoch": ({"epoch_1/step_8/state.pt": FULL}, "epoch_1/step_8"),
+    "average_beside_a_pair": ({"model4.pt": WEIGHTS, "opt4.pt": FULL, "model8.pt": WEIGHTS, "ema_8.pt": WEIGHTS}, "model4.pt"),
     "hidden_directory": ({".checkpoints/last.pt": FULL}, ".checkpoints/last.pt"),
     "unfinished_temporary_file": ({"last.pt.tmp": FULL[:99]}, None),
     "outputs_by_epoch": ({"last.pt": FULL, "epoch_3/predictions.npy": array(9)}, "last.pt"),
@@ -74,6 +81,7 @@ LAYOUTS = {
     "only_temporary": ({"last.pt.tmp": FULL}, ERROR),
     "other_array": ({"class_weights.npy": array(9)}, ERROR),
     "other_tensors": ({"predictions_epoch3.pt": serialised({"scores": torch.ones(9)})}, ERROR),
+    "results_by_epoch": ({"eval/epoch_3.json": b'{"accuracy": 1}'}, ERROR),
     "pretrained_weights": ({"resnet50.pt": WEIGHTS}, ERROR),
     "only_best_weights": ({"best.pt": WEIGHTS}, ERROR),
     "copy_of_an_older_one": ({"step_8.pt": AT_8, "kept.pt": AT_4}, ERROR),

@@ -160,6 +160,29 @@ def test_a_script_without_optimizer_steps_makes_progress_when_its_state_changes(
     assert counts == [1, 2, 2]
 
 
+def test_a_launch_that_is_stuck_before_its_first_step_makes_no_progress_and_can_start_again(scripts):
+    scripts.write(
+        RESUMING_SCRIPT,
+        """
+        import json, numpy, time
+        write({"mean": torch.ones(99)}, "out/statistics.pt")
+        json.dump({"started": time.time()}, open("out/args.json", "w"))
+        for name in "statistics.pt", "args.json":
+            os.utime(f"out/{name}", (time.time() - 3600,) * 2)  # and then it has waited for an hour
+        os.kill(os.getpid(), signal.SIGUSR1)
+        time.sleep(3600)
+        """,
+    )
+    assert [(resume(scripts, 0, status=75), progress(scripts)) for _ in range(2)] == [("", 0)] * 2
+
+
+def test_weights_that_the_script_overwrites_stay_its_checkpoint_after_a_kill(scripts):
+    save = "def save(step): write(model.state_dict(), 'out/unet.pth'); step == 4 and os._exit(9)"
+    scripts.write(RESUMING_SCRIPT, save, "train()")
+    resume(scripts, 5)
+    assert resume(scripts, 0) == "out/unet.pth"
+
+
 # train() asks for a stop in its last step, and calls save() after step 3.
 STOPPED_SCRIPT = """
 import glob, os, signal, sys, time, torch, lockstep

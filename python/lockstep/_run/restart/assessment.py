@@ -30,7 +30,8 @@ class Grade(enum.IntEnum):
     DOUBTFUL = 1  # nothing shows that it is one
     NAMED = 2  # only its name does
     WEIGHTS = 3
-    FULL = 4  # with the optimizer's state, or declared
+    PAIRED = 4  # weights, with the optimizer's state in a companion
+    FULL = 5  # with the optimizer's state, or declared
 
 
 @dataclass
@@ -66,7 +67,8 @@ def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen
     """`older` are the earlier members of its series, newest first. `is_seen` means that it has just been saved."""
     held = [contents.of(file) for file in candidate.files]
     save = record.save_of(candidate)
-    is_repeated = is_seen or save is not None or any(each.path.parent == candidate.path.parent for each in older)
+    earlier = record.save_at(candidate.path)
+    is_repeated = is_seen or bool(earlier) or any(each.path.parent == candidate.path.parent for each in older)
     result = Assessment(
         candidate,
         save,
@@ -75,7 +77,7 @@ def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen
         model=next((each.model for each in held if each.model), 0),
         damage=_damage(candidate, held, record),
     )
-    if (earlier := record.save_at(candidate.path)) is not None and earlier.declared:
+    if earlier is not None and earlier.declared:
         result.grade = Grade.FULL
     elif candidate.is_linked and not (save or is_seen):
         result.grade = min(result.grade, Grade.DOUBTFUL)
@@ -97,26 +99,45 @@ def _last_files(candidate: Candidate) -> list[str]:
     return sorted(last | {str(path.with_name(".metadata")) for path in paths if path.suffix == ".distcp"})
 
 
+def _grade_of_text(file: File, parameters: int) -> Grade:
+    """A JSON document named after its epoch may be a checkpoint, but not if it is too small for the weights."""
+    if not CHECKPOINT_WORD.search(file.path.stem):
+        return Grade.HARMLESS
+    is_too_small = file.size < parameters
+    may_be_results = re.match("step|epoch|iter", file.path.stem) and (is_too_small or parameters == 0)
+    if _has_plain_name(file) and not may_be_results:
+        return Grade.NAMED
+    return Grade.HARMLESS if is_too_small else Grade.DOUBTFUL
+
+
 def _grade_of_file(file: File, held: Contents, parameters: int, is_repeated: bool) -> Grade:
     """`is_repeated` means that the script is known to save such a file during training."""
-    stem = file.path.stem
+    stem = file.path.stem.lower()
     has_word = bool(CHECKPOINT_WORD.search(stem))
     is_plain = _has_plain_name(file)
-    is_unknown = held.kind == Kind.UNKNOWN and not STATE_SUFFIX.search(file.path.name)
-    if held.kind == Kind.NONE or ((held.kind == Kind.TEXT or is_unknown) and not (has_word or is_plain)):
+    if held.kind <= Kind.TEXT:
+        return _grade_of_text(file, parameters) if held.kind == Kind.TEXT else Grade.HARMLESS
+    if held.kind == Kind.UNKNOWN and not (has_word or is_plain or STATE_SUFFIX.search(file.path.name)):
         return Grade.HARMLESS
-    if is_companion(file) or not held.has_tensors:
-        if is_plain:
-            return Grade.NAMED
-    elif held.has_optimizer:
+    if held.has_optimizer and not is_companion(file):
         return Grade.FULL
-    elif is_plain or (held.counters and has_word and held.values >= parameters):
-        return Grade.WEIGHTS if held.kind > Kind.ARRAY else Grade.NAMED
-    elif held.model or 0 < held.values == parameters:
-        if held.counters or ("best" not in stem.lower() and (has_word or is_repeated or stem == "weights")):
+    may_be_weights = held.has_tensors and not is_companion(file)
+    if is_plain:
+        return Grade.WEIGHTS if may_be_weights and held.kind > Kind.ARRAY else Grade.NAMED
+    is_model = held.model or 0 < held.values == parameters
+    if may_be_weights and held.counters and (is_model or has_word):
+        return Grade.WEIGHTS
+    if may_be_weights and "best" not in stem:
+        if is_model and (has_word or is_repeated or stem == "weights"):
             return Grade.WEIGHTS
-    cannot_hold_weights = file.size < parameters or (held.kind == Kind.ARRAY and 0 < parameters != held.values)
-    return Grade.HARMLESS if cannot_hold_weights and not held.has_optimizer else Grade.DOUBTFUL
+        if held.kind > Kind.ARRAY and re.match("checkpoint|ckpt|snapshot", stem):
+            return Grade.WEIGHTS
+        if held.is_opaque and has_word and (is_repeated or "model" in stem):
+            return Grade.NAMED
+    if held.kind == Kind.ARRAY:
+        return Grade.HARMLESS if 0 < parameters != held.values else Grade.DOUBTFUL
+    has_signs = held.has_optimizer or (held.has_tensors and (is_model or has_word or held.counters))
+    return Grade.HARMLESS if file.size < parameters and not has_signs else Grade.DOUBTFUL
 
 
 def _grade(candidate: Candidate, held: list[Contents], parameters: int, is_repeated: bool) -> Grade:
@@ -126,6 +147,8 @@ def _grade(candidate: Candidate, held: list[Contents], parameters: int, is_repea
     is_binary = any(each.kind >= Kind.ARRAY for each in held)
     if candidate.is_directory and (_last_files(candidate) or any(each.has_optimizer for each in held)):
         return Grade.FULL
+    if grade == Grade.WEIGHTS and any(each.has_optimizer for each in held):
+        return Grade.PAIRED
     if candidate.is_declared:
         return max(grade, Grade.WEIGHTS if is_binary else Grade.NAMED)
     if candidate.is_directory and re.search("checkpoint|ckpt", candidate.path.name, re.IGNORECASE):
@@ -188,8 +211,10 @@ def _compare(result: Assessment, held: list[Contents], older: list[Candidate], r
     is_finished |= is_one_file and held[0].has_optimizer and held[0].has_tensors
     if is_finished and not (may_be_cut and candidate.is_directory):
         return
-    expected, found = _kinds(before, may_be_cut), _kinds(candidate.versions, may_be_cut)
-    stale = [name for name, version in candidate.versions.items() if before.get(name) == version]
+    all_files = may_be_cut and not is_finished
+    expected, found = _kinds(before, all_files), _kinds(candidate.versions, all_files)
+    changing = [name for name, each in zip(candidate.versions, held) if each.model or each.has_optimizer or each.is_opaque]
+    stale = [name for name in changing if before.get(name) == candidate.versions[name]]
     if len(before) > 1 and (lacking := sorted(expected.keys() - found.keys())):
         name = next(each for each in before if without_numbers(each) == lacking[0])
         result.gap = f"it lacks a file like {name}, which the previous save has"
@@ -228,9 +253,11 @@ def path_for_script(chosen: Assessment, record: Record, root: Path) -> Path | No
     is_numbered = re.search(r"\d", path.stem) and not re.search("rank|shard", path.stem)
     if candidate.is_declared or candidate.is_directory or directory == root or is_numbered:
         return path
-    if re.fullmatch(r"last|latest|\d+", directory.name):
+    earlier = record.save_at(path)
+    is_overwritten = earlier is not None and (earlier.times > 1 or chosen.save is None)
+    if directory.name in ("last", "latest") or (directory.name.isdigit() and not is_overwritten):
         return path if len(candidate.files) == 1 else None
-    if is_one_save(directory, list(candidate.files)) is False or (chosen.save is not None and chosen.save.times > 1):
+    if is_overwritten or is_one_save(directory, list(candidate.files)) is False:
         return path
     series = (Path(each.path) for each in record.saves if without_numbers(each.path) == candidate.series)
     return directory if any(each.parent != directory for each in series) else None

@@ -67,7 +67,13 @@ class Contents:
     values: int = 0  # in those tensors, if known
     model: int = 0  # a digest of the names of the parameters, if it holds a state_dict()
     has_optimizer: bool = False
+    is_only_optimizer: bool = False  # exactly its state_dict()
+    is_opaque: bool = False  # what it holds cannot be seen
     counters: dict[str, float] = field(default_factory=dict)  # steps and epochs, by their keys
+
+
+OPAQUE_OBJECTS = Contents(Kind.OBJECTS, has_tensors=True, is_opaque=True)
+UNKNOWN_FORMAT = Contents(Kind.UNKNOWN, has_tensors=True, is_opaque=True)
 
 
 def _of_objects(summary: Summary) -> Contents:
@@ -79,6 +85,7 @@ def _of_objects(summary: Summary) -> Contents:
         values=summary.values,
         model=hash(parameters) if parameters else 0,
         has_optimizer=summary.has_optimizer,
+        is_only_optimizer=summary.is_only_optimizer,
         counters=summary.counters,
     )
 
@@ -86,12 +93,14 @@ def _of_objects(summary: Summary) -> Contents:
 def _read_zip(stream: IO[bytes]) -> Contents:
     with zipfile.ZipFile(stream) as archive:
         name = next((each for each in archive.namelist() if each.endswith("/data.pkl")), None)
+        if name is None and all(each.endswith(".npy") for each in archive.namelist()):
+            return _of_objects(Summary(tensors=[each.removesuffix(".npy") for each in archive.namelist()]))
         if name is None:
-            return Contents(Kind.OBJECTS, has_tensors=True)
+            return OPAQUE_OBJECTS
         try:
             summary = summarise(Unpickler(archive.open(name)).load())
         except (pickle.UnpicklingError, AttributeError, LookupError, TypeError, ValueError):  # an unusual class
-            return Contents(Kind.OBJECTS, has_tensors=True, has_optimizer=b"param_groups" in archive.read(name))
+            return replace(OPAQUE_OBJECTS, has_optimizer=b"param_groups" in archive.read(name))
         steps = summary.optimizer_steps
         for index, step in enumerate(steps):
             if isinstance(step, Storage) and (step.type_name, step.values) == ("FloatStorage", 1):
@@ -105,7 +114,7 @@ def _read_pickle(stream: IO[bytes], size: int) -> Contents:
     """The old format of torch.save() has five pickles, of which the fourth is the object, and then the storages."""
     is_old_torch = stream.read(14)[4:] == OLD_TORCH_MAGIC.to_bytes(10, "little")
     if size > LARGEST_PARSED_BYTES and not is_old_torch:
-        return Contents(Kind.UNKNOWN, has_tensors=True)
+        return UNKNOWN_FORMAT
     stream.seek(0)
     readers = [Unpickler(stream) for _ in range(5 if is_old_torch else 1)]
     try:
@@ -113,7 +122,7 @@ def _read_pickle(stream: IO[bytes], size: int) -> Contents:
     except (pickle.UnpicklingError, AttributeError, LookupError, TypeError, ValueError) as error:
         if "truncated" in str(error):
             raise EOFError from error
-        return Contents(Kind.UNKNOWN, has_tensors=True)  # joblib, for example, puts raw data inside the pickle
+        return UNKNOWN_FORMAT  # joblib, for example, puts raw data inside the pickle
     if not is_old_torch:
         return _of_objects(summarise(objects[0]))
     storages = readers[3].storages.values()
@@ -141,7 +150,7 @@ def _read_numpy(head: bytes, size: int) -> Contents:
         raise EOFError
     header = re.search(rb"'descr': '.[biufc](\d+)'.*'shape': \((.*?)\)", head[:end])
     if header is None:  # objects, or a structured type
-        return Contents(Kind.UNKNOWN, has_tensors=True)
+        return UNKNOWN_FORMAT
     values = math.prod(map(int, re.findall(rb"\d+", header[2])))
     if size < end + values * int(header[1]):
         raise EOFError
@@ -153,7 +162,7 @@ def _read_hdf5(head: bytes, size: int) -> Contents:
     offset = {0: 40, 1: 44}.get(head[8], 28)
     if size < max(offset + 8, int.from_bytes(head[offset : offset + 8], "little")):
         raise EOFError
-    return Contents(Kind.OBJECTS, has_tensors=True)
+    return OPAQUE_OBJECTS
 
 
 def _read_other(stream: IO[bytes], head: bytes, file: File) -> Contents:
@@ -168,9 +177,9 @@ def _read_other(stream: IO[bytes], head: bytes, file: File) -> Contents:
     if STATE_SUFFIX.search(name):
         may_be_cut = any(magic.startswith(head) for magic in (ZIP, PICKLE, NUMPY, HDF5))
         is_unused_shard = name.endswith(".distcp")  # a rank may have nothing to write
-        return Contents(Kind.UNKNOWN, TRUNCATED if may_be_cut and not is_unused_shard else "", has_tensors=True)
+        return replace(UNKNOWN_FORMAT, damage=TRUNCATED if may_be_cut and not is_unused_shard else "")
     if re.search(rb"[\x00-\x06\x0e-\x1a]", head) or head == PICKLE:
-        return Contents(Kind.UNKNOWN, has_tensors=True)
+        return UNKNOWN_FORMAT
     is_one_line = len(head.splitlines()) == 1 and file.size < HEAD_BYTES
     return Contents(Kind.TEXT if is_one_line else Kind.NONE)
 

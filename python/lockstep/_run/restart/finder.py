@@ -44,6 +44,7 @@ class Choice:
     path: Path | None = None  # for the script
     rejected: dict[Path, str] = field(default_factory=dict)  # with the reasons; if one is chosen, only newer ones
     examples: list[Path] = field(default_factory=list)  # complete candidates that the user could name
+    has_rivals: bool = False  # which does not matter to a script that needs no path
 
     @property
     def is_settled(self) -> bool:
@@ -109,10 +110,11 @@ class Finder:
         if needs_path and path is None and not conflicts:
             conflicts = {chosen.candidate.path: "the script may expect this file, or its directory"}
             examples = [chosen.candidate.path]
-        if conflicts:
+        if conflicts and needs_path:
             return Choice(rejected={**reasons, **conflicts}, examples=examples)
         newer = [each for each in assessed if each.time_ns >= chosen.time_ns and not each.is_complete]
-        return Choice(chosen, path or chosen.candidate.path, {each.candidate.path: _objection(each) for each in newer})
+        skipped = {each.candidate.path: _objection(each) for each in newer}
+        return Choice(chosen, path or chosen.candidate.path, skipped, has_rivals=bool(conflicts))
 
     def _declared_first(self, candidates: list[Candidate]) -> list[Candidate]:
         """After a kill, a save that the script has not yet passed to lockstep.saved() does not count."""
@@ -132,7 +134,7 @@ class Finder:
                 if candidate.path not in done:
                     done[candidate.path] = assess(candidate, ordered[index + 1 : index + 4], self.record)
                     yield done[candidate.path]
-                if done[candidate.path].grade == Grade.FULL and not _objection(done[candidate.path]):
+                if done[candidate.path].grade >= Grade.PAIRED and not _objection(done[candidate.path]):
                     break
 
     @staticmethod
@@ -147,7 +149,7 @@ class Finder:
         for members in by_series(self.unmatched()).values():
             if not self.record.ignores(members[0]):
                 assessed = assess(members[0], [], self.record)
-                if assessed.grade >= Grade.WEIGHTS and (assessed.grade == Grade.FULL or not assessed.is_best):
+                if assessed.grade >= Grade.WEIGHTS and (assessed.grade >= Grade.PAIRED or not assessed.is_best):
                     missed[members[0].path] = "it looks like a checkpoint, but --checkpoints does not cover it"
         return missed
 
@@ -198,6 +200,9 @@ class Finder:
             if other.doubt and other.grade >= chosen.grade and other.time_ns >= chosen.time_ns and may_be_later:
                 return {chosen.candidate.path: f"it is older than {other.candidate.path.name}"}
             if chosen.grade == Grade.FULL or other.candidate.series == own or other.is_best:
+                continue
+            was_latest = other.candidate.series == without_numbers(self.record.latest or "")
+            if chosen.save is not None and other.time_ns < chosen.time_ns and not was_latest:
                 continue
             is_binary = chosen.grade == Grade.NAMED and other.grade == Grade.DOUBTFUL and other.model
             if is_binary or other.damage or (other.grade > chosen.grade and not other.candidate.is_temporary):

@@ -30,7 +30,7 @@ POINTER_NAME = re.compile(r"(?<![a-z])(last|latest|best)(?![a-z])", re.IGNORECAS
 CHECKPOINT_WORD = re.compile(rf"(?<![a-z])({STEP_WORD}|snapshot|state|last|latest)s?(?![a-z])", re.IGNORECASE)
 # A name that says nothing but "checkpoint", unlike `predictions_epoch3`.
 PLAIN_NAME = re.compile(rf"({STEP_WORD}|snapshot|state|last|latest|model|train(ing)?|global|pth|[\d._=+-])+", re.I)
-COMPANION = re.compile(r"(opt|optim(izer)?|(lr_)?scheduler|scaler|rng|training_args|trainer_state)([._-]|$)")
+COMPANION = re.compile(r"(opt|optim(izer)?|(lr_)?scheduler|scaler|rng|training_args|trainer_state)([\d._-]|$)")
 TEMPORARY = re.compile(r"\.(tmp|temp|part|partial|incomplete)[/._-]|/tmp([._-]|[a-z0-9_]{8}/)|[_-]tmp/|/\.[^/]*/$")
 # These files show that their directory is one checkpoint, of torch.distributed.checkpoint or of Accelerate.
 MEMBER = re.compile(r".*\.distcp|optimizer\.bin|random_states_\d+\.pkl")
@@ -119,7 +119,11 @@ class _Directories:
         for file in files:
             if STATE_SUFFIX.search(file.path.name):
                 self.files[file.path.parent].append(file)
-        directories = {each for directory in self.files for each in self._down_to(directory)} - {root}
+        self.below: dict[Path, list[File]] = collections.defaultdict(list)  # also in subdirectories
+        for directory, inside in self.files.items():
+            for each in self._down_to(directory):
+                self.below[each] += inside
+        directories = self.below.keys() - {root}
         self.series = collections.Counter((each.parent, without_numbers(each.name)) for each in directories)
         self.outer = {outer for each in directories if STEP_NAME.fullmatch(each.name) for outer in each.parents}
         self.owner_of = functools.cache(self._owner_of)
@@ -138,7 +142,7 @@ class _Directories:
             return directory in self.files or directory not in self.outer
         if directory == self.root or not ENDS_IN_STEP.search(directory.name):
             return False
-        below = [file for each, files in self.files.items() if each.is_relative_to(directory) for file in files]
+        below = self.below.get(directory, [])
         inner = {file.path.parent.name for file in below if file.path.parent != directory}
         if not below or any(name.isdigit() or ENDS_IN_STEP.search(name) for name in inner):
             return False
@@ -160,7 +164,10 @@ def checkpoint_of(file: Path, root: Path) -> Path:
 def is_companion(file: File) -> bool:
     """A companion holds the optimizer or other state that is of no use without the weights."""
     held = contents.of(file)
-    return bool(COMPANION.match(file.path.name)) or (held.has_optimizer and not held.has_tensors)
+    if COMPANION.match(file.path.name) or held.is_only_optimizer:
+        return True
+    is_named = CHECKPOINT_WORD.search(file.path.name) or PLAIN_NAME.fullmatch(file.path.stem)
+    return held.has_optimizer and not held.has_tensors and not is_named
 
 
 def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:

@@ -11,8 +11,10 @@ from typing import IO, Any, NamedTuple
 
 COUNTER = re.compile(r"(global_?|start_)?(step|epoch|iter(ation)?)(_num)?|global_steps")
 DEEPEST_COUNTER = 2  # deeper ones belong to configurations and schedulers
-NUMPY_ARRAYS = ("_reconstruct", "_frombuffer")
+ARRAY_BUILDERS = ("_reconstruct", "_frombuffer", "_load_from_bytes")  # of NumPy, and of a tensor in a plain pickle
 MOST_OBJECTS = 200_000
+MOST_ITEMS = 2000  # of one list; a longer one is a history
+SAMPLED_STATES = 8  # of one optimizer, since some parameters may be frozen
 
 
 class Storage(NamedTuple):
@@ -76,7 +78,8 @@ class Summary:
     tensors: list[str] = field(default_factory=list)  # the innermost key of each
     values: int = 0
     has_optimizer: bool = False
-    optimizer_steps: list[Any] = field(default_factory=list)  # one number or Storage per optimizer
+    is_only_optimizer: bool = False
+    optimizer_steps: list[Any] = field(default_factory=list)  # numbers or Storages, of some parameters
     counters: dict[str, float] = field(default_factory=dict)
 
 
@@ -85,19 +88,16 @@ def _children(node: Any, key: str) -> Iterator[tuple[str, Any]]:
         for name, child in node.items():
             yield str(name), child
     parts = node if isinstance(node, (list, tuple)) else getattr(node, "parts", ())
-    for child in parts:
+    for child in parts[:MOST_ITEMS]:
         yield key, child
 
 
-def _steps_of(optimizer: dict[Any, Any]) -> Any:
-    states = optimizer.get("state")
-    for state in states.values() if isinstance(states, dict) else ():
+def _steps_of(optimizer: dict[Any, Any]) -> Iterator[Any]:
+    by_parameter = optimizer.get("state")
+    states = list(by_parameter.values()) if isinstance(by_parameter, dict) else []
+    for state in states[:: -(len(states) // SAMPLED_STATES + 1)]:
         step = state.get("step") if isinstance(state, dict) else None
-        if isinstance(step, Inert) and step.parts:
-            return step.parts[0]
-        if step is not None:
-            return step
-    return None
+        yield step.parts[0] if isinstance(step, Inert) and step.parts else step
 
 
 def summarise(root: Any) -> Summary:
@@ -107,12 +107,13 @@ def summarise(root: Any) -> Summary:
     seen: set[int] = set()
     while pending and len(seen) < MOST_OBJECTS:
         key, node, depth = pending.pop()
-        if isinstance(node, Storage) or type(node).__name__ in NUMPY_ARRAYS:
+        if isinstance(node, Storage) or type(node).__name__ in ARRAY_BUILDERS:
             summary.tensors.append(key)
             summary.values += node.values if isinstance(node, Storage) else 0
         elif isinstance(node, dict) and "param_groups" in node:
             summary.has_optimizer = True
-            summary.optimizer_steps.append(_steps_of(node))
+            summary.is_only_optimizer = depth == 0
+            summary.optimizer_steps.extend(_steps_of(node))
         elif type(node) is int and depth <= DEEPEST_COUNTER and COUNTER.fullmatch(key):
             summary.counters["." * depth + key] = node
         elif isinstance(node, (dict, list, tuple)) and id(node) not in seen:

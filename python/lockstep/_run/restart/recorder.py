@@ -7,6 +7,7 @@ follows a call of torch.save(), and otherwise every few seconds. Whatever has ch
 from __future__ import annotations
 
 import contextlib
+import gc
 import hashlib
 import itertools
 import json
@@ -22,17 +23,20 @@ from torch.optim import Optimizer
 from ..isolation import Observer, isolated
 from . import contents
 from .assessment import Assessment, Grade, assess
-from .finder import Finder, Order, by_series, order_of
-from .layout import Candidate, candidate_at, checkpoint_of, shown
+from .contents import STATE_SUFFIX
+from .finder import Choice, Finder, Order, by_series, order_of
+from .layout import Candidate, candidate_at, checkpoint_of, shown, without_numbers
 from .record import ENDED, STARTING, TRAINING
-from .saves import Saves
+from .saves import Saves, now
 
 SCAN_EVERY_S = 10
 # Scans take at most these shares of the time, however many files there are.
 SHARE_OF_TIMED_SCANS = 0.002
 SHARE_AFTER_SAVES = 0.02
 FREE_SCANNING_S = 2
-MOST_ELSEWHERE = 16
+MOST_ELSEWHERE = 32
+MOST_OF_A_SERIES = 2  # of those, besides the newest
+SAME_TIME_NS = 10**9  # some file systems store whole seconds
 DIGESTED_FILES = 8
 LARGEST_DIGESTED_BYTES = 1 << 20
 
@@ -57,6 +61,7 @@ class Recorder(Observer):
         self.is_due = False  # torch.save() has been called since the last scan
         self.counted_step = 0  # of the last save that counted as progress
         self.began = self.next_scan = time.monotonic()
+        self.began_s = now()  # by the clock of the files
         self.scanning_s = 0.0
 
     @isolated
@@ -64,9 +69,9 @@ class Recorder(Observer):
         """Call it before the script starts, and after the choice of its checkpoint."""
         record = self.record
         candidates = self.finder.candidates()
-        self._update(candidates, counts=record.launch > 0)
+        choice = self._update(candidates, counts=record.launch > 0)
         record.launch += 1
-        if self.newest is not None and self.newest.save is None:
+        if self.newest is not None and self.newest.save is None and not choice.has_rivals:
             record.add(self.newest.candidate, step=0)
         record.ignored = _signatures(filter(record.ignores, candidates + self.finder.unmatched()))
         record.suspects = _signatures(filter(record.may_be_cut, candidates))
@@ -74,18 +79,24 @@ class Recorder(Observer):
         record.phase = STARTING
         record.write(self.directory)
 
+    def _ignore_new(self, candidates: list[Candidate]) -> None:
+        """What is written before the first step is no checkpoint, unless it is in the series of the one just loaded."""
+        record = self.record
+        resumed = self.newest.candidate.series if self.newest else None
+        for each in candidates:
+            is_new = str(each.path) not in record.seen or str(each.path) in record.ignored
+            if is_new and each.series != resumed and record.save_of(each) is None:
+                record.ignored[str(each.path)] = each.signature
+
     def _after_first_step(self, optimizer: Optimizer) -> None:
-        """What the script has written so far is no checkpoint, unless it continues the series of the one it loaded."""
         record = self.record
         with self.lock, self.reading():
             candidates = self.finder.candidates()
-            resumed = self.newest.candidate.series if self.newest else None
-            for each in candidates:
-                is_new = str(each.path) not in record.seen or str(each.path) in record.ignored
-                if is_new and each.series != resumed and record.save_of(each) is None:
-                    record.ignored[str(each.path)] = each.signature
+            self._ignore_new(candidates)
             record.seen = _signatures(candidates)
-            record.parameters = sum(each.numel() for group in optimizer.param_groups for each in group["params"])
+            parameters = [each for group in optimizer.param_groups for each in group["params"]]
+            trained = [each for each in parameters if each.requires_grad] or parameters
+            record.parameters = sum(each.numel() for each in trained)
             record.phase = TRAINING
             self.is_due = False
             self.next_scan = time.monotonic() + SCAN_EVERY_S
@@ -109,13 +120,13 @@ class Recorder(Observer):
     def after_step(self, optimizer: Optimizer) -> None:
         if self.saves.steps == 1:
             return self._after_first_step(optimizer)
-        now = time.monotonic()
-        can_afford = self.scanning_s <= FREE_SCANNING_S + SHARE_AFTER_SAVES * (now - self.began)
-        if (self.is_due and can_afford) or now >= self.next_scan:
+        at = time.monotonic()
+        can_afford = self.scanning_s <= FREE_SCANNING_S + SHARE_AFTER_SAVES * (at - self.began)
+        if (self.is_due and can_afford) or at >= self.next_scan:
             self._scan(is_last=False)
-            seconds = time.monotonic() - now
+            seconds = time.monotonic() - at
             self.scanning_s += seconds
-            self.next_scan = now + max(SCAN_EVERY_S, seconds / SHARE_OF_TIMED_SCANS)
+            self.next_scan = at + max(SCAN_EVERY_S, seconds / SHARE_OF_TIMED_SCANS)
 
     @isolated
     def declare(self, path: Path) -> str:
@@ -139,17 +150,26 @@ class Recorder(Observer):
             if in_order:
                 self._scan(is_last=True)
                 self.record.phase = ENDED
+            elif self.is_due and self.saves.steps > 0 and time.time() - self.saves.time_s > SCAN_EVERY_S:
+                self._scan(is_last=False)  # the script has saved, and was then stopped in a long evaluation
             else:
-                self._update(self.finder.candidates(), self._has_new_steps())
+                candidates = self.finder.candidates()
+                if self.saves.steps == 0 and _has_created_optimizer():
+                    doubtful = [each for each in candidates if assess(each, [], self.record).grade == Grade.DOUBTFUL]
+                    self._ignore_new(doubtful)
+                self._update(candidates, self._has_new_steps())
             self.record.write(self.directory)
 
     def _add_elsewhere(self, file: Path) -> bool:
         held = contents.read(file)
         path = str(checkpoint_of(file, Path.cwd()))
-        if path in self.record.elsewhere or not (held.has_optimizer or held.model):
+        if not (held.has_optimizer or held.model):
             return False
-        self.record.elsewhere = [*self.record.elsewhere, path][-MOST_ELSEWHERE:]
-        return True
+        before = self.record.elsewhere
+        alike = [each for each in before if each != path and without_numbers(each) == without_numbers(path)]
+        dropped = {path, *alike[:-MOST_OF_A_SERIES]}
+        self.record.elsewhere = [*(each for each in before if each not in dropped), path][-MOST_ELSEWHERE:]
+        return path not in before
 
     def _follow_renames(self) -> None:
         destinations, self.destinations = self.destinations, {}
@@ -190,7 +210,8 @@ class Recorder(Observer):
             return assessed.grade == Grade.DOUBTFUL
         if assessed.save is not None:  # it has only gained files
             if self.newest is not None and self.newest.candidate.path == candidate.path:
-                assessed.save.files = candidate.versions
+                added = {name: each for name, each in candidate.versions.items() if STATE_SUFFIX.search(name)}
+                assessed.save.files.update(added)
             return True
         is_behind = self.newest is not None and order_of(assessed.counters, self.newest.counters) == Order.BEHIND
         if is_behind and self.saves.step > 0 and not was_due:  # somebody has copied an older checkpoint
@@ -202,7 +223,7 @@ class Recorder(Observer):
         """Saving again without a new step is no progress, unless the script has no steps that could be counted."""
         return self.saves.steps > self.counted_step or self.record.parameters == 0
 
-    def _update(self, candidates: list[Candidate], counts: bool) -> None:
+    def _update(self, candidates: list[Candidate], counts: bool) -> Choice:
         """Sets the fields that the Slurm job reads. `counts` says whether a change would be progress."""
         choice = self.finder.choose(needs_path=False, candidates=candidates)
         self.newest = choice.chosen
@@ -215,7 +236,8 @@ class Recorder(Observer):
         if counts and identity and identity != self.record.identity:
             self.record.progress += 1
             self.counted_step = self.saves.steps
-        self.record.identity = identity
+        self.record.identity = identity or self.record.identity
+        return choice
 
     def _identity(self, candidates: list[Candidate], doubtful: list[Path]) -> str:
         """Changes with each new checkpoint. A doubt about which file that is must not end a job that saves."""
@@ -223,13 +245,20 @@ class Recorder(Observer):
             return json.dumps([self.record.latest, self.newest.counters], sort_keys=True)
         if self.newest is not None:
             files = list(self.newest.candidate.files)
-        else:
-            kept = [each for each in candidates if each.path in doubtful[:1] or not self.record.parameters]
-            files = [file for each in kept if not each.is_temporary for file in each.files]
+        elif self.record.parameters:
+            files = [file for each in candidates if each.path in doubtful[:1] for file in each.files]
+        else:  # a script that is stuck has written its files early in the launch, and one that saves writes late too
+            middle_ns = (self.began_s + now()) / 2 * 1e9 - SAME_TIME_NS
+            late = [each for each in candidates if each.modified_ns >= middle_ns and not self.record.ignores(each)]
+            files = [file for each in late if not each.is_temporary for file in each.files]
         files.sort(key=lambda each: each.modified_ns, reverse=True)
         whole = (file for file in files if self.newest is not None or _is_whole(file))
-        digests = sorted(map(_digest, itertools.islice(whole, DIGESTED_FILES)))
+        digests = sorted(set(map(_digest, itertools.islice(whole, DIGESTED_FILES))))
         return json.dumps([self.record.latest, digests]) if digests else ""
+
+
+def _has_created_optimizer() -> bool:
+    return any(issubclass(type(each), Optimizer) for each in gc.get_objects())
 
 
 def _signatures(candidates: Iterable[Candidate]) -> dict[str, int]:
