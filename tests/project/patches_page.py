@@ -16,6 +16,7 @@ PAGE = """\
 
 `lockstep run` replaces these attributes of PyTorch and Python in the script's process, where no hook would do. It also registers
 global hooks before and after optimizer steps, and [its own backend](python.md#cpu-collectives) for Gloo process groups.
+`lockstep check` replaces a few more during its launches, to observe forward passes and what the script restores.
 
 ## To supervise the script
 
