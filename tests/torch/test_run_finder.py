@@ -23,7 +23,7 @@ WEIGHTS = serialised({"weight": torch.ones(4)})
 FULL = serialised({"weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
 OTHER_MODEL = serialised({"head.weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
 TRAINING_STATE = serialised({"iter": 8, "optimizers": [{"state": {}, "param_groups": []}]})
-WITH_HISTORY = serialised({"optimizer": {"param_groups": []}, "losses": [{} for _ in range(210_000)]})
+WITH_HISTORY = serialised({"weight": torch.ones(4), "optimizer": {"param_groups": []}, "losses": [{} for _ in range(210_000)]})
 AT_4, AT_8 = (contents_at(step, adam=True, counts=True).full for step in (4, 8))
 SAFE = contents_at(1, adam=True, counts=True).safetensors
 TRAINER = {"model.safetensors": SAFE, "training_args.bin": WEIGHTS, "optimizer.pt": FULL, "trainer_state.json": b"{}"}

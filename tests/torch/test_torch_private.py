@@ -25,7 +25,7 @@ CUDA_BUILD = torch.version.cuda is not None
 NOT_PYTORCH = {
     "Lockstep": "_base _loop _run _train",
     "Python": "_asdict _current_frames _exit _fields _frozen_importlib _getframe _inheriting _inst _obj _replace "
-    "_run_exitfuncs _run_module_as_main _shutdown",
+    "_args_from_interpreter_flags _run_exitfuncs _run_module_as_main _shutdown",
     "Lightning": "_trainer",
     "NumPy": "_bit_generator _frombuffer _rand _reconstruct",
     "torchmetrics": "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions _update_count",
