@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import zipfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -169,6 +170,13 @@ def update_metadata(info: Path) -> None:
     metadata.write_text(text.replace("\nProvides-Extra:", requirement, 1), encoding="utf-8")
 
 
+def compress(packed: Path, output: Path) -> None:
+    """`wheel pack` has no option for the highest level of compression."""
+    with zipfile.ZipFile(packed) as source, zipfile.ZipFile(output, "w") as target:
+        for entry in source.infolist():
+            target.writestr(entry, source.read(entry), zipfile.ZIP_DEFLATED, compresslevel=9)
+
+
 def main() -> None:
     plain, conda, output = (Path(argument).resolve() for argument in sys.argv[1:])
     with tempfile.TemporaryDirectory() as temporary:
@@ -180,7 +188,10 @@ def main() -> None:
         libraries = bundle_libraries(prefix, conda, scratch)
         write_notices(libraries, conda, info / "licenses/third-party")
         update_metadata(info)
-        print(run(sys.executable, "-m", "wheel", "pack", "--dest-dir", output, tree), end="")
+        run(sys.executable, "-m", "wheel", "pack", "--dest-dir", scratch, tree)
+        (packed,) = scratch.glob("*.whl")
+        compress(packed, output / packed.name)
+        print(f"wrote {output / packed.name}")
 
 
 if __name__ == "__main__":
