@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import pickle
+import re
 import sys
 from pathlib import Path
 
@@ -14,10 +15,12 @@ from conftest import PROGRAM, launch
 from saved_layouts import array, contents_at, serialised
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+from lockstep import LockstepError  # noqa: E402
 from lockstep._run.restart import contents  # noqa: E402
 from lockstep._run.restart.finder import Finder  # noqa: E402
 from lockstep._run.restart.layout import Place  # noqa: E402
 from lockstep._run.restart.record import Record  # noqa: E402
+from lockstep._run.restart.resumption import resume_path  # noqa: E402
 
 WEIGHTS = serialised({"weight": torch.ones(4)})
 FULL = serialised({"weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
@@ -119,6 +122,24 @@ def test_the_files_alone_give_the_newest_complete_checkpoint_or_an_error(tmp_pat
 )
 def test_a_pattern_settles_the_choice(tmp_path, layout, pattern, expected):
     assert chosen_in(tmp_path, LAYOUTS[layout][0], pattern) == expected
+
+
+@pytest.mark.parametrize(
+    "files, pattern",
+    [
+        ({"ep4.pth": AT_4, "ep8.pth": AT_8, "norm.npy": array(4), "ep4_keep.pth": AT_4}, "'out/ep*[0-9].pth'"),
+        ({"ep4.pth": AT_4, "ep8.pth": AT_8, "ep1.pth": AT_4}, None),  # a new run, or a copy: no pattern can tell
+        ({"class_weights.npy": array(4)}, None),
+        ({"unet.pth": WEIGHTS}, "out/unet.pth"),
+    ],
+)
+def test_the_error_suggests_a_pattern_only_if_it_gives_the_furthest_checkpoint(tmp_path, monkeypatch, files, pattern):
+    monkeypatch.chdir(tmp_path)
+    assert chosen_in(tmp_path / "out", files) == ERROR
+    with pytest.raises(LockstepError) as raised:
+        resume_path(Finder(Place("out"), Record()), needs_path=True)
+    assert re.findall(r"--checkpoints (\S+),", raised.value.hint) == ([pattern] if pattern else [])
+    assert "norm.npy" not in raised.value.message
 
 
 def test_checkpoints_behind_a_link_are_not_overlooked(tmp_path):

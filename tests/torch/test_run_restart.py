@@ -117,6 +117,7 @@ def test_a_pattern_settles_an_unusual_name_and_a_mistake_in_it_is_noticed(script
     scripts.write(RESUMING_SCRIPT, "save = lambda step: write(model.weight, f'out/w{step}.pt')", "train()")
     assert resume(scripts, 4, place="out/w*.pt") == ""
     assert resume(scripts, 0, place="out/w*.pt") == "out/w4.pt"
+    assert resume(scripts, 0, place="outs", status=6) is None and "out/w4.pt: it looks like" in scripts.log
     scripts.write(RESUMING_SCRIPT, "save = lambda step: write(state(), f'other/step_{step}.pt')", "train()")
     for mistake in "other/step-*.pt", "others":
         assert resume(scripts, 2, "--run-dir", mistake[-2:] + "_run", "--start-from", "scratch", place=mistake) == ""

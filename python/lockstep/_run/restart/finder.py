@@ -17,6 +17,8 @@ from .layout import CHECKPOINT_WORD, Candidate, Place, candidate_at, without_num
 from .listing import Listing
 from .record import Record
 
+NOT_COVERED = "it looks like a checkpoint, but --checkpoints does not cover it"
+
 
 class Order(enum.Enum):
     """How far one checkpoint has trained, compared with another."""
@@ -43,7 +45,7 @@ class Choice:
     chosen: Assessment | None = None
     path: Path | None = None  # for the script
     rejected: dict[Path, str] = field(default_factory=dict)  # with the reasons; if one is chosen, only newer ones
-    examples: list[Path] = field(default_factory=list)  # complete candidates that the user could name
+    examples: list[Assessment] = field(default_factory=list)  # complete candidates that the user could name
     has_rivals: bool = False  # which does not matter to a script that needs no path
 
     @property
@@ -72,7 +74,7 @@ class Finder:
         """Includes those that the record ignores."""
         found = {each.path: each for each in self.place.candidates()}
         if not self.is_named:
-            found.update((each.path, each) for each in self._elsewhere())
+            found.update((each.path, each) for each in _candidates_at(self.record.elsewhere))
         for save in self.record.saves:
             if save.declared and (declared := candidate_at(Path(save.path), is_declared=True)):
                 found = {path: each for path, each in found.items() if not path.is_relative_to(save.path)}
@@ -82,11 +84,8 @@ class Finder:
     def unmatched(self) -> list[Candidate]:
         """Returns what --checkpoints would miss if it had a mistake."""
         beside = Place(str(self.place.directory)).candidates() if self.place.has_wildcards else []
-        return beside + self._elsewhere() if self.is_named else []
-
-    def _elsewhere(self) -> list[Candidate]:
-        found = (candidate_at(Path(path)) for path in self.record.elsewhere)
-        return [each for each in found if each is not None]
+        known = _candidates_at([*self.record.elsewhere, *(each.path for each in self.record.saves)])
+        return list({each.path: each for each in beside + known}.values()) if self.is_named else []
 
     def choose(self, needs_path: bool = True, candidates: list[Candidate] | None = None) -> Choice:
         """Without `needs_path`, the script only has to know whether a checkpoint exists."""
@@ -97,11 +96,11 @@ class Finder:
         assessed.sort(key=lambda each: (each.time_ns, each.candidate.numbers), reverse=True)
         usable = [each for each in assessed if not _objection(each)]
         reasons = {each.candidate.path: _objection(each) for each in assessed if _objection(each)}
-        examples = [each.candidate.path for each in assessed if each.is_complete]
+        examples = [each for each in assessed if each.is_complete]
         if not usable:
             if not reasons and candidates is None:
-                reasons = self._missed()
-                examples = list(reasons)
+                examples = self._missed()
+                reasons = {each.candidate.path: NOT_COVERED for each in examples}
                 reasons.update(self._unreadable())
             return Choice(rejected=reasons, examples=examples)
         chosen, conflicts = self._newest(usable, needs_path)
@@ -109,9 +108,11 @@ class Finder:
         path = path_for_script(chosen, self.record, self.place.directory)
         if needs_path and path is None and not conflicts:
             conflicts = {chosen.candidate.path: "the script may expect this file, or its directory"}
-            examples = [chosen.candidate.path]
+            examples = [chosen]
         if conflicts and needs_path:
-            return Choice(rejected={**reasons, **conflicts}, examples=examples)
+            unlikely = {each.candidate.path for each in assessed if each.is_complete and each.grade == Grade.DOUBTFUL}
+            reasons = {path: why for path, why in reasons.items() if path not in unlikely}
+            return Choice(rejected=conflicts | reasons, examples=examples)
         newer = [each for each in assessed if each.time_ns >= chosen.time_ns and not each.is_complete]
         skipped = {each.candidate.path: _objection(each) for each in newer}
         return Choice(chosen, path or chosen.candidate.path, skipped, has_rivals=bool(conflicts))
@@ -144,13 +145,14 @@ class Finder:
             return not assessed.candidate.is_temporary
         return assessed.grade > Grade.HARMLESS
 
-    def _missed(self) -> dict[Path, str]:
-        missed = {}
-        for members in by_series(self.unmatched()).values():
-            if not self.record.ignores(members[0]):
-                assessed = assess(members[0], [], self.record)
-                if assessed.grade >= Grade.WEIGHTS and (assessed.grade >= Grade.PAIRED or not assessed.is_best):
-                    missed[members[0].path] = "it looks like a checkpoint, but --checkpoints does not cover it"
+    def _missed(self) -> list[Assessment]:
+        """Returns the newest complete member of each series that is a checkpoint, but not in the place."""
+        missed = []
+        for members in by_series([each for each in self.unmatched() if not self.record.ignores(each)]).values():
+            assessed = (assess(each, members[index + 1 :], self.record) for index, each in enumerate(members))
+            newest = next((each for each in assessed if each.is_complete), None)
+            if newest and (newest.save or newest.grade >= (Grade.PAIRED if newest.is_best else Grade.WEIGHTS)):
+                missed.append(newest)
         return missed
 
     def _unreadable(self) -> dict[Path, str]:
@@ -211,6 +213,11 @@ class Finder:
         if chosen.grade < Grade.FULL and latest and not Path(latest).exists() and without_numbers(latest) not in series:
             return {Path(latest): "it was the latest checkpoint, but no longer exists", **lesser}
         return {}
+
+
+def _candidates_at(paths: list[str]) -> list[Candidate]:
+    found = (candidate_at(Path(path)) for path in paths)
+    return [each for each in found if each is not None]
 
 
 def _objection(assessed: Assessment) -> str:

@@ -232,7 +232,7 @@ class Recorder(Observer):
         if chosen and chosen.save and self.saves.steps and chosen.save.launch == self.record.launch and chosen.save.step:
             path = os.fsencode(shown(choice.path or chosen.candidate.path)).decode(errors="replace")
             self.status = dict(step=chosen.save.step, path=path, time_s=chosen.time_ns / 1e9)
-        identity = self._identity(candidates, choice.examples)
+        identity = self._identity(candidates, [each.candidate.path for each in choice.examples])
         if counts and identity and identity != self.record.identity:
             self.record.progress += 1
             self.counted_step = self.saves.steps

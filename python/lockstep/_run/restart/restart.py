@@ -54,7 +54,8 @@ class Restart:
         added = []
         if options.on_restart:
             try:
-                apply_start_from(finder, options.start_from)
+                if not apply_start_from(finder, options.start_from) and options.start_from:
+                    self.directory.note(f"an earlier launch of this run has applied --start-from {options.start_from}")
                 needs_path = any("{checkpoint}" in each for each in options.on_restart)
                 path, lines = resume_path(finder, needs_path)
             except LockstepError as error:

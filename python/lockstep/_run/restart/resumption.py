@@ -9,23 +9,24 @@ import shlex
 from pathlib import Path
 
 from ..._base.library import CHECKPOINT, LockstepError
-from .assessment import Assessment, assess
-from .finder import Choice, Finder
-from .layout import CHECKPOINT_WORD, candidate_at, shown
+from .assessment import Assessment, Grade, assess
+from .finder import Choice, Finder, Order, order_of
+from .layout import Place, candidate_at, shown
 from .record import Record
 
 SCRATCH = "scratch"
 MOST_LISTED = 10
 
 
-def apply_start_from(finder: Finder, value: str) -> None:
-    """Sets aside all that exists now. It does so once per run, so that a requeued job keeps its new checkpoints."""
+def apply_start_from(finder: Finder, value: str) -> bool:
+    """Sets aside all that exists now, unless the run has done so for this value: a requeued job keeps its new saves."""
     record = finder.record
     if not value or value == record.start_from:
-        return
+        return False
     existing = finder.candidates() + finder.unmatched()
     vars(record).update(vars(Record(progress=record.progress, launch=record.launch, start_from=value)))
     record.ignored = {str(each.path): each.signature for each in existing}
+    return True
 
 
 def resume_path(finder: Finder, needs_path: bool) -> tuple[Path | None, list[str]]:
@@ -42,11 +43,11 @@ def resume_path(finder: Finder, needs_path: bool) -> tuple[Path | None, list[str
     if record.start_from not in ("", SCRATCH):
         path = _given(record.start_from)
         return path, [*lines, f"chose {shown(path)}: --start-from names it, and the script has not saved since"]
-    if record.start_from:
+    if record.start_from and not record.saves:
         why = "--start-from scratch was given, and the script has not saved since"
     else:
         why = f"no complete checkpoint in {finder.place.path}"
-        if record.ignored:
+        if record.ignored and not record.start_from:
             why += f" (the script wrote {shown(Path(next(iter(record.ignored))))} before its first step)"
     return None, [*lines, f"{why}; starting without the --on-restart arguments"]
 
@@ -78,26 +79,43 @@ def _given(text: str) -> Path:
     return path
 
 
-def _as_pattern(path: Path) -> str:
-    """Later saves have other numbers in the last part of the path that has any."""
+def _patterns_for(path: Path) -> list[str]:
+    """Later saves have other numbers in the name, or in a directory that is only a number."""
     parts = glob.escape(shown(path)).split("/")
-    numbered = len(parts) - 2 if parts[-2:-1] and parts[-2].isdigit() else len(parts) - 1
-    parts[numbered] = re.sub(r"\d+(?!\w*$)|(?<![a-z.])\d+$|\d+(?=\.)", "*", parts[numbered])
-    return shlex.quote("/".join(parts))
+    index = -2 if len(parts) > 1 and parts[-2].isdigit() else -1
+    stem, dot, suffix = parts[index].rpartition(".") if path.is_file() and index == -1 else (parts[index], "", "")
+    names = (re.sub(r"\d+", wildcard, stem) + dot + suffix for wildcard in ("*", "*[0-9]"))
+    return ["/".join([*parts[:index], name, *parts[len(parts) + index + 1 :]]) for name in names]
+
+
+def _settling_pattern(finder: Finder, choice: Choice) -> str:
+    """Returns a pattern that has been tried, and that gives a checkpoint which no other one is ahead of."""
+    grade = max((each.grade for each in choice.examples), default=Grade.HARMLESS)
+    rivals = [each for each in choice.examples if each.grade == grade and not each.candidate.is_temporary]
+    for example in sorted(rivals, key=lambda each: each.is_best)[:MOST_LISTED]:
+        for pattern in _patterns_for(example.candidate.path):
+            chosen = Finder(Place(pattern), finder.record).choose().chosen
+            if chosen is None or (grade <= Grade.DOUBTFUL and not chosen.model):
+                continue
+            if not any(order_of(each.counters, chosen.counters) == Order.AHEAD for each in rivals):
+                return pattern
+    return ""
 
 
 def _unsettled(finder: Finder, choice: Choice) -> LockstepError:
     listed = [f"  {shown(path)}: {why}" for path, why in list(choice.rejected.items())[:MOST_LISTED]]
     if len(choice.rejected) > MOST_LISTED:
         listed.append(f"  and {len(choice.rejected) - MOST_LISTED} more")
-    example = max(choice.examples, key=lambda each: bool(CHECKPOINT_WORD.search(each.name)), default=None)
-    pattern = f", as in --checkpoints {_as_pattern(example)}" if example else " with --checkpoints PATTERN"
+    resume = "name the checkpoint with --start-from PATH"
+    if pattern := _settling_pattern(finder, choice):
+        resume = f"say which paths are the script's checkpoints, as in --checkpoints {shlex.quote(pattern)}, or {resume}"
     afresh = f"add --start-from {SCRATCH}"
     if finder.record.start_from == SCRATCH:
         afresh = "choose a new --run-dir, because this run has already applied --start-from scratch"
     hint = (
-        f"to resume, say which paths are the script's checkpoints{pattern}, or name one with --start-from PATH.\n"
-        f"        To train from the beginning, which may overwrite these files, {afresh}"
+        f"to resume, {resume}.\n"
+        f"        To train from the beginning, which may overwrite these files, {afresh}.\n"
+        "        These options go before the name of the script"
     )
     first = shown(next(iter(choice.rejected)))
     others = " or the other candidates" if len(listed) > 1 else ""
