@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cstdlib>
 #include <cxxopts.hpp>
+#include <span>
 
 #include "cli/check_script.h"
 #include "cli/command.h"
@@ -71,12 +72,23 @@ void detach_from_launcher() {
   for (const std::string& name : names) ::unsetenv(name.c_str());
 }
 
+/// `own` are the words before `--`.
+std::optional<cxxopts::ParseResult> parse_check_options(const Context& context,
+                                                        std::span<const std::string> own, bool has_script) {
+  try {
+    return parse_words(check_usage(), Context(static_cast<int>(own.size()), context.argv()));
+  } catch (const Error& error) {
+    const auto is_python = [](const std::string& word) { return word.ends_with(".py"); };
+    if (has_script || std::ranges::none_of(own, is_python)) throw;
+    throw Error(error.fault(), error.what(), "a script and its arguments go after `--`; " + error.hint());
+  }
+}
+
 int run_check(Context& context) {
   const std::vector<std::string> all(context.argv(), context.argv() + context.argc());
   auto separator = std::ranges::find(all, "--");
   if (all.end() - separator == 2 && !is_script_command({all.back()})) separator = all.end();  // a config
-  const auto words =
-      parse_words(check_usage(), Context(static_cast<int>(separator - all.begin()), context.argv()));
+  const auto words = parse_check_options(context, {all.begin(), separator}, separator != all.end());
   if (!words) return 0;
   const int ranks = (*words)["ranks"].as<int>();
   if (ranks < 1) throw Error(Fault::config, "--ranks must be at least 1", "omit it for a run on one rank");

@@ -155,6 +155,7 @@ def test_script_that_saves_only_the_dtensors_of_rank_0_is_told_so(check, tmp_pat
 
 def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check):
     assert "is a script, not a model file" in check("train.py", status=2)["log"]
+    assert "go after `--`" in check("train.py", "--epochs", "5", status=2)["log"]
     assert "invalid choice" in check("--ranks=1", "--", "train.py", "wrong", status=2)["log"]
     assert "--out {tmp}/out" in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
 

@@ -49,7 +49,9 @@ class CheckDirectory {
   }
   ~CheckDirectory() {
     std::error_code ignored;
-    fs::remove_all(path_, ignored);
+    // A redirected process that outlives its launch, such as MPI's daemon, may still be changing the files.
+    const std::string moved = path_ + ".removed";
+    fs::remove_all(::rename(path_.c_str(), moved.c_str()) == 0 ? moved : path_, ignored);
   }
   CheckDirectory(const CheckDirectory&) = delete;
   CheckDirectory& operator=(const CheckDirectory&) = delete;

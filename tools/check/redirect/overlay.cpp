@@ -69,7 +69,9 @@ Path scratch_path() {
   return Path(work, name);
 }
 
+/// Never creates the work directory again after the check has removed it.
 bool make_directories(const Path& path) {
+  if (std::strcmp(path.text, work) == 0) return ::syscall(SYS_faccessat, AT_FDCWD, work, F_OK) == 0;
   const auto make = [&] { return ::syscall(SYS_mkdirat, AT_FDCWD, path.text, 0777) == 0 || errno == EEXIST; };
   return make() || (errno == ENOENT && path.size > 0 && make_directories(parent_of(path)) && make());
 }
