@@ -54,17 +54,20 @@ class Assessment:
     @property
     def time_ns(self) -> int:
         """Files that were added to a recorded checkpoint do not make it newer."""
-        if self.save is None:
-            return self.candidate.modified_ns
-        return max(modified for _, modified in self.save.files.values())
+        return (self.save or self.candidate).modified_ns
 
     @property
     def is_complete(self) -> bool:
         return not (self.damage or self.gap)
 
 
+def predecessors(series: list[Candidate], index: int) -> list[Candidate]:
+    """Returns the members with which the one at `index` is compared. The series is sorted newest first."""
+    return series[index + 1 : index + 1 + COMPARED_PREDECESSORS]
+
+
 def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen: bool = False) -> Assessment:
-    """`older` are the earlier members of its series, newest first. `is_seen` means that it has just been saved."""
+    """`older` are its predecessors(). `is_seen` means that it has just been saved."""
     held = [contents.of(file) for file in candidate.files]
     save = record.save_of(candidate)
     earlier = record.save_at(candidate.path)
@@ -192,11 +195,11 @@ def _predecessor(candidate: Candidate, older: list[Candidate], record: Record) -
     if (overwritten := record.save_at(candidate.path)) is not None:
         return overwritten.files
     for save in reversed(record.saves):
-        if without_numbers(save.path) == candidate.series:
+        if save.series == candidate.series:
             return save.files
     choices = [
         {name: version for name, version in each.versions.items() if version[1] <= candidate.modified_ns}
-        for each in older[:COMPARED_PREDECESSORS]
+        for each in older
     ]
     return max(choices, key=len, default={})
 
@@ -259,5 +262,5 @@ def path_for_script(chosen: Assessment, record: Record, root: Path) -> Path | No
         return path if len(candidate.files) == 1 else None
     if is_overwritten or is_one_save(directory, list(candidate.files)) is False:
         return path
-    series = (Path(each.path) for each in record.saves if without_numbers(each.path) == candidate.series)
+    series = (Path(each.path) for each in record.saves if each.series == candidate.series)
     return directory if any(each.parent != directory for each in series) else None

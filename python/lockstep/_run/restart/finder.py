@@ -12,7 +12,7 @@ from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .assessment import Assessment, Grade, assess, path_for_script
+from .assessment import Assessment, Grade, assess, path_for_script, predecessors
 from .layout import CHECKPOINT_WORD, Candidate, Place, candidate_at, without_numbers
 from .listing import Listing
 from .record import Record
@@ -83,9 +83,11 @@ class Finder:
 
     def unmatched(self) -> list[Candidate]:
         """Returns what --checkpoints would miss if it had a mistake."""
+        if not self.is_named:
+            return []
         beside = Place(str(self.place.directory)).candidates() if self.place.has_wildcards else []
         known = _candidates_at([*self.record.elsewhere, *(each.path for each in self.record.saves)])
-        return list({each.path: each for each in beside + known}.values()) if self.is_named else []
+        return list({each.path: each for each in beside + known}.values())
 
     def choose(self, needs_path: bool = True, candidates: list[Candidate] | None = None) -> Choice:
         """Without `needs_path`, the script only has to know whether a checkpoint exists."""
@@ -133,7 +135,7 @@ class Finder:
         for ordered in members, sorted(members, key=lambda each: each.numbers, reverse=True):
             for index, candidate in enumerate(ordered):
                 if candidate.path not in done:
-                    done[candidate.path] = assess(candidate, ordered[index + 1 : index + 4], self.record)
+                    done[candidate.path] = assess(candidate, predecessors(ordered, index), self.record)
                     yield done[candidate.path]
                 if done[candidate.path].grade >= Grade.PAIRED and not _objection(done[candidate.path]):
                     break
@@ -149,7 +151,7 @@ class Finder:
         """Returns the newest complete member of each series that is a checkpoint, but not in the place."""
         missed = []
         for members in by_series([each for each in self.unmatched() if not self.record.ignores(each)]).values():
-            assessed = (assess(each, members[index + 1 :], self.record) for index, each in enumerate(members))
+            assessed = (assess(each, predecessors(members, index), self.record) for index, each in enumerate(members))
             newest = next((each for each in assessed if each.is_complete), None)
             if newest and (newest.save or newest.grade >= (Grade.PAIRED if newest.is_best else Grade.WEIGHTS)):
                 missed.append(newest)
@@ -188,7 +190,7 @@ class Finder:
             return "it holds another model than {}"
         if order == Order.EQUAL or (together and order == Order.UNKNOWN):
             return max(new, old, key=_preference)
-        is_familiar = any(without_numbers(each.path) == new.candidate.series for each in self.record.saves)
+        is_familiar = any(each.series == new.candidate.series for each in self.record.saves)
         if old.save and not new.save and not is_familiar and (differ or order == Order.UNKNOWN):
             return "it is newer than {}, but this run was not seen to save it"
         return new

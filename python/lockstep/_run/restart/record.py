@@ -9,7 +9,7 @@ import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .layout import Candidate
+from .layout import Candidate, without_numbers
 
 RECORD_FILE = ".saves.json"  # hidden, because stored batch scripts take any other JSON file for a checkpoint
 FORMAT = 1
@@ -28,6 +28,14 @@ class Save:
     files: dict[str, list[int]]  # Candidate.versions
     declared: bool = False  # by lockstep.saved() or --start-from
     times: int = 1  # that the script has saved to this path
+
+    @property
+    def series(self) -> str:
+        return without_numbers(self.path)
+
+    @property
+    def modified_ns(self) -> int:
+        return max(modified for _, modified in self.files.values())
 
 
 @dataclass

@@ -22,7 +22,7 @@ from torch.optim import Optimizer
 
 from ..isolation import Observer, isolated
 from . import contents
-from .assessment import Assessment, Grade, assess
+from .assessment import Assessment, Grade, assess, predecessors
 from .contents import STATE_SUFFIX
 from .finder import Choice, Finder, Order, by_series, order_of
 from .layout import Candidate, candidate_at, checkpoint_of, shown, without_numbers
@@ -73,7 +73,8 @@ class Recorder(Observer):
         record.launch += 1
         if self.newest is not None and self.newest.save is None and not choice.has_rivals:
             record.add(self.newest.candidate, step=0)
-        record.ignored = _signatures(filter(record.ignores, candidates + self.finder.unmatched()))
+        if record.ignored:
+            record.ignored = _signatures(filter(record.ignores, candidates + self.finder.unmatched()))
         record.suspects = _signatures(filter(record.may_be_cut, candidates))
         record.seen = _signatures(candidates)
         record.phase = STARTING
@@ -162,9 +163,9 @@ class Recorder(Observer):
 
     def _add_elsewhere(self, file: Path) -> bool:
         held = contents.read(file)
-        path = str(checkpoint_of(file, Path.cwd()))
         if not (held.has_optimizer or held.model):
             return False
+        path = str(checkpoint_of(file, Path.cwd()))
         before = self.record.elsewhere
         alike = [each for each in before if each != path and without_numbers(each) == without_numbers(path)]
         dropped = {path, *alike[:-MOST_OF_A_SERIES]}
@@ -191,7 +192,7 @@ class Recorder(Observer):
             for members in by_series(candidates).values():
                 for index, each in reversed(list(enumerate(members))):
                     if self.record.seen.get(str(each.path)) != each.signature:
-                        assessed = assess(each, members[index + 1 : index + 4], self.record, is_seen=True)
+                        assessed = assess(each, predecessors(members, index), self.record, is_seen=True)
                         changed |= self._consider(assessed, was_due, is_last)
             if changed or is_last:
                 self._update(candidates, self._has_new_steps())

@@ -56,7 +56,7 @@ def _is_newer(chosen: Assessment | None, record: Record) -> bool:
     """A script may delete the recorded checkpoint after it has saved a newer one."""
     if chosen is None or not record.saves:
         return chosen is not None
-    return chosen.time_ns >= max(modified for _, modified in record.saves[-1].files.values())
+    return chosen.time_ns >= record.saves[-1].modified_ns
 
 
 def _reason(chosen: Assessment, finder: Finder) -> str:
