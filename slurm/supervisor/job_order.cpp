@@ -21,8 +21,8 @@ int order_count(const std::string& key, const std::string& text) {
 int probe_seconds(const std::string& text) {
   const auto seconds = natural_number(text);
   if (!seconds || *seconds > 9999 || text.starts_with('0'))
-    throw Error(Fault::config, "LOCKSTEP_PROBE_S must be a whole number of seconds from 1 to 9999, got '" +
-                                   excerpt(text) + "'");
+    throw Error(Fault::config,
+                "LOCKSTEP_PROBE_S must be an integer from 1 to 9999 seconds, got '" + excerpt(text) + "'");
   return static_cast<int>(*seconds);
 }
 

@@ -42,7 +42,8 @@ def resume_path(finder: Finder, needs_path: bool) -> tuple[Path | None, list[str
         return choice.path, [*lines, f"chose {shown(choice.chosen.candidate.path)}: {_reason(choice.chosen, finder)}"]
     if record.start_from not in ("", SCRATCH):
         path = _given(record.start_from)
-        return path, [*lines, f"chose {shown(path)}: --start-from names it, and the script has not saved since"]
+        since = "no later checkpoint exists" if record.saves else "the script has not saved since"
+        return path, [*lines, f"chose {shown(path)}: --start-from names it, and {since}"]
     if record.start_from and not record.saves:
         why = "--start-from scratch was given, and the script has not saved since"
     else:
