@@ -184,6 +184,27 @@ def test_weights_that_the_script_overwrites_stay_its_checkpoint_after_a_kill(scr
     assert resume(scripts, 0) == "out/unet.pth"
 
 
+@pytest.mark.parametrize(
+    "directory, killed_at, reason",
+    [("out", 4, "it was overwritten only in part"), ("out/step_{step}", 2, "it may have been writing this first save")],
+    ids=["in_place", "first_save"],
+)
+def test_a_kill_between_two_files_of_a_save_is_noticed(scripts, directory, killed_at, reason):
+    scripts.write(
+        RESUMING_SCRIPT,
+        f"""
+        def save(step):
+            write(model.state_dict(), f"{directory}/model.pt")
+            if step == {killed_at}:
+                os._exit(9)
+            write(optimizer.state_dict(), f"{directory}/optimizer.pt")
+        train()
+        """,
+    )
+    resume(scripts, 5)
+    assert resume(scripts, 0, status=6) is None and reason in scripts.log
+
+
 # train() asks for a stop in its last step, and calls save() after step 3.
 STOPPED_SCRIPT = """
 import glob, os, signal, sys, time, torch, lockstep
