@@ -32,8 +32,11 @@ target_include_directories(lockstep_kernel_compile SYSTEM INTERFACE ${CUDAToolki
 target_compile_options(lockstep_kernel_compile INTERFACE -include "${emulated_gpu}/kernel.h" -Wno-unknown-pragmas -Wno-unused -Wno-pedantic -Wno-maybe-uninitialized -Wno-uninitialized -Wno-array-bounds -Wno-sign-compare
                                                          -fno-strict-aliasing)
 
-add_library(lockstep_emulated_gpu STATIC ${emulated_gpu}/block.cpp ${emulated_gpu}/libraries.cpp ${emulated_gpu}/runtime.cpp)
-target_link_libraries(lockstep_emulated_gpu PUBLIC lockstep_kernel_compile lockstep_compile Boost::context)
+add_library(cuda_headers INTERFACE)
+target_include_directories(cuda_headers SYSTEM INTERFACE ${CUDAToolkit_INCLUDE_DIRS})
+add_subdirectory(tests/simulated_gpu/runtime)
+add_library(lockstep_emulated_gpu STATIC ${emulated_gpu}/block.cpp ${emulated_gpu}/libraries.cpp)
+target_link_libraries(lockstep_emulated_gpu PUBLIC simulated_cuda lockstep_kernel_compile lockstep_compile Boost::context)
 add_dependencies(lockstep_emulated_gpu lockstep_translated_headers)
 # What programs link in place of CUDA's runtime.
 add_library(lockstep_cuda_runtime INTERFACE)

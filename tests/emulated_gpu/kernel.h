@@ -8,13 +8,16 @@
 
 #include <algorithm>
 #include <bit>
+#include <chrono>
 #include <cmath>
 #include <cstring>
 #include <tuple>
 #include <type_traits>
 
 #include "block.h"
-#include "runtime.h"
+#include "tests/simulated_gpu/runtime/devices.h"
+#include "tests/simulated_gpu/runtime/hardware.h"
+#include "tests/simulated_gpu/runtime/streams.h"
 
 // NOLINTBEGIN(bugprone-reserved-identifier): CUDA's own names
 // A block's threads run on one thread of the host, one block after another.
@@ -40,9 +43,10 @@ class Launch {
     const auto empty = [](dim3 size) { return size.x == 0 || size.y == 0 || size.z == 0; };
     if (empty(grid_) || empty(block_) || grid_.y > kMostBlocks || grid_.z > kMostBlocks ||
         block_.x * block_.y * block_.z > kMostThreads ||
-        shared_bytes_ > static_cast<std::size_t>(hardware.shared_bytes))
-      return refuse(cudaErrorInvalidConfiguration);
-    enqueue(stream_, [=, *this] { run_grid(grid_, block_, shared_bytes_, [&] { kernel(given...); }); });
+        shared_bytes_ > static_cast<std::size_t>(simulated_gpu::hardware.shared_bytes))
+      return static_cast<void>(simulated_gpu::report(cudaErrorInvalidConfiguration));
+    simulated_gpu::enqueue(stream_,
+                           [=, *this] { run_grid(grid_, block_, shared_bytes_, [&] { kernel(given...); }); });
   }
 
  private:
@@ -51,7 +55,9 @@ class Launch {
   cudaStream_t stream_;
 };
 
-std::int64_t timer_ns();
+inline std::int64_t timer_ns() {
+  return std::chrono::steady_clock::now().time_since_epoch() / std::chrono::nanoseconds(1);
+}
 
 template <class T>
 std::uint64_t bits_of(T value) {
@@ -154,7 +160,7 @@ inline unsigned __byte_perm(unsigned a, unsigned b, unsigned selector) {
 
 template <class Kernel>
 cudaError_t cudaFuncSetAttribute(Kernel* /*kernel*/, cudaFuncAttribute /*attribute*/, int bytes) {
-  return bytes <= emulated_gpu::hardware.shared_bytes ? cudaSuccess : cudaErrorInvalidValue;
+  return bytes <= simulated_gpu::hardware.shared_bytes ? cudaSuccess : cudaErrorInvalidValue;
 }
 
 // Loads that pass caches by.

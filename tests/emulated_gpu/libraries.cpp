@@ -11,7 +11,7 @@
 #include "models/ops/cuda/convolution/convolution_plan.h"
 #include "models/ops/cuda/product.h"
 #include "models/ops/cuda/versions.h"
-#include "runtime.h"
+#include "tests/simulated_gpu/runtime/streams.h"
 
 namespace lockstep::models::cuda {
 namespace {
@@ -131,7 +131,7 @@ Product& Product::operator=(Product&&) noexcept = default;
 Product::~Product() = default;
 
 void Product::run(const Operands& operands, void* /*workspace*/, Stream& stream) const {
-  emulated_gpu::enqueue(lockstep::cuda::native(stream), [spec = plan_->spec, operands] {
+  simulated_gpu::enqueue(lockstep::cuda::native(stream), [spec = plan_->spec, operands] {
     with_device_float(spec.output, [&]<class T>(T*) {
       for (std::int64_t batch = 0; batch < spec.batch; ++batch) multiply<T>(spec, operands, batch);
     });
@@ -223,7 +223,7 @@ class HostConvolution final : public ConvolutionPlan {
   [[nodiscard]] std::size_t workspace_bytes() const override { return 0; }
   [[nodiscard]] double measured_ms() const override { return 0; }
   void run(const ConvolutionArrays& arrays, void* /*workspace*/, cudaStream_t stream) const override {
-    emulated_gpu::enqueue(stream, [request = request_, arrays] { convolve(request, arrays); });
+    simulated_gpu::enqueue(stream, [request = request_, arrays] { convolve(request, arrays); });
   }
 
  private:

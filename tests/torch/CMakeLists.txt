@@ -1,6 +1,6 @@
 # The tests use the python3 on PATH at test time, and are skipped if it lacks PyTorch.
 if(NOT TARGET lockstep OR LOCKSTEP_SANITIZE OR LOCKSTEP_EMULATED_GPU)
-  return() # Python cannot load a sanitized library, and PyTorch cannot use the emulated GPU
+  return() # Python cannot load a sanitized library; .ci/stage/simulated-gpu runs PyTorch with the emulated build
 endif()
 
 # lockstep_torch_test(test device label PYTEST_ARGUMENT...)
@@ -52,3 +52,12 @@ lockstep_torch_group(train.data "data_.*|scientific_.*|evaluation_settings|split
 lockstep_torch_group(train.state ".*state|own_optimizer|recipe_features|kept_code|survivor|asynchronous|compressed_rules")
 lockstep_torch_group(train.checks "bad_input|check|split_check")
 lockstep_torch_group(train ".*")
+
+# The tests that run on tests/simulated_gpu.
+add_test(NAME torch.gpu COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/gpu/run.sh -m "not slow")
+add_test(NAME torch.gpu.slow COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/gpu/run.sh -m slow)
+foreach(test torch.gpu torch.gpu.slow)
+  lockstep_mpi_properties(${test} 1)
+  set_tests_properties(${test} PROPERTIES LABELS torch SKIP_RETURN_CODE 77 COST 200)
+  set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT LOCKSTEP_PROGRAM=$<TARGET_FILE:lockstep>)
+endforeach()

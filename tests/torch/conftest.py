@@ -17,6 +17,8 @@ HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
+collect_ignore = [] if "SIMULATED_GPU_BUILD" in os.environ else ["gpu"]  # see gpu/run.sh
+
 pytest.register_assert_rewrite("checked", "harness")
 
 

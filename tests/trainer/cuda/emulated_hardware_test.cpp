@@ -3,20 +3,21 @@
 
 #include "comm/worlds.h"
 #include "core/cuda/cuda.h"
-#include "tests/emulated_gpu/runtime.h"
 #include "tests/models/layer_norm_cases.h"
+#include "tests/simulated_gpu/runtime/hardware.h"
 #include "tests/support/refusal.h"
 #include "tests/trainer/cuda/gpu_steps.h"
 
 namespace lockstep::trainer::emulated_hardware_test {
 namespace {
 
-using emulated_gpu::hardware;
-constexpr emulated_gpu::Hardware kTuring{.capability = 75, .shared_bytes = 64 << 10};
+using simulated_gpu::hardware;
+const simulated_gpu::Hardware kHealthy = hardware;
+const simulated_gpu::Hardware kTuring{.capability = 75, .shared_bytes = 64 << 10, .order = kHealthy.order};
 
 class EmulatedHardware : public ::testing::Test {
  protected:
-  void TearDown() override { hardware = {}; }
+  void TearDown() override { hardware = kHealthy; }
   static GpuSteps run(const Overrides& overrides, cudaError_t fault = cudaSuccess) {
     const ScratchDirectory scratch;
     const Config config = gpu_steps_config(scratch, overrides);
@@ -45,7 +46,7 @@ TEST_F(EmulatedHardware, an_ecc_error_in_a_step_is_a_node_fault_but_a_wrong_kern
   for (const auto& [fault, code] : {std::pair{cudaErrorECCUncorrectable, 77},
                                     {cudaErrorIllegalAddress, 5},
                                     {static_cast<cudaError_t>(226), 4}}) {
-    hardware = {};
+    hardware = kHealthy;
     EXPECT_EQ(run({}, fault).error.value().exit_code(), code);
     EXPECT_EQ(lockstep::cuda::library_error({Fault::device, "cuBLAS failed"}).exit_code(), code);
   }

@@ -1,0 +1,28 @@
+# A project of its own, because it is built for one installation of PyTorch. `run` configures it.
+cmake_minimum_required(VERSION 3.25)
+project(SimulatedGpu CXX)
+
+set(PACKAGES "" CACHE PATH "The site-packages directory that has torch and nvidia")
+set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
+set(CMAKE_LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/lib)
+add_compile_options(-O1 -Wall -Wextra)
+
+add_library(cuda_headers INTERFACE)
+target_include_directories(cuda_headers SYSTEM INTERFACE ${PACKAGES}/nvidia/cu13/include ${PACKAGES}/nvidia/nccl/include)
+add_subdirectory(runtime)
+
+add_library(simulated_libraries SHARED libraries/collectives.cpp libraries/communicator.cpp libraries/fabric.cpp
+                                       libraries/kernels.cpp libraries/math.cpp libraries/nvml.cpp)
+set_target_properties(simulated_libraries PROPERTIES UNITY_BUILD ON)
+target_link_libraries(simulated_libraries PRIVATE simulated_cuda ${CMAKE_DL_LIBS})
+file(MAKE_DIRECTORY ${CMAKE_LIBRARY_OUTPUT_DIRECTORY})
+# The driver and NVML are opened by these names.
+foreach(name libcuda.so.1 libnvidia-ml.so.1)
+  file(CREATE_LINK libsimulated_libraries.so ${CMAKE_LIBRARY_OUTPUT_DIRECTORY}/${name} SYMBOLIC)
+endforeach()
+
+add_library(simulated_values MODULE values.cpp)
+target_compile_options(simulated_values PRIVATE -O0) # compiles sooner
+target_include_directories(simulated_values SYSTEM PRIVATE ${PACKAGES}/torch/include)
+target_link_directories(simulated_values PRIVATE ${PACKAGES}/torch/lib)
+target_link_libraries(simulated_values PRIVATE simulated_cuda c10 c10_cuda torch_cpu)

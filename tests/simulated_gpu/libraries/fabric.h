@@ -1,0 +1,46 @@
+// The connections of an NCCL communicator: one local socket between each two of its ranks.
+#pragma once
+
+#include <atomic>
+#include <cstddef>
+#include <span>
+#include <string>
+#include <vector>
+
+namespace simulated_gpu {
+
+/// Bytes to send to a peer, or room for bytes from it. Those of one peer and direction match in order.
+struct Transfer {
+  int peer = 0;
+  bool sends = false;
+  std::span<std::byte> bytes;
+};
+
+class Fabric {
+ public:
+  /// Collective. The name must be unique on this machine.
+  Fabric(const std::string& name, int rank, int size);
+  ~Fabric();
+  Fabric(const Fabric&) = delete;
+  Fabric& operator=(const Fabric&) = delete;
+
+  /// Runs the transfers concurrently. Returns false if abort() has ended them. After an error, only that does
+  /// [NCCL, "Asynchronous errors and error handling"].
+  [[nodiscard]] bool exchange(std::vector<Transfer> transfers);
+  /// Collective. The contributions of all ranks in rank order, or nothing after abort().
+  [[nodiscard]] std::vector<std::byte> gather(std::span<std::byte> mine);
+
+  /// Any thread may call these.
+  void abort();
+  [[nodiscard]] bool has_lost_peer() const { return lost_peer_; }
+
+  const int rank, size;
+
+ private:
+  void advance(Transfer& transfer);
+
+  std::vector<int> sockets_;  ///< by peer
+  std::atomic<bool> aborted_ = false, lost_peer_ = false;
+};
+
+}  // namespace simulated_gpu

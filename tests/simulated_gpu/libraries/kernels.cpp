@@ -1,0 +1,172 @@
+// Kernel registration and launch, as nvcc's generated code calls them (crt/host_runtime.h and
+// crt/device_functions.h of the CUDA Toolkit), and the few functions of [Driver API] that PyTorch looks up.
+#include "kernels.h"
+
+#include <cuda.h>
+#include <dlfcn.h>
+
+#include <chrono>
+#include <cstring>
+#include <filesystem>
+#include <mutex>
+#include <thread>
+#include <unordered_map>
+
+#include "tests/simulated_gpu/runtime/devices.h"
+#include "tests/simulated_gpu/runtime/hardware.h"
+#include "tests/simulated_gpu/runtime/operation.h"
+#include "tests/simulated_gpu/runtime/streams.h"
+
+namespace simulated_gpu {
+namespace {
+
+struct Configuration {
+  dim3 grid, block;
+  std::size_t shared_bytes = 0;
+  cudaStream_t stream = nullptr;
+};
+thread_local Configuration configuration;
+
+std::mutex names_mutex;
+auto& names = *new std::unordered_map<const void*, const char*>;  // threads may use it during the exit
+
+cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {
+  std::unique_lock lock(names_mutex);
+  const char* const name = names[kernel] == nullptr ? "an unregistered kernel" : names[kernel];
+  lock.unlock();
+  if (std::strncmp(name, "_ZN2at4cuda", 11) == 0 && std::strstr(name, "spin_kernel") != nullptr) {
+    const std::chrono::nanoseconds cycles(*static_cast<std::int64_t*>(arguments[0]));  // torch.cuda._sleep()
+    enqueue(stream, [cycles] { std::this_thread::sleep_for(cycles); });
+  } else {
+    skip_kernel(stream, name);
+  }
+  return cudaSuccess;
+}
+
+/// In a process that has loaded PyTorch.
+void load_values() {
+  if (hardware.values == 0 || dlopen("libtorch_cuda.so", RTLD_NOLOAD | RTLD_LAZY) == nullptr) return;
+  Dl_info own{};
+  dladdr(reinterpret_cast<void*>(&load_values), &own);
+  const auto path = std::filesystem::path(own.dli_fname).replace_filename("libsimulated_values.so");
+  if (dlopen(path.c_str(), RTLD_NOW) == nullptr) unsupported(std::string("this PyTorch: ") + dlerror());
+}
+[[maybe_unused]] const auto kInstalled = on_device_count = load_values;
+
+CUresult not_supported() { return CUDA_ERROR_NOT_SUPPORTED; }
+
+}  // namespace
+
+void skip_kernel(cudaStream_t stream, const char* name) {
+  ++counters.kernels;
+  if (operation != nullptr) {
+    operation->launched = true;
+  } else if (hardware.values != 0) {
+    unsupported(std::string("computing ") + name + " outside an operator; set SIMULATED_GPU_VALUES=0");
+  }
+  enqueue(stream, nullptr);
+}
+
+// NOLINTBEGIN(bugprone-reserved-identifier,readability-inconsistent-declaration-parameter-name)
+extern "C" {
+
+void** __cudaRegisterFatBinary(void* /*binary*/) {
+  static void* handle = nullptr;
+  return &handle;
+}
+void __cudaRegisterFunction(void** /*binary*/, const char* kernel, const char* name) {
+  const std::scoped_lock lock(names_mutex);
+  names[kernel] = name;
+}
+LOCKSTEP_SUCCEEDS(__cudaRegisterFatBinaryEnd)
+LOCKSTEP_SUCCEEDS(__cudaUnregisterFatBinary)
+LOCKSTEP_SUCCEEDS(__cudaRegisterVar)
+LOCKSTEP_SUCCEEDS(__cudaInitModule)
+LOCKSTEP_SUCCEEDS(cudaFuncSetAttribute)
+
+unsigned __cudaPushCallConfiguration(dim3 grid, dim3 block, std::size_t shared_bytes, cudaStream_t stream) {
+  configuration = {grid, block, shared_bytes, stream};
+  return 0;
+}
+cudaError_t __cudaPopCallConfiguration(dim3* grid, dim3* block, std::size_t* shared_bytes,
+                                       cudaStream_t* stream) {
+  *grid = configuration.grid;
+  *block = configuration.block;
+  *shared_bytes = configuration.shared_bytes;
+  *stream = configuration.stream;
+  return cudaSuccess;
+}
+cudaError_t __cudaGetKernel(const void** handle, const void* kernel) {
+  *handle = kernel;
+  return cudaSuccess;
+}
+cudaError_t __cudaLaunchKernel(const void* kernel, dim3 /*grid*/, dim3 /*block*/, void** arguments,
+                               std::size_t /*shared_bytes*/, cudaStream_t stream) {
+  return launch(kernel, arguments, stream);
+}
+cudaError_t cudaLaunchKernel(const void* kernel, dim3 /*grid*/, dim3 /*block*/, void** arguments,
+                             std::size_t /*shared_bytes*/, cudaStream_t stream) {
+  return launch(kernel, arguments, stream);
+}
+cudaError_t cudaLaunchKernelExC(const cudaLaunchConfig_t* config, const void* kernel, void** arguments) {
+  return launch(kernel, arguments, config->stream);
+}
+
+cudaError_t cudaFuncGetAttributes(cudaFuncAttributes* attributes, const void* /*kernel*/) {
+  *attributes = {};
+  attributes->maxThreadsPerBlock = 1024;
+  attributes->ptxVersion = attributes->binaryVersion = static_cast<int>(hardware.capability);
+  return cudaSuccess;
+}
+cudaError_t cudaOccupancyMaxActiveBlocksPerMultiprocessorWithFlags(int* blocks, const void* /*kernel*/,
+                                                                   int /*threads*/, std::size_t /*shared*/,
+                                                                   unsigned /*flags*/) {
+  *blocks = 2;
+  return cudaSuccess;
+}
+cudaError_t cudaOccupancyMaxActiveBlocksPerMultiprocessor(int* blocks, const void* kernel, int threads,
+                                                          std::size_t shared) {
+  return cudaOccupancyMaxActiveBlocksPerMultiprocessorWithFlags(blocks, kernel, threads, shared, 0);
+}
+
+cudaError_t cudaGetDriverEntryPointByVersion(const char* name, void** function, unsigned /*version*/,
+                                             unsigned long long /*flags*/,
+                                             cudaDriverEntryPointQueryResult* result) {
+  *function = dlsym(RTLD_DEFAULT, name);
+  if (*function == nullptr) *function = reinterpret_cast<void*>(&not_supported);
+  if (result != nullptr) *result = cudaDriverEntryPointSuccess;
+  return cudaSuccess;
+}
+CUresult cuDriverGetVersion(int* version) { return static_cast<CUresult>(cudaDriverGetVersion(version)); }
+CUresult cuDeviceGetAttribute(int* value, CUdevice_attribute attribute, CUdevice device) {
+  return static_cast<CUresult>(cudaDeviceGetAttribute(value, static_cast<cudaDeviceAttr>(attribute), device));
+}
+CUresult cuDevicePrimaryCtxGetState(CUdevice device, unsigned* flags, int* active) {
+  *flags = 0;
+  *active = has_context(device) ? 1 : 0;
+  return CUDA_SUCCESS;
+}
+CUresult cuCtxGetCurrent(CUcontext* context) {
+  *context = has_context(current_device()) ? reinterpret_cast<CUcontext>(&counters) : nullptr;
+  return CUDA_SUCCESS;
+}
+LOCKSTEP_SUCCEEDS(cuCtxSetCurrent)
+LOCKSTEP_SUCCEEDS(cuDevicePrimaryCtxRetain)
+
+// PyTorch compiles a few kernels at run time.
+LOCKSTEP_SUCCEEDS(cuModuleLoadData)
+CUresult cuModuleGetFunction(CUfunction* function, CUmodule /*module*/, const char* /*name*/) {
+  *function = reinterpret_cast<CUfunction>(&counters);
+  return CUDA_SUCCESS;
+}
+CUresult cuLaunchKernel(CUfunction /*function*/, unsigned /*grid_x*/, unsigned /*grid_y*/,
+                        unsigned /*grid_z*/, unsigned /*block_x*/, unsigned /*block_y*/, unsigned /*block_z*/,
+                        unsigned /*shared_bytes*/, CUstream stream, void** /*arguments*/, void** /*extra*/) {
+  skip_kernel(stream, "a kernel of the driver API");
+  return CUDA_SUCCESS;
+}
+
+}  // extern "C"
+// NOLINTEND(bugprone-reserved-identifier,readability-inconsistent-declaration-parameter-name)
+
+}  // namespace simulated_gpu

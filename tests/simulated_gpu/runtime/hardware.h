@@ -1,0 +1,52 @@
+// What the simulated machine is like, which faults it has, and what it has counted.
+// References such as [Runtime API, "Event Management"] are listed in ../README.md.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <string>
+
+namespace simulated_gpu {
+
+/// When a stream runs its work. CUDA allows all three: it promises only the order within a stream and
+/// across events [Programming Guide, "Streams"].
+enum Order : std::int64_t {
+  kImmediate,   ///< in the call that enqueues it
+  kConcurrent,  ///< on the stream's own thread, as soon as it can
+  kDeferred,    ///< on that thread, but only once something waits for it, so a missing wait reads old data
+};
+
+/// Each field is also the variable SIMULATED_GPU_<FIELD>, and a name for simulated_gpu_set().
+/// The default is one healthy H100 with few multiprocessors.
+struct Hardware {
+  std::int64_t devices = 1;
+  std::int64_t capability = 90;
+  std::int64_t shared_bytes = 227 << 10;  ///< per block
+  std::int64_t multiprocessors = 2;
+  std::int64_t memory_mib = 8192;
+  std::int64_t order = kImmediate;
+  std::int64_t values = 1;         ///< 0 skips the kernels of libraries, and all large transfers
+  std::int64_t link_mb_s = 0;      ///< that a rank sends in NCCL; 0 is unlimited
+  std::int64_t infiniband = 0;     ///< the network that NCCL logs
+  std::int64_t fault = 0;          ///< a sticky cudaError_t, which queries and synchronisation return
+  std::int64_t nccl_init = 0;      ///< the ncclResult_t of creating a communicator
+  std::int64_t nccl_call = 0;      ///< of enqueuing an operation
+  std::int64_t nccl_async = 0;     ///< of ncclCommGetAsyncError(); operations then never complete
+  std::int64_t clock_reasons = 0;  ///< NVML's bits of nvmlClocksEventReasons
+};
+extern Hardware hardware;
+
+/// For this process. Each field is also a name for simulated_gpu_count().
+struct Counters {
+  std::atomic<std::int64_t> host_waits, bytes_to_host, bytes_to_device, bytes_sent, kernels, events;
+  std::atomic<std::int64_t> contexts;  ///< one bit per physical device
+};
+extern Counters counters;
+
+/// Whether a transfer of this size moves its bytes. Small ones always do, because they steer the host.
+[[nodiscard]] inline bool moves(std::size_t bytes) { return hardware.values != 0 || bytes <= (64U << 10); }
+
+/// Ends the process, for something that the simulation cannot do.
+[[noreturn]] void unsupported(const std::string& what);
+
+}  // namespace simulated_gpu
