@@ -2,30 +2,36 @@
 
   plain_loop.py NAME BATCH MODE WORKERS LOG_EVERY [tiny]
 
-MODE is eager, or a mode of torch.compile.
+MODE is eager, or a mode of torch.compile. Under torchrun it uses DistributedDataParallel.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 from types import SimpleNamespace
 from typing import Any
 
 import torch
 import workloads
+from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map
 
 
 def main(name: str, batch_size: str, mode: str, workers: str, log_every: str, tiny: str = "") -> None:
     gpu = torch.cuda.is_available()
     device, task = torch.device("cuda" if gpu else "cpu"), SimpleNamespace(args={"name": name, "tiny": bool(tiny)})
+    if distributed := "LOCAL_RANK" in os.environ:
+        torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
+        torch.distributed.init_process_group("nccl")
     torch.backends.cudnn.benchmark = True
     data: Any = workloads.dataset("train", task)
     loader = torch.utils.data.DataLoader(data, int(batch_size), True, num_workers=int(workers), pin_memory=gpu)
     module = workloads.model(task).to(device).train()
     trained = [each for each in module.parameters() if each.requires_grad]
     optimizer = torch.optim.AdamW(trained, 1e-4, fused=True)
-    model: Any = module if mode == "eager" else torch.compile(module, mode=mode)
+    model: Any = DistributedDataParallel(module, gradient_as_bucket_view=True) if distributed else module
+    model = model if mode == "eager" else torch.compile(model, mode=mode)
     logged = None
     while True:
         for step, batch in enumerate(loader, 1):

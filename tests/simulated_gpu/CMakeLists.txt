@@ -7,12 +7,13 @@ set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 set(CMAKE_LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/lib)
 add_compile_options(-O1 -Wall -Wextra)
 
+include_directories(../..)
 add_library(cuda_headers INTERFACE)
 target_include_directories(cuda_headers SYSTEM INTERFACE ${PACKAGES}/nvidia/cu13/include ${PACKAGES}/nvidia/nccl/include)
 add_subdirectory(runtime)
 
-add_library(simulated_libraries SHARED libraries/collectives.cpp libraries/communicator.cpp libraries/fabric.cpp
-                                       libraries/kernels.cpp libraries/math.cpp libraries/nvml.cpp)
+add_library(simulated_libraries SHARED libraries/collectives.cpp libraries/communicator.cpp libraries/device_files.cpp
+                                       libraries/fabric.cpp libraries/kernels.cpp libraries/math.cpp libraries/nvml.cpp)
 set_target_properties(simulated_libraries PROPERTIES UNITY_BUILD ON)
 target_link_libraries(simulated_libraries PRIVATE simulated_cuda ${CMAKE_DL_LIBS})
 file(MAKE_DIRECTORY ${CMAKE_LIBRARY_OUTPUT_DIRECTORY})

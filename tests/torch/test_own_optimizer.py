@@ -255,3 +255,17 @@ def test_skipped_step_leaves_the_weights_and_advances_the_schedule(project):
     optimizer, scheduler = plain.net["optimizer"](plain.model, plain.task)
     optimizer.register_step_pre_hook(lambda *_: optimizer.zero_grad() if plain.task.step == 3 else None)
     assert_weights(project.weights(), plain.train(optimizer=optimizer, after_step=scheduler.step))
+
+
+def test_a_learning_rate_on_the_device_changes_only_after_the_step_that_uses_it(project):
+    project.write(
+        """
+        def optimizer(model, task):
+            rate = torch.tensor(0.03, device=model[0].weight.device)
+            made = torch.optim.AdamW(model.parameters(), rate, eps=1e-3, fused=True)
+            return made, torch.optim.lr_scheduler.ExponentialLR(made, 0.8)
+        """
+    )
+    project.train("run.log_every=1", ranks=2)
+    assert_weights(project.weights(), plain_loop(project))
+    assert rates(project) == pytest.approx([0.03 * 0.8**step for step in range(STEPS)], rel=1e-4)

@@ -3,8 +3,11 @@
 import re
 import signal
 import socket
+import time
+from pathlib import Path
 
 import pytest
+from conftest import with_growing_margin
 from scripted import DDP_SCRIPT
 
 HOST = socket.gethostname()
@@ -126,9 +129,35 @@ def test_long_work_without_a_waiting_rank_is_no_hang(scripts):
 
 
 def test_ranks_that_stall_one_after_another_cause_one_warning(scripts):
-    scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(4)", "time.sleep(rank)", "time.sleep(10)")
+    scripts.write(DDP_SCRIPT, SHORTEN, "hangs.ends_job = False; step(); shorten_deadline(4)", "time.sleep(rank)", "time.sleep(10)")
     scripts.run(*DEADLINE, ranks=2)
     assert ["made no progress" in each for each in scripts.warnings()] == [True]
+
+
+@pytest.mark.parametrize("ranks, workers", [(2, 0), (1, 0), (2, 1)])
+def test_deadline_ends_a_job_in_which_all_ranks_are_stuck(scripts, ranks, workers):
+    scripts.write(
+        DDP_SCRIPT,
+        SHORTEN,
+        "torch.utils.data._utils.MP_STATUS_CHECK_INTERVAL = 0.5  # how often a loader polls its workers",
+        "collate = lambda batch: batch == [2] and (open(f'stuck-{os.getpid()}', 'w'), time.sleep(3600))",
+        "step(); shorten_deadline(4)",
+        f"for _ in torch.utils.data.DataLoader(range(3), collate_fn=collate, num_workers={workers}): step()",
+    )
+    assert "made no progress for 4 s" in scripts.run(*DEADLINE, ranks=ranks, status=4)
+    assert re.search(rf"on {HOST}, after step 3, at .*train.py:\d+: ", scripts.log) and ended(scripts) == ("failed", 4)
+    stuck = [Path("/proc", each.name.partition("-")[2]) for each in scripts.path.glob("stuck-*")]
+    began = time.monotonic()
+    while any(map(Path.exists, stuck)):
+        assert time.monotonic() - began < 60, "a worker has outlived the job"
+        time.sleep(0.1)
+    assert len(stuck) == ranks
+
+
+def test_a_slow_loader_that_delivers_is_no_hang(scripts):
+    loader = "torch.utils.data.DataLoader(range(20), collate_fn=lambda _: time.sleep(0.4), num_workers=1)"
+    scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(4)", f"for _ in {loader}: pass")
+    with_growing_margin(lambda _: scripts.run(*DEADLINE))
 
 
 def test_timeout_of_the_script_ends_the_job_with_a_report(scripts):

@@ -76,6 +76,9 @@ def test_every_declared_patch_names_an_attribute():
     from lockstep._run import patches
 
     optional = ("safetensors", "TorchPatcher") + (() if RECENT else ("GradScaler",))
+    sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
+    assert len(sharding) >= 3  # under their old names or their new ones
+    optional += tuple(set(patches.SHARDING_COLLECTIVES) - set(sharding))
     assert all(patches.attribute(name) for name in patches.DECLARED if not any(each in name for each in optional))
 
 
@@ -328,11 +331,18 @@ def test_process_group(world):
     assert private.collective_count(world) == before + 1 or not RECENT
 
 
-def test_flight_recorder(monkeypatch):
-    exists = RECENT and dist.is_nccl_available()
-    monkeypatch.setattr(torch._C._distributed_c10d, "_dump_nccl_trace", lambda: b"trace", raising=exists)
+def test_a_group_without_nccl_has_no_nccl_state(world, monkeypatch):
+    """gpu/test_gpu_failures.py tests these with NCCL."""
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
-    assert private.nccl_trace() == b"trace"
+    assert (private.nccl_trace(), private.nccl_timeouts(), private.nccl_has_failed()) == (None, set(), False)
+
+
+def test_the_wait_for_a_batch_is_recognised(monkeypatch):
+    iterator, awaited = iter(torch.utils.data.DataLoader(range(2), num_workers=1)), []
+    get = iterator._data_queue.get
+    spy = lambda **options: awaited.append(private.awaited_batch(sys._getframe(1))) or get(**options)  # noqa: E731
+    monkeypatch.setattr(iterator._data_queue, "get", spy)
+    assert len(list(iterator)) == len(set(awaited) - {None}) == 2 and private.awaited_batch(sys._getframe()) is None
 
 
 def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):

@@ -5,10 +5,12 @@ Names that only one feature needs are looked up when it runs, so that a new PyTo
 
 from __future__ import annotations
 
+import contextlib
 import operator
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from types import FrameType
 from typing import Any, TypeVar
 
 import torch
@@ -141,6 +143,12 @@ def loader_of(source: Any) -> tuple[int, int]:
     return id(source._index_sampler), workers
 
 
+def awaited_batch(frame: FrameType) -> tuple[int, int] | None:
+    """Identifies the batch, if this is the call in which a DataLoader waits for its workers."""
+    iterator = frame.f_locals.get("self") if frame.f_code.co_name == "_try_get_data" else None
+    return (id(iterator), iterator._num_yielded) if isinstance(iterator, LoaderIterator) else None
+
+
 # torch.compile
 
 COMPILED_PREFIX = "_orig_mod."  # what the wrapper adds to the names of parameters
@@ -258,10 +266,32 @@ def collective_count(group: Any) -> int:
     return int(group._get_sequence_number_for_group())
 
 
+def _nccl_backends() -> list[Any]:
+    """Any thread may call it, also while a group is being destroyed."""
+    backends = []
+    for group in group_names() if torch.cuda.is_initialized() else ():
+        with contextlib.suppress(RuntimeError):  # the group serves no GPUs
+            backends.append(group_backend(group, torch.device("cuda")))
+    return [each for each in backends if "nccl" in each.name()]
+
+
+def nccl_timeouts() -> set[float]:
+    """In seconds, of all process groups."""
+    return {each.options._timeout.total_seconds() for each in _nccl_backends() if hasattr(each, "options")}
+
+
+def nccl_has_failed() -> bool:
+    """Whether the watchdog of some process group has seen an error or a timeout."""
+    return any(each.get_error().name != "SUCCESS" for each in _nccl_backends() if hasattr(each, "get_error"))
+
+
 def nccl_trace() -> bytes | None:
-    """The contents of NCCL's flight recorder, if there is one."""
+    """The contents of NCCL's flight recorder, if there is one. The backend of PyTorch 2.16 has its own."""
+    names = {each.name() for each in _nccl_backends()}
+    if "nccl2" in names:
+        return bytes(_c10d("_dump_fr_trace")(backend="nccl2"))
     dump = _c10d("_dump_nccl_trace")
-    return dump() if dump and torch.cuda.is_initialized() else None
+    return dump() if dump and names else None
 
 
 class Backend(_c10d("Backend") or object):  # type: ignore[misc]

@@ -39,7 +39,6 @@ from .timing.monitor import Monitor
 
 T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
-LET_CAUSE_REPORT_S = 2.0  # a communication error is usually the result of another rank's error
 
 
 def run_script(options: str, command: list[str]) -> int:
@@ -73,7 +72,7 @@ class Launcher:
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         self.progress = Progress(self.steps, options.steps, self.directory.rank)
-        self.monitor = Monitor(self.groups, self.directory, self.drift.models, self.progress)
+        self.monitor = Monitor(self.groups, self.directory, self.drift.models, self.progress, self.hangs.gpu)
         self.restart.saves.before_save = self.monitor.phases.before_save
         self.monitor.latest_save = self.restart.latest_save
         try:
@@ -187,12 +186,11 @@ class Launcher:
 
     def store_rounds(self) -> None:
         interval_s = max(INTERVAL_S, self.ranks / 2000)  # bounds the load on the store
-        if self.ranks == 1:
-            return
         with contextlib.closing(StackTimer(self.directory.log)) as timer:
             last = False
             while not last:
                 last = self.all_ended.wait(interval_s)
+                self.hangs.watch_nccl()
                 with self.store.connection() as store:
                     if store is not None and not self.store.is_ending(store):
                         self.hangs.poll(store, self.ended.is_set(), timer)
@@ -238,10 +236,6 @@ class Launcher:
         if reason := self.stop.explains(raised):
             self.directory.abort_stopped(reason)
         if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
-            time.sleep(LET_CAUSE_REPORT_S)
-            if not self.groups.lost_host():
-                with self.store.connection() as store:
-                    positions = self.hangs.positions(store) if store is not None else ""
-                error = LockstepError(f"{error.message}\n{positions}".rstrip(), error.hint, error.status)
+            error = self.hangs.explain(error, self.store)
         on_main = threading.current_thread() is threading.main_thread()
         self.directory.abort(error, lambda: self.except_hook.clean_up(raised) if on_main else None)

@@ -20,6 +20,10 @@ COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 GROUP = "torch.distributed.ProcessGroup"
 DDP = "torch.nn.parallel.DistributedDataParallel"
 COLLECTIVES = ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")
+SHARDING_COLLECTIVES = (
+    *("all_gather_single", "reduce_scatter_single", "all_to_all_single"),
+    *("_allgather_base", "_reduce_scatter_base", "alltoall_base"),  # their names in older releases
+)
 
 
 class Patch(NamedTuple):
@@ -66,6 +70,10 @@ SUPERVISING = (
         "Notices ranks that communicate without collectives, to avoid a false warning that they do not communicate.",
     ),
     Patch(
+        ("torch.cuda.CUDAGraph.capture_end", "torch.cuda.CUDAGraph.replay"),
+        "Counts the replay of a graph that has captured the optimizer as a step, at which the script can be stopped.",
+    ),
+    Patch(
         ("torch._dynamo.eval_frame.TorchPatcher.patch",),
         "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would remove.",
     ),
@@ -92,6 +100,10 @@ MEASURING = (
             "torch.distributed._register_comm_hook",
         ),
         "Times the waits for other ranks.",
+    ),
+    Patch(
+        tuple(f"{GROUP}.{name}" for name in SHARDING_COLLECTIVES),
+        "Only on GPUs: finds the collective that each GPU has reached, for the report of a hang.",
     ),
 )
 # With --measure off, only SUPERVISING is installed.

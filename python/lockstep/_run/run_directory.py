@@ -92,6 +92,7 @@ class RunDirectory:
         self.report_loss: Callable[[], None] = lambda: None  # of steps, after a stop
         self.announce_end: Callable[[], None] = lambda: None  # to the other ranks, before an abort
         self.flush_metrics: Callable[[], None] = lambda: None  # before an abort
+        self.blamed_host: str | None = None  # in place of the host of a lost rank
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
@@ -174,7 +175,7 @@ class RunDirectory:
             reason = f"{kind} error{where}: "
             self.record(
                 **_failure_fields(error, reason + error.message),
-                failed_host=socket.gethostname() if error.status == UNFIT else self.groups.lost_host(),
+                failed_host=socket.gethostname() if error.status == UNFIT else self._suspected_host(),
                 script_exit=error.message.startswith(OWN_EXIT),
             )
             self.print(f"{reason}{error}")
@@ -190,6 +191,9 @@ class RunDirectory:
         if self.groups.world.place.size > 1:
             time.sleep(LET_OTHERS_CLEAN_UP_S if reports else LET_REPORTER_ABORT_S)
         self.groups.abort(error.status)
+
+    def _suspected_host(self) -> str:
+        return self.groups.lost_host() if self.blamed_host is None else self.blamed_host
 
     def abort_stopped(self, reason: str) -> NoReturn:
         """Ends the job at once, as one that can be started again."""

@@ -12,16 +12,18 @@ import types
 
 from .._base.library import COMMUNICATION, CONFIG, DEVICE, LockstepError
 from .._base.messages import with_traceback
+from .._base.torch_private import nccl_has_failed
 from .exits import status_of
 
-# PyTorch's distributed exceptions, and the plain RuntimeErrors of Gloo and of older releases.
+# PyTorch's distributed exceptions. Gloo, the NCCL backend of 2.16 and older releases raise plain RuntimeErrors instead.
 COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}
 COMMUNICATION_TEXT = re.compile(
-    r"gloo/transport/|Connection closed by peer|NCCL (error|communicator)|monitoredBarrier|Socket Timeout"
-    r"|Operation timed out!"
+    r"gloo/transport/|Connection closed by peer|NCCL (error|communicator|operation|[\w ]+ failed)|monitoredBarrier"
+    r"|Socket Timeout|Operation timed out!"
 )
+# A retry would fail again. These are NCCL's names and texts for the two results.
+USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|NCCL.*\binvalid (usage|argument)|Duplicate GPU")
 OWN_EXIT = "the script exited"  # the batch scripts of 0.4 and 0.5 search outcome.json for these words
-USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|Duplicate GPU")  # a retry would fail again
 
 
 class Ended(SystemExit):
@@ -59,7 +61,7 @@ def _is_communication(error: BaseException | None, depth: int = 0) -> bool:
     if type(error).__name__ in COMMUNICATION_TYPES:
         return True
     is_plain = isinstance(error, RuntimeError) or type(error).__name__ == "CheckpointException"
-    if is_plain and COMMUNICATION_TEXT.search(str(error)):
+    if is_plain and (nccl_has_failed() or COMMUNICATION_TEXT.search(str(error))):
         return True
     return _is_communication(error.__cause__, depth + 1)
 

@@ -65,6 +65,7 @@ class OwnOptimizer:
         # The config's schedule, divided by this, multiplies the learning rates of the file. Both are f32.
         self.unit = ctypes.c_float(float(own_peak or 1) if sets_peak else peak).value
         self.factor = 1.0
+        self.stream: int | None = None  # of the last step
         self.fused = all(map(is_fused_adam, self.optimizers))
         self.foreign = any(map(is_foreign, self.optimizers))
         # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as row-wise Adagrad.
@@ -138,16 +139,28 @@ class OwnOptimizer:
     def begin_step(self, step: int, scheduled: float) -> float:
         """Returns the learning rate of the first parameter group."""
         with self.lock:
-            self.schedule.advance(step, self.evaluation)
+            if self.on_gpu and self.schedule.schedulers:
+                self._advance_on_gpu(step)
+            else:
+                self.schedule.advance(step, self.evaluation)
         self.factor = scheduled / self.unit
         rate = self.optimizers[0].param_groups[0].get("lr")
         return self.factor * (1.0 if rate is None else float(rate))
+
+    def _advance_on_gpu(self, step: int) -> None:
+        """A scheduler may write to a tensor on the GPU, which the previous step has yet to read."""
+        with self.replica.on_stream(self.stream):
+            self.schedule.advance(step, self.evaluation)
+            values = (value for group in self.schedule.groups for value in group.values())
+            # The log and checkpoints read such values on the default stream, for which the first step does not wait.
+            if self.stream is None or any([isinstance(each, torch.Tensor) and each.is_cuda for each in values]):
+                torch.cuda.current_stream().synchronize()
 
     def step(
         self, values: int, gradients: int, scale: int, clip: int, skip: int, used: int, once_used: bool, stream: int
     ) -> None:
         """The arguments are addresses of device memory. Only fused Adam needs none of them on the host."""
-        replica = self.replica
+        replica, self.stream = self.replica, stream
         with replica.on_stream(stream):
             skipped = replica.scalar_at(skip).view(torch.int32)
             if not (self.fused and self.on_gpu) and skipped.item():

@@ -93,7 +93,7 @@ void execute(Plan plan, Fabric& fabric) {
   }
   const auto bytes = static_cast<std::int64_t>(plan.link_bytes);
   counters.bytes_sent += bytes;
-  if (const std::int64_t mb_s = hardware.link_mb_s)
+  if (const std::int64_t mb_s = hardware.link_mb_s; mb_s > 0)
     std::this_thread::sleep_until(began + std::chrono::microseconds(bytes / mb_s));
 }
 

@@ -93,7 +93,7 @@ bool Fabric::exchange(std::vector<Transfer> transfers) {
   copy_own(transfers, rank);
   while (!aborted_) {
     std::erase_if(transfers, [](const Transfer& each) { return each.bytes.empty(); });
-    const bool failed = lost_peer_ || hardware.nccl_async != 0;
+    const bool failed = lost_peer_ || hardware.nccl_async != 0 || hardware.link_mb_s < 0;
     if (transfers.empty() && !failed) return true;
     std::set<std::pair<int, bool>> busy;
     std::vector<pollfd> awaited;

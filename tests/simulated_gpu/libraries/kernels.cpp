@@ -1,10 +1,12 @@
 // Kernel registration and launch, as nvcc's generated code calls them (crt/host_runtime.h and
-// crt/device_functions.h of the CUDA Toolkit), and the few functions of [Driver API] that PyTorch looks up.
+// crt/device_functions.h of the CUDA Toolkit), and the few functions of [Driver API] that
+// PyTorch and Lockstep look up.
 #include "kernels.h"
 
 #include <cuda.h>
 #include <dlfcn.h>
 
+#include <array>
 #include <chrono>
 #include <cstring>
 #include <filesystem>
@@ -27,6 +29,7 @@ struct Configuration {
 };
 thread_local Configuration configuration;
 
+std::array<char, 64> contexts;  // a handle is the address of its device's element
 std::mutex names_mutex;
 auto& names = *new std::unordered_map<const void*, const char*>;  // threads may use it during the exit
 
@@ -147,11 +150,23 @@ CUresult cuDevicePrimaryCtxGetState(CUdevice device, unsigned* flags, int* activ
   return CUDA_SUCCESS;
 }
 CUresult cuCtxGetCurrent(CUcontext* context) {
-  *context = has_context(current_device()) ? reinterpret_cast<CUcontext>(&counters) : nullptr;
+  *context = nullptr;
+  return has_context(current_device()) ? cuDevicePrimaryCtxRetain(context, current_device()) : CUDA_SUCCESS;
+}
+CUresult cuThreadExchangeStreamCaptureMode(CUstreamCaptureMode* mode) {
+  return static_cast<CUresult>(
+      cudaThreadExchangeStreamCaptureMode(reinterpret_cast<cudaStreamCaptureMode*>(mode)));
+}
+CUresult cuStreamQuery(CUstream stream) { return static_cast<CUresult>(cudaStreamQuery(stream)); }
+CUresult cuEventQuery(CUevent event) { return static_cast<CUresult>(cudaEventQuery(event)); }
+CUresult cuCtxSetCurrent(CUcontext context) {
+  return static_cast<CUresult>(
+      cudaSetDevice(static_cast<int>(reinterpret_cast<char*>(context) - contexts.data())));
+}
+CUresult cuDevicePrimaryCtxRetain(CUcontext* context, CUdevice device) {
+  *context = reinterpret_cast<CUcontext>(&contexts.at(static_cast<std::size_t>(device)));
   return CUDA_SUCCESS;
 }
-LOCKSTEP_SUCCEEDS(cuCtxSetCurrent)
-LOCKSTEP_SUCCEEDS(cuDevicePrimaryCtxRetain)
 
 // PyTorch compiles a few kernels at run time.
 LOCKSTEP_SUCCEEDS(cuModuleLoadData)

@@ -26,7 +26,7 @@ struct Hardware {
   std::int64_t memory_mib = 8192;
   std::int64_t order = kImmediate;
   std::int64_t values = 1;         ///< 0 skips the kernels of libraries, and all large transfers
-  std::int64_t link_mb_s = 0;      ///< that a rank sends in NCCL; 0 is unlimited
+  std::int64_t link_mb_s = 0;      ///< that a rank sends in NCCL; 0 is unlimited, and -1 a link that hangs
   std::int64_t infiniband = 0;     ///< the network that NCCL logs
   std::int64_t fault = 0;          ///< a sticky cudaError_t, which queries and synchronisation return
   std::int64_t nccl_init = 0;      ///< the ncclResult_t of creating a communicator

@@ -11,6 +11,7 @@ torch.manual_seed(0)
 inputs = torch.randn(96, 16)
 data = TensorDataset(inputs, inputs[:, :3].argmax(1))
 net = nn.Sequential(nn.Linear(16, 67), nn.Tanh(), nn.Linear(67, 3))
+on_gpus = os.environ.get("BACKEND") == "nccl"
 output = sys.argv[1] + "-files"
 
 
@@ -32,7 +33,7 @@ def lightning():
             return torch.optim.SGD(self.parameters(), 0.1)
 
     devices = int(os.environ["LOCAL_WORLD_SIZE"])
-    trainer = L.Trainer(accelerator="cpu", devices=devices, strategy="ddp", max_epochs=2, default_root_dir=output)
+    trainer = L.Trainer(accelerator="gpu" if on_gpus else "cpu", devices=devices, strategy="ddp", max_epochs=2, default_root_dir=output)
     trainer.fit(Classifier(), DataLoader(data, 4, shuffle=True, num_workers=1), DataLoader(data, 8))
     return net, trainer.callback_metrics["loss"]
 
@@ -58,7 +59,7 @@ def trainer():
     rows = [{"input_ids": each, "labels": each} for each in (torch.randint(50, (32, 1)) + torch.arange(8)) % 50]
     sizes = dict(vocab_size=50, hidden_size=16, intermediate_size=32, num_hidden_layers=1, num_attention_heads=2)
     model = LlamaForCausalLM(LlamaConfig(**sizes))
-    options = dict(per_device_train_batch_size=2, max_steps=8, learning_rate=0.1, optim="sgd", use_cpu=True)
+    options = dict(per_device_train_batch_size=2, max_steps=8, learning_rate=0.1, optim="sgd", use_cpu=not on_gpus)
     job = Trainer(model, TrainingArguments(output, report_to=[], **options), train_dataset=rows, eval_dataset=rows)
     job.train()
     return model, torch.tensor(job.evaluate()["eval_loss"])

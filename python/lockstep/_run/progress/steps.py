@@ -2,23 +2,28 @@
 
 A script may have several optimizers, and they may wrap each other. The steps are those of one of them, the leader: the
 first to step, until another one steps twice in a row without it.
+
+The replay of a CUDA graph calls no hooks. It counts as the steps that the graph has captured.
 """
 
 from __future__ import annotations
 
+import functools
 import os
+import weakref
 from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
 from ..._base.torch_private import keep_step_hooks_when_compiling, uncompiled
+from .. import patches
 from ..frameworks import is_creating_state
 
 
 def is_capturing() -> bool:
-    """The replays of a CUDA graph call no hooks, and its capture is not a step."""
     return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
 
 
@@ -31,18 +36,26 @@ class Steps:
         self.leader = 0  # by id(), so as not to keep an optimizer's state alive
         self.others: set[int] = set()  # have stepped since the leader has
         self.stepping = False
+        self.in_captured_step = False
+        self.captured: list[weakref.ref[Optimizer]] = []  # the steps of the capture in progress
+        self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = weakref.WeakKeyDictionary()
 
     def install(self, before: Callable[[int, Optimizer], None], after: Callable[[int, Optimizer], None]) -> None:
         """Both get the number of completed steps."""
 
         def before_step(optimizer: Optimizer, *_: object) -> None:
-            if os.getpid() != self.process or is_capturing() or is_creating_state():
+            if os.getpid() != self.process or is_creating_state():
                 return
-            if self._leads(optimizer) and not self.stepping:
+            if is_capturing():
+                if not (self.in_captured_step and self.captured[-1]() is optimizer):
+                    self.captured.append(weakref.ref(optimizer))
+                self.in_captured_step = True
+            elif self._leads(optimizer) and not self.stepping:
                 self.stepping = True
                 before(self.count, optimizer)
 
         def after_step(optimizer: Optimizer, *_: object) -> None:
+            self.in_captured_step = False
             # A subclass that calls super().step() runs the hooks twice.
             if self.stepping and id(optimizer) == self.leader:
                 self.stepping = False
@@ -52,6 +65,29 @@ class Steps:
         keep_step_hooks_when_compiling()
         register_optimizer_step_pre_hook(uncompiled(before_step))
         register_optimizer_step_post_hook(uncompiled(after_step))
+        self._watch_graphs(before_step, after_step)
+
+    def _watch_graphs(self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]) -> None:
+        end_capture, replay = torch.cuda.CUDAGraph.capture_end, torch.cuda.CUDAGraph.replay
+
+        @functools.wraps(end_capture)
+        def end_and_keep_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
+            self.graphs[graph], self.captured, self.in_captured_step = self.captured, [], False
+            end_capture(graph, *arguments, **keywords)
+
+        @functools.wraps(replay)
+        def replay_as_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
+            optimizers = [each for reference in self.graphs.get(graph, ()) if (each := reference()) is not None]
+            for index, optimizer in enumerate(optimizers):
+                before_step(optimizer)
+                if index == 0:
+                    replay(graph, *arguments, **keywords)
+                after_step(optimizer)
+            if not optimizers:
+                replay(graph, *arguments, **keywords)
+
+        patches.assign("torch.cuda.CUDAGraph.capture_end", end_and_keep_steps)
+        patches.assign("torch.cuda.CUDAGraph.replay", replay_as_steps)
 
     def _leads(self, optimizer: Optimizer) -> bool:
         key = id(optimizer)

@@ -10,6 +10,9 @@ import contextlib
 import functools
 import multiprocessing
 import os
+import signal
+import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -35,8 +38,16 @@ def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
         owner = multiprocessing.parent_process()
         with contextlib.suppress(LockstepError):
             library().lockstep_private_shield_worker(owner.pid if owner else os.getppid())
+        threading.Thread(target=_end_with, args=(os.getppid(),), name="lockstep orphan", daemon=True).start()
 
     return set_handlers_and_shield
+
+
+def _end_with(parent: int) -> None:
+    """PyTorch looks only between two batches, so a worker that is stuck in the dataset would outlive the job."""
+    while os.getppid() == parent:
+        time.sleep(1)
+    os.kill(os.getpid(), signal.SIGKILL)
 
 
 def _run_worker(*arguments: Any, **keywords: Any) -> None:

@@ -21,6 +21,7 @@ from ..distributed.groups import Groups
 from ..progress.progress import Progress
 from ..progress.step_log import device_of
 from ..run_directory import RunDirectory
+from ..supervision.gpu_position import GpuPosition
 from .phases import Phases
 from .timeline import BACKWARD, FORWARD, Timeline, failsafe
 from .waits import Waits
@@ -38,6 +39,7 @@ class Monitor:
         directory: RunDirectory,
         models: list[weakref.ref[DistributedDataParallel]],
         progress: Progress,
+        gpu: GpuPosition,
     ) -> None:
         """Collective."""
         self.directory = directory
@@ -45,7 +47,7 @@ class Monitor:
         self.models = models
         self.progress = progress
         self.timeline = Timeline()
-        self.waits = Waits(self.timeline, models, self.ranks)
+        self.waits = Waits(self.timeline, models, self.ranks, gpu)
         self.phases = Phases(self.timeline, self.waits, progress)
         self.rounds = 0
         self.is_installed = False
@@ -71,6 +73,8 @@ class Monitor:
 
     @failsafe
     def after_step(self, step: int, optimizer: Optimizer) -> None:
+        if step & (step - 1) == 0:
+            self.waits.gpu.follow(device_of(optimizer))
         if self.timeline.failure or not self.is_installed:
             return
         if step == 1:

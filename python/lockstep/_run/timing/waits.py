@@ -6,6 +6,7 @@ it marks the start of that wait.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import weakref
@@ -22,6 +23,7 @@ from ..._base.exchange import Exchange
 from ..._base.group import Group
 from .. import patches
 from ..distributed import backend
+from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
 # Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream instead.
@@ -30,13 +32,24 @@ WAITING_CALLS = (
     *(f"{patches.GROUP}.{name}" for name in patches.COLLECTIVES),
     f"torch.distributed.{torch_private.BROADCAST_BUFFERS}",
 )
+SHARDING_CALLS = tuple(f"{patches.GROUP}.{name}" for name in patches.SHARDING_COLLECTIVES)
 OLDEST_GENERATION = 2
+
+
+def _as_override(wrapper: Any) -> Any:
+    """For a subclass in Python, pybind11 would call the wrapper again, unless the calling frame has the method's name."""
+    wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
+    return torch_private.uncompiled(wrapper)
 
 
 class Waits:
     """Charges these calls to WAIT or GARBAGE, in whichever phase they occur."""
 
-    def __init__(self, timeline: Timeline, models: list[weakref.ref[DistributedDataParallel]], ranks: int) -> None:
+    def __init__(
+        self, timeline: Timeline, models: list[weakref.ref[DistributedDataParallel]], ranks: int, gpu: GpuPosition
+    ) -> None:
+        self.gpu = gpu
+        self.reducing: tuple[Any, int | None] = None, None  # DDP's group, and its count before this backward pass
         self.timeline = timeline
         self.models = models
         self.ranks = ranks
@@ -62,6 +75,9 @@ class Waits:
             return
         for name in WAITING_CALLS:
             patches.install(name, self._timed)
+        for name in (*WAITING_CALLS[1:], *SHARDING_CALLS) if self.gpu.stream is not None else ():
+            with contextlib.suppress(AttributeError):  # releases have different names
+                patches.install(name, self._marked)
         backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
         Exchange.finish = self._timed(Exchange.finish, of_gradients=True)  # type: ignore[method-assign]
@@ -84,9 +100,17 @@ class Waits:
             finally:
                 timeline.switch(outer)
 
-        # For a subclass in Python, pybind11 would call this override again, unless the calling frame has its name.
-        timed.__code__ = timed.__code__.replace(co_name=function.__name__)  # type: ignore[attr-defined]
-        return torch_private.uncompiled(timed)
+        return _as_override(timed)
+
+    def _marked(self, collective: Callable[..., Any]) -> Any:
+        gpu = self.gpu
+
+        @functools.wraps(collective)
+        def marked(group: Any, /, *arguments: Any, **keywords: Any) -> Any:
+            gpu.mark(group, gpu.count(group))
+            return collective(group, *arguments, **keywords)
+
+        return _as_override(marked)
 
     def watch_backward(self, root: Any) -> Any:
         """Before a backward pass. Returns a hook to remove after it, or None."""
@@ -97,6 +121,7 @@ class Waits:
         for reference in self.models:
             if (model := reference()) is not None and model.require_forward_param_sync:  # not under no_sync()
                 self.reductions += 1
+                self.reducing = model.process_group, self.gpu.count(model.process_group)
                 return None if torch_private.compiles_backward() else root.register_hook(self._queue_mark)
         return None
 
@@ -107,6 +132,8 @@ class Waits:
     def _mark(self) -> None:
         self.seen = self.seen_gradients = True
         self.timeline.switch(WAIT)
+        reducing, self.reducing = self.reducing, (None, None)  # a reference would keep a destroyed group alive
+        self.gpu.mark(*reducing)
 
     def _on_garbage(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] == OLDEST_GENERATION and get_ident() == self.timeline.thread:

@@ -7,7 +7,7 @@
 #include <numeric>
 #include <vector>
 
-#include "runtime.h"
+#include "tests/simulated_gpu/runtime/streams.h"
 
 namespace cub {
 
@@ -18,7 +18,7 @@ struct DeviceRadixSort {
                                int /*first_bit*/ = 0, int /*end_bit*/ = 0, cudaStream_t stream = nullptr) {
     bytes = 1;
     if (room == nullptr) return cudaSuccess;
-    emulated_gpu::enqueue(stream, [=] {
+    simulated_gpu::enqueue(stream, [=] {
       std::vector<std::int64_t> order(static_cast<std::size_t>(count));
       std::iota(order.begin(), order.end(), 0);
       std::ranges::stable_sort(order, {}, [&](std::int64_t i) { return keys[i]; });

@@ -1,0 +1,96 @@
+"""Finds the collective that a rank's GPU has reached, for the report of a hang.
+
+NCCL counts a collective when the host enqueues it, and the host runs ahead. So an event is recorded before each one.
+While the GPU has not passed that event, it has not begun the collective. The events are read only during an inquiry.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import ctypes
+import threading
+from ctypes import byref, c_int, c_void_p
+from typing import Any, NamedTuple
+
+import torch
+
+from ..._base import torch_private
+from ..isolation import Observer, isolated
+
+MOST_MARKS = 512  # the host cannot be further ahead, because the launch queue of a GPU is limited
+ANSWER_WITHIN_S = 2
+NOT_READY = 600  # CUDA_ERROR_NOT_READY
+RELAXED = 2  # CU_STREAM_CAPTURE_MODE_RELAXED
+
+
+class Mark(NamedTuple):
+    """Until the GPU passes the event, it has begun at most `count` collectives of the group."""
+
+    group: str
+    count: int
+    event: Any
+
+
+class Reading(NamedTuple):
+    """The state of a GPU."""
+
+    busy: bool = False  # it has unfinished work
+    counts: dict[str, int] | None = None  # by the name of a group, where they are below the host's; None: unknown
+
+
+class GpuPosition(Observer):
+    """The script's threads call mark(), and a supervising thread calls read()."""
+
+    subject = "the position of the GPU"
+
+    def __init__(self) -> None:
+        self.stream: Any = None  # that trains; None without an NVIDIA GPU
+        self.context = c_void_p()
+        self.marks: collections.deque[Mark] = collections.deque()
+
+    @isolated
+    def follow(self, device: torch.device) -> None:
+        """On the training thread, after a step. It follows that thread's current stream from now on."""
+        if device.type == "cuda" and torch.version.hip is None:
+            with contextlib.suppress(OSError), torch.cuda.device(device):
+                ctypes.CDLL("libcuda.so.1").cuCtxGetCurrent(byref(self.context))
+                self.stream = torch.cuda.current_stream(device)
+
+    @isolated
+    def count(self, group: Any) -> int | None:
+        """For a later mark()."""
+        try:
+            return None if self.stream is None else torch_private.collective_count(group)
+        except RuntimeError:  # the backend does not count
+            return None
+
+    @isolated
+    def mark(self, group: Any, count: int | None) -> None:
+        if count is None or torch.cuda.is_current_stream_capturing():
+            return
+        event = self.marks.popleft().event if len(self.marks) >= MOST_MARKS else vars(torch.cuda)["Event"]()
+        event.record(torch.cuda.current_stream(self.stream.device_index))
+        self.marks.append(Mark(group.group_name, count, event))
+
+    def read(self) -> Reading:
+        """The driver of a stuck GPU may block. So a thread of its own calls it, without the GIL."""
+        if self.stream is None:
+            return Reading()
+        readings = [Reading(busy=True)]
+        thread = threading.Thread(target=lambda: readings.append(self._query()), daemon=True)
+        thread.start()
+        thread.join(ANSWER_WITHIN_S)
+        return readings[-1]
+
+    def _query(self) -> Reading:
+        driver = ctypes.CDLL("libcuda.so.1")
+        driver.cuCtxSetCurrent(self.context)
+        driver.cuThreadExchangeStreamCaptureMode(byref(c_int(RELAXED)))  # or a query would break a graph capture
+        marks = self.marks.copy()
+        counts: dict[str, int] = {}
+        for mark in marks:
+            if mark.group not in counts and driver.cuEventQuery(c_void_p(mark.event.cuda_event)) == NOT_READY:
+                counts[mark.group] = mark.count
+        busy = bool(counts) or driver.cuStreamQuery(c_void_p(self.stream.cuda_stream)) == NOT_READY
+        return Reading(busy, counts if marks else None)

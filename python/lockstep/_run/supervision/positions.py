@@ -1,0 +1,112 @@
+"""Where each rank is during a hang, and what follows from that: who waits, who is missing, and the report."""
+
+from __future__ import annotations
+
+import itertools
+import sysconfig
+import traceback
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from ..._base.messages import OWN_FILES
+from ..._base.user_code import is_users_code
+
+MOST_LINES = 12
+PYTHON_AND_LOCKSTEP = (sysconfig.get_path("stdlib") + "/", OWN_FILES, "<")
+
+
+class Position(NamedTuple):
+    """A rank's answer to an inquiry."""
+
+    line: str
+    step: int
+    counts: dict[str, int]  # of the collectives that it has begun, by group
+    communicating: bool
+    ended: bool
+    blocked_s: float
+    gpu_busy: bool
+    runs_ahead: bool  # the counts are the host's, and its GPU may not have got as far
+
+
+def line_of(stack: traceback.StackSummary, home: str) -> str:
+    """The innermost line of the user's code, and the library function that it is in."""
+    own = [each for each in stack if is_users_code(each.filename, home)]
+    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(stack)
+    frame = (own or outside)[-1]
+    inner = outside[-1]
+    text = f"{frame.filename}:{frame.lineno}: {frame.line}"
+    if inner is frame:
+        return text
+    return f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
+
+
+def ranks_text(ranks: Iterable[int]) -> str:
+    """ "rank 3" or "ranks 0-2, 5"."""
+    ordered = sorted(ranks)
+    runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda at: at[1] - at[0])]
+    listed = ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
+    return f"ranks {listed}" if len(ordered) > 1 else f"rank {listed}"
+
+
+class Positions:
+    """The answers to one inquiry. Each attribute that is a set holds ranks."""
+
+    def __init__(self, answers: dict[int, Position], hosts: Sequence[str], asker: int, is_hang: bool) -> None:
+        """`is_hang`: the asking rank has exceeded a time limit."""
+        self.answers = answers
+        self.hosts = hosts
+        self.silent = set(range(len(hosts))) - answers.keys()
+        long_s = answers[asker].blocked_s / 2  # the GPU of a rank that works on alone is busy too
+        self.on_gpu = {rank for rank, each in answers.items() if each.gpu_busy and each.blocked_s >= long_s}
+        communicating = {rank for rank, each in answers.items() if each.communicating}
+        ahead, behind = self._differing_from(min), self._differing_from(max)
+        self.is_uncertain = any(each.runs_ahead for each in answers.values())
+        if self.is_uncertain:  # a rank that waits for its GPU may only seem to be behind
+            behind -= self.on_gpu
+        self.absent = behind - ahead or behind  # in a cycle, every rank also waits
+        if not self.absent and asker in communicating | self.on_gpu:
+            self.absent = answers.keys() - communicating - self.on_gpu
+        self.stuck_gpus = self.absent & self.on_gpu - ahead if is_hang else set()
+        self.waiting = (ahead | communicating | self.on_gpu) - self.stuck_gpus
+        if len(hosts) == 1 and is_hang:
+            self.stuck_gpus, self.waiting = self.on_gpu, set()
+
+    def _differing_from(self, extreme: Callable[[int, int], int]) -> set[int]:
+        """The ranks whose count in some group is not the extreme one."""
+        extremes: dict[str, int] = {}
+        for each in self.answers.values():
+            for name, count in each.counts.items():
+                extremes[name] = extreme(count, extremes.get(name, count))
+        return {rank for rank, each in self.answers.items() if not each.counts.items() <= extremes.items()}
+
+    def hint(self) -> str:
+        """Empty unless GPUs are the cause."""
+        if self.stuck_gpus:
+            return "look for Xid messages in dmesg on that host; if it recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
+        if not self.on_gpu or self.absent or self.silent:
+            return ""
+        if self.is_uncertain:
+            return "a kernel or an NCCL collective does not complete: check the GPUs and the network"
+        return "all GPUs have begun the same collectives: check the network with `lockstep doctor` and NCCL_DEBUG=INFO"
+
+    def report(self, records: str) -> str:
+        """`records` is the directory that has the details."""
+        alike: dict[tuple[bool, str, int, str], list[int]] = {}
+        for rank, each in self.answers.items():
+            state = " did not arrive" if rank in self.absent else ""
+            if rank in self.on_gpu:
+                state += " (GPU stuck in a kernel)" if rank in self.stuck_gpus else " (waiting for the GPU)"
+            alike.setdefault((rank not in self.absent, state, each.step, each.line), []).append(rank)
+        lines = []
+        if self.silent:
+            lines.append(
+                f"  {self._where(self.silent)} did not answer: stopped, cut off, or in a call that holds the GIL; "
+                f"see rank-{min(self.silent)}.log"
+            )
+        for (_, state, step, line), ranks in sorted(alike.items()):
+            lines.append(f"  {self._where(ranks)}{state}, after step {step}, {line}")
+        return "\n".join(lines[:MOST_LINES] + ([f"  ... see {records}"] if len(lines) > MOST_LINES else []))
+
+    def _where(self, ranks: Iterable[int]) -> str:
+        hosts = list(dict.fromkeys(self.hosts[rank] for rank in sorted(ranks)))
+        return f"{ranks_text(ranks)} on {', '.join(hosts[:4])}{', ...' if len(hosts) > 4 else ''}"

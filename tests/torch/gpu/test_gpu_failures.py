@@ -1,0 +1,169 @@
+"""What `lockstep run` does about faults of GPUs, NCCL and hosts, with PyTorch's real NCCL backend and watchdog."""
+
+import pickle
+import re
+import shutil
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+import torch.distributed.fsdp  # for the fork server
+from conftest import with_growing_margin
+
+HOST = socket.gethostname()
+PLANTED = Path(__file__).with_name("planted.py")
+WRAPPERS = pytest.mark.parametrize("wrap", ["ddp", "fsdp"])
+DEADLINE = "--set", "run.deadline_s=3600"  # the script shortens it
+STUCK = rf"rank 2 on {HOST} did not arrive \(GPU stuck in a kernel\), after step"
+
+
+def fail(scripts, *arguments, options=(), status=4):
+    """Returns the outcome of a first launch on four ranks."""
+    (scripts.path / "saved.pt").unlink(missing_ok=True)
+    shutil.rmtree(scripts.path / "run", ignore_errors=True)
+    scripts.run("-n", 4, *options, PLANTED, *arguments, status=status)
+    return scripts.read("outcome.json")
+
+
+def blamed(text):
+    return re.findall(r"(ranks? [-\d, ]+) on \S+ did not arrive", text)
+
+
+@WRAPPERS
+@pytest.mark.parametrize("readers", ["0", "0123", "none"])
+def test_a_stuck_gpu_is_found_whichever_hosts_wait_for_it(scripts, wrap, readers):
+    def attempt(factor):
+        options = "--wrap", wrap, "--readers", readers, "--deadline-s", 4 * factor
+        outcome = fail(scripts, "--fault", "stuck_gpu", *options, options=DEADLINE)
+        assert re.search(STUCK, outcome["error"]) and blamed(scripts.log) == ["rank 2"], scripts.log
+        assert outcome["failed_host"] == HOST and "Xid" in outcome["hint"]
+
+    with_growing_margin(attempt)
+    trace = pickle.loads((scripts.path / "run/flight-records/nccl_trace_rank_0").read_bytes())
+    assert any(each["state"] != "completed" for each in trace["entries"])
+
+
+@WRAPPERS
+def test_a_stuck_host_is_not_taken_for_a_stuck_gpu(scripts, wrap):
+    def attempt(factor):
+        options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
+        outcome = fail(scripts, "--fault", "stuck_host", *options, options=DEADLINE)
+        assert re.search(rf"rank 2 on {HOST} did not arrive, after step 5, at .*time.sleep", outcome["error"])
+        assert blamed(scripts.log) == ["rank 2"] and not outcome.get("failed_host"), scripts.log
+
+    with_growing_margin(attempt)
+
+
+@WRAPPERS
+def test_a_stuck_network_blames_no_rank(scripts, wrap):
+    def attempt(factor):
+        options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
+        outcome = fail(scripts, "--fault", "stuck_network", *options, options=DEADLINE)
+        assert "check the network" in outcome["hint"] and not blamed(scripts.log) and not outcome.get("failed_host")
+
+    with_growing_margin(attempt)
+
+
+def test_without_marks_a_rank_that_waits_for_its_gpu_is_not_blamed(scripts):
+    def attempt(factor):
+        options = "--readers", "0", "--deadline-s", 4 * factor
+        outcome = fail(scripts, "--fault", "stuck_gpu", *options, options=(*DEADLINE, "--measure", "off"))
+        assert "check the GPUs and the network" in outcome["hint"] and not blamed(scripts.log), scripts.log
+
+    with_growing_margin(attempt)
+
+
+@pytest.mark.parametrize("fault", ["stuck_gpu", "stuck_host"])
+def test_the_timeout_of_the_group_ends_the_job_with_the_same_report(scripts, fault):
+    def attempt(factor):
+        outcome = fail(scripts, "--fault", fault, "--timeout-s", 8 * factor)
+        assert blamed(outcome["error"]) == ["rank 2"] and "out-of-memory" not in scripts.log, scripts.log
+        assert outcome.get("failed_host", "") == (HOST if fault == "stuck_gpu" else "")
+        assert f"has waited for other ranks for {4 * factor} s" in scripts.warnings()[0]
+
+    with_growing_margin(attempt)
+
+
+@WRAPPERS
+@pytest.mark.parametrize("fault", ["network_error", "late_network_error"])
+def test_a_network_error_is_a_communication_error_of_its_rank(scripts, wrap, fault):
+    def attempt(_):
+        outcome = fail(scripts, "--fault", fault, "--wrap", wrap)
+        assert f"communication error [rank 2 on {HOST}]" in outcome["reason"] and "NCCL" in outcome["error"]
+
+    with_growing_margin(attempt)
+
+
+@WRAPPERS
+def test_a_lost_rank_is_named(scripts, wrap):
+    scripts.python = sys.executable  # the launcher must see the signal
+    outcome = fail(scripts, "--fault", "lost_rank", "--wrap", wrap, status=137)
+    assert "rank 2 was lost" in outcome["error"] and (outcome["exit_code"], outcome["failed_host"]) == (4, HOST)
+
+
+@WRAPPERS
+def test_a_stop_signal_ends_all_ranks_after_one_step(scripts, wrap):
+    outcome = fail(scripts, "--fault", "stop_signal", "--wrap", wrap, status=75)
+    assert (outcome["status"], outcome["reason"]) == ("stopped", "SIGUSR1") and outcome["step"] >= 6
+
+
+@pytest.mark.parametrize(
+    "fault, status",
+    [("nccl_init=gpu.SYSTEM_ERROR", 4), ("nccl_init=gpu.INVALID_USAGE", 2), ("nccl_call=gpu.INTERNAL_ERROR", 4)]
+    + [("nccl_call=gpu.INVALID_ARGUMENT", 2), ("fault=214", 77), ("fault=700", 5)],
+)
+def test_only_errors_that_a_retry_may_cure_are_communication_errors(scripts, fault, status):
+    scripts.write(
+        "import simulated_gpu as gpu, torch, torch.distributed as dist",
+        'x = torch.ones(2, device="cuda")',
+        f"gpu.configure({fault})",
+        "x.sum().item()",
+        'dist.init_process_group("nccl")',
+        "dist.all_reduce(x)",
+    )
+    scripts.run(status=status)
+
+
+def test_two_ranks_on_one_gpu_are_an_error_of_the_script(scripts):
+    scripts.write(
+        "import torch, torch.distributed as dist",
+        'dist.init_process_group("nccl", device_id=torch.device("cuda", 0))',
+        'dist.all_reduce(torch.ones(2, device="cuda"))',
+    )
+    assert "invalid usage" in scripts.run("-n", 2, status=2)
+
+
+def test_the_replays_of_a_whole_step_are_steps_and_can_be_stopped(scripts):
+    scripts.write(
+        """
+        import os, signal, torch
+        model = torch.nn.Linear(4, 4, device="cuda")
+        optimizer = torch.optim.AdamW(model.parameters(), capturable=True)
+        x, side, graph, other = torch.ones(2, 4, device="cuda"), torch.cuda.Stream(), torch.cuda.CUDAGraph(), torch.cuda.CUDAGraph()
+
+        def step():
+            model(x).sum().backward()
+            optimizer.step()
+            optimizer.zero_grad()
+
+        side.wait_stream(torch.cuda.current_stream())
+        with torch.cuda.stream(side):
+            step(), step(), step()
+        with torch.cuda.graph(graph):
+            step()
+        with torch.cuda.graph(other):
+            x.mul_(1)
+        try:
+            for replay in range(1, 30_000):
+                other.replay(), graph.replay()
+                if replay == 5:
+                    os.kill(os.getpid(), signal.SIGUSR1)
+        finally:
+            print("the optimizer has made", int(optimizer.state[model.bias]["step"]), "steps")
+        """
+    )
+    scripts.run(status=75)
+    steps = scripts.read("summary.json")["steps"]
+    assert steps > 8 and f"the optimizer has made {steps} steps" in scripts.log
