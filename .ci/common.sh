@@ -40,6 +40,13 @@ use_torch() {
 build() { locked "$1" cmake/build.sh "$@"; }
 configure() { locked "$1" cmake/configure.sh "$@" >/dev/null; }
 
+# No kernel of this build runs, so nvcc need not optimise it.
+configure_cuda() {
+  local flags=
+  if [[ $("$(cmake/cuda.sh nvcc)" --help) == *--Ofast-compile* ]]; then flags=--Ofast-compile=max; fi
+  configure cuda -DCMAKE_CUDA_ARCHITECTURES="75-virtual;90" -DCMAKE_CUDA_FLAGS="$flags"
+}
+
 # run_tests PRESET [CTEST_OPTION...]: also fails on an unexpected skip. Runs that overlap share CTest's own log, but not this report.
 run_tests() {
   rm -f "$logs/$1.xml"

@@ -6,7 +6,8 @@ source "$(dirname "$0")/ci_tree.sh"
 cp "$source/.ci/stage/lint" .ci/stage
 mkdir -p tests/emulated_gpu build/tidy/{release,cuda,emulated/translated}
 touch CMakePresets.json .clang-tidy tests/emulated_gpu/README
-for mock in ../bin/{cmake,nvcc} cmake/cuda.sh; do script "$mock"; done
+for mock in ../bin/{cmake,nvcc} cmake/cuda.sh .ci/install-torch; do script "$mock"; done
+script tests/simulated_gpu/run 'echo build/tidy/cuda'
 script ../bin/ninja 'echo translated/kernel.cu.cpp: && { echo "#line 1" && cat kernel.cu; } >build/tidy/emulated/translated/kernel.cu.cpp'
 # compiles BUILD SOURCE
 compiles() { echo "[{\"directory\": \"$PWD\", \"file\": \"$PWD/$2\", \"command\": \"${CXX:-c++} -o a.o -c $2\"}]" >"build/tidy/$1/compile_commands.json"; }

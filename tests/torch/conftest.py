@@ -17,7 +17,7 @@ HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
-collect_ignore = [] if "SIMULATED_GPU_BUILD" in os.environ else ["gpu"]  # see gpu/run.sh
+collect_ignore = ["gpu/test_gpu_train.py"] * (DEVICE != "cuda") if "SIMULATED_GPU_BUILD" in os.environ else ["gpu"]
 
 pytest.register_assert_rewrite("checked", "harness")
 

@@ -1,0 +1,39 @@
+"""`lockstep train net.py` with a GPU per rank and NCCL. It needs a build for GPUs; see .ci/stage/simulated-gpu."""
+
+import json
+import re
+
+import pytest
+from harness import Plain, assert_weights
+
+OWN_GPUS = "transport.name=nccl", "device.cuda.share=false"
+
+
+@pytest.mark.parametrize(
+    "ranks, settings",
+    [(4, []), (3, ["allreduce.name=ring", "batch.microbatch=2"]), (2, ["optimizer.shard=true"])],
+    ids=["library", "ring_with_accumulation", "sharded"],
+)
+def test_a_model_file_trains_to_the_weights_of_a_plain_loop(project, ranks, settings):
+    project.train(*OWN_GPUS, *settings, ranks=ranks)
+    assert_weights(project.weights(), Plain(project).train())
+
+
+def test_a_steady_step_waits_at_most_once_and_copies_no_gradient(project):
+    project.write(
+        """
+        import json, sys, simulated_gpu as gpu
+        counted = {}
+
+        def loss(model, batch, task=None):
+            if task and task.step in (20, 60):
+                counted[task.step] = gpu.counters(counted.get(20))
+            if task and task.step == 60:
+                sys.stdout.write(f"counted {json.dumps({**counted[60], 'contexts': gpu.contexts()})}\\n")
+            return F.cross_entropy(model(batch[0]), batch[1])
+        """
+    )
+    project.train(*OWN_GPUS, "train.steps=70", "model.torch.args={width: 4096}", ranks=2)
+    counted = json.loads(re.findall(r"counted (\{.*\})", project.log)[0])
+    print(counted)
+    assert counted["host_waits"] <= 40 and counted["bytes_to_host"] < 40 * 1024 and len(counted["contexts"]) == 1
