@@ -23,7 +23,7 @@ from pathlib import Path
 
 JOB = Path(__file__).resolve().with_name("taking_turns.py")
 RANKS, BATCH, LOG_EVERY = 2, 2, 10
-COUNTERS = "host_waits", "bytes_to_host", "kernels", "events"
+COUNTERS = "host_waits", "pacing_waits", "bytes_to_host", "kernels", "events"
 
 
 def commands(lockstep: str, name: str, directory: Path) -> dict[str, list[str]]:
@@ -108,8 +108,8 @@ def main() -> None:
     options = parser.parse_args()
     if os.environ.get("SIMULATED_GPU_VALUES") != "0":
         parser.error("run it on the simulated GPU, with SIMULATED_GPU_VALUES=0")
-    print("| Model | Command | ms per step | Ratio (quartiles) | Host waits | Bytes to the host | Kernels | Events |")
-    print("|---|---|--:|--:|--:|--:|--:|--:|")
+    print("| model | command | step_ms | ratio (quartiles) |", " | ".join(COUNTERS), "|")
+    print("|---|---|" + "--:|" * (2 + len(COUNTERS)))
     for name in options.models:
         measure(os.path.abspath(options.lockstep), name, options.turns)
 

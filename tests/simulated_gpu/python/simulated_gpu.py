@@ -7,7 +7,7 @@ import torch
 _process = ctypes.CDLL(None)
 _process.simulated_gpu_count.restype = ctypes.c_int64
 
-COUNTERS = "host_waits", "bytes_to_host", "bytes_to_device", "bytes_sent", "kernels", "events"
+COUNTERS = "host_waits", "pacing_waits", "bytes_to_host", "bytes_to_device", "bytes_sent", "kernels", "events"
 IMMEDIATE, CONCURRENT, DEFERRED = range(3)
 # Of ncclResult_t.
 UNHANDLED_CUDA_ERROR, SYSTEM_ERROR, INTERNAL_ERROR, INVALID_ARGUMENT, INVALID_USAGE, REMOTE_ERROR = range(1, 7)

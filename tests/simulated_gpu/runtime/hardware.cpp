@@ -33,6 +33,7 @@ constexpr auto kSettings = std::to_array<Named<std::int64_t Hardware::*>>({
 });
 constexpr auto kCounters = std::to_array<Named<std::atomic<std::int64_t> Counters::*>>({
     {"host_waits", &Counters::host_waits},
+    {"pacing_waits", &Counters::pacing_waits},
     {"bytes_to_host", &Counters::bytes_to_host},
     {"bytes_to_device", &Counters::bytes_to_device},
     {"bytes_sent", &Counters::bytes_sent},

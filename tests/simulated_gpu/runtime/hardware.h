@@ -38,7 +38,9 @@ extern Hardware hardware;
 
 /// For this process. Each field is also a name for simulated_gpu_count().
 struct Counters {
-  std::atomic<std::int64_t> host_waits, bytes_to_host, bytes_to_device, bytes_sent, kernels, events;
+  std::atomic<std::int64_t> host_waits;    ///< for the newest work of a stream, which then runs empty
+  std::atomic<std::int64_t> pacing_waits;  ///< for an event with later work behind it
+  std::atomic<std::int64_t> bytes_to_host, bytes_to_device, bytes_sent, kernels, events;
   std::atomic<std::int64_t> contexts;  ///< one bit per physical device
 };
 extern Counters counters;

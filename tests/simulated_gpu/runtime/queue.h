@@ -1,6 +1,7 @@
 // The work of one stream, which runs in the order of its arrival, at a time that hardware.order selects.
 #pragma once
 
+#include <atomic>
 #include <condition_variable>
 #include <cstdint>
 #include <deque>
@@ -35,6 +36,8 @@ class Queue : public std::enable_shared_from_this<Queue> {
   [[nodiscard]] bool idle();
   /// The thread ends after the remaining work.
   void close();
+
+  std::atomic<std::uint64_t> launches = 0;  ///< of kernels and transfers, which enqueue() counts
 
  private:
   friend struct Mark;

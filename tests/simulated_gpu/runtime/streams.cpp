@@ -18,6 +18,8 @@ using Clock = std::chrono::steady_clock;
 /// What the most recent cudaEventRecord() has captured. Recording again does not affect earlier waits.
 struct Record {
   Mark mark;
+  std::shared_ptr<Queue> queue;
+  std::uint64_t launches = 0;  ///< before it, on that queue
   std::shared_ptr<Clock::time_point> time;
   std::shared_ptr<Capture> capture;
   std::size_t node = 0;
@@ -69,9 +71,9 @@ cudaError_t query(const Mark& mark) {
   return mark.poll() ? cudaSuccess : cudaErrorNotReady;
 }
 
-cudaError_t wait_for(const std::vector<Mark>& marks) {
+cudaError_t wait_for(const std::vector<Mark>& marks, bool is_newest = true) {
   if (const cudaError_t status = unless_capturing()) return status;
-  ++counters.host_waits;
+  ++(is_newest ? counters.host_waits : counters.pacing_waits);
   for (const Mark& mark : marks) mark.wait();
   return cudaSuccess;
 }
@@ -110,6 +112,7 @@ CUstream_st& resolve(cudaStream_t stream) {
 
 void enqueue(cudaStream_t stream, Work work) {
   const CUstream_st& own = resolve(stream);
+  ++own.queue->launches;
   if (!own.captured()) return queue_of(stream).push(std::move(work));
   own.capture->nodes.push_back({own.lane, work ? std::move(work) : [] {}, std::nullopt});
 }
@@ -210,6 +213,8 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
     if (event->timed) record.time = std::make_shared<Clock::time_point>(Clock::now());
     if (event->timed && !queue.idle()) queue.push([time = record.time] { *time = Clock::now(); });
     record.mark = queue.mark();
+    record.queue = own.queue;
+    record.launches = queue.launches;
   }
   const std::scoped_lock lock(registry_mutex);
   std::swap(event->record, record);
@@ -227,7 +232,8 @@ cudaError_t cudaEventQuery(cudaEvent_t event) {
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
   const Record record = event->read();
   if (const cudaError_t status = unless_open(record.capture, cudaErrorCapturedEvent)) return status;
-  if (const cudaError_t status = wait_for({record.mark})) return status;
+  const bool is_newest = record.queue != nullptr && record.queue->launches == record.launches;
+  if (const cudaError_t status = wait_for({record.mark}, is_newest)) return status;
   return sticky_fault();
 }
 cudaError_t cudaEventElapsedTime(float* ms, cudaEvent_t start, cudaEvent_t end) {

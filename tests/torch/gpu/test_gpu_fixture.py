@@ -75,6 +75,9 @@ def test_waits_copies_and_contexts_are_counted(scripts):
         counted = gpu.counters(before)
         assert (counted["host_waits"], counted["bytes_to_device"], counted["bytes_to_host"]) == (1, 40, 4), counted
         assert gpu.contexts() == [3]
+        event = torch.cuda.current_stream().record_event()
+        event.synchronize(), x.add_(1), event.synchronize()
+        assert [gpu.counters(before)[name] for name in ("host_waits", "pacing_waits")] == [2, 1]
         """,
     )
 

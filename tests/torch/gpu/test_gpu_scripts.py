@@ -65,7 +65,7 @@ def test_a_steady_step_waits_no_more_than_under_torchrun(scripts, wrap):
     scripts.write(COUNTING)
     logs = scripts.torchrun("train.py", wrap, ranks=2), scripts.run("-n", 2, "train.py", wrap)
     (plain, _), ours = ([json.loads(each) for each in re.findall(r"counted (\{.*\})", log)] for log in logs)
-    assert [(each["host_waits"], each["contexts"]) for each in ours] == [(plain["host_waits"], 1)] * 2
+    assert all(each[name] == plain[name] for each in ours for name in ("host_waits", "pacing_waits", "contexts"))
     assert max(each["bytes_to_host"] for each in ours) <= plain["bytes_to_host"] + 21 * 16  # a few scalars per step
 
 

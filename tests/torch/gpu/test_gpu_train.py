@@ -19,7 +19,7 @@ def test_a_model_file_trains_to_the_weights_of_a_plain_loop(project, ranks, sett
     assert_weights(project.weights(), Plain(project).train())
 
 
-def test_a_steady_step_waits_at_most_once_and_copies_no_gradient(project):
+def test_a_steady_step_waits_only_for_earlier_steps_and_copies_no_gradient(project):
     project.write(
         """
         import json, sys, simulated_gpu as gpu
@@ -35,5 +35,5 @@ def test_a_steady_step_waits_at_most_once_and_copies_no_gradient(project):
     )
     project.train(*OWN_GPUS, "train.steps=70", "model.torch.args={width: 4096}", ranks=2)
     counted = json.loads(re.findall(r"counted (\{.*\})", project.log)[0])
-    print(counted)
-    assert counted["host_waits"] <= 40 and counted["bytes_to_host"] < 40 * 1024 and len(counted["contexts"]) == 1
+    assert counted["host_waits"] == 0 and counted["pacing_waits"] <= 2 * 40
+    assert counted["bytes_to_host"] < 40 * 1024 and len(counted["contexts"]) == 1

@@ -58,7 +58,11 @@ inline GpuSteps run_gpu_steps(const Config& config, comm::Collectives& ranks, in
   }
   StateMap saved;
   StateWriter writer(saved);
-  engine.save(writer);
+  try {
+    engine.save(writer);
+  } catch (const Error&) {
+    if (!result.error) throw;  // after a sticky error, the GPU cannot be read
+  }
   for (const auto& [name, entry] : saved.entries) result.state[name] = entry.bytes;
   return result;
 }
