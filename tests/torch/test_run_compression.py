@@ -4,7 +4,7 @@ import re
 
 import pytest
 import torch
-from scripted import DDP_SCRIPT
+from scripted import DDP_SCRIPT, SCRIPTS
 
 TRAIN = """
 losses = [step() for _ in range(30)]
@@ -12,6 +12,7 @@ weights = [(each.full_tensor() if hasattr(each, "full_tensor") else each).detach
 torch.save((losses, weights), f"{sys.argv[1]}.{rank}")
 """
 DOUBLE = "torch.manual_seed(0); torch.set_default_dtype(torch.float64)"
+AS_ON_GPUS = "import lockstep._run.distributed.device_exchange as exchange; exchange.DEVICE_TYPES.add('cpu')"
 HSDP = """
 import lockstep
 from torch.distributed.device_mesh import init_device_mesh
@@ -61,6 +62,37 @@ def test_compressors_save_bytes_and_keep_the_replicas_equal(scripts, model, rank
     assert percent_sent(scripts) < 20 and not scripts.warnings()
     assert not torch.allclose(weights[0], exact[0], atol=1e-4)
     assert losses[-1] - exact_losses[-1] < (exact_losses[0] - exact_losses[-1]) / 3
+
+
+@pytest.mark.parametrize("layout, ranks", [pytest.param("one node", 3, marks=pytest.mark.basic), ("two nodes", 4)])
+def test_compressors_for_gpus_agree_with_those_of_the_library(scripts, layout, ranks):
+    settings = "--set", "compress.name=int8", "--set", "compress.rules=['h?a*=none']"
+    assert scripts.run(*settings, SCRIPTS / "device_compression.py", layout, ranks=ranks).count("compared") == ranks
+
+
+RESUMES = """
+if os.path.exists(saved := f"{sys.argv[1]}.{rank}"):
+    for each, weights in zip(net.parameters(), torch.load(saved)[1]):
+        each.data.copy_(weights)
+"""
+
+
+@pytest.mark.parametrize(
+    "model, ranks",
+    [(RESUMES, 3), ("model = DDP(net, gradient_as_bucket_view=True, static_graph=True)", 2), (HSDP, 4)],
+    ids=["resumed", "static", "hsdp"],
+)
+def test_script_trains_alike_with_the_compressors_for_gpus(scripts, model, ranks):
+    settings = "compress.name=int8", "compress.int8.feedback=true", "compress.exact_steps=2"
+    results = []
+    for name, patch in ("library", ""), ("device", AS_ON_GPUS):
+        start = DDP_SCRIPT if model == RESUMES else DDP_SCRIPT.replace("DDP(net)", "None")
+        scripts.write(patch, start, model, TRAIN.replace("30", "9"))
+        for _ in range(2 if model == RESUMES else 1):
+            _, weights = train(scripts, name, *settings, ranks=ranks)
+        results.append((weights, percent_sent(scripts)))
+    torch.testing.assert_close(results[1][0], results[0][0], rtol=0, atol=2e-5)
+    assert results[1][1] == pytest.approx(results[0][1], abs=2)
 
 
 def test_infinite_gradient_reaches_all_ranks_and_training_recovers(scripts):
@@ -120,9 +152,7 @@ def test_exchange_on_a_gpu_never_overlaps_other_nccl_calls(scripts, device, call
         from lockstep._run.distributed import compression
         log = Mock()
         torch.cuda.synchronize = log.synchronize
-        torch.distributed.get_process_group_ranks = lambda group: [0, 1]
-        average = compression.Average(Mock(**{{"options.settings": {{}}}}), None)
-        average.exchange = log
+        average = compression.LibraryExchange(log, 2)
         log.channel.device = torch.device("{device}")
         log.buckets = [Mock(names=["a"]), Mock(names=["b"])]
         gradient = Mock(is_cpu=False)

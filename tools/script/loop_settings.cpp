@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <array>
+#include <nlohmann/json.hpp>
 #include <set>
 
 #include "comm/compress/compressor.h"
@@ -57,6 +58,25 @@ Config with_script_settings(const Config& base, std::vector<std::string> overrid
       throw Error(Fault::config, "sink '" + sink + "' does not apply to a script",
                   "use run.sinks=tensorboard");
   return config;
+}
+
+nlohmann::json compression_plan(const Config& config) {
+  using nlohmann::json;
+  const comm::CompressionOptions options = comm::exchange_options(config, {}).compression;
+  json rules = json::array(), on_device{{"none", json::object()}};
+  for (const std::string& rule : options.rules)
+    rules.push_back(json::array({rule.substr(0, rule.find('=')), rule.substr(rule.find('=') + 1)}));
+  for (const char* name : {"bf16", "fp16", "int8", "powersgd"})
+    on_device[name]["feedback"] = options.settings(name).boolean("feedback");
+  const Options int8 = options.settings("int8"), powersgd = options.settings("powersgd");
+  if (int8.boolean("rotate") || int8.text("rounding") != "nearest") on_device.erase("int8");
+  on_device["powersgd"]["rank"] = powersgd.integer("rank");
+  on_device["powersgd"]["min_ratio"] = powersgd.real("min_ratio");
+  return {{"name", options.name},
+          {"rules", rules},
+          {"min_elements", options.min_elements},
+          {"overlap", config.section("exchange").boolean("overlap")},
+          {"on_device", on_device}};
 }
 
 }  // namespace lockstep::script

@@ -2,6 +2,7 @@
 // lockstep/collectives.h.
 #pragma once
 
+#include <nlohmann/json_fwd.hpp>
 #include <string>
 #include <vector>
 
@@ -15,5 +16,9 @@ namespace lockstep::script {
 [[nodiscard]] Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides);
 /// The same for a script under `lockstep run`, which also accepts run.sinks=tensorboard.
 [[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
+
+/// The compression settings for python/lockstep/_run/distributed/device_exchange.py. "on_device" has those of
+/// each compressor that it can run.
+[[nodiscard]] nlohmann::json compression_plan(const Config& config);
 
 }  // namespace lockstep::script

@@ -80,6 +80,14 @@ class Exchange:
         with self.channel.ordered():
             check(getattr(library(), "lockstep_exchange_" + function)(self.handle, *arguments))
 
+    def host_detour(self) -> str:
+        """The predicate of a warning if the gradients are on a device that the library cannot use, otherwise empty."""
+        if self.buckets[0].zeros.device == self.channel.device:
+            return ""
+        megabytes = 2 * sum(bucket.flat.nbytes for bucket in self.buckets) / 1e6
+        amount = f"{megabytes:,.0f}" if megabytes >= 100 else f"{megabytes:.3g}"
+        return f"copies the gradients to the host and back, {amount} MB per rank and step, and sends them without NCCL"
+
     def wait_for_readers(self) -> None:
         """PyTorch's kernels may still read the buckets."""
         if self.channel.stream is not None:

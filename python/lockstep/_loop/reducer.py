@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import itertools
 import threading
+import warnings
 import weakref
 import zlib
 from array import array
@@ -202,6 +203,8 @@ class Reducer:
         self.bucketed = set()
         if order:
             self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings, self.group)
+            if self.exchange.compresses and self.group.place.rank == 0 and (detour := self.exchange.host_detour()):
+                warnings.warn(f"DistributedOptimizer {detour}, because this build has no CUDA support", stacklevel=1)
             if state:
                 self.exchange.load_state_dict(state)
 

@@ -1,14 +1,14 @@
 """Applies Lockstep's compressors to the gradients of DDP (see ddp.py), and between the replicas of HSDP.
 
 A backend cannot do this, because it sees neither shapes nor which tensors are gradients. The residuals are not part of
-the script's checkpoints, so a restart drops them.
+the script's checkpoints, so a restart drops them. GPU gradients use device_exchange.py if it has their compressors.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -20,10 +20,13 @@ from ..._base.exchange import Exchange
 from ..._base.library import LockstepError
 from ..options import Options
 from ..run_directory import RunDirectory
+from . import device_exchange
+from .device_codecs import Ranks
 from .groups import Groups
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
 CPU_BUCKETS = {"exchange.bucket_mib": 4}  # as for `lockstep train`: encoding then overlaps with sending
+SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 MEASURED_STEPS = 3
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
 NO_SAVING = 0.9  # of the bytes of an uncompressed all-reduce
@@ -78,18 +81,51 @@ def _exclusively(device: torch.device) -> Iterator[None]:
         torch.cuda.synchronize(device)
 
 
+class LibraryExchange:
+    """Sends the gradients with the compressors and the collectives of liblockstep."""
+
+    def __init__(self, exchange: Exchange, ranks: int) -> None:
+        self.exchange = exchange
+        self.names = exchange.names
+        self.ranks = ranks
+        self.sent = 0  # buckets of this step
+
+    def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
+        device = self.exchange.channel.device  # the CPU, unless the exchange runs on the GPU
+        if not complete:
+            if self.exchange.overlap and device.type != "cuda":  # PyTorch may use NCCL until the backward pass ends
+                self._start(gradients, lambda bucket: all(name in gradients for name in bucket.names))
+            return
+        with _exclusively(device):
+            self._start(gradients, lambda bucket: True)
+            self.exchange.finish(gradients, self.ranks, RATE)
+        self.sent = 0
+
+    def _start(self, gradients: Mapping[str, torch.Tensor], ready: Predicate) -> None:
+        for bucket in itertools.takewhile(ready, self.exchange.buckets[self.sent :]):
+            self.exchange.send(self.sent, _filled(bucket, gradients), RATE)
+            self.sent += 1
+
+    def bytes_sent(self) -> int:
+        self.exchange.wait_for_readers()
+        return self.exchange.bytes_sent()
+
+    def free(self) -> None:
+        self.exchange.free()
+
+
 class Average:
     """Averages named gradients over the ranks of a process group."""
 
     def __init__(self, context: Context, process_group: Any) -> None:
         """Collective over the group."""
         self.context = context
+        self.process_group = process_group
         self.members = dist.get_process_group_ranks(process_group)
         # Uncompressed steps and a slow first step must not time out before the script's own collectives would.
         settings = {"run.deadline_s": 1800, **context.options.settings}
         self.group = context.groups.connect(self.members, settings, name="compression")
-        self.exchange: Exchange | None = None
-        self.sent = 0  # buckets of this step
+        self.exchange: LibraryExchange | device_exchange.DeviceExchange | None = None
         self.steps = 0
         self.exact_bytes = 0  # per step, without compression
         self.earlier_bytes = 0  # sent during the warm-up
@@ -97,50 +133,48 @@ class Average:
         self.reported = False
         context.averages.append(self)
 
-    def plan(self, gradients: Mapping[str, torch.Tensor]) -> None:
-        """Collective. They are listed in the order in which backward completes them."""
-        first = next(iter(gradients.values()))
-        settings = {} if first.is_cuda or "exchange.bucket_mib" in self.context.options.settings else CPU_BUCKETS
-        with _exclusively(first.device):
-            self.exchange = Exchange(self, gradients, settings, self.group)
+    def plan(self, buckets: Sequence[Mapping[str, torch.Tensor]]) -> None:
+        """Collective. The gradients are listed in the order in which backward completes them."""
+        gradients = {name: each for bucket in buckets for name, each in bucket.items()}
+        plan = self.context.options.compression
+        if device_exchange.is_supported(plan, next(iter(gradients.values())).device, self.process_group):
+            group = Ranks.of(self.process_group, [self.context.groups.hosts[each] for each in self.members])
+            self.exchange = device_exchange.DeviceExchange(plan, group, buckets, self.warm_up)
+        else:
+            self.exchange = self._library_exchange(gradients)
         self.steps = 0
         ranks = len(self.members)
         self.exact_bytes = 2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
 
+    def _library_exchange(self, gradients: Mapping[str, torch.Tensor]) -> LibraryExchange:
+        first = next(iter(gradients.values()))
+        settings = {} if first.is_cuda or "exchange.bucket_mib" in self.context.options.settings else CPU_BUCKETS
+        with _exclusively(first.device):
+            exchange = Exchange(self, gradients, settings, self.group)
+        if detour := exchange.host_detour():
+            self.context.directory.note(
+                f"warning: {self.context.options.compressor} {detour}. With an NCCL process group, bf16, fp16, "
+                "powersgd and int8 without rotation or stochastic rounding stay on the GPU"
+            )
+        return LibraryExchange(exchange, len(self.members))
+
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
         """Starts the buckets whose gradients are all there. If `complete`, it writes the averages into them."""
         assert self.exchange is not None
-        exchange = self.exchange
-        device = exchange.channel.device  # the CPU, unless the exchange runs on the GPU
+        self.exchange.send(gradients, complete)
         if not complete:
-            if exchange.overlap and device.type != "cuda":  # PyTorch may use NCCL until the backward pass ends
-                self._start(exchange, gradients, lambda bucket: all(name in gradients for name in bucket.names))
             return
-        with _exclusively(device):
-            self._start(exchange, gradients, lambda bucket: True)
-            exchange.finish(gradients, len(self.members), RATE)
-        self.sent = 0
         self.steps += 1
         if self.steps == self.warm_up:
-            self.earlier_bytes = self._bytes_sent()
+            self.earlier_bytes = self.exchange.bytes_sent()
         if self.steps == self.warm_up + MEASURED_STEPS:
             self.report()
 
-    def _start(self, exchange: Exchange, gradients: Mapping[str, torch.Tensor], ready: Predicate) -> None:
-        for bucket in itertools.takewhile(ready, exchange.buckets[self.sent :]):
-            exchange.send(self.sent, _filled(bucket, gradients), RATE)
-            self.sent += 1
-
-    def _bytes_sent(self) -> int:
-        assert self.exchange is not None
-        self.exchange.wait_for_readers()
-        return self.exchange.bytes_sent()
-
     def report(self) -> None:
-        if self.reported or self.steps <= self.warm_up:
+        if self.exchange is None or self.reported or self.steps <= self.warm_up:
             return
         self.reported = True
-        share = (self._bytes_sent() - self.earlier_bytes) / (self.steps - self.warm_up) / self.exact_bytes
+        share = (self.exchange.bytes_sent() - self.earlier_bytes) / (self.steps - self.warm_up) / self.exact_bytes
         text = f"{self.context.options.compressor} sends {100 * share:.3g} % of the bytes of an uncompressed all-reduce"
         if share >= NO_SAVING:
             text = (
@@ -175,6 +209,13 @@ def finish() -> None:
     _context.warn_if_unused()
 
 
+def _in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
+    buckets: dict[int, dict[str, torch.Tensor]] = {}
+    for (name, shard), end in zip(shards.items(), itertools.accumulate(map(torch.numel, shards.values()))):
+        buckets.setdefault(end // SHARD_BUCKET_VALUES, {})[name] = shard
+    return list(buckets.values())
+
+
 class Replicas:
     """Takes the place of HSDP's all-reduce, and averages the shards of all layers after the backward pass instead.
 
@@ -205,7 +246,7 @@ class Replicas:
                 self.average.exchange.free()
             if not shards:
                 return
-            self.average.plan(shards)
+            self.average.plan(_in_buckets(shards))
         self.average.send(shards, complete=True)
 
 

@@ -24,6 +24,8 @@ class Hook:
         self.names = {id(each): name for name, each in model.module.named_parameters()}
         self.device = next(each for each in model.module.parameters() if each.requires_grad).device
         self.gradients: dict[str, torch.Tensor] = {}
+        self.buckets: list[dict[str, torch.Tensor]] = []  # the same gradients, as DDP has cut them
+        self.views: dict[int, tuple[torch.Tensor, dict[str, torch.Tensor]]] = {}  # by bucket, with its buffer
         self.waiting: list[tuple[torch.futures.Future[torch.Tensor], torch.Tensor]] = []
         self.steps = 0
         self.replacement: Any = None  # the script's own hook
@@ -34,9 +36,9 @@ class Hook:
         buffer = bucket.buffer()
         planned = self.average.exchange is not None
         compressible = not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
-        if compressible:
-            pairs = zip(bucket.parameters(), bucket.gradients())
-            self.gradients.update({self.names[id(each)]: gradient for each, gradient in pairs if each.numel()})
+        if compressible and (gradients := self._gradients_of(bucket, buffer)):
+            self.gradients.update(gradients)
+            self.buckets.append(gradients)
         if compressible and planned:
             result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
             self.waiting.append((result, buffer))
@@ -49,15 +51,25 @@ class Hook:
             self._end_step()
         return result
 
+    def _gradients_of(self, bucket: Any, buffer: torch.Tensor) -> dict[str, torch.Tensor]:
+        """DDP rarely replaces a buffer, and a view per parameter and step costs host time."""
+        known, views = self.views.get(bucket.index(), (None, {}))
+        if known is not buffer:
+            pairs = zip(bucket.parameters(), bucket.gradients())
+            views = {self.names[id(each)]: gradient for each, gradient in pairs if each.numel()}
+            self.views[bucket.index()] = buffer, views
+        return views
+
     def _end_step(self) -> None:
         self.steps += 1
         if self.steps == 2 and self.gradients:  # DDP has now ordered its buckets as backward completes them
-            self.average.plan(self.gradients)
+            self.average.plan(self.buckets)
         elif self.steps == 2:
             self.average.context.warn_not_applied(" to a model without dense fp32, bf16 or fp16 gradients")
         for result, buffer in self.waiting:
             result.set_result(buffer)
         self.gradients = {}
+        self.buckets = []
         self.waiting = []
 
 

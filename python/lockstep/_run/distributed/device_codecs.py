@@ -1,0 +1,225 @@
+"""The compressors that run as PyTorch operations on a process group. comm/compress/ has their equations and papers.
+
+Each averages one flat tensor. None reads a value on the host, so on a GPU they only enqueue work on the current stream.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+
+Tensors = Mapping[str, torch.Tensor]
+HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
+BLOCK = 256  # values that share a scale
+LEVELS = 127
+ALIGNMENT = 64  # of a tensor among the blocks, as in comm/compress/compressor.h
+VANISHED = 1e-6  # below this fraction of its length, an orthogonalised vector is only rounding error
+
+
+class Ranks(NamedTuple):
+    """A process group. Its collectives are asynchronous, because NCCL then runs them all on its own stream."""
+
+    group: Any
+    rank: int
+    size: int
+    per_node: int  # `size`, unless the ranks fill several nodes equally and in order
+
+    @staticmethod
+    def of(group: Any, hosts: Sequence[str]) -> Ranks:
+        """`hosts` are those of its members."""
+        counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
+        is_regular = len(set(counts)) == 1 and counts[0] > 1
+        return Ranks(group, dist.get_rank(group), len(hosts), counts[0] if is_regular else len(hosts))
+
+    def all_reduce(self, tensor: torch.Tensor) -> torch.Tensor:
+        dist.all_reduce(tensor, group=self.group, async_op=True).wait()
+        return tensor
+
+    def all_reduce_bytes(self, size: int) -> int:
+        return 2 * (self.size - 1) * size // self.size
+
+    def stages(self) -> list[range]:
+        """The peers on this node, and then those with the same local rank."""
+        local_rank = self.rank % self.per_node
+        first = self.rank - local_rank
+        stages = range(first, first + self.per_node), range(local_rank, self.size, self.per_node)
+        return [peers for peers in stages if len(peers) > 1]
+
+    def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
+        received = torch.empty_like(rows)
+        splits = None
+        if len(peers) < self.size:
+            splits = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
+        dist.all_to_all_single(received, rows, splits, splits, group=self.group, async_op=True).wait()
+        return received
+
+    def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
+        """In the order in which stages() have divided them: by local rank, and then by node."""
+        gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
+        gather = getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor
+        gather(gathered, rows, group=self.group, async_op=True).wait()
+        if self.per_node == self.size:
+            return gathered
+        return gathered.view(-1, self.per_node, rows.numel()).transpose(0, 1).reshape(gathered.shape)
+
+
+class Codec:
+    """An all-reduce of tensors as `dtype`, as in PyTorch's allreduce_hook and fp16_compress_hook."""
+
+    def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype = torch.float32) -> None:
+        self.ranks = ranks
+        self.dtype = dtype
+        self.sizes = {name: each.numel() for name, each in tensors.items()}  # in the flat tensor, with the padding
+        self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)  # sent per step
+        self.state: list[torch.Tensor] = []  # residuals and factors
+        self.pending: list[torch.Tensor] = []  # their values after this step
+
+    def average(self, values: torch.Tensor) -> torch.Tensor:
+        """Collective. It may overwrite `values`."""
+        sent = values if values.dtype == self.dtype else torch.empty_like(values, dtype=self.dtype)
+        return self.ranks.all_reduce(torch.mul(values, 1 / self.ranks.size, out=sent))
+
+    def commit(self, is_finite: torch.Tensor) -> None:
+        """After a step. One with NaN or Inf leaves the state unchanged."""
+        for new, old in zip(self.pending, self.state):
+            torch.where(is_finite, new, old, out=old)
+        self.pending = []
+
+
+class TwoShot(Codec):
+    """Each rank receives its chunk of all ranks' encoded values, and sends the encoded mean to all.
+
+    Ranks that share a node add up their values first. Otherwise each would send all of its own over the node's link,
+    which together is more than an uncompressed all-reduce sends.
+    """
+
+    def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype, feedback: bool) -> None:
+        super().__init__(ranks, tensors, dtype)
+        self.stages = ranks.stages()
+        self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
+        self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
+        blocks = [sum(self.sizes.values()) // BLOCK]  # that each stage encodes, and then the owner
+        for peers in self.stages:
+            blocks.append(blocks[-1] // len(peers))
+        self.bytes = 2 * (blocks[0] - blocks[-1]) * (BLOCK + 2 if dtype == torch.int8 else 2 * BLOCK)
+        self.one = torch.ones(1, device=next(iter(tensors.values())).device, dtype=torch.float32)
+        if feedback:
+            self.state = [self.one.new_zeros(count, BLOCK) for count in blocks]
+
+    def average(self, values: torch.Tensor) -> torch.Tensor:
+        self.pending = []
+        blocks = values.float().view(-1, BLOCK)
+        for peers in self.stages:
+            received = self.ranks.all_to_all(self._with_feedback(blocks), peers)
+            blocks = self._decode(received).view(len(peers), -1, BLOCK).sum(0)
+        mean = self._with_feedback(blocks.mul_(1 / self.ranks.size))
+        return self._decode(self.ranks.all_gather(mean)).view(-1)
+
+    def _with_feedback(self, blocks: torch.Tensor) -> torch.Tensor:
+        if not self.state:
+            return self._encode(blocks)
+        payload = self._encode(blocks.add_(self.state[len(self.pending)]))
+        self.pending.append(blocks.sub_(self._decode(payload)))
+        return payload
+
+    def _encode(self, blocks: torch.Tensor) -> torch.Tensor:
+        """A row of int8 is the codes and a bfloat16 scale, which is rounded up. It is infinite if a value is not finite."""
+        if self.dtype != torch.int8:
+            return blocks.to(self.dtype)
+        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(LEVELS)
+        scales.nan_to_num_(math.inf, math.inf).view(torch.int32).add_(0xFFFF)
+        upper_halves = scales.view(torch.bfloat16)[:, 1:]
+        payload = blocks.new_empty(len(blocks), BLOCK + 2, dtype=torch.int8)
+        payload.view(torch.bfloat16)[:, -1:].copy_(upper_halves)
+        payload[:, :BLOCK].copy_(blocks.mul(self.one / upper_halves).round_())
+        return payload
+
+    def _decode(self, payload: torch.Tensor) -> torch.Tensor:
+        if self.dtype != torch.int8:
+            return payload.float()
+        return payload[:, :BLOCK] * payload.view(torch.bfloat16)[:, -1:].float()
+
+
+def matrix_shape(tensor: torch.Tensor) -> tuple[int, int]:
+    return len(tensor), tensor.numel() // len(tensor)
+
+
+def random_factor(name: str, rank: int, columns: int) -> torch.Tensor:
+    """The same on all ranks."""
+    generator = torch.Generator("cpu").manual_seed(zlib.crc32(name.encode()))
+    return torch.randn(rank, columns, generator=generator, dtype=torch.float32, device="cpu")
+
+
+def _batches(flat: torch.Tensor, shapes: Sequence[tuple[int, int, int]]) -> list[torch.Tensor]:
+    return [part.view(shape) for part, shape in zip(flat.split([math.prod(each) for each in shapes]), shapes)]
+
+
+class PowerSgd(Codec):
+    """The mean of the matrices M is approximated by P^T Q. Matrices of one shape form a batch.
+
+    PyTorch's powerSGD_hook synchronises the device for each bucket, and keeps a NaN in its state.
+    """
+
+    def __init__(self, ranks: Ranks, tensors: Tensors, rank: int, feedback: bool) -> None:
+        tensors = dict(sorted(tensors.items(), key=lambda item: matrix_shape(item[1])))
+        super().__init__(ranks, tensors)
+        batches = itertools.groupby(tensors.values(), matrix_shape)
+        self.m_shapes = [(len(list(members)), *shape) for shape, members in batches]
+        self.p_shapes = [(count, rank, rows) for count, rows, _ in self.m_shapes]
+        self.q_shapes = [(count, rank, columns) for count, _, columns in self.m_shapes]
+        self.p_size = sum(map(math.prod, self.p_shapes))
+        factors = [random_factor(name, rank, matrix_shape(each)[1]).view(-1) for name, each in tensors.items()]
+        start = torch.cat(factors).to(next(iter(tensors.values())).device)
+        self.spare = _batches(start.clone(), self.q_shapes)  # for rows of Q that become zero
+        self.identity = torch.eye(rank, dtype=torch.float64, device=start.device)
+        self.state = [start, start.new_zeros(sum(self.sizes.values()))] if feedback else [start]
+        self.bytes = ranks.all_reduce_bytes((self.p_size + len(start)) * start.itemsize)
+
+    def average(self, values: torch.Tensor) -> torch.Tensor:
+        old_q, *residual = self.state
+        values = values.float().add_(*residual) if residual else values.float()
+        matrices = _batches(values, self.m_shapes)
+        all_p, all_q, mean = values.new_empty(self.p_size), torch.empty_like(old_q), torch.empty_like(values)
+        ps, qs = _batches(all_p, self.p_shapes), _batches(all_q, self.q_shapes)
+        for m, p, q in zip(matrices, ps, _batches(old_q, self.q_shapes)):
+            torch.bmm(q, m.mT, out=p)
+        self._orthonormalise(self.ranks.all_reduce(all_p))
+        for m, p, q in zip(matrices, ps, qs):
+            torch.bmm(p, m, out=q)
+            if residual:
+                m.baddbmm_(p.mT, q, alpha=-1)
+        self.ranks.all_reduce(all_q).mul_(1 / self.ranks.size)
+        for m, p, q, spare in zip(_batches(mean, self.m_shapes), ps, qs, self.spare):
+            torch.bmm(p.mT, q, out=m)
+            torch.where(q.any(2, keepdim=True), q, spare, out=q)
+        self.pending = [all_q, values] if residual else [all_q]
+        return mean
+
+    def _orthonormalise(self, all_p: torch.Tensor) -> None:
+        """Cholesky QR, which gives the result of Gram-Schmidt with a few kernels. Dependent rows shrink towards zero."""
+        doubles = all_p.double()
+        ps = _batches(doubles, self.p_shapes)
+        gram = torch.cat([p.bmm(p.mT) for p in ps])
+        gram.diagonal(dim1=1, dim2=2).mul_(1 + VANISHED**2).add_(torch.finfo(torch.float32).tiny ** 2)
+        inverses = torch.linalg.solve_triangular(torch.linalg.cholesky_ex(gram).L, self.identity, upper=False)
+        results = torch.empty_like(doubles)
+        for inverse, p, result in zip(inverses.split([len(p) for p in ps]), ps, _batches(results, self.p_shapes)):
+            torch.bmm(inverse, p, out=result)
+        all_p.copy_(results)
+
+
+def make_codec(name: str, settings: Mapping[str, Any], ranks: Ranks, tensors: Tensors) -> Codec:
+    """`settings` are those of the compressor. The tensors have one type."""
+    if name == "none":
+        return Codec(ranks, tensors, next(iter(tensors.values())).dtype)
+    if name == "powersgd":
+        return PowerSgd(ranks, tensors, settings["rank"], settings["feedback"])
+    if name in HALVES and not settings["feedback"]:  # an all-reduce does not reveal its rounding errors
+        return Codec(ranks, tensors, HALVES[name])
+    return TwoShot(ranks, tensors, HALVES.get(name, torch.int8), settings["feedback"])

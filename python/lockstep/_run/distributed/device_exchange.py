@@ -1,0 +1,144 @@
+"""Averages compressed gradients on their own device, with the collectives of the script's process group.
+
+On a GPU, a second stream encodes, waits for NCCL and decodes, while the backward pass continues on the first.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fnmatch
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._base import torch_private
+from .device_codecs import Codec, Ranks, Tensors, make_codec, matrix_shape
+
+DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
+EXACT_VALUES = 1 << 18  # uncompressed tensors wait for later buckets until they have this many, to share an all-reduce
+
+
+def is_supported(plan: Mapping[str, Any], device: torch.device, group: Any) -> bool:
+    """`plan` is Options.compression. Gloo has no all-to-all for GPU tensors."""
+    names = {plan["name"], *(name for _, name in plan["rules"])}
+    uses_gloo = device.type == "cuda" and "cuda:gloo" in dist.get_backend_config(group)
+    return device.type in DEVICE_TYPES and names <= plan["on_device"].keys() and not uses_gloo
+
+
+def _compressor_of(plan: Mapping[str, Any], name: str, gradient: torch.Tensor) -> str:
+    """As in comm/compress/rules.cpp, whose only wildcards are * and ?."""
+    if gradient.ndim < 2 or gradient.numel() < plan["min_elements"]:
+        return "none"
+    matching = (each for pattern, each in plan["rules"] if fnmatch.fnmatchcase(name, pattern.replace("[", "[[]")))
+    chosen: str = next(matching, plan["name"])
+    if chosen != "powersgd":
+        return chosen
+    settings = plan["on_device"][chosen]
+    shrinks = gradient.numel() >= settings["min_ratio"] * settings["rank"] * sum(matrix_shape(gradient))
+    return chosen if shrinks else "none"
+
+
+def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tuple[str, Tensors]]:
+    """Gradients of one type that are sent together, with their compressor."""
+    groups: dict[tuple[str, torch.dtype], dict[str, torch.Tensor]] = {}
+    for bucket in buckets:
+        for name, each in bucket.items():
+            groups.setdefault((_compressor_of(plan, name, each), each.dtype), {})[name] = each
+        for (compressor, dtype), tensors in list(groups.items()):
+            if compressor != "none" or bucket is buckets[-1] or sum(map(torch.numel, tensors.values())) >= EXACT_VALUES:
+                yield compressor, groups.pop((compressor, dtype))
+
+
+class Part:
+    """Copies gradients into the flat tensor of a codec, and the averages back. Each direction is one kernel."""
+
+    def __init__(self, codec: Codec, tensors: Tensors) -> None:
+        self.codec = codec
+        self.names = codec.sizes.keys()
+        self.shapes = {name: tensors[name].shape for name in self.names}
+        gaps = {name: size - tensors[name].numel() for name, size in codec.sizes.items()}
+        self.zeros = next(iter(tensors.values())).new_zeros(max(gaps.values()) + 1)
+        # The name of a gradient, or padding.
+        self.layout: list[Any] = []
+        for name, gap in gaps.items():
+            self.layout += [name, self.zeros[:gap]] if gap else [name]
+
+    def average(self, gradients: Tensors) -> torch.Tensor:
+        """Collective. A missing gradient counts as zeros. Returns the flat result."""
+        if not self.names <= gradients.keys():
+            gradients = {**{name: self.zeros.new_zeros(self.shapes[name]) for name in self.names}, **gradients}
+        sources = [gradients[each] if isinstance(each, str) else each for each in self.layout]
+        flat = torch_private.flatten_dense_tensors(sources)
+        mean = self.codec.average(flat.clone() if len(sources) == 1 else flat)  # a single tensor is not copied
+        results = torch_private.unflatten_dense_tensors(mean.to(flat.dtype), sources)
+        places = [at for at, each in enumerate(self.layout) if isinstance(each, str)]
+        torch_private.foreach_copy_([sources[at] for at in places], [results[at] for at in places])
+        return mean
+
+
+class DeviceExchange:
+    """`buckets` are in the order in which backward completes them. The first `exact_steps` are not compressed."""
+
+    def __init__(self, plan: Mapping[str, Any], ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int) -> None:
+        self.names = [name for bucket in buckets for name in bucket]
+        self.overlap = plan["overlap"]
+        self.exact_steps = exact_steps
+        device = buckets[0][self.names[0]].device
+        self.stream = torch.cuda.Stream(device, priority=-1) if device.type == "cuda" else None
+        self.sent = 0  # parts of this step
+        self.total_bytes = 0
+        self.norms: list[torch.Tensor] = []  # of their results, which are equal on all ranks
+
+        def parts(plan: Mapping[str, Any]) -> list[Part]:
+            groups = _divide(plan, buckets)
+            return [Part(make_codec(name, plan["on_device"][name], ranks, each), each) for name, each in groups]
+
+        with torch.inference_mode(False), self._on_own_stream():
+            self.compressed = parts(plan)
+            self.exact = parts({**plan, "name": "none", "rules": []}) if exact_steps else []
+        self.has_state = any(part.codec.state for part in self.compressed)
+
+    @contextlib.contextmanager
+    def _on_own_stream(self) -> Iterator[None]:
+        """All our tensors belong to that stream, so the allocator does not reuse one too early."""
+        if self.stream is not None:
+            self.stream.wait_stream(torch.cuda.current_stream(self.stream.device))
+        own = contextlib.nullcontext() if self.stream is None else torch.cuda.stream(self.stream)
+        with own, torch.no_grad(), torch_private.without_autocast():
+            yield
+
+    def send(self, gradients: Tensors, complete: bool) -> None:
+        """Collective. Averages the parts whose gradients are all there. If `complete`, the current stream waits."""
+        if not (complete or self.overlap):
+            return
+        with self._on_own_stream():
+            for part in (self.exact if self.exact_steps else self.compressed)[self.sent :]:
+                if not (complete or part.names <= gradients.keys()):
+                    return
+                mean = part.average(gradients)
+                if self.has_state:
+                    self.norms.append(torch.linalg.vector_norm(mean, math.inf, dtype=torch.float32))
+                self.sent += 1
+                self.total_bytes += part.codec.bytes
+            if complete:
+                self._end_step()
+        if complete and self.stream is not None:
+            torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
+
+    def _end_step(self) -> None:
+        if self.has_state:
+            is_finite = torch.stack(self.norms).max() < math.inf
+            for part in self.compressed:
+                part.codec.commit(is_finite)
+        self.sent = 0
+        self.norms = []
+        self.exact_steps = max(self.exact_steps - 1, 0)
+
+    def bytes_sent(self) -> int:
+        return self.total_bytes
+
+    def free(self) -> None:
+        self.compressed = self.exact = []
