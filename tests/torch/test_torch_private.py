@@ -115,6 +115,7 @@ def test_operations_on_lists():
     private.foreach_copy_(targets, sources)
     private.foreach_add_(targets, sources)
     assert private.flatten_dense_tensors(targets).tolist() == [2, 2, 4]
+    assert [each.tolist() for each in private.unflatten_dense_tensors(torch.arange(3), targets)] == [[0, 1], [[2]]]
     private.foreach_zero_(targets)
     assert not any(each.any() for each in targets)
 

@@ -28,6 +28,7 @@ foreach_copy_: Callable[[Tensors, Tensors], object] = torch._foreach_copy_
 foreach_add_: Callable[[Tensors, Tensors], object] = torch._foreach_add_
 foreach_zero_: Callable[[Tensors], object] = torch._foreach_zero_
 flatten_dense_tensors: Callable[[Tensors], torch.Tensor] = torch._C._nn.flatten_dense_tensors
+unflatten_dense_tensors: Callable[[torch.Tensor, Tensors], Tensors] = torch._C._nn.unflatten_dense_tensors
 version_of: Callable[[torch.Tensor], int] = operator.attrgetter("_version")  # counts in-place operations
 # Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening small tensors.
 without_autograd: Scope = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
