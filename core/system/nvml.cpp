@@ -11,7 +11,7 @@ namespace {
 constexpr int kNvmlSuccess = 0;
 /// nvmlClocksThrottleReason: SwPowerCap and HwPowerBrakeSlowdown; Sw- and HwThermalSlowdown; HwSlowdown.
 constexpr std::pair<std::uint32_t, const char*> kThrottleReasons[] = {
-    {0x04 | 0x80, "power"}, {0x20 | 0x40, "thermal"}, {0x08, "hardware"}};
+    {kAtPowerLimit | 0x80, "power"}, {0x20 | 0x40, "thermal"}, {0x08, "hardware"}};
 
 /// Calls a function of NVML. Returns false if it is missing or fails.
 template <class... Arguments>

@@ -16,6 +16,9 @@ struct GpuLoad {
       0;  ///< NVML's reasons for reduced clocks, of those that throttling_names() knows
 };
 
+/// NVML's SwPowerCap: the GPU is at its power limit, which is usual under full load.
+inline constexpr std::uint32_t kAtPowerLimit = 0x04;
+
 [[nodiscard]] GpuLoad gpu_load(const std::string& uuid);
 /// Some of "power", "thermal" and "hardware".
 [[nodiscard]] std::vector<std::string> throttling_names(std::uint32_t throttling);

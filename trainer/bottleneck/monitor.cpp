@@ -71,12 +71,11 @@ double waited_ms(double seconds, const Totals& totals, const JobFacts& facts) {
 }
 
 /// With seconds per value. Empty if the trial fails, as for lack of memory or threads.
-std::vector<JobFacts::Compressor> measured_compressors(int ranks, bool gpu) try {
+std::vector<JobFacts::Compressor> measured_compressors(int ranks) try {
   std::vector<JobFacts::Compressor> measured;
   for (const char* name : kSuggestedCompressors) {
     const comm::CompressorCost cost = comm::compressor_cost(name, ranks);
-    // A trial on the GPU would disturb the training. It encodes far faster than any slow link sends.
-    measured.push_back({name, gpu ? 0 : cost.seconds_per_value, cost.ratio});
+    measured.push_back({name, cost.seconds_per_value, cost.ratio});
   }
   return measured;
 } catch (const std::exception&) {
@@ -124,8 +123,9 @@ Totals Monitor::exchange(RankSetup setup, const std::string& gpu) {
 Verdict Monitor::judge(const Totals& totals, JobFacts& facts) {
   facts.hosts = hosts_;
   Verdict verdict = verdict_on(totals, facts);
-  if (verdict.cause != "communication" || facts.gradient_values == 0) return verdict;
-  if (!compressors_) compressors_ = measured_compressors(control_.size(), facts.gpu);
+  // A trial on a GPU would disturb the training, and without one the cost of compressing is unknown.
+  if (verdict.cause != "communication" || facts.gradient_values == 0 || facts.gpu) return verdict;
+  if (!compressors_) compressors_ = measured_compressors(control_.size());
   facts.compressors = *compressors_;
   for (JobFacts::Compressor& each : facts.compressors) each.seconds *= facts.gradient_values;
   return verdict_on(totals, facts);
@@ -146,13 +146,14 @@ void Monitor::describe(LiveStatus& status, JobFacts facts) {
     status.checkpoint_s = whole_.removable_s[Activity::checkpoint];
   }
   status.ranks.clear();
+  const std::vector<std::uint32_t> throttling = recent.throttling();
   for (std::size_t rank = 0; rank < recent.ranks.size(); ++rank) {
     const RankTotals& own = recent.ranks[rank];
     status.ranks.push_back({static_cast<int>(rank), hosts_[rank], phases_of(own.seconds, recent.steps, facts),
                             waited_ms(own.caused_s, recent, facts)});
     if (const RankSetup& setup = own.setup; setup.gpu_utilisation >= 0)
       status.ranks.back().gpu = {static_cast<double>(setup.gpu_utilisation),
-                                 throttling_names(setup.throttling)};
+                                 throttling_names(throttling[rank])};
   }
 }
 

@@ -5,6 +5,8 @@
 #include <limits>
 #include <string>
 
+#include "core/system/nvml.h"
+
 namespace lockstep::trainer {
 
 namespace {
@@ -132,6 +134,16 @@ Totals& Totals::operator+=(const Totals& more) {
     sum.setup = added.setup;
   }
   return *this;
+}
+
+std::vector<std::uint32_t> Totals::throttling() const {
+  const auto below_limit = std::ranges::count_if(
+      ranks, [](const RankTotals& rank) { return (rank.setup.throttling & kAtPowerLimit) == 0; });
+  const std::uint32_t usual = 2 * below_limit < std::ssize(ranks) ? kAtPowerLimit : 0;
+  std::vector<std::uint32_t> reasons;
+  reasons.reserve(ranks.size());
+  for (const RankTotals& rank : ranks) reasons.push_back(rank.setup.throttling & ~usual);
+  return reasons;
 }
 
 std::optional<int> Totals::failed_rank() const {

@@ -91,6 +91,8 @@ struct Totals {
   Totals& operator+=(const Totals& more);
   /// The first that has stopped measuring.
   [[nodiscard]] std::optional<int> failed_rank() const;
+  /// By rank, see GpuLoad. The power limit counts only if most other ranks are not at theirs.
+  [[nodiscard]] std::vector<std::uint32_t> throttling() const;
 };
 
 /// Collective. All ranks pass the same steps, and get the same totals.

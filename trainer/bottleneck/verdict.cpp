@@ -215,6 +215,7 @@ class Diagnosis {
   }
 
   [[nodiscard]] Finding slow_ranks() const {
+    if (!facts_.knows_wait) return {};  // a rank that waits for a slow one would seem to work longest
     const Measure work = [](const RankTotals& rank) { return rank.seconds.work(); };
     const RankTotals& slowest = ranks_[rank_with_most(work)];
     const RankTotals& fastest = *std::ranges::min_element(ranks_, {}, work);
@@ -238,16 +239,17 @@ class Diagnosis {
     const auto lead_in = [&](Activity activity) { return slow.seconds[activity] - usual.seconds[activity]; };
     const double half_s = (slow.seconds.work() - usual.seconds.work()) / 2;
     verdict.remedy = "check its host with `lockstep doctor`";
-    if (slow.setup.throttling != 0) {
-      verdict.text += fmt::format("; its GPU is throttled ({})",
-                                  fmt::join(throttling_names(slow.setup.throttling), ", "));
-    } else if (slow.preempted_s - usual.preempted_s > half_s) {
+    const std::uint32_t throttling = totals_.throttling()[static_cast<std::size_t>(&slow - ranks_.data())];
+    if (slow.preempted_s - usual.preempted_s > half_s) {
       verdict.text += ", because it waits for a core";
       verdict.remedy = "stop other programs on its cores, or check the launcher's binding";
     } else if (lead_in(Activity::other) > half_s && facts_.route == JobFacts::Route::script) {
       verdict.text += ", outside forward, backward and the optimizer";
       verdict.remedy =
           "look for work that only this rank does, such as logging, and do it less often or in a thread";
+    } else if (throttling != 0) {
+      verdict.text +=
+          fmt::format("; its GPU is throttled ({})", fmt::join(throttling_names(throttling), ", "));
     } else {
       for (const auto& [activity, name] : {std::pair{Activity::forward, "forward"},
                                            {Activity::backward, "backward"},

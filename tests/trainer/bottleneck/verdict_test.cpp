@@ -169,6 +169,43 @@ TEST(Verdicts, what_cannot_be_measured_is_unknown) {
   EXPECT_EQ(verdict_on(totals_of(adding(other, 0)), facts).cause, "unknown");
 }
 
+TEST(Verdicts, no_rank_is_slow_if_its_waiting_counts_as_forward_time) {
+  const Plant hidden_wait = [](StepTimes& times, int rank, int) {
+    times.seconds[rank == 1 ? data : forward] += 0.014f;
+  };
+  JobFacts facts = kTwoHosts;
+  facts.knows_wait = false;
+  const Verdict verdict = verdict_on(totals_of(hidden_wait), facts);
+  EXPECT_EQ(verdict.cause, "unknown") << verdict_line(verdict);
+}
+
+TEST(Verdicts, a_power_limit_explains_only_what_the_other_gpus_do_faster) {
+  const auto blames_gpu = [](Activity slow, const std::vector<std::uint32_t>& reasons) {
+    Totals totals = totals_of(adding(slow, 0.1f, {3}));
+    for (std::size_t rank = 0; rank < 4; ++rank) totals.ranks[rank].setup.throttling = reasons[rank];
+    return verdict_on(totals, kTwoHosts).text.find("throttled") != std::string::npos;
+  };
+  constexpr std::uint32_t kLimit = 0x04, kPowerBrake = 0x80;  // nvmlClocksEventReasons
+  EXPECT_FALSE(blames_gpu(backward, {kLimit, kLimit, kLimit, kLimit}));
+  EXPECT_FALSE(blames_gpu(backward, {0, kLimit, kLimit, kLimit}));
+  EXPECT_FALSE(blames_gpu(other, {0, 0, 0, kLimit}));
+  EXPECT_TRUE(blames_gpu(backward, {0, 0, 0, kLimit}));
+  EXPECT_TRUE(blames_gpu(backward, {kLimit, kLimit, kLimit, kLimit | kPowerBrake}));
+}
+
+TEST(Monitors, recommend_no_compressor_whose_cost_was_not_measured) {
+  on_ranks(2, [](comm::Control& control) {
+    Monitor monitor(control, "n");
+    for (int step = 0; step < 20; ++step) monitor.add(made_step(adding(wait, 2), 2, control.rank(), step));
+    monitor.exchange({.gpu_utilisation = 1, .throttling = 0x04}, "");
+    if (control.rank() != 0) return;
+    LiveStatus status;
+    monitor.describe(status, {.gpu = true, .gradient_values = 1e6});
+    EXPECT_TRUE(status.verdict.remedy.starts_with("gradient accumulation")) << status.verdict.remedy;
+    EXPECT_TRUE(status.ranks[1].gpu->throttled.empty());  // all are at their power limit
+  });
+}
+
 TEST(Monitors, report_after_a_minute_and_when_the_cause_changes) {
   on_ranks(2, [](comm::Control& control) {
     const Plant later = [](StepTimes& times, int rank, int step) {
