@@ -93,6 +93,16 @@ def test_the_first_departure_from_the_plain_loop_is_named(project, check):
     assert "the learning rate of step 7, the first of an epoch, is 0.025, but 0.05 in a plain loop" in project.log
 
 
+def test_the_plain_loop_has_the_precision_of_the_recorded_run(project, check):
+    project.write("""
+        torch.set_float32_matmul_precision("high")
+        def loss(model, batch):  # as if TF32 were very coarse
+            flags = torch.backends.cudnn.allow_tf32, torch.get_float32_matmul_precision() == "high"
+            return nn.functional.cross_entropy(model(batch[0]), batch[1]) * (1 + sum(flags))
+    """)
+    assert check() == only()
+
+
 def test_the_partial_batch_has_the_size_of_the_real_run(project, check):
     project.write("""
         def loss(model, batch):

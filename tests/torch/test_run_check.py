@@ -123,6 +123,12 @@ def test_script_that_has_a_handler_and_one_process(check, tmp_path, every, total
     assert "on 1 rank\n" in log and expected in log
 
 
+def test_no_trial_lets_cudnn_choose_its_kernels_by_timing(check, tmp_path):
+    tuned = "import torch\ntorch.backends.cudnn.benchmark = True\nassert not torch.backends.cudnn.benchmark\n"
+    (tmp_path / "handler.py").write_text(tuned + textwrap.dedent(HANDLER))
+    check("--", "handler.py", 1, 30)
+
+
 def test_average_that_differs_between_the_ranks_from_the_start_is_only_a_warning(check, tmp_path):
     code = (tmp_path / "train.py").read_text()
     average = "torch.manual_seed(rank); parts['average'] = average = nn.Linear(8, 8)\ntorch.manual_seed(1 + rank)"

@@ -111,7 +111,8 @@ Config trial_config(const Config& config, int ranks) {
   const Config trial = config.with({"batch.per_rank=0", "batch.global=" + std::to_string(batch.global),
                                     "batch.microbatch=" + std::to_string(batch.microbatch),
                                     "checkpoint.every_steps=" + std::to_string(kResumeStep),
-                                    "checkpoint.keep=100", "checkpoint.best=false"});
+                                    "checkpoint.keep=100", "checkpoint.best=false",
+                                    "device.cuda.tune=false"});  // or launches may choose different kernels
   const trainer::RunPlan plan = trainer::plan_run(trial, {.ranks = 1});
   if (plan.conflicts.empty() && !plan.sync.traits.asynchronous && plan.sync.interval() <= kLongestInterval)
     return trial;

@@ -77,13 +77,13 @@ class Runner:
         self.always_evaluating = dict(frozen_in_evaluation(self.model)) if self.model.training else {}
         if names := listing(self.always_evaluating):
             note(f"keeping {names} in evaluation mode: model() returned it frozen and in that mode")
+        if settings.names_precision:
+            flags.apply_precision(self.precision)
         self.uploader: Uploader | None = None
         self.streams: dict[int, torch.cuda.Stream] = {}
         if self.device.type == "cuda":
             self.uploader = Uploader(self.device)
             self.tuning = flags.Tuning(settings.tune)
-            if settings.names_precision:
-                flags.apply_precision(self.precision)
             if loader:
                 loader.buffers = self.uploader.buffers
         # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.

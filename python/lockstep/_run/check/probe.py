@@ -28,7 +28,7 @@ from torch.optim import Optimizer
 from ..._base import job
 from ..._base.nested import tensors_in
 from ..._base.swallowed import swallowed
-from ..._base.torch_private import uncompiled
+from ..._base.torch_private import uncompiled, watch_cudnn_benchmark
 from ..frameworks import how_to_save
 from ..restart import record
 from ..script import Ended
@@ -78,6 +78,7 @@ class Probe:
         self.is_stopping = is_stopping
         self.journal = Journal(self.directory / f"journal-{rank}")
         confinement.journal_to(self.journal.path)
+        watch_cudnn_benchmark(lambda _: None)  # or each launch could choose other kernels, which round differently
         self._watch_forward_passes()
         self._watch_backward_passes()
         setters = [(torch, "set_rng_state"), (torch.random, "set_rng_state"), (random, "setstate")]

@@ -43,7 +43,7 @@ class Observer:
             pass
 
     def on_fit_start(self, _: Any, model: Any) -> None:
-        self.replay.load_initial_weights(model)
+        self.replay.prepare(model)
         frozen = dict(frozen_in_evaluation(model)) if model.training else {}
         model.train()
         for each in frozen.values():

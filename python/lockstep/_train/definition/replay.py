@@ -17,6 +17,7 @@ import torch
 from torch import nn
 
 from ..._base.nested import cloned, map_leaves
+from .. import flags
 from ..metrics.objects import MetricObjects
 from ..model import build
 from ..objective import Objective, is_detector
@@ -54,7 +55,10 @@ class Replay:
     def seed_pass(self, training: bool, step: int) -> None:
         self.seed("model", training, self.record.training[step][0] if training else int(self.nudged))
 
-    def load_initial_weights(self, model: nn.Module) -> None:
+    def prepare(self, model: nn.Module) -> None:
+        """Once the file has built it and set its flags. The recorded run uses neither TF32 nor cuDNN's tuning."""
+        flags.apply_precision("f32")
+        flags.Tuning(tune=False)
         settings = self.settings
         if settings.init_weights:
             weights.load(model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
@@ -62,7 +66,7 @@ class Replay:
     def run_loop(self) -> None:
         script, record = self.script, self.record
         model = self.model = build(script)
-        self.load_initial_weights(model)
+        self.prepare(model)
         model.to(self.device)
         self.objective = Objective(script, model, replace(self.settings, training=True))
         self.objective.restore(record.facts["choices"])
