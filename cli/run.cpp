@@ -16,6 +16,9 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "cli/ranks/ranks_option.h"
+#include "comm/worlds.h"
+#include "core/system/wrapped_rank.h"
+#include "tools/ranks/gpu_binding.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
 #include "tools/script/run_arguments.h"
@@ -54,6 +57,8 @@ cxxopts::Options script_run_usage() {
   // Only for the help: split_run_arguments() has taken them.
   options.add_options("torchrun")                                                         //
       ("nproc-per-node", "like -n, but on one node", cxxopts::value<std::string>(), "N")  //
+      ("numa-binding", "bind each rank near its GPU: node, socket, exclusive, core-complex, auto or off",
+       cxxopts::value<std::string>(), "MODE")  //
       ("standalone", "accepted, like torchrun's other options for one node");
   return options;
 }
@@ -132,6 +137,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
           {"settings", overrides_of(words)},
+          {"compression", script::compression_plan(config)},
           {"deadline_s", config.section("run").real("deadline_s")},
           {"steps", steps},
           {"cpu_backend", backend},
@@ -141,6 +147,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"measures", measure == "on"},
           {"suggestion", advice.suggestion()},
           {"tensorboard", !config.section("run").texts("sinks").empty()},
+          {"hides_cuda", environment_variable(comm::kUcxModulesVariable) == nullptr},
           {"accelerator", may_have_accelerator()}};
 }
 
@@ -161,12 +168,18 @@ int run_script(Context& context) {
   const script::ScriptCommand command(given.command);
   command.require_file();
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
+  if (given.numa_binding) {
+    ranks::check_binding_mode(*given.numa_binding);
+    ::setenv(ranks::kBindingVariable, given.numa_binding->c_str(), 1);
+  }
   if (const auto code = start_ranks(context, script_ranks(*words, given), StopSignals::handled)) return *code;
   if (context.rank() == 0)
     for (const std::string& warning : given.warnings)
       std::fprintf(stderr, "lockstep: warning: %s\n", warning.c_str());
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   undo_default_binding();
+  if (given.numa_binding && !is_wrapped_rank()) ranks::bind_near_gpu(*given.numa_binding);
+  ::setenv(comm::kUcxModulesVariable, comm::kUcxModulesWithoutCuda, 0);
   context.begin_run(path_word(*words, "run-dir"));
   set_python_variables(*words);
   exec_python({.python = path_word(*words, "python"),

@@ -9,6 +9,10 @@
 
 namespace lockstep::comm {
 
+/// UCX starts the CUDA driver when it loads its CUDA module. A later change of CUDA_VISIBLE_DEVICES then has
+/// no effect, and forked processes cannot use CUDA. UCX reads this variable as soon as it is loaded.
+inline constexpr const char *kUcxModulesVariable = "UCX_MODULES", *kUcxModulesWithoutCuda = "^cuda";
+
 /// One rank, no peers.
 [[nodiscard]] std::unique_ptr<World> make_self_world();
 

@@ -42,6 +42,7 @@ lockstep_library(
           jobs/submission.cpp
           jobs/times.cpp
           ranks/allocation.cpp
+          ranks/gpu_binding.cpp
           ranks/job_rank.cpp
           ranks/job_status.cpp
           ranks/launch_command.cpp

@@ -4,6 +4,7 @@
 
 #include "cli/installation.h"
 #include "core/system/wrapped_rank.h"
+#include "tools/ranks/gpu_binding.h"
 #include "tools/ranks/supervisor.h"
 #include "trainer/external/python.h"
 
@@ -39,7 +40,12 @@ std::optional<int> start_ranks(const Context& context, const std::optional<ranks
             std::to_string(outer.ranks),
         "omit srun or mpirun, and pass the ranks of all nodes with -n; or omit the option, and let the "
         "launcher start one process per rank");
-  const ranks::LaunchCommand launch = ranks::plan_launch(*request, comm::mpi_library());
+  ranks::LaunchCommand launch = ranks::plan_launch(*request, comm::mpi_library());
+  if (const char* const binding = environment_variable(ranks::kBindingVariable);
+      binding && *binding != '\0') {
+    ranks::check_binding_mode(binding);
+    launch.of_ranks[ranks::kBindingVariable] = binding;
+  }
   if (launch.words.empty()) return std::nullopt;
   std::vector<std::string> command = context.arguments();
   command.insert(command.begin(), program_path());

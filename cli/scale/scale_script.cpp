@@ -99,7 +99,8 @@ scaling::Wanted script_points(const cxxopts::ParseResult& words, const ScriptSet
 /// As `lockstep run` chooses it for several ranks. One rank would otherwise use all cores, and be no fair
 /// reference.
 int script_threads() {
-  for (const char* variable : {"OMP_NUM_THREADS", "SLURM_CPUS_PER_TASK"})
+  const bool has_gpus = environment_variable("SLURM_GPUS_ON_NODE") != nullptr;
+  for (const char* variable : {"OMP_NUM_THREADS", has_gpus ? "" : "SLURM_CPUS_PER_TASK"})
     if (const char* const value = environment_variable(variable))
       return static_cast<int>(std::max(1L, std::strtol(value, nullptr, 10)));
   return 1;

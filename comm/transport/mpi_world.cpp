@@ -1,5 +1,6 @@
 // The job as MPI sees it: start, end, and the ranks of a node.
 #include <dlfcn.h>
+#include <link.h>
 #include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
@@ -9,6 +10,7 @@
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
+#include <cstring>
 #include <ctime>
 #include <exception>
 #include <fstream>
@@ -41,8 +43,25 @@ namespace {
 
 /// Open MPI says so by an extension that other libraries lack, so it is looked up at run time.
 bool cuda_aware() {
+  const char* const modules = environment_variable(kUcxModulesVariable);
+  if (modules != nullptr && std::string(modules) == kUcxModulesWithoutCuda) return false;
   void* query = dlsym(RTLD_DEFAULT, "MPIX_Query_cuda_support");
   return query != nullptr && reinterpret_cast<int (*)()>(query)() == 1;
+}
+
+/// Many Cray sites turn on GPU support for all programs. MPI_Init then aborts unless the program has been
+/// linked with a GPU transport library (libmpi_gtl_*).
+int init_thread(int* argc, char*** argv, int* provided) {
+  constexpr const char* kGpuSupport = "MPICH_GPU_SUPPORT_ENABLED";
+  const auto is_gtl = [](dl_phdr_info* library, std::size_t /*size*/, void* /*unused*/) {
+    return std::strstr(library->dlpi_name, "libmpi_gtl_") != nullptr ? 1 : 0;
+  };
+  const char* const set = environment_variable(kGpuSupport);
+  const std::string hidden = set != nullptr && ::dl_iterate_phdr(is_gtl, nullptr) == 0 ? set : "";
+  if (!hidden.empty()) ::setenv(kGpuSupport, "0", 1);
+  const int status = MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, provided);
+  if (!hidden.empty()) ::setenv(kGpuSupport, hidden.c_str(), 1);  // for the programs that this one starts
+  return status;
 }
 
 /// So long a rank that failed takes to end the job, at most.
@@ -279,7 +298,7 @@ std::unique_ptr<World> make_mpi_world(int* argc, char*** argv, const MpiOptions&
     timeout.emplace("start", [&](Watchdog& self) { limit_start_up(self, launch.rank, options); });
   ::setenv("MPICH_MAX_THREAD_SAFETY", "multiple", 0);  // Cray MPICH caps the thread level otherwise
   int provided = MPI_THREAD_SINGLE;
-  check_mpi(MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, &provided), "MPI_Init_thread");
+  check_mpi(init_thread(argc, argv, &provided), "MPI_Init_thread");
   MPI_Comm_set_errhandler(MPI_COMM_WORLD, MPI_ERRORS_RETURN);
   MPI_Comm_size(MPI_COMM_WORLD, &ranks);
   try {

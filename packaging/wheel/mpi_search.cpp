@@ -172,6 +172,9 @@ Candidates search_all(const fs::path& prefix) {
   Candidates modules, installed, system;
   for (const fs::path& directory : directories_in("LD_LIBRARY_PATH"))
     search_directory(directory, Family::unknown, "found through LD_LIBRARY_PATH", modules);
+  // Cray's module has no launcher, and the library on its path has another name, such as libmpi_gnu.so.12.
+  for (const fs::path& directory : directories_in("CRAY_MPICH_DIR"))
+    search_directory(directory / "lib-abi-mpich", Family::mpich, "found through CRAY_MPICH_DIR", modules);
   for (const fs::path& directory : directories_in("PATH"))
     search_beside(directory / "mpiexec", "belongs to " + (directory / "mpiexec").string(), installed);
   search_directory(prefix / "lib", Family::unknown, "in the Python environment", installed);

@@ -4,6 +4,8 @@
 prepare_launch() {
   launch=()
   add_launcher
+  # By default, tasks alternate between the sockets, while consecutive GPUs share one.
+  [[ -z ${SLURM_GPUS_ON_NODE:-} || -n ${SLURM_DISTRIBUTION:-} ]] || launch+=('--distribution=*:block')
   launch+=(--kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}") # after a failure, the other ranks must live on to save
   ((count == 0)) || launch+=(--nodes="$count" --nodelist="$nodes")
 }

@@ -128,7 +128,7 @@ CONF
   if ((gpus > 0)); then
     printf '%s\n' GresTypes=gpu "NodeName=DEFAULT Gres=gpu:$gpus"
     for ((i = 0; i < gpus; i++)); do
-      touch "$SLURM_LAB/gpu$i"
+      ln -s /dev/null "$SLURM_LAB/gpu$i" # newer releases accept only devices
       echo "Name=gpu File=$SLURM_LAB/gpu$i"
     done >"$SLURM_LAB/gres.conf"
   fi

@@ -18,18 +18,6 @@ int leading_number(const std::string& text) {
   return static_cast<int>(std::strtol(text.c_str(), nullptr, 10));
 }
 
-/// "8(x2),4" is 8, 8, 4.
-std::vector<int> counts_by_node(const std::string& text) {
-  std::vector<int> counts;
-  std::istringstream groups(text);
-  for (std::string group; std::getline(groups, group, ',');) {
-    const std::size_t times = group.find("(x");
-    const int nodes = times == std::string::npos ? 1 : leading_number(group.substr(times + 2));
-    counts.insert(counts.end(), static_cast<std::size_t>(std::max(nodes, 0)), leading_number(group));
-  }
-  return counts;
-}
-
 /// Of "gpu:a100:2(IDX:0-1),gpu:1(IDX:3),nic:1".
 int count_gpu_resources(const std::string& resources) {
   int count = 0;
@@ -43,6 +31,17 @@ int count_gpu_resources(const std::string& resources) {
 
 }  // namespace
 
+std::vector<int> counts_by_node(const std::string& text) {
+  std::vector<int> counts;
+  std::istringstream groups(text);
+  for (std::string group; std::getline(groups, group, ',');) {
+    const std::size_t times = group.find("(x");
+    const int nodes = times == std::string::npos ? 1 : leading_number(group.substr(times + 2));
+    counts.insert(counts.end(), static_cast<std::size_t>(std::max(nodes, 0)), leading_number(group));
+  }
+  return counts;
+}
+
 std::optional<Allocation> read_allocation(const Variables& variable) {
   const auto text = [&](const char* name) { return std::string(variable(name) ? variable(name) : ""); };
   if (text("SLURM_JOB_ID").empty()) return std::nullopt;
@@ -51,6 +50,8 @@ std::optional<Allocation> read_allocation(const Variables& variable) {
                         .cpus_per_task = leading_number(text("SLURM_CPUS_PER_TASK")),
                         .gpus_per_task = !text("SLURM_GPUS_PER_TASK").empty() ||
                                          text("SLURM_TRES_PER_TASK").find("gpu") != std::string::npos,
+                        .has_gpus = !text("SLURM_GPUS_ON_NODE").empty(),
+                        .has_distribution = !text("SLURM_DISTRIBUTION").empty(),
                         .node = text("SLURMD_NODENAME"),
                         .step_tasks = leading_number(text("SLURM_STEP_NUM_TASKS"))};
   // The job's CPUs include the hardware threads that it has asked not to use.

@@ -14,12 +14,17 @@ struct Allocation {
   std::vector<int> cpus;       ///< that tasks can have, by node
   int cpus_per_task = 0;       ///< 0: the job has not asked for a number
   bool gpus_per_task = false;  ///< the job has tied its GPUs to its tasks
-  std::string node = {};       ///< on which this process runs; empty on a login node
-  int step_tasks = 0;          ///< of the job step in which this process runs; 0 outside steps
+  bool has_gpus = false;
+  bool has_distribution = false;  ///< the job has chosen how tasks are distributed
+  std::string node = {};          ///< on which this process runs; empty on a login node
+  int step_tasks = 0;             ///< of the job step in which this process runs; 0 outside steps
 };
 
 /// Empty outside a job.
 [[nodiscard]] std::optional<Allocation> read_allocation(const Variables& variable = environment_variable);
+
+/// "8(x2),4" is 8, 8, 4.
+[[nodiscard]] std::vector<int> counts_by_node(const std::string& text);
 
 /// The number of GPUs in each group of nodes that `scontrol --details show job` prints.
 [[nodiscard]] std::vector<int> gpus_of_node_groups(const std::string& job_details);

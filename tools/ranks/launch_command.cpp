@@ -146,11 +146,14 @@ LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocatio
   if (each == 0) words.emplace_back("--overcommit");
   // Every rank must see all GPUs of its node.
   if (allocation.gpus_per_task && gpus > 0) words.push_back("--gpus-per-node=" + std::to_string(gpus));
+  // By default, tasks alternate between the sockets, while consecutive GPUs share one.
+  if ((allocation.has_gpus || gpus > 0) && !allocation.has_distribution)
+    words.emplace_back("--distribution=*:block");
   if (allocation.step_tasks > 0) words.emplace_back("--overlap");
   // srun reads these as options. They describe the tasks that the job has asked for.
   for (const char* name : {"SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NTASKS_PER_NODE", "SLURM_NTASKS_PER_GPU",
                            "SLURM_CPUS_PER_TASK", "SRUN_CPUS_PER_TASK", "SLURM_CPUS_PER_GPU",
-                           "SLURM_GPUS_PER_TASK", "SLURM_TRES_PER_TASK"})
+                           "SLURM_GPUS_PER_TASK", "SLURM_TRES_PER_TASK", "SLURM_TRES_BIND", "SLURM_GPU_BIND"})
     command.of_launcher[name] = std::nullopt;
   if (allocation.step_tasks > 0)
     for (const std::string& name : variables_with_prefix("SLURM_CPU_BIND")) command.of_launcher[name] = {};

@@ -18,6 +18,7 @@
 #include "core/system/launcher.h"
 #include "core/system/subprocess.h"
 #include "core/system/wrapped_rank.h"
+#include "tools/ranks/gpu_binding.h"
 #include "tools/ranks/job_rank.h"
 #include "tools/ranks/job_status.h"
 #include "tools/ranks/signal_queue.h"
@@ -57,6 +58,8 @@ class RankWrapper {
   explicit RankWrapper(const RankOrder& order) : attachment_(attach_to_supervisor(order.socket)) {
     if (!order.exit_file.empty()) job_.emplace(order.exit_file);
     std::signal(SIGPIPE, SIG_IGN);
+    const auto binding = order.environment.find(kBindingVariable);
+    bind_near_gpu(binding != order.environment.end() ? binding->second.value_or("") : "");
     const pid_t wrapper = ::getpid();
     child_ = ::fork();
     if (child_ < 0)

@@ -17,6 +17,7 @@ constexpr std::string_view kOwnOptionsWithValue[] = {
 
 enum class Treatment : std::uint8_t {
   ranks,
+  binding,
   module,
   unneeded,  ///< Lockstep does the same without it
   one_node,  ///< rejected, unless it has its default value
@@ -62,7 +63,7 @@ constexpr TorchrunOption kTorchrunOptions[] = {
     {"--node-rank", Treatment::one_node, true, kNodesAdvice, "0"},
     {"--max-restarts", Treatment::ignored, true, "a job of `lockstep slurm` restarts the script", "0"},
     {"--role", Treatment::ignored, true, "ROLE_NAME is 'default'", "default"},
-    {"--numa-binding", Treatment::ignored, true, "to bind the ranks, start them with srun or mpirun"},
+    {"--numa-binding", Treatment::binding},
     {"--event-log-handler", Treatment::ignored, true, "the result is in outcome.json in --run-dir", "null"},
     {"--log-dir", Treatment::ignored, true, kLogsAdvice},
     {"--redirects", Treatment::ignored, true, kLogsAdvice, "0"},
@@ -96,6 +97,7 @@ void apply_torchrun_option(const TorchrunOption& option, const std::string& valu
   const std::string name(option.name), advice(option.advice);
   const bool is_usual = value == option.usual || (name == "--nnodes" && value == "1:1");
   if (option.treatment == Treatment::ranks) result.nproc_per_node = value;
+  if (option.treatment == Treatment::binding) result.numa_binding = value;
   if (option.treatment == Treatment::module) result.command = {"-m"};
   if (option.treatment == Treatment::ignored && !is_usual)
     result.warnings.push_back("torchrun's " + name + " has no effect: " + advice);

@@ -12,6 +12,7 @@ struct RunArguments {
   std::vector<std::string> options = {};           ///< Lockstep's own and unknown ones, with their values
   std::vector<std::string> command = {};           ///< SCRIPT ARGS, or -m MODULE ARGS
   std::optional<std::string> nproc_per_node = {};  ///< as given
+  std::optional<std::string> numa_binding = {};    ///< as given
   std::vector<std::string> warnings = {};          ///< about options that have no effect
 };
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -13,6 +14,7 @@ class Options:
     name: str  # of the script
     run_directory: str  # empty: a new one
     settings: dict[str, str]  # of --set
+    compression: dict[str, Any]  # compress.* with the defaults; see tools/script/loop_settings.h
     deadline_s: float
     steps: int  # 0: no limit
     cpu_backend: str
@@ -22,6 +24,7 @@ class Options:
     measures: bool  # the patches that only measure are installed
     suggestion: str  # a value for --on-restart, if the script is recognised
     tensorboard: bool
+    hides_cuda: bool  # from MPI: cli/run.cpp has set UCX_MODULES
     accelerator: bool  # this node may have one
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 

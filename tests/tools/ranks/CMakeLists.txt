@@ -1,6 +1,6 @@
 lockstep_test(
   tools_ranks
-  SOURCES job_rank_test.cpp launch_command_test.cpp messages_test.cpp run_arguments_test.cpp
+  SOURCES gpu_binding_test.cpp job_rank_test.cpp launch_command_test.cpp messages_test.cpp run_arguments_test.cpp
   LINKS lockstep::tools lockstep_test_support)
 
 # `-n` with the real launcher, in a pseudo-terminal.

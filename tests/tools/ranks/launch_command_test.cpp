@@ -60,5 +60,24 @@ TEST(SrunCommand, shows_each_rank_all_gpus_of_its_node) {
             "--nodes=1 --ntasks-per-node=4 --cpus-per-task=2 --gpus-per-node=4");
 }
 
+TEST(SrunCommand, drops_the_gpu_binding_that_sbatch_derives_from_gpus_per_task) {
+  const LaunchCommand command = srun_command(2, false, {.job = "7", .cpus = {8}}, 2, "pmix");
+  for (const char* name : {"SLURM_TRES_BIND", "SLURM_GPU_BIND"})
+    EXPECT_TRUE(command.of_launcher.contains(name) && !command.of_launcher.at(name)) << name;
+}
+
+TEST(SrunCommand, fills_one_socket_after_the_other_only_with_gpus) {
+  std::map<std::string, std::string> job{{"SLURM_JOB_ID", "7"}, {"SLURM_JOB_CPUS_PER_NODE", "8"}};
+  const auto fills = [&] {
+    return std::ranges::count(srun_command(4, false, *allocation_of(job), 0, "pmix").words,
+                              "--distribution=*:block");
+  };
+  EXPECT_EQ(fills(), 0);
+  job["SLURM_GPUS_ON_NODE"] = "4";
+  EXPECT_EQ(fills(), 1);
+  job["SLURM_DISTRIBUTION"] = "block:cyclic";
+  EXPECT_EQ(fills(), 0);
+}
+
 }  // namespace
 }  // namespace lockstep::ranks::launch_command_test

@@ -42,6 +42,8 @@ class Groups:
         context = c_void_p()
         directory = os.fsencode(options.run_directory)
         check(library().lockstep_private_init_world(c_double(options.deadline_s), directory, byref(context)))
+        if options.hides_cuda:
+            os.environ.pop("UCX_MODULES", None)
         self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
         self.everyone = range(self.world.place.size)
         self.hosts = self.world.allgather_object(socket.gethostname())
