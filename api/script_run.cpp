@@ -1,5 +1,5 @@
 // What `lockstep run` needs besides the public API (python/lockstep/_run/): the lock and the outcome of its
-// run directory, which are those of `lockstep train`, its TensorBoard sink, and the heartbeat.
+// run directory, which are those of `lockstep train`, its TensorBoard sink, the heartbeat and NCCL's network.
 #include <unistd.h>
 
 #include <csignal>
@@ -11,6 +11,7 @@
 #include "api/call.h"
 #include "comm/transport/rank_loss.h"
 #include "comm/worlds.h"
+#include "core/system/nccl_network.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/outcome_file.h"
@@ -87,6 +88,19 @@ extern "C" const char* lockstep_private_lost_host(const lockstep_context* contex
   thread_local std::string host;
   host = lockstep::comm::lost_host(*context->world);
   return host.c_str();
+}
+
+/// NcclNetworkWatch, for the main thread of a script. The first call creates it.
+static lockstep::NcclNetworkWatch& nccl_watch() {
+  static auto& watch = *new lockstep::NcclNetworkWatch;
+  return watch;
+}
+extern "C" void lockstep_private_watch_nccl() { nccl_watch(); }
+extern "C" void lockstep_private_release_nccl_log() { nccl_watch().withdraw(); }
+extern "C" const char* lockstep_private_nccl_warning() {
+  static std::string warning;
+  warning = nccl_watch().warning();
+  return warning.c_str();
 }
 
 /// For a DataLoader worker. SIGTERM then ends it only if `rank` sends it, as PyTorch's own handler does.

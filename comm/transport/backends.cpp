@@ -1,6 +1,7 @@
 // The table of transports by device: the only C++ of this floor that knows which device folders are built.
 #include "comm/device_transport.h"
 
+#include <atomic>
 #include <span>
 #include <utility>
 
@@ -8,6 +9,8 @@
 #ifdef LOCKSTEP_WITH_CUDA
 #include "comm/nccl/nccl.h"
 #include "comm/peer/peer.h"
+#include "core/system/log.h"
+#include "core/system/nccl_network.h"
 #endif
 
 namespace lockstep::comm {
@@ -27,7 +30,18 @@ std::unique_ptr<Transport> make_world_transport(const Options& options, World& w
 }
 
 #ifdef LOCKSTEP_WITH_CUDA
-constexpr TransportRegistry::Make kMakeNccl = make_nccl_transport;
+/// NCCL chooses one network for all ranks when it creates its first communicator.
+std::unique_ptr<Transport> make_watched_nccl(const Options& options, World& world,
+                                             const TransportSite& site) {
+  static std::atomic<bool> watched{false};
+  if (world.rank() != 0 || world.local_size() == world.size() || watched.exchange(true))
+    return make_nccl_transport(options, world, site);
+  const NcclNetworkWatch watch;
+  auto transport = make_nccl_transport(options, world, site);
+  if (const std::string warning = watch.warning(); !warning.empty()) log::warn("{}", warning);
+  return transport;
+}
+constexpr TransportRegistry::Make kMakeNccl = make_watched_nccl;
 constexpr bool kHasNccl = true;
 std::unique_ptr<Transport> equip_with_peers(std::unique_ptr<Transport> transport, const PeerSums& sums,
                                             World& world, const TransportSite& site) {

@@ -11,6 +11,8 @@
 #include <sstream>
 #include <string_view>
 
+#include "core/system/gpu_inventory.h"
+
 namespace lockstep::doctor {
 namespace {
 
@@ -139,6 +141,39 @@ Finding check_interfaces(Job& job) {
     interfaces.push_back(
         read_interfaces(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())]));
   return assess_interfaces(interfaces, own_choice(), job.places);
+}
+
+Finding assess_nccl_network(const std::vector<NcclNode>& nodes, const Places& places) {
+  Finding found{.value = "TCP sockets: no node with GPUs has InfiniBand, RoCE or Slingshot"};
+  for (int node = 0; node < places.nodes.nodes() && found.state == State::ok; ++node) {
+    const auto& [network, obstacle] = nodes[static_cast<std::size_t>(node)];
+    if (!network) continue;
+    const std::string has =
+        places.host_of_node(node) + " has " + network->kind + " (" + network->device + ")";
+    found = {.value = has + ", and nothing was found that keeps NCCL from using it",
+             .limit = "NCCL can use the fastest network"};
+    if (obstacle.empty()) continue;
+    found.state = State::note;
+    found.value = has + ", but NCCL will use TCP sockets, because " + obstacle;
+    found.cure = nccl_network_hint(*network);
+  }
+  return found;
+}
+
+Finding check_nccl_network(Job& job) {
+  if (job.places.nodes.nodes() == 1) return {.value = "one node: no network is used"};
+  std::optional<FastNetwork> own;
+  if (job.places.is_node_leader(job.world.rank())) own = find_fast_network();
+  if (own && !has_available_gpu()) own.reset();
+  const auto told =
+      job.control.gather(own ? own->kind + '\n' + own->device + '\n' + nccl_obstacle(*own) + '\n' : "");
+  std::vector<NcclNode> nodes;
+  for (int node = 0; node < job.places.nodes.nodes(); ++node) {
+    const auto words =
+        words_of(told[static_cast<std::size_t>(job.places.nodes.ranks_of(node).front())], '\n');
+    nodes.push_back(words.empty() ? NcclNode{} : NcclNode{FastNetwork{words[0], words[1]}, words[2]});
+  }
+  return assess_nccl_network(nodes, job.places);
 }
 
 }  // namespace lockstep::doctor

@@ -1,10 +1,13 @@
 // Checks the network interfaces that MPI would use. Open MPI uses all that are up; a container or virtual
 // machine interface has the same address on every node, so messages sent to it never arrive.
+// Also checks that NCCL can use a node's fast network.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <vector>
 
+#include "core/system/nccl_network.h"
 #include "tools/doctor/check.h"
 
 namespace lockstep::doctor {
@@ -36,5 +39,15 @@ struct InterfaceChoice {
 [[nodiscard]] std::string interface_hint(const std::vector<Interface>& all, const InterfaceChoice& choice);
 
 [[nodiscard]] Finding check_interfaces(Job& job);
+
+/// What a node with GPUs offers NCCL (core/system/nccl_network.h).
+struct NcclNode {
+  std::optional<FastNetwork> network = {};
+  std::string obstacle = {};
+};
+/// `nodes` by node.
+[[nodiscard]] Finding assess_nccl_network(const std::vector<NcclNode>& nodes, const Places& places);
+/// Does not start NCCL, which only PyTorch may have.
+[[nodiscard]] Finding check_nccl_network(Job& job);
 
 }  // namespace lockstep::doctor

@@ -27,6 +27,7 @@ std::span<const Check> checks() {
       {"recipe", check_recipe},
       {"data", check_data},
       {"interfaces", check_interfaces},
+      {"nccl", check_nccl_network},
       {"links", check_links},
       {"/dev/shm", check_shared_memory},
       {"run folder", check_run_directory},

@@ -43,6 +43,10 @@ SUPERVISING = (
         "Keeps the `DataLoader` workers alive when SIGTERM reaches all processes, so that the script can still save.",
     ),
     Patch(("os._exit",), "Finalises MPI first. The other ranks would otherwise take this one for lost."),
+    Patch(
+        ("os.putenv",),
+        "Only on several nodes, or if MPI has started CUDA: notices the script's own NCCL_DEBUG or choice of GPUs.",
+    ),
     Patch(("sys.excepthook",), "Prints an error once for the whole job, instead of once per rank."),
     Patch(
         ("sys.stdout", "sys.stderr", "sys.__stdout__", "sys.__stderr__"),

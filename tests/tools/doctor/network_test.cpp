@@ -129,5 +129,17 @@ TEST(JudgeLinks, a_slow_network_is_a_note) {
   EXPECT_TRUE(slow.avoid.empty());
 }
 
+TEST(JudgeNccl, a_fast_network_that_nccl_cannot_use_is_a_note) {
+  const Places two = places_of({"n1", "n2"});
+  const FastNetwork network{"InfiniBand", "mlx5_0"};
+  EXPECT_EQ(assess_nccl_network({{}, {}}, two).state, State::ok);
+  EXPECT_EQ(assess_nccl_network({{network}, {network}}, two).state, State::ok);
+  const Finding found = assess_nccl_network({{network}, {network, "/dev/infiniband is missing"}}, two);
+  EXPECT_EQ(found.state, State::note);
+  EXPECT_PRED2(holds, found.value,
+               "n2 has InfiniBand (mlx5_0), but NCCL will use TCP sockets, because /dev/");
+  EXPECT_PRED2(holds, found.cure, "NCCL_IB_HCA");
+}
+
 }  // namespace
 }  // namespace lockstep::doctor::network_test

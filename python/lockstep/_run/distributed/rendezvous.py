@@ -23,6 +23,7 @@ from ..._base.torch_private import STORE_FACTORY
 from .. import patches
 from ..options import Options
 from ..run_directory import RunDirectory
+from . import gpu_setup
 from .accelerators import has_usable_accelerator
 from .groups import Groups
 
@@ -229,6 +230,7 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
     }
     os.environ.update({name: str(value) for name, value in variables.items()})
     _prepare_devices(options)
+    gpu_setup.install(groups, directory)
     if place.local_size > 1 and "OMP_NUM_THREADS" not in os.environ:  # _launch.py did not recognise the launcher
         os.environ["OMP_NUM_THREADS"] = "1"
         torch.set_num_threads(1)

@@ -1,0 +1,67 @@
+"""Warns about two silent faults of a GPU job: a choice of GPUs that comes too late, and NCCL on the wrong network."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+from collections.abc import Callable
+
+import torch
+import torch.distributed as dist
+
+from ..._base.library import library
+from .. import patches
+from ..run_directory import RunDirectory
+from .groups import Groups
+
+GPU_CHOICES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")  # the driver reads them once, when it starts
+NCCL_LOG_SETTINGS = ("NCCL_DEBUG", "NCCL_CONF_FILE")  # prefixes
+CONNECTED_BY_STEP = 2
+
+_network_reporter: RunDirectory | None = None  # on the rank that watches NCCL
+
+
+def _has_driver_started() -> bool:
+    """Before cuInit(), its functions return CUDA_ERROR_NOT_INITIALIZED."""
+    with contextlib.suppress(OSError, AttributeError):
+        driver = ctypes.CDLL("libcuda.so.1", os.RTLD_NOLOAD)
+        return bool(driver.cuDeviceGetCount(ctypes.byref(ctypes.c_int())) == 0)
+    return False
+
+
+def install(groups: Groups, directory: RunDirectory) -> None:
+    """After MPI has started, and before the script. Rank 0 speaks for NCCL, whose ranks all use one network."""
+    global _network_reporter
+    fixed = {name: os.environ.get(name) for name in GPU_CHOICES} if _has_driver_started() else {}
+    if directory.rank == 0 and len(set(groups.hosts)) > 1:
+        _network_reporter = directory
+        library().lockstep_private_watch_nccl()
+
+    def watch(putenv: Callable[[bytes, bytes], None]) -> Callable[[bytes, bytes], None]:
+        def watched_putenv(key: bytes, value: bytes, /) -> None:
+            name, text = os.fsdecode(key), os.fsdecode(value)
+            if _network_reporter is not None and name.startswith(NCCL_LOG_SETTINGS):
+                library().lockstep_private_release_nccl_log()
+            putenv(key, value)
+            if fixed.get(name, text) != text:
+                del fixed[name]
+                directory.note(
+                    f"warning: the script sets {name}={text}, but that has no effect, because the MPI library has "
+                    "already started CUDA; set it before `lockstep run`, or call torch.cuda.set_device()"
+                )
+
+        return watched_putenv
+
+    if fixed or _network_reporter is not None:
+        patches.install("os.putenv", watch)
+
+
+def after_step(step: int) -> None:
+    if _network_reporter is None or step != CONNECTED_BY_STEP:
+        return
+    if torch.cuda.is_initialized() and dist.is_initialized() and "nccl" in dist.get_backend_config():  # type: ignore[no-untyped-call]
+        library().lockstep_private_nccl_warning.restype = ctypes.c_char_p
+        if warning := os.fsdecode(library().lockstep_private_nccl_warning()):
+            _network_reporter.note(f"warning: {warning}")
+    library().lockstep_private_release_nccl_log()
