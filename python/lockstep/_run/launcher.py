@@ -21,7 +21,7 @@ from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import as_error
 from . import exits, patches, script
 from .check.probe import Probe
-from .distributed import backend, compression, ddp, rendezvous
+from .distributed import backend, compression, ddp, gpu_setup, rendezvous
 from .distributed.groups import Groups
 from .isolation import Observer
 from .options import Options
@@ -133,6 +133,7 @@ class Launcher:
             self.groups.own_loop = True
         self.drift.after_step(optimizer)
         compression.after_step(step)
+        gpu_setup.after_step(step)
         if step == 1 and self.options.steps:  # for the forecast of a scaling study
             self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
         if 0 < self.options.steps <= step:
