@@ -61,6 +61,20 @@ LOCKSTEP_COMPUTES(cublasDgemv_v2)
 LOCKSTEP_COMPUTES(cublasSdot_v2)
 LOCKSTEP_COMPUTES(cublasDdot_v2)
 LOCKSTEP_COMPUTES(cublasDotEx)
+LOCKSTEP_COMPUTES(cublasDtrsm_v2)
+LOCKSTEP_COMPUTES(cublasDtrsmBatched)
+
+// Of cuSOLVER, only the Cholesky factorisation. It needs no workspace here.
+LOCKSTEP_HANDLE(cusolverDnCreate, cusolverDnSetStream, cusolverDnDestroy)
+LOCKSTEP_COMPUTES(cusolverDnDpotrfBatched)
+LOCKSTEP_COMPUTES(cusolverDnXpotrf)
+int cusolverDnXpotrf_bufferSize(Handle* /*handle*/, void* /*options*/, int /*triangle*/,
+                                std::int64_t /*rows*/, int /*type*/, const void* /*matrix*/,
+                                std::int64_t /*stride*/, int /*compute_type*/, std::size_t* device_bytes,
+                                std::size_t* host_bytes) {
+  *device_bytes = *host_bytes = 0;
+  return 0;
+}
 
 cublasStatus_t cublasLtMatmulAlgoGetHeuristic(cublasLtHandle_t /*handle*/, cublasLtMatmulDesc_t /*product*/,
                                               cublasLtMatrixLayout_t /*a*/, cublasLtMatrixLayout_t /*b*/,
