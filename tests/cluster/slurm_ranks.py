@@ -54,8 +54,11 @@ KILLED = ["code=137", "rank 1 on n2 was killed", "latest"]
 THREE_STEPS = f"{TRAIN} -n 2 --steps 3; echo code=$?"
 TRAINED = ["ranks +2 ", "code=0"]
 ON_TERMINAL = 'script -qec "srun -N2 --ntasks-per-node=1 --pty ./job.sh" /dev/null'
+# From Slurm 23.11 on, sbatch exports a binding that would hide the other GPUs.
+SEES_GPUS = "sed 's/rank.*/sees $CUDA_VISIBLE_DEVICES\"/' show.sh >gpus.sh; chmod +x gpus.sh; $L run --python ./gpus.sh -n gpu q.yaml"
 # Name, allocation, commands, and patterns of their output.
 OUTCOMES = [
+    ("every rank sees all GPUs", batch("-n2 --gpus-per-task=1"), SEES_GPUS, [r"(sees 0,1\n){2}"]),
     ("trains", batch(TWO_NODES), THREE_STEPS, TRAINED),
     ("trains in a step", salloc("-n1 -c2", "srun"), THREE_STEPS, TRAINED),
     ("trains in srun --pty", ON_TERMINAL, f"[ $SLURM_PROCID = 0 ] || exit 0\n{THREE_STEPS}", TRAINED),

@@ -67,6 +67,15 @@ def test_module_wins_through_either_search_path(run, module):
     assert choice(run(PROGRAM, "--version", PATH=with_path(module / "bin")))[0] == library
 
 
+def test_cray_module_is_found_although_its_library_has_another_name(run, tmp_path):
+    library, compatible = tmp_path / "lib/libmpi_gnu.so.12", tmp_path / "lib-abi-mpich/libmpi.so.12"
+    library.parent.mkdir()
+    compatible.parent.mkdir()
+    compatible.symlink_to(shutil.copy(MPICH, library))
+    output = run(PROGRAM, "--version", CRAY_MPICH_DIR=tmp_path, LD_LIBRARY_PATH=library.parent)
+    assert choice(output) == (library, "found through CRAY_MPICH_DIR")
+
+
 @pytest.mark.parametrize(("mpi", "library"), [("openmpi", OPEN_MPI), ("mpich", MPICH), ("pip", FROM_PIP)])
 def test_launcher_wins_over_a_module(run, module, mpi, library):
     rank = ["sh", "-c", f"LD_LIBRARY_PATH={module}/lib {PROGRAM} --version; true"]

@@ -1,0 +1,102 @@
+"""Compression of a script's gradients on the simulated GPU."""
+
+import re
+
+import pytest
+import torch
+
+# In deferred order, a missing wait between streams reads old data.
+START = """
+import sys, torch, torch.distributed as dist, simulated_gpu as gpu
+from torch.nn.parallel import DistributedDataParallel as DDP
+from lockstep._run.distributed import device_exchange
+name, device = sys.argv[1:]
+gpu.configure(order=gpu.DEFERRED)
+dist.init_process_group("nccl" if device == "cuda" else "gloo")
+rank = dist.get_rank()
+torch.cuda.set_device(rank)
+device_exchange.DEVICE_TYPES.add("cpu")
+torch.manual_seed(0)
+net = torch.nn.Sequential(*(torch.nn.Linear(67, 67) for _ in range(4))).to(device)
+"""
+TRAIN = """
+optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
+torch.manual_seed(rank)
+batches = torch.randn(13, 16, 67).to(device)  # DDP itself waits for its timers in the first ten steps
+for x in batches:
+    torch.cuda.synchronize()
+    before = gpu.counters()
+    optimizer.zero_grad()
+    (model(x) - x).square().mean().backward()
+    optimizer.step()
+counted = gpu.counters(before)
+torch.cuda.synchronize()
+counted["bytes_sent"] = gpu.counters(before)["bytes_sent"]
+weights = [(each.to_local() if hasattr(each, "to_local") else each).detach().cpu() for each in net.parameters()]
+torch.save((weights, counted), f"{name}.{rank}")
+"""
+BUCKETS = "model = DDP(net, bucket_cap_mb=0.02)"
+HSDP = """
+import lockstep
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+mesh = init_device_mesh(device, (2, 2), mesh_dim_names=("replicas", "shards"))
+for layer in *net, net:
+    model = fully_shard(layer, mesh=mesh)
+lockstep.compress_replicas(net)
+"""
+INT8 = ["compress.name=int8", "compress.int8.feedback=true"]
+MIXED = ["compress.name=powersgd", "compress.powersgd.rank=4", "compress.rules=['0.*=bf16', '1.*=fp16']"]
+
+
+def train(scripts, settings, device, ranks):
+    scripts.run(*[word for each in settings for word in ("--set", each)], "train.py", device, device, ranks=ranks)
+    return scripts.saved(device, ranks)
+
+
+@pytest.mark.parametrize(
+    "settings, model, ranks", [(INT8, BUCKETS, 3), (MIXED, BUCKETS, 2), (INT8, HSDP, 4)], ids=["int8", "mixed", "hsdp"]
+)
+def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(scripts, settings, model, ranks):
+    scripts.write(START, model, TRAIN)
+    expected = train(scripts, settings, "cpu", ranks)
+    results = train(scripts, settings, "cuda", ranks)
+    torch.testing.assert_close([each[0] for each in results], [each[0] for each in expected], rtol=0, atol=1e-4)
+    assert not scripts.warnings()
+    for _, counted in results:
+        assert counted["host_waits"] == 0 and counted["bytes_to_host"] < 100  # the recorded loss
+    if model == BUCKETS:
+        uncompressed = 2 * (ranks - 1) / ranks * 4 * (67 + 1) * 67 * 4
+        reported = float(re.search(r"sends ([\d.]+) % of the bytes", scripts.log)[1])
+        assert 100 * results[0][1]["bytes_sent"] / uncompressed == pytest.approx(reported, abs=0.5) and reported < 35
+
+
+def test_backward_continues_while_a_bucket_is_sent(scripts):
+    """Rank 1 starts its backward pass only when rank 0's GPU has got beyond its first buckets."""
+    meet = """
+    import os, time
+    gpu.configure(order=gpu.CONCURRENT)
+    steps = iter(range(99))
+
+    def at_first_layer(_):
+        if next(steps) == 6:
+            torch.cuda.current_stream().synchronize()
+            open("computed", "w").close()
+
+    def at_last_layer(_):
+        if next(steps) == 6:
+            while not os.path.exists("computed"):
+                time.sleep(0.01)
+
+    net[0].weight.register_hook(at_first_layer) if rank == 0 else net[3].weight.register_hook(at_last_layer)
+    """
+    scripts.write(START, BUCKETS, meet, TRAIN)
+    train(scripts, [*INT8, "run.deadline_s=120"], "cuda", 2)
+    assert (scripts.path / "computed").exists()
+
+
+def test_other_compressor_reports_its_bytes_through_the_host(scripts):
+    scripts.write(START, BUCKETS, TRAIN)
+    (_, counted), _ = train(scripts, ["compress.name=int4"], "cuda", 2)
+    megabytes = re.search(r"int4 copies the gradients to the host and back, ([\d.]+) MB per rank and step", scripts.log)
+    assert 1e6 * float(megabytes[1]) == pytest.approx(counted["bytes_to_host"] + counted["bytes_to_device"], rel=0.03)
