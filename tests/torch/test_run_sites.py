@@ -55,7 +55,7 @@ def test_mpi_does_not_start_cuda_before_the_script_or_the_script_is_told(scripts
 def test_gpu_support_of_cray_mpich_stays_on_only_with_its_library(lockstep, tmp_path, site_mpi, has_gtl):
     gtl = compile_library(tmp_path / "libmpi_gtl_cuda.so.0", os.devnull) if has_gtl else ""
     variables = {"LD_PRELOAD": f"{site_mpi} {gtl}", "MPICH_GPU_SUPPORT_ENABLED": "1"}
-    assert ("GPU support is on" in lockstep("bench", "allreduce", "--sizes", "4", env=variables)) == has_gtl
+    assert ("GPU support is on" in lockstep("bench", "allreduce", "-b", "4", "-e", "4", env=variables)) == has_gtl
 
 
 @pytest.mark.parametrize("gpus, threads", [({}, 3), ({"SLURM_GPUS_ON_NODE": "4"}, 1)])

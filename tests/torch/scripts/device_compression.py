@@ -4,6 +4,7 @@ import copy
 import dataclasses
 import math
 import sys
+from unittest import mock
 
 import torch
 import torch.distributed as dist
@@ -62,10 +63,9 @@ def exact(step):
 
 def compare(name, tolerance, dtype=torch.float32, **settings):
     library = average_with(name, False, dtype, **settings)
-    if name == "powersgd":  # the same start
-        state = library.exchange.exchange.state_dict()["tensors"]
-        device_codecs.random_factor = lambda tensor, rank, _: state[f"0/powersgd/{tensor}/{rank}"]
-    ours = average_with(name, True, dtype, **settings)
+    state = library.exchange.exchange.state_dict()["tensors"]  # for the same random start
+    with mock.patch.object(device_codecs, "random_factor", lambda tensor, rank, _: state[f"0/powersgd/{tensor}/{rank}"]):
+        ours = average_with(name, True, dtype, **settings)
     assert isinstance(ours.exchange, device_exchange.DeviceExchange)
     for step in range(STEPS if name != "powersgd" else ZERO_STEP):  # then they restart from different vectors
         actual, expected = (result_of(each, step, dtype).float() for each in (ours, library))
@@ -74,7 +74,7 @@ def compare(name, tolerance, dtype=torch.float32, **settings):
     sent = [torch.tensor(each.exchange.bytes_sent()) for each in (ours, library)]
     for each in sent:
         dist.all_reduce(each)
-    assert abs(sent[0] / sent[1] - 1) < 0.1, (name, sent)  # the all-reduce algorithms differ
+    assert 0.9 * dtype.itemsize / 4 < sent[0] / sent[1] < 1.1, (name, sent)  # the all-reduce algorithms differ
 
 
 def check_feedback_loses_nothing(name, tolerance, **settings):
@@ -103,7 +103,7 @@ if sys.argv[1] == "one node":
     for feedback in False, True:
         compare("int8", 1e-6, feedback=feedback)
         compare("powersgd", 1e-4, feedback=feedback, rank=3)
-    compare("int8", 2e-3, torch.bfloat16)
+    compare("int8", 2**-8, torch.bfloat16)  # as in DDP, the uncompressed tensors are added in their own type
     for half, epsilon in ("bf16", 2**-8), ("fp16", 2**-11):
         compare(half, 1e-6, feedback=True)
         compare(half, 2 * epsilon)

@@ -1,0 +1,4 @@
+lockstep_test(
+  tools_check
+  SOURCES trial_test.cpp
+  LINKS lockstep::tools)
