@@ -36,7 +36,7 @@ def train(options: argparse.Namespace) -> None:
 
     class Layer(torch.nn.Linear):
         def forward(self, x: torch.Tensor) -> torch.Tensor:
-            return gpu.taking(options.compute_ms / LAYERS, super().forward(x))  # type: ignore[no-any-return]
+            return gpu.taking(options.compute_ms / LAYERS, super().forward(x))
 
     torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
     dist.init_process_group("nccl")

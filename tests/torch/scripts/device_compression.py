@@ -16,6 +16,9 @@ STEPS, INFINITE_STEP, ZERO_STEP = 9, 3, 5
 dist.init_process_group("gloo")
 rank, ranks = dist.get_rank(), dist.get_world_size()
 job = compression._context
+OLD_GLOO = torch.__version__ < "2.3"  # it may lack this collective, and bfloat16
+if OLD_GLOO:
+    dist.all_gather_into_tensor = lambda whole, part, **options: dist.all_gather([*whole.chunk(ranks)], part, **options)
 
 
 def gradients(step, dtype=torch.float32, of=rank):
@@ -103,8 +106,8 @@ if sys.argv[1] == "one node":
     for feedback in False, True:
         compare("int8", 1e-6, feedback=feedback)
         compare("powersgd", 1e-4, feedback=feedback, rank=3)
-    compare("int8", 2**-8, torch.bfloat16)  # as in DDP, the uncompressed tensors are added in their own type
-    for half, epsilon in ("bf16", 2**-8), ("fp16", 2**-11):
+    compare("int8", 2**-10, torch.float16)  # as in DDP, the uncompressed tensors are added in their own type
+    for half, epsilon in [("bf16", 2**-8), ("fp16", 2**-11)][OLD_GLOO:]:
         compare(half, 1e-6, feedback=True)
         compare(half, 2 * epsilon)
     check_matrices_of_lower_rank_are_exact()

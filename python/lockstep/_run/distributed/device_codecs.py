@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 import math
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -23,7 +23,7 @@ VANISHED = 1e-6  # below this fraction of its length, an orthogonalised vector i
 
 
 class Ranks(NamedTuple):
-    """A process group. Its collectives are asynchronous, because NCCL then runs them all on its own stream."""
+    """A process group, and how its ranks are placed on the nodes."""
 
     group: Any
     rank: int
@@ -37,8 +37,12 @@ class Ranks(NamedTuple):
         is_regular = len(set(counts)) == 1 and counts[0] > 1
         return Ranks(group, dist.get_rank(group), len(hosts), counts[0] if is_regular else len(hosts))
 
+    def _run(self, collective: Callable[..., Any], *arguments: object) -> None:
+        """On NCCL's own stream, in order with DDP's other collectives. Only the current stream waits for it."""
+        collective(*arguments, group=self.group, async_op=True).wait()
+
     def all_reduce(self, tensor: torch.Tensor) -> torch.Tensor:
-        dist.all_reduce(tensor, group=self.group, async_op=True).wait()
+        self._run(dist.all_reduce, tensor)
         return tensor
 
     def all_reduce_bytes(self, size: int) -> int:
@@ -56,14 +60,13 @@ class Ranks(NamedTuple):
         splits = None
         if len(peers) < self.size:
             splits = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
-        dist.all_to_all_single(received, rows, splits, splits, group=self.group, async_op=True).wait()
+        self._run(dist.all_to_all_single, received, rows, splits, splits)
         return received
 
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
         """In the order in which stages() have divided them: by local rank, and then by node."""
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
-        gather = getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor
-        gather(gathered, rows, group=self.group, async_op=True).wait()
+        self._run(getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows)
         if self.per_node == self.size:
             return gathered
         return gathered.view(-1, self.per_node, rows.numel()).transpose(0, 1).reshape(gathered.shape)

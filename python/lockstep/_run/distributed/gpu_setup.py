@@ -60,7 +60,7 @@ def install(groups: Groups, directory: RunDirectory) -> None:
 def after_step(step: int) -> None:
     if _network_reporter is None or step != CONNECTED_BY_STEP:
         return
-    if torch.cuda.is_initialized() and dist.is_initialized() and "nccl" in dist.get_backend_config():  # type: ignore[no-untyped-call]
+    if torch.cuda.is_initialized() and dist.is_initialized() and "nccl" in dist.get_backend_config():
         library().lockstep_private_nccl_warning.restype = ctypes.c_char_p
         if warning := os.fsdecode(library().lockstep_private_nccl_warning()):
             _network_reporter.note(f"warning: {warning}")
