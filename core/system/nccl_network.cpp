@@ -13,6 +13,8 @@
 #include <utility>
 #include <vector>
 
+#include "core/system/input_file.h"
+
 namespace lockstep {
 
 namespace {
@@ -32,7 +34,7 @@ std::vector<std::filesystem::path> entries_of(const std::filesystem::path& direc
 
 std::string first_line_of(const std::filesystem::path& file) {
   std::string line;
-  std::getline(std::ifstream(file), line);
+  std::getline(open_if_regular(file), line);
   return line;
 }
 
@@ -47,7 +49,7 @@ std::map<std::string, std::string> nccl_settings(const std::string& root) {
   const std::string named = settings["NCCL_CONF_FILE"];
   for (const std::string& path :
        {named.empty() ? settings["HOME"] + "/.nccl.conf" : named, root + "/etc/nccl.conf"}) {
-    std::ifstream file(path);
+    std::ifstream file = open_if_regular(path);
     for (std::string line; std::getline(file, line);) add(line);
   }
   return settings;
@@ -71,7 +73,7 @@ bool has_open_verbs_device(const std::string& root) {
 /// The name in the first line "... NCCL INFO Using network IB" (commAlloc() in NCCL's init.cc), or empty.
 std::string network_in_log(const std::string& path) {
   constexpr std::string_view kMark = "NCCL INFO Using network ";
-  std::ifstream log(path);
+  std::ifstream log = open_if_regular(path);
   for (std::string line; std::getline(log, line);)
     if (const std::size_t at = line.find(kMark); at != std::string::npos)
       return line.substr(at + kMark.size());

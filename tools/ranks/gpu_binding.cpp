@@ -19,6 +19,7 @@
 #include "core/excerpt.h"
 #include "core/system/command_output.h"
 #include "core/system/gpu_inventory.h"
+#include "core/system/input_file.h"
 #include "core/system/launcher.h"
 #include "tools/ranks/allocation.h"
 
@@ -41,7 +42,7 @@ int integer_in(const std::string& text) { return static_cast<int>(std::strtol(te
 
 std::string line_in(const std::string& path) {
   std::string line;
-  std::getline(std::ifstream(path), line);
+  std::getline(open_if_regular(path), line);
   return line;
 }
 
