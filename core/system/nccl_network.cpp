@@ -1,6 +1,7 @@
 #include "core/system/nccl_network.h"
 
 #include <dlfcn.h>
+#include <strings.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
