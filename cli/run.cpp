@@ -140,6 +140,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"compression", script::compression_plan(config)},
           {"deadline_s", config.section("run").real("deadline_s")},
           {"steps", steps},
+          {"on_nonfinite", config.section("run").text("on_nonfinite")},
           {"cpu_backend", backend},
           {"checkpoints", path_word(words, "checkpoints")},
           {"on_restart", advice.adapted(on_restart)},

@@ -399,3 +399,13 @@ if RECENT:
         private.after_fsdp_backward(layer, lambda: gradients.append(private.fsdp_parameter(record).grad))
         layer(torch.ones(2)).sum().backward()
         assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
+
+
+def test_a_loader_says_whether_it_delivers_in_order():
+    assert private.delivers_in_order(iter(torch.utils.data.DataLoader([1])))
+    assert not (RECENT and private.delivers_in_order(iter(torch.utils.data.DataLoader([1], num_workers=1, in_order=False))))
+
+
+def test_nodes_are_numbered_in_the_order_of_their_creation():
+    first = torch.ones(1, requires_grad=True).exp()
+    assert private.creation_order(first.grad_fn) < private.creation_order(first.exp().grad_fn)

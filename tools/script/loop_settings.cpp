@@ -49,7 +49,9 @@ Config with_loop_settings(const Config& base, const std::vector<std::string>& ov
 }
 
 Config with_script_settings(const Config& base, std::vector<std::string> overrides) {
-  const auto others = [](const std::string& setting) { return !setting.starts_with("run.sinks="); };
+  const auto others = [](const std::string& setting) {
+    return !setting.starts_with("run.sinks=") && !setting.starts_with("run.on_nonfinite=");
+  };
   const auto sinks = std::ranges::stable_partition(overrides, others);
   Config config =
       with_loop_settings(base, {overrides.begin(), sinks.begin()}).with({sinks.begin(), sinks.end()});

@@ -32,6 +32,11 @@ constexpr Setting kRun[] = {
      "[0,inf)"},
     {"trace_from", SettingType::integer, "10", "first step to profile; a shorter run profiles its last steps",
      "[0,inf)"},
+    {"on_nonfinite", SettingType::text, "wait",
+     "only for scripts, when the weights become NaN or Inf; wait: end with code 7 unless they recover within "
+     "ten "
+     "minutes and before the end; stop: end at once; warn: only report; off: do not watch",
+     "wait|stop|warn|off"},
     {"noise_scale", SettingType::boolean, "false",
      "measure the gradient noise scale, an estimate of the critical batch size"},
     {"deadline_s", SettingType::real, "300",

@@ -10,7 +10,7 @@ from pathlib import Path
 
 LIBRARY = "lib/liblockstep.so.1"
 LOADER = "lib/lockstep/liblockstep_loader.so"  # of the binary wheel, which has one library per MPI ABI
-CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, UNFIT = 2, 3, 4, 5, 6, 77  # include/lockstep/status.h
+CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED, UNFIT = 2, 3, 4, 5, 6, 7, 77  # include/lockstep/status.h
 
 
 class LockstepError(RuntimeError):

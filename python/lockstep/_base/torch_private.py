@@ -62,6 +62,11 @@ def saved_field(node: object, name: str) -> Any:
     return getattr(node, "_saved_" + name, None)
 
 
+def creation_order(node: Any) -> int:
+    """Of a node of autograd's graph, among those of its thread."""
+    return int(node._sequence_nr())
+
+
 def after_backward(callback: Callable[[], None]) -> None:
     """During a backward pass. Runs `callback` after all its nodes, and before the callbacks that are queued later."""
     torch.autograd.Variable._execution_engine.queue_callback(callback)
@@ -136,6 +141,11 @@ NEXT_INDICES = "_next_index"  # its method that reads the sampler
 def batch_epoch(iterator: Any) -> int | None:
     """A number that changes when the iterator starts again. None unless the DataLoader forms the batches itself."""
     return id(iterator._sampler_iter) if iterator._auto_collation else None
+
+
+def delivers_in_order(iterator: Any) -> bool:
+    """Whether batches arrive in the order of their indices, unlike with DataLoader(in_order=False)."""
+    return getattr(iterator, "_in_order", True)
 
 
 def loader_of(source: Any) -> tuple[int, int]:

@@ -24,6 +24,7 @@ from .check.probe import Probe
 from .distributed import backend, compression, ddp, gpu_setup, rendezvous
 from .distributed.groups import Groups
 from .isolation import Observer
+from .nonfinite.watch import Watch
 from .options import Options
 from .progress.progress import Progress
 from .progress.step_log import StepLog
@@ -72,8 +73,12 @@ class Launcher:
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         self.progress = Progress(self.steps, options.steps, self.directory.rank)
-        self.monitor = Monitor(self.groups, self.directory, self.drift.models, self.progress, self.hangs.gpu)
-        self.restart.saves.before_save = self.monitor.phases.before_save
+        self.nonfinite = Watch(options, self.groups, self.directory, self.progress.samples)
+        observers = self.progress, self.hangs.gpu, self.nonfinite.observations
+        self.monitor = Monitor(self.groups, self.directory, self.drift.models, *observers)
+        self.restart.saves.before_save = self.before_save
+        if self.restart.recorder is not None:
+            self.nonfinite.avoid_saves = self.restart.recorder.avoid_saves
         self.monitor.latest_save = self.restart.latest_save
         try:
             self.log = StepLog(self.directory.path, self.groups.world, options, self.progress)
@@ -120,7 +125,12 @@ class Launcher:
         self.restart.before_step(optimizer)
         if self.probe is not None:
             self.probe.before_step(completed)
+        self.nonfinite.before_step(completed, optimizer)
         self.monitor.before_step()
+
+    def before_save(self) -> None:
+        self.nonfinite.before_save()
+        self.monitor.phases.before_save()
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
@@ -132,6 +142,7 @@ class Launcher:
         if (own := job.current()) is not None and own.optimizers:
             self.groups.own_loop = True
         self.drift.after_step(optimizer)
+        self.nonfinite.after_step(step, optimizer)
         compression.after_step(step)
         gpu_setup.after_step(step)
         if step == 1 and self.options.steps:  # for the forecast of a scaling study
@@ -178,6 +189,7 @@ class Launcher:
             self.hangs.some_ended = ended > 0
             self.log.exchange(self.groups.control)
             self.monitor.exchange()
+            self.nonfinite.exchange(self.groups.control)
             self.directory.flush()
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
@@ -208,13 +220,16 @@ class Launcher:
                     self.drift.poll(store)
         self.drift.finish(stopped=bool(reason))
         compression.finish()
-        status = "stopped" if reason else "done"
-        code = STOPPED if reason else 0
+        nonfinite, divergence = self.nonfinite.finish()
+        status = "failed" if divergence else "stopped" if reason else "done"
+        code = divergence.status if divergence else STOPPED if reason else 0
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = self.restart.end(stopped=bool(reason))
-        self.log.close(status, {**fields, **self.monitor.finish()})
-        if self.groups.world.place.rank == 0:
+        self.log.close(status, {**fields, **nonfinite, **self.monitor.finish()})
+        if divergence:
+            self.directory.report_common(divergence, "diverged error")
+        elif self.groups.world.place.rank == 0:
             self.directory.record(status=status, exit_code=code, reason=reason)
         self.groups.close(code)
         return code

@@ -17,6 +17,7 @@ class Options:
     compression: dict[str, Any]  # compress.* with the defaults; see tools/script/loop_settings.h
     deadline_s: float
     steps: int  # 0: no limit
+    on_nonfinite: str
     cpu_backend: str
     checkpoints: str  # a directory or a pattern; empty: the run directory
     on_restart: list[str]  # arguments to add if there is a checkpoint
@@ -32,7 +33,8 @@ class Options:
     def parse(text: str, command: list[str]) -> Options:
         fields = json.loads(text)
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
-        fields["settings"].pop("run.sinks", None)  # the others are passed on to the collectives
+        for own in "run.sinks", "run.on_nonfinite":  # the others are passed on to the collectives
+            fields["settings"].pop(own, None)
         return Options(**fields, command=command)
 
     @property

@@ -83,12 +83,12 @@ SUPERVISING = (
     ),
 )
 MEASURING = (
-    Patch(("torch.autograd.backward",), "Reads the loss, and times the backward pass."),
+    Patch(("torch.autograd.backward",), "Reads the loss and one gradient, and times the backward pass."),
     Patch(
         tuple(f"torch.amp.GradScaler.{name}" for name in ("unscale_", "step", "update")),
         "Removes the loss scale from the recorded loss.",
     ),
-    Patch((f"{LOADER}._next_index",), "Counts the samples of each batch."),
+    Patch((f"{LOADER}._next_index",), "Counts the samples of each batch, and keeps their indices for the report of a NaN."),
     Patch((f"{LOADER}.__next__", "torch.utils.data.DataLoader.__iter__"), "Times the loading of data."),
     Patch(("torch.nn.Module.train",), "Tells evaluation from training."),
     Patch((COMPILED_CALL,), "Finds the start of a compiled forward pass, and the size of its input."),

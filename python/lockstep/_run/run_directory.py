@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 
 import torch
 
-from .._base.library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, check, library
+from .._base.library import COMMUNICATION, CONFIG, DEVICE, DIVERGED, UNFIT, LockstepError, check, library
 from . import patches
 from .distributed.groups import Groups
 from .exits import flush_streams
@@ -27,7 +27,7 @@ from .options import Options
 from .script import OWN_EXIT
 
 STOPPED = 75
-FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device"}
+FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device", DIVERGED: "diverged"}
 CLEAN_UP_S = 5
 LET_OTHERS_CLEAN_UP_S = 0.5
 LET_REPORTER_ABORT_S = 10
@@ -75,6 +75,11 @@ def _write_error_file(error: LockstepError, reason: str) -> None:
         json.dump(_failure_fields(error, reason), file)
 
 
+def _print_error(error: LockstepError, kind: str) -> None:
+    print(f"lockstep: {kind}: {error}", file=sys.stderr, flush=True)
+    _write_error_file(error, f"{kind}: {error.message}")
+
+
 def _earlier_launches(path: Path) -> int:
     with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
         return int(json.loads((path / "script.json").read_text()).get("restarts", 0)) + 1
@@ -96,7 +101,9 @@ class RunDirectory:
         self.aborting = threading.Lock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
-            self._end_before_start(opened, "config" if opened.status == CONFIG else "busy")
+            if self.rank == 0:
+                _print_error(opened, "config error" if opened.status == CONFIG else "busy error")
+            self._end_before_start(opened)
         assert opened is not None
         self.path, self.launch = opened
         os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
@@ -135,14 +142,16 @@ class RunDirectory:
 
     def refuse(self, error: LockstepError) -> NoReturn:
         """Collective. Ends the job with a checkpoint error, before the script has started."""
-        if self.rank == 0:
-            self.record(**_failure_fields(error, f"checkpoint error: {error.message}"))
-        self._end_before_start(error, "checkpoint")
+        self.report_common(error, "checkpoint error")
+        self._end_before_start(error)
 
-    def _end_before_start(self, error: LockstepError, kind: str) -> NoReturn:
+    def report_common(self, error: LockstepError, kind: str) -> None:
+        """For an error that all ranks have."""
         if self.rank == 0:
-            print(f"lockstep: {kind} error: {error}", file=sys.stderr, flush=True)
-            _write_error_file(error, f"{kind} error: {error.message}")
+            self.record(**_failure_fields(error, f"{kind}: {error.message}"))
+            _print_error(error, kind)
+
+    def _end_before_start(self, error: LockstepError) -> NoReturn:
         self.groups.close(error.status)
         sys.exit(error.status)
 

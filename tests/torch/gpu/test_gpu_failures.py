@@ -8,8 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-import torch
-import torch.distributed.fsdp  # for the fork server
+import torch.distributed.fsdp  # noqa: F401  (for the fork server)
 from conftest import with_growing_margin
 
 HOST = socket.gethostname()

@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import collections
 import functools
+import operator
 import time
 import weakref
 from collections.abc import Callable, Sized
 from typing import Any, NamedTuple
 
-from ..._base.torch_private import NEXT_INDICES, batch_epoch
+from ..._base.torch_private import NEXT_INDICES, batch_epoch, delivers_in_order
 from .. import patches
 from ..frameworks import loader_looks_ahead
 from ..isolation import Observer, isolated
+
+MOST_PASSES = 256  # of one step
 
 
 class Tally(NamedTuple):
@@ -37,15 +40,49 @@ class Tally(NamedTuple):
         return self.samples > 0 and 2 * self.fed_steps > self.steps
 
 
+class Delivery:
+    """The batch of a backward pass. Its attributes are what the batch sampler has yielded, or empty."""
+
+    batch: Any = ()
+    previous: Any = ()  # only if the script may load one batch ahead
+
+    def indices(self) -> tuple[list[object] | None, list[object] | None]:
+        """Of both, as plain values. An IterableDataset has none."""
+
+        def plain(batch: Any) -> list[object] | None:
+            known = [each for each in batch if each is not None]
+            return [operator.index(each) if _is_integer(each) else str(each) for each in known] or None
+
+        return plain(self.batch), plain(self.previous)
+
+
+def _is_integer(index: Any) -> bool:
+    return hasattr(index, "__index__") and getattr(index, "ndim", 0) == 0
+
+
 class Batches:
-    """The batch sizes of one iterator. Workers get their indices before the script asks for the batch."""
+    """The batches of one iterator. Workers get their indices before the script asks for the batch."""
 
     def __init__(self) -> None:
-        self.requested: collections.deque[int] = collections.deque()
+        self.requested: collections.deque[Sized] = collections.deque()
         self.epoch: int | None = None
+        self.in_order = True
         self.looks_ahead: bool | None = None
-        self.held = 0  # by a wrapper that looks ahead
-        self.delivered = 0  # and not yet counted for a step
+        self.may_look_ahead: bool | None = None  # the first step has read one batch more than it has used
+        self.held: Sized | None = None  # by a wrapper that looks ahead
+        self.recent: collections.deque[Sized] = collections.deque([(), ()], maxlen=MOST_PASSES + 1)
+        self.new = 0  # of those, since the last step
+        self.delivered = 0  # samples that are not yet counted for a step
+
+    def deliver(self, indices: Sized) -> None:
+        self.recent.append(indices if self.in_order else ())
+        self.new += 1
+        self.delivered += len(indices)
+
+    def assign(self, delivery: Delivery, age: int) -> None:
+        """`age` is 1 for the newest batch."""
+        delivery.batch = self.recent[-age]
+        delivery.previous = self.recent[-age - 1] if self.may_look_ahead else ()
 
 
 class Samples(Observer):
@@ -56,6 +93,8 @@ class Samples(Observer):
     def __init__(self) -> None:
         self.iterators: weakref.WeakKeyDictionary[Any, Batches] = weakref.WeakKeyDictionary()
         self.last = Batches()
+        self.passes: collections.deque[Delivery] = collections.deque(maxlen=MOST_PASSES)  # of this step
+        self.before_batch: Callable[[], None] = lambda: None
         self.first = self.tally = Tally()
 
     def install(self) -> None:
@@ -76,12 +115,14 @@ class Samples(Observer):
         epoch = batch_epoch(iterator)
         if epoch != batches.epoch:  # persistent workers have started again
             batches.epoch = epoch
-            batches.held = 0
+            batches.in_order = delivers_in_order(iterator)
+            batches.held = None
             batches.requested.clear()
-        batches.requested.append(len(indices) if epoch is not None and isinstance(indices, Sized) else 0)
+        batches.requested.append(indices if epoch is not None and isinstance(indices, Sized) else ())
 
     def next_batch(self, read: Callable[[Any], Any], iterator: Any) -> Any:
         """timing/phases.py calls it in place of `read`, the iterator's __next__()."""
+        self.before_batch()
         batches = self._before_batch(iterator)
         batch = read(iterator)
         self._after_batch(batches)
@@ -90,25 +131,45 @@ class Samples(Observer):
     @isolated
     def _before_batch(self, iterator: Any) -> Batches:
         self.last = batches = self._batches(iterator)
-        batches.delivered += batches.held
-        batches.held = 0
+        if batches.held is not None:
+            batches.deliver(batches.held)
+        batches.held = None
         return batches
 
     @isolated
     def _after_batch(self, batches: Batches) -> None:
-        size = batches.requested.popleft() if batches.requested else 0
+        indices = batches.requested.popleft() if batches.requested else ()
         if batches.looks_ahead is None:
             batches.looks_ahead = loader_looks_ahead()
         if batches.looks_ahead:
-            batches.held = size
+            batches.held = indices
         else:
-            batches.delivered += size
+            batches.deliver(indices)
 
     def _batches(self, iterator: Any) -> Batches:
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())
 
+    def delivery(self) -> Delivery:
+        """Call it before each backward pass. The result is final after the step."""
+        self.passes.append(delivery := Delivery())
+        self.last.assign(delivery, 1)
+        return delivery
+
+    def _match_passes(self, batches: Batches) -> None:
+        """A script may load all batches of a step before its first pass, as Trainer does."""
+        passes = len(self.passes)
+        is_first = batches.may_look_ahead is None
+        if is_first:
+            batches.may_look_ahead = not batches.looks_ahead and batches.new == passes + 1
+        if batches.new == passes > 1 or (is_first and batches.may_look_ahead):
+            for index, delivery in enumerate(self.passes):
+                batches.assign(delivery, passes - index)
+        self.passes.clear()
+        batches.new = 0
+
     @isolated
     def after_step(self) -> None:
+        self._match_passes(self.last)
         size, self.last.delivered = self.last.delivered, 0
         steps, fed_steps, samples, _ = self.tally
         tally = Tally(steps + 1, fed_steps + (size > 0), samples + size, time.perf_counter())

@@ -44,7 +44,7 @@ class Assessment:
     counters: dict[str, float]
     model: int
     damage: str = ""  # its own files show it
-    gap: str = ""  # a comparison with an earlier save shows it
+    gap: str = ""  # a comparison with an earlier save shows it, or the record
     doubt: str = ""
 
     @property
@@ -86,6 +86,8 @@ def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen
         result.grade = min(result.grade, Grade.DOUBTFUL)
     if save is None and not result.damage:
         _compare(result, held, older, record, is_seen)
+    if result.grade > Grade.DOUBTFUL and record.is_nonfinite(candidate):
+        result.gap = "it was saved after the weights had become NaN or Inf"
     return result
 
 

@@ -51,10 +51,12 @@ class Record:
     parameters: int = 0  # that the optimizer trains; 0 until a step has been seen
     start_from: str = ""  # the value of that option, once it has been applied
     saves: list[Save] = field(default_factory=list)  # oldest first
-    # These three map a path to its Candidate.signature, so that an entry lapses when the file is written again.
+    # These four map a path to its Candidate.signature, so that an entry lapses when the file is written again.
     ignored: dict[str, int] = field(default_factory=dict)  # no checkpoints
     seen: dict[str, int] = field(default_factory=dict)  # all that the last launch found at rest
     suspects: dict[str, int] = field(default_factory=dict)  # what earlier launches may have left unfinished
+    nonfinite: dict[str, int] = field(default_factory=dict)  # saved while the weights were NaN or Inf
+    nonfinite_step: int = 0  # of the last launch, since which they have been so; 0: they are finite
     elsewhere: list[str] = field(default_factory=list)  # what torch.save() has written outside --checkpoints
 
     @staticmethod
@@ -100,6 +102,20 @@ class Record:
         path = str(candidate.path)
         is_new = self.phase == TRAINING and self.seen.get(path) != candidate.signature
         return is_new or self.suspects.get(path) == candidate.signature
+
+    def is_nonfinite(self, candidate: Candidate) -> bool:
+        """Returns whether this candidate was saved while the weights were NaN or Inf."""
+        path, save = str(candidate.path), self.save_of(candidate)
+        if self.nonfinite.get(path) == candidate.signature:
+            return True
+        if save is None:
+            return self.nonfinite_step > 0 and self.seen.get(path) != candidate.signature
+        return save.launch == self.launch and 0 < self.nonfinite_step <= save.step
+
+    def end_nonfinite(self, candidates: list[Candidate]) -> None:
+        """Later saves are good again."""
+        self.nonfinite = {str(each.path): each.signature for each in candidates if self.is_nonfinite(each)}
+        self.nonfinite_step = 0
 
     def ignores(self, candidate: Candidate) -> bool:
         """A launch that was killed before its first step may have written such a file again."""

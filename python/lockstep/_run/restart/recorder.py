@@ -70,6 +70,7 @@ class Recorder(Observer):
         record = self.record
         candidates = self.finder.candidates()
         choice = self._update(candidates, counts=record.launch > 0)
+        record.end_nonfinite(candidates)
         record.launch += 1
         if self.newest is not None and self.newest.save is None and not choice.has_rivals:
             record.add(self.newest.candidate, step=0)
@@ -143,6 +144,17 @@ class Recorder(Observer):
             self._update([candidate], self._has_new_steps())
             self.record.write(self.directory)
         return ""
+
+    @isolated
+    def avoid_saves(self, step: int) -> None:
+        """No launch resumes from what is saved after this step. With 0, the weights have recovered. Any thread."""
+        with self.lock, self.reading():
+            self._scan(is_last=False)  # the saves that precede it
+            candidates = self.finder.candidates()
+            self.record.end_nonfinite(candidates)
+            self.record.nonfinite_step = step
+            self._update(candidates, counts=False)
+            self.record.write(self.directory)
 
     @isolated
     def end(self, in_order: bool) -> None:

@@ -25,10 +25,10 @@ RELAXED = 2  # CU_STREAM_CAPTURE_MODE_RELAXED
 
 
 class Mark(NamedTuple):
-    """Until the GPU passes the event, it has begun at most `count` collectives of the group."""
+    """Until the GPU passes the event, it has begun at most this many collectives of the group."""
 
     group: str
-    count: int
+    collectives: int
     event: Any
 
 
@@ -91,6 +91,6 @@ class GpuPosition(Observer):
         counts: dict[str, int] = {}
         for mark in marks:
             if mark.group not in counts and driver.cuEventQuery(c_void_p(mark.event.cuda_event)) == NOT_READY:
-                counts[mark.group] = mark.count
+                counts[mark.group] = mark.collectives
         busy = bool(counts) or driver.cuStreamQuery(c_void_p(self.stream.cuda_stream)) == NOT_READY
         return Reading(busy, counts if marks else None)

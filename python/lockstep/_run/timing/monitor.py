@@ -18,6 +18,7 @@ from ..._base.library import check, library
 from ..._base.torch_private import ddp_comm_hooks
 from ..distributed import compression
 from ..distributed.groups import Groups
+from ..nonfinite.observations import Observations
 from ..progress.progress import Progress
 from ..progress.step_log import device_of
 from ..run_directory import RunDirectory
@@ -40,6 +41,7 @@ class Monitor:
         models: list[weakref.ref[DistributedDataParallel]],
         progress: Progress,
         gpu: GpuPosition,
+        nonfinite: Observations,
     ) -> None:
         """Collective."""
         self.directory = directory
@@ -48,7 +50,7 @@ class Monitor:
         self.progress = progress
         self.timeline = Timeline()
         self.waits = Waits(self.timeline, models, self.ranks, gpu)
-        self.phases = Phases(self.timeline, self.waits, progress)
+        self.phases = Phases(self.timeline, self.waits, progress, nonfinite)
         self.rounds = 0
         self.is_installed = False
         self.has_warned = False

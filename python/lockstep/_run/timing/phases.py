@@ -25,6 +25,7 @@ from torch.nn.modules.module import register_module_forward_pre_hook
 from ..._base import torch_private
 from ..._base.torch_private import LoaderIterator, is_compiling, uncompiled
 from .. import patches
+from ..nonfinite.observations import Observations
 from ..progress.progress import Progress
 from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER, OTHER, Timeline, failsafe
 from .waits import Waits
@@ -45,8 +46,9 @@ def _elements(value: Any, depth: int = DEEPEST_INPUT) -> int:
 class Phases:
     """Drives the timeline of one rank. Its wrappers also report the loss and the samples."""
 
-    def __init__(self, timeline: Timeline, waits: Waits, progress: Progress) -> None:
+    def __init__(self, timeline: Timeline, waits: Waits, progress: Progress, nonfinite: Observations) -> None:
         self.progress = progress
+        self.nonfinite = nonfinite
         self.timeline = timeline
         self.waits = waits
         self.between = OTHER  # the activity outside all others; OPTIMIZER during a step
@@ -199,7 +201,7 @@ class Phases:
             hook.remove()
 
     def _timed_backward(self, backward: Callable[..., None]) -> Any:
-        losses = self.progress.losses
+        losses, nonfinite = self.progress.losses, self.nonfinite
 
         @functools.wraps(backward)
         def timed(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
@@ -207,6 +209,7 @@ class Phases:
                 return backward(tensors, grad_tensors, *arguments, **keywords)
             if losses is not None:
                 losses.before_backward(tensors, grad_tensors)
+            nonfinite.before_backward(tensors)
             hook = self._begin_backward(tensors)
             self.in_backward = True
             try:
@@ -214,6 +217,7 @@ class Phases:
             finally:
                 self.in_backward = False
                 self._end_backward(hook)
+                nonfinite.after_backward()
                 if losses is not None:
                     losses.after_backward()
 

@@ -1,0 +1,203 @@
+"""What one rank knows about NaN and Inf in its training.
+
+Reading all weights in every step would be too slow. Each backward pass yields two numbers instead: its loss, and the
+sum of one gradient before the all-reduce. That is the gradient of the *witness*, an early parameter of the forward pass,
+to which NaN spreads from all later layers. A pass with such a value is a *suspect*. The weights are checked after each
+suspect and every few seconds. If they are still finite, the step was skipped, and the suspect is cleared.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import math
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+from ..._base import torch_private
+from ..isolation import Observer, isolated
+from ..progress.samples import Delivery, Samples
+from ..progress.steps import is_capturing
+from .readback import Number, Readback, local_part, zero
+
+CHECK_EVERY_S = 10
+CHECK_EVERY_S_WHILE_BAD = 1  # to notice a recovery
+SHARE_OF_CHECKS = 0.002  # of the time
+MOST_PASSES = 256
+MOST_SUSPECTS = 64
+LARGEST_WITNESS = 1 << 20  # elements
+LOSS, GRADIENT = "loss", "gradient"
+
+
+@dataclass
+class Pass:
+    """A backward pass."""
+
+    step: int
+    loss: Number
+    delivery: Delivery
+    gradient: Number = zero
+    has_ended: bool = False
+    kind: str = ""  # LOSS or GRADIENT, for a suspect
+    is_cleared: bool = False
+
+
+@dataclass
+class Findings:
+    """A rank's contribution to the report."""
+
+    finite_step: int = -1  # after which the weights were last found finite
+    bad_step: int | None = None  # after which they were first found not to be; None while they are finite
+    bad_tensors: int = 0
+    tensors: int = 0
+    is_sharded: bool = False
+    on_gpu: bool = False
+    suspects: list[Pass] = field(default_factory=list)
+
+
+def _witness_of(loss: torch.Tensor) -> torch.Tensor | None:
+    """Under FSDP this is the unsharded parameter, whose gradient is still that of one rank."""
+    uses, seen, pending = [], set(), [loss.grad_fn]
+    while pending:
+        node: Any = pending.pop()
+        for source, _ in getattr(node, "next_functions", ()):
+            if isinstance(leaf := getattr(source, "variable", None), torch.nn.Parameter):
+                uses.append((leaf.numel() > LARGEST_WITNESS, torch_private.creation_order(node), leaf))
+            elif source not in seen:
+                seen.add(source)
+                pending.append(source)
+    return min(uses, key=lambda each: each[:2])[2] if uses else None
+
+
+class Observations(Observer):
+    """The training thread calls all methods. Any thread may call update(), and read `findings` under `lock`."""
+
+    subject = "NaN and Inf"
+
+    def __init__(self, samples: Samples) -> None:
+        self.samples = samples
+        self.readback = Readback()
+        self.lock = threading.RLock()
+        self.findings = Findings()
+        self.step = 0  # completed
+        self.optimizer: Callable[[], Optimizer | None] = lambda: None
+        self.witness: Callable[[], torch.Tensor | None] = lambda: None
+        self.searches = 0  # for the witness
+        self.hook: Any = None
+        self.unread: collections.deque[Pass] = collections.deque(maxlen=MOST_PASSES)
+        self.check: tuple[int, Number] | None = None  # in flight: its step, and the number of bad tensors
+        self.checked_step = -1
+        self.suspected_step = -1
+        self.next_check = 0.0
+        self.allowed: torch.Tensor | None = None  # the extremes that were infinite before step 1, as in a mask
+
+    @isolated
+    def before_backward(self, tensors: Any) -> None:
+        root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
+        if not isinstance(root, torch.Tensor) or is_capturing():
+            return
+        loss = local_part(root) if root.numel() == 1 else None
+        current = Pass(self.step + 1, zero if loss is None else self.readback.send(loss), self.samples.delivery())
+        self.unread.append(current)
+        if not math.isfinite(current.loss() or 0) and self.checked_step < self.step:
+            self.check_weights()  # they may be the cause
+        if self.witness() is None and self.searches < 3:
+            self.searches += 1
+            found = _witness_of(root)
+            self.witness = self.witness if found is None else weakref.ref(found)
+        if (witness := self.witness()) is not None and witness.requires_grad and not torch_private.compiles_backward():
+            self.hook = witness.register_hook(lambda gradient: self._observe(current, gradient))
+
+    @isolated
+    def _observe(self, current: Pass, gradient: torch.Tensor | None) -> None:
+        if gradient is not None and (local := local_part(gradient)) is not None:
+            current.gradient = self.readback.send(local.sum(dtype=torch.float32))
+
+    @isolated
+    def after_backward(self) -> None:
+        hook, self.hook = self.hook, None
+        if hook is not None:
+            hook.remove()
+        with self.lock:
+            if self.unread:
+                self.unread[-1].has_ended = True
+
+    @isolated
+    def before_first_step(self, optimizer: Optimizer) -> None:
+        self.optimizer = weakref.ref(optimizer)
+        self.check_weights()
+
+    @isolated
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        self.step = step
+        if self.optimizer() is not optimizer:
+            self.optimizer = weakref.ref(optimizer)
+        self.update()
+        is_suspect = self.suspected_step > self.checked_step and self.findings.bad_step is None
+        if is_suspect or step & (step - 1) == 0 or time.monotonic() >= self.next_check:
+            self.check_weights()
+
+    @isolated
+    def check_weights(self) -> None:
+        """Begins a check, unless one is in flight. On a CPU, it also ends it."""
+        optimizer, began = self.optimizer(), time.monotonic()
+        if optimizer is None or self.check is not None or is_capturing():
+            return
+        parameters = [each for group in optimizer.param_groups for each in group["params"]]
+        parts = [part for each in parameters if (part := local_part(each)) is not None and part.is_floating_point()]
+        with contextlib.suppress(NotImplementedError):  # for their data type
+            self.check = self.step, self.readback.send(self._count_bad(parts)) if parts else zero
+        self.findings.tensors = len(parts)
+        self.findings.on_gpu = any(each.is_cuda for each in parts)
+        self.findings.is_sharded = any(hasattr(each, "placements") for each in parameters)
+        self.checked_step = self.step
+        self.update()
+        interval_s = CHECK_EVERY_S if self.findings.bad_step is None else CHECK_EVERY_S_WHILE_BAD
+        self.next_check = began + max(interval_s, (time.monotonic() - began) / SHARE_OF_CHECKS * (self.step > 2))
+
+    def _count_bad(self, parts: list[torch.Tensor]) -> torch.Tensor:
+        """The extremes of a tensor are NaN if any element is, and computing them needs no memory."""
+        device = next((each.device for each in parts if each.is_cuda), parts[0].device)
+        extremes = torch.stack([end.to(device, non_blocking=True) for each in parts for end in torch.aminmax(each)])
+        if self.allowed is None or (self.allowed.shape, self.allowed.device) != (extremes.shape, device):
+            self.allowed = extremes.isinf() if self.step == 0 else torch.zeros_like(extremes, dtype=torch.bool)
+        return (extremes.isnan() | (extremes.isinf() & ~self.allowed)).view(-1, 2).any(1).sum()
+
+    def update(self) -> None:
+        """Reads the numbers that have arrived."""
+        with self.lock:
+            while self.unread and self.unread[0].has_ended:
+                loss, gradient = self.unread[0].loss(), self.unread[0].gradient()
+                if loss is None or gradient is None:
+                    break
+                done = self.unread.popleft()
+                if not math.isfinite(loss + gradient):
+                    self._suspect(done, GRADIENT if math.isfinite(loss) else LOSS)
+            if self.check is not None and (count := self.check[1]()) is not None:
+                self._conclude(self.check[0], int(count))
+                self.check = None
+
+    def _suspect(self, done: Pass, kind: str) -> None:
+        done.kind = kind
+        done.is_cleared = done.step <= self.findings.finite_step
+        self.suspected_step = max(self.suspected_step, done.step)
+        suspects = self.findings.suspects
+        if len(suspects) >= MOST_SUSPECTS:  # the first ones since the last good check matter
+            suspects.pop(0 if suspects[0].is_cleared or self.findings.bad_step is None else -1)
+        suspects.append(done)
+
+    def _conclude(self, step: int, bad_tensors: int) -> None:
+        findings = self.findings
+        if bad_tensors == 0:
+            findings.finite_step, findings.bad_step = step, None
+            for each in findings.suspects:
+                each.is_cleared = each.step <= step
+        elif findings.bad_step is None:
+            findings.bad_step, findings.bad_tensors = step, bad_tensors

@@ -1,0 +1,130 @@
+"""Reports weights that have become NaN or Inf, and ends the job if they stay so. run.on_nonfinite selects when."""
+
+from __future__ import annotations
+
+import dataclasses
+import threading
+import time
+from array import array
+from collections.abc import Callable
+
+import torch
+from torch.optim import Optimizer
+
+from ..._base.group import Group
+from ..._base.library import DIVERGED, LockstepError
+from ..distributed.groups import Groups
+from ..options import Options
+from ..progress.samples import Samples
+from ..run_directory import RunDirectory
+from . import origin
+from .observations import Observations
+
+PATIENCE_S = {"stop": 0, "wait": 600, "warn": float("inf"), "off": float("inf")}
+REPORT_WITHIN_S = 2
+ENDED_WITHIN_S = 30
+PLANS = {
+    "wait": "the job will end with code 7 unless they recover within 10 minutes; run.on_nonfinite changes that",
+    "warn": "training continues, because run.on_nonfinite is warn",
+}
+
+
+class Watch:
+    """The training thread reports its steps, and the thread that exchanges stop requests calls exchange()."""
+
+    def __init__(self, options: Options, groups: Groups, directory: RunDirectory, samples: Samples) -> None:
+        self.mode = options.on_nonfinite
+        self.patience_s = PATIENCE_S[self.mode]
+        self.groups = groups
+        self.directory = directory
+        self.observations = Observations(samples)
+        self.observations.failure = "off" * (self.mode == "off")
+        samples.before_batch = self.before_batch
+        self.avoid_saves: Callable[[int], None] = lambda step: None  # from this step on; 0 after a recovery
+        self.is_bad = False  # on this rank, at a point at which all ranks have observed the cause
+        self.origin: origin.Origin | None = None  # while the weights of any rank are bad
+        self.reported = threading.Event()
+        self.reported_at = 0.0
+
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        if completed == 0:
+            self.observations.before_first_step(optimizer)
+
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        self.observations.after_step(step, optimizer)
+        self._publish()
+
+    def before_batch(self) -> None:
+        """A script may skip all further steps because of the bad weights."""
+        observations = self.observations
+        if time.monotonic() > observations.next_check + 1 and threading.current_thread() is threading.main_thread():
+            observations.check_weights()
+            self._publish()
+
+    def before_save(self) -> None:
+        """Keeps the script from overwriting a good checkpoint. The save would wait for the GPU anyway."""
+        if self.mode == "stop" and threading.current_thread() is threading.main_thread():
+            self._check_now()
+            self._publish()
+
+    def _check_now(self) -> None:
+        observations = self.observations
+        for _ in range(2):  # a check in flight, and then a new one
+            observations.check_weights()
+            if observations.check is not None:
+                torch.cuda.synchronize()
+            observations.update()
+
+    def _publish(self) -> None:
+        """The first time, it holds the training back until the report, which comes from another thread."""
+        was_bad, self.is_bad = self.is_bad, self.observations.findings.bad_step is not None
+        if self.is_bad and not was_bad:
+            self.reported.wait(ENDED_WITHIN_S if self.mode == "stop" else REPORT_WITHIN_S)
+
+    def exchange(self, group: Group) -> None:
+        """Collective, in each round of supervision."""
+        if self.mode == "off":
+            return
+        counts = array("i", [self.is_bad])
+        group.allreduce_counts(counts, "the check for NaN")
+        if counts[0] and self.origin is None:
+            self._report(origin.find(group.allgather_object(self._contribution()), self.groups.hosts))
+        elif not counts[0] and self.origin is not None:
+            self.origin = None
+            self.reported.clear()
+            self.avoid_saves(0)
+            self.directory.note(f"the weights are finite again after step {self.directory.step}")
+        if self.origin and self.directory.rank == 0 and time.monotonic() - self.reported_at >= self.patience_s:
+            self.directory.abort(self._error(self.origin))
+
+    def _contribution(self) -> origin.Contribution:
+        self.observations.update()
+        with self.observations.lock:
+            findings = self.observations.findings
+            suspects = [
+                origin.Suspect(each.step, each.kind, each.is_cleared, *each.delivery.indices())
+                for each in findings.suspects
+            ]
+            return origin.Contribution(dataclasses.replace(findings, suspects=[]), suspects)
+
+    def _report(self, found: origin.Origin) -> None:
+        self.origin, self.reported_at = found, time.monotonic()
+        self.avoid_saves(found.unsafe_step)
+        if self.mode != "stop":
+            self.directory.note(f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}")
+            self.reported.set()
+
+    @staticmethod
+    def _error(found: origin.Origin) -> LockstepError:
+        return LockstepError(found.text, found.hint, DIVERGED)
+
+    def finish(self) -> tuple[dict[str, object], LockstepError | None]:
+        """Collective, after the script. Returns fields of summary.json, and the error with which the job ends."""
+        self._check_now()
+        self.is_bad = self.observations.findings.bad_step is not None
+        self.patience_s = float("inf")
+        self.exchange(self.groups.world)
+        if self.origin is None:
+            return {}, None
+        fields = {"step": self.origin.step, "ranks": self.origin.ranks, "indices": self.origin.indices}
+        return {"nonfinite": fields}, None if self.mode == "warn" else self._error(self.origin)
