@@ -1,6 +1,7 @@
 // A queue's thread runs its work up to the furthest position that has been requested.
 #include "queue.h"
 
+#include <chrono>
 #include <csignal>
 #include <thread>
 #include <utility>
@@ -14,6 +15,7 @@ namespace {
 // A launch blocks once the driver's queue is full [Runtime API, "API synchronization behavior": any call
 // may block on internal resources]. NVIDIA does not state the depth; this is our choice.
 constexpr std::uint64_t kDepth = 1024;
+constexpr std::chrono::milliseconds kSoon(50);
 
 void run(const Work& work) {
   if (!work) return;
@@ -62,6 +64,14 @@ Mark Queue::mark() {
 
 bool Queue::idle() { return mark().queue == nullptr; }
 
+void Queue::request_soon() {
+  const std::scoped_lock lock(mutex_);
+  due_soon_ = pushed_;
+  if (due_soon_ <= requested_) return;
+  start_thread();
+  requested_more_.notify_one();
+}
+
 void Queue::close() {
   const std::scoped_lock lock(mutex_);
   closed_ = true;
@@ -72,6 +82,10 @@ void Queue::close() {
 void Queue::request(std::uint64_t position) {
   if (position <= requested_) return;
   if (std::exchange(requested_, position) == finished_) requested_more_.notify_one();
+  start_thread();
+}
+
+void Queue::start_thread() {
   if (std::exchange(has_thread_, true)) return;
   sigset_t all, before;  // signals belong to the program's own threads
   sigfillset(&all);
@@ -84,7 +98,9 @@ void Queue::serve() {
   pthread_setname_np(pthread_self(), "simulated GPU");
   std::unique_lock lock(mutex_);
   while (true) {
-    requested_more_.wait(lock, [&] { return finished_ < requested_ || closed_; });
+    const auto has_work = [&] { return finished_ < requested_ || closed_; };
+    requested_more_.wait(lock, [&] { return has_work() || finished_ < due_soon_; });
+    if (!requested_more_.wait_for(lock, kSoon, has_work)) requested_ = due_soon_;
     if (finished_ == requested_) return;
     Work work = std::move(pending_.front());
     pending_.pop_front();

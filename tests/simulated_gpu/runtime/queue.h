@@ -34,6 +34,8 @@ class Queue : public std::enable_shared_from_this<Queue> {
   /// The point after all work so far.
   [[nodiscard]] Mark mark();
   [[nodiscard]] bool idle();
+  /// Lets the work so far run after a short delay, even if nothing waits for it.
+  void request_soon();
   /// The thread ends after the remaining work.
   void close();
 
@@ -42,12 +44,13 @@ class Queue : public std::enable_shared_from_this<Queue> {
  private:
   friend struct Mark;
   void request(std::uint64_t position);
+  void start_thread();
   void serve();
 
   std::mutex mutex_;
   std::condition_variable requested_more_, finished_more_;
   std::deque<Work> pending_;
-  std::uint64_t pushed_ = 0, requested_ = 0, finished_ = 0;
+  std::uint64_t pushed_ = 0, requested_ = 0, finished_ = 0, due_soon_ = 0;
   bool has_thread_ = false, closed_ = false;
 };
 

@@ -171,10 +171,10 @@ cudaError_t cudaStreamQuery(cudaStream_t stream) {
     return status;
   return query(queue_of(stream).mark());
 }
-/// A thread may wait for the function without calling CUDA, so it is not deferred.
+/// A thread may wait for the function without calling CUDA, so it is deferred only briefly.
 cudaError_t cudaLaunchHostFunc(cudaStream_t stream, cudaHostFn_t function, void* data) {
   enqueue(stream, [=] { function(data); });
-  if (!resolve(stream).captured()) static_cast<void>(resolve(stream).queue->mark().poll());
+  if (!resolve(stream).captured()) resolve(stream).queue->request_soon();
   return cudaSuccess;
 }
 

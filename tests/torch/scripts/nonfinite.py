@@ -43,16 +43,15 @@ class Net(nn.Module):
         loss = (self.last(hidden.relu()) - x).square().mean()
         if planted == "log":
             loss = loss - (hidden * 0).sum().log()
-        return {"loss": loss * (1e6 if source == "overflow" and is_due else 1)}
+        if source == "overflow" and is_due:
+            loss = loss * 1e6
+            for group in optimizers[-1].param_groups:
+                group["lr"] = 1e38
+        return {"loss": loss}
 
 
-def raise_rate(optimizer, *_):
-    for group in optimizer.param_groups if source == "overflow" and net.passes == 2 * BAD_STEP else ():
-        group["lr"] = 1e38
-
-
-net = Net()
-register_optimizer_step_pre_hook(raise_rate)
+net, optimizers = Net(), []
+register_optimizer_step_pre_hook(lambda optimizer, *_: optimizers.append(optimizer))
 if framework in ("ddp", "fsdp"):
     device = torch.device(f"cuda:{os.environ['LOCAL_RANK']}" if on_gpus else "cpu")
     if on_gpus:

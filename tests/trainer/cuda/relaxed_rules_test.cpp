@@ -29,6 +29,7 @@ TEST_P(GpuRules, train_as_on_the_host) {
   const Outcome gpu = run_part(scratch.path(), scratch.file("gpu"), settings, 0, false, 4);
   EXPECT_EQ(host.evaluation.values.back().first, "loss");
   EXPECT_NEAR(gpu.evaluation.values.back().second, host.evaluation.values.back().second, 2e-3);
+  EXPECT_NEAR(gpu.end.loss, host.end.loss, 2e-3);
 }
 
 INSTANTIATE_TEST_SUITE_P(
@@ -41,6 +42,8 @@ INSTANTIATE_TEST_SUITE_P(
                     Overrides{"sync.name=gossip", "compress.name=int8"},
                     Overrides{"sync.name=local_sgd", "compress.name=bf16"},
                     Overrides{"sync.name=delayed", "sync.delayed.warmup_steps=1", "compress.name=topk"},
+                    Overrides{"sync.name=local_sgd"}, Overrides{"sync.name=diloco"},
+                    Overrides{"train.clip_norm=0.1", "exchange.first_bucket_mib=0.0001"},
                     Overrides{"optimizer.name=lamb", "optimizer.shard=true", "train.clip_norm=0.5"}));
 
 }  // namespace

@@ -94,7 +94,7 @@ class Observations(Observer):
         self.unread: collections.deque[Pass] = collections.deque(maxlen=MOST_PASSES)
         self.check: tuple[int, Number] | None = None  # in flight: its step, and the number of bad tensors
         self.checked_step = -1
-        self.suspected_step = -1
+        self.suspected_step = self.relieved_step = -1  # of the last suspect, and of the first finite pass after one
         self.next_check = 0.0
         self.allowed: torch.Tensor | None = None  # the extremes that were infinite before step 1, as in a mask
 
@@ -140,8 +140,9 @@ class Observations(Observer):
         if self.optimizer() is not optimizer:
             self.optimizer = weakref.ref(optimizer)
         self.update()
-        is_suspect = self.suspected_step > self.checked_step and self.findings.bad_step is None
-        if is_suspect or step & (step - 1) == 0 or time.monotonic() >= self.next_check:
+        # A suspect may have spoilt good weights, and a finite pass after it may show that bad ones have recovered.
+        changed_step = self.suspected_step if self.findings.bad_step is None else self.relieved_step
+        if changed_step > self.checked_step or step & (step - 1) == 0 or time.monotonic() >= self.next_check:
             self.check_weights()
 
     @isolated
@@ -180,6 +181,8 @@ class Observations(Observer):
                 done = self.unread.popleft()
                 if not math.isfinite(loss + gradient):
                     self._suspect(done, GRADIENT if math.isfinite(loss) else LOSS)
+                elif self.relieved_step <= self.suspected_step:
+                    self.relieved_step = done.step
             if self.check is not None and (count := self.check[1]()) is not None:
                 self._conclude(self.check[0], int(count))
                 self.check = None

@@ -43,7 +43,7 @@ class Watch:
         self.avoid_saves: Callable[[int], None] = lambda step: None  # from this step on; 0 after a recovery
         self.is_bad = False  # on this rank, at a point at which all ranks have observed the cause
         self.origin: origin.Origin | None = None  # while the weights of any rank are bad
-        self.reported = threading.Event()
+        self.has_reported = False
         self.reported_at = 0.0
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
@@ -76,10 +76,12 @@ class Watch:
             observations.update()
 
     def _publish(self) -> None:
-        """The first time, it holds the training back until the report, which comes from another thread."""
+        """After a change, it holds the script back until the other thread has acted, because it may save next."""
         was_bad, self.is_bad = self.is_bad, self.observations.findings.bad_step is not None
-        if self.is_bad and not was_bad:
-            self.reported.wait(ENDED_WITHIN_S if self.mode == "stop" else REPORT_WITHIN_S)
+        if self.is_bad != was_bad:
+            limit = time.monotonic() + (ENDED_WITHIN_S if self.mode == "stop" else REPORT_WITHIN_S)
+            while self.has_reported != self.is_bad and time.monotonic() < limit:
+                time.sleep(0.01)
 
     def exchange(self, group: Group) -> None:
         """Collective, in each round of supervision."""
@@ -91,9 +93,9 @@ class Watch:
             self._report(origin.find(group.allgather_object(self._contribution()), self.groups.hosts))
         elif not counts[0] and self.origin is not None:
             self.origin = None
-            self.reported.clear()
             self.avoid_saves(0)
             self.directory.note(f"the weights are finite again after step {self.directory.step}")
+            self.has_reported = False
         if self.origin and self.directory.rank == 0 and time.monotonic() - self.reported_at >= self.patience_s:
             self.directory.abort(self._error(self.origin))
 
@@ -112,7 +114,7 @@ class Watch:
         self.avoid_saves(found.unsafe_step)
         if self.mode != "stop":
             self.directory.note(f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}")
-            self.reported.set()
+            self.has_reported = True
 
     @staticmethod
     def _error(found: origin.Origin) -> LockstepError:
