@@ -49,6 +49,7 @@ nav:
       - guides/install.md
       - guides/clusters.md
       - guides/failures.md
+      - guides/resources.md
       - guides/troubleshooting.md
   - Performance:
       - guides/performance.md

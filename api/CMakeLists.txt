@@ -7,6 +7,7 @@ lockstep_sources(
           context.cpp
           script_monitor.cpp
           script_run.cpp
+          script_usage.cpp
           status.cpp
           train.cpp
           weights.cpp

@@ -132,7 +132,7 @@ int bench_allreduce(Context& context) {
     std::printf("%s", comm::cost_table(parts_given(given, "schedule")).c_str());
     return 0;
   }
-  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
+  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
   comm::World& world = context.world();
   bench.lent_memory = given.count("own-memory") == 0;
   bench.device = device_called(given["device"].as<std::string>(), world);
@@ -245,7 +245,7 @@ int bench_links(Context& context) {
   options.parse_positional({"config"});
   const auto words = parse_bench(options, context);
   if (!words) return 0;
-  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
+  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
   const Config config = load_config(*words);
   const bench::NetworkTimes times = bench::bench_network(config, context.world(config));
   if (context.rank() != 0) return 0;

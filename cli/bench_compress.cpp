@@ -46,7 +46,7 @@ cxxopts::Options compress_usage() {
 int bench_compress(Context& context) {
   const auto words = parse_bench(compress_usage(), context);
   if (!words) return 0;
-  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
+  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
   const cxxopts::ParseResult& given = *words;
   bench::CompressBench bench;
   bench.gradients = given["gradients"].as<std::string>();

@@ -33,6 +33,7 @@
 #include "tools/ranks/wrapper.h"
 #include "trainer/report/run_files.h"
 #include "trainer/run/outcome_file.h"
+#include "trainer/usage/usage_summary.h"
 
 namespace lockstep::cli {
 
@@ -69,7 +70,7 @@ int run_job_supervisor(Context& context) {
   if (context.argc() == 1) return 0;
   slurm::BatchShell shell(std::cin, std::cout);
   slurm::supervise_job({context.argv() + 1, context.argv() + context.argc()}, shell,
-                       ranks::job_wrapper_arguments);
+                       ranks::job_wrapper_arguments, trainer::failed_job_usage);
   return 0;
 }
 

@@ -216,7 +216,7 @@ int run_doctor(Context& context) {
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
-  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
+  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
   Report report(launch, path_word(*words, "json"), path_word(*words, "verdict"));
   // Where all ranks hang the first should speak before another ends the job.
   doctor::TimeLimit watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),

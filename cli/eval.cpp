@@ -103,7 +103,7 @@ int run_eval(Context& context) {
   const auto words = parse_words(eval_usage(), context);
   if (!words) return 0;
   if (words->count("detections") > 0) return context.works_alone() ? run_eval_of_detections(*words) : 0;
-  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::fatal)) return *code;
+  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
   const auto [config, weights, run, note, learned] =
       find_trained_model(context, *words, trainer::ModelUse::Purpose::evaluate);
   const std::string predictions = path_word(*words, "predictions");

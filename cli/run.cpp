@@ -36,8 +36,11 @@ cxxopts::Options script_run_usage() {
       "See docs/guides/scripts.md.\n");
   options.custom_help("[OPTION...] SCRIPT.py | -m MODULE [ARGUMENT...]");
   add_ranks_option(options);
+  add_restarts_option(options);
   options.add_options()  //
-      ("s,set", "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s or run.sinks",
+      ("s,set",
+       "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s, run.memory_* or "
+       "run.sinks",
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
        cxxopts::value<std::string>()->default_value(""))                                           //
@@ -139,6 +142,8 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"settings", overrides_of(words)},
           {"compression", script::compression_plan(config)},
           {"deadline_s", config.section("run").real("deadline_s")},
+          {"memory_gib", config.section("run").real("memory_gib")},
+          {"memory_stop", config.section("run").boolean("memory_stop")},
           {"steps", steps},
           {"on_nonfinite", config.section("run").text("on_nonfinite")},
           {"cpu_backend", backend},
@@ -173,7 +178,9 @@ int run_script(Context& context) {
     ranks::check_binding_mode(*given.numa_binding);
     ::setenv(ranks::kBindingVariable, given.numa_binding->c_str(), 1);
   }
-  if (const auto code = start_ranks(context, script_ranks(*words, given), StopSignals::handled)) return *code;
+  if (const auto code = start_training(context, script_ranks(*words, given), *words,
+                                       {.is_script = true, .checkpoints = path_word(*words, "checkpoints")}))
+    return *code;
   if (context.rank() == 0)
     for (const std::string& warning : given.warnings)
       std::fprintf(stderr, "lockstep: warning: %s\n", warning.c_str());

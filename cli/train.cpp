@@ -35,6 +35,7 @@ cxxopts::Options train_usage() {
       "See docs/reference/settings.md for all settings.\n");
   options.positional_help("CONFIG.yaml | MODEL.py").show_positional_help();
   add_ranks_option(options);
+  add_restarts_option(options);
   options.add_options()  //
       ("config",
        "config file, Python file with a PyTorch model, or name of a bundled config, e.g. quickstart; "
@@ -106,7 +107,7 @@ int run_train(Context& context) {
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
   const auto words = parse_words(train_usage(), context);
   if (!words) return 0;
-  if (const auto code = start_ranks(context, requested_ranks(*words), StopSignals::handled)) return *code;
+  if (const auto code = start_training(context, requested_ranks(*words), *words)) return *code;
   static const trainer::StopFile& stop_file = *new trainer::StopFile(context.rank());
   Config config = load_config(*words, short_run(*words));
   trainer::TrainingOptions options{.run_directory = "",
@@ -131,6 +132,7 @@ int run_train(Context& context) {
   trainer::TrainingJob training({.directory = path_word(*words, "run-dir"),
                                  .name = std::filesystem::path(config_word(*words)).stem().string(),
                                  .training = options,
+                                 .monitors_usage = true,
                                  // A model's Python code may have installed its own handlers.
                                  .after_setup = [] { signals.renew(); },
                                  .on_lock_loss = give_way});

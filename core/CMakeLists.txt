@@ -41,6 +41,7 @@ lockstep_library(
       device/host_stream.cpp
       device/host_stream_clock.cpp
       device/memory.cpp
+      device/memory_report.cpp
       device/stream.cpp
       device/trace.cpp
       tensor/arena.cpp

@@ -48,6 +48,7 @@ lockstep_library(
           ranks/launch_command.cpp
           ranks/launcher_process.cpp
           ranks/messages.cpp
+          ranks/restarts.cpp
           ranks/signal_queue.cpp
           ranks/supervisor.cpp
           ranks/wrapper.cpp

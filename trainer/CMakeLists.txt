@@ -204,6 +204,18 @@ lockstep_sources(
   PROFILE general
   SOURCES bottleneck/monitor.cpp bottleneck/rank_probe.cpp bottleneck/remedies.cpp bottleneck/totals.cpp bottleneck/verdict.cpp
           run/observers/diagnosis_observer.cpp)
+lockstep_sources(
+  lockstep_trainer usage
+  PROFILE general
+  SOURCES files/disk_space.cpp
+          usage/memory_gauge.cpp
+          usage/memory_growth.cpp
+          usage/memory_text.cpp
+          usage/node_sampler.cpp
+          usage/process_family.cpp
+          usage/usage_monitor.cpp
+          usage/usage_record.cpp
+          usage/usage_summary.cpp)
 lockstep_sources(lockstep_trainer threaded PROFILE openmp SOURCES device/cpu/updater.cpp)
 
 # Step kernels and optimizers on CUDA.

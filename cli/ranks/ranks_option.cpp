@@ -2,6 +2,9 @@
 
 #include <unistd.h>
 
+#include <cstdio>
+
+#include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/wrapped_rank.h"
 #include "tools/ranks/gpu_binding.h"
@@ -28,28 +31,68 @@ std::optional<ranks::RankRequest> requested_ranks(const cxxopts::ParseResult& wo
   return ranks::RankRequest{words["ranks"].as<std::string>()};
 }
 
-std::optional<int> start_ranks(const Context& context, const std::optional<ranks::RankRequest>& request,
-                               StopSignals signals) {
-  if (!request || is_wrapped_rank() || trainer::python_frontend() != nullptr) return std::nullopt;
+void add_restarts_option(cxxopts::Options& options) {
+  options.add_options()(
+      "max-restarts",
+      "launch the ranks again up to this many times, after a failure or a stop near the memory limit",
+      cxxopts::value<int>()->default_value("0"), "N");
+}
+
+namespace {
+
+bool is_started_rank() { return is_wrapped_rank() || trainer::python_frontend() != nullptr; }
+
+std::vector<std::string> own_command(const Context& context) {
+  std::vector<std::string> command = context.arguments();
+  command.insert(command.begin(), program_path());
+  return command;
+}
+
+ranks::LaunchCommand plan_own_ranks(const ranks::RankRequest& request) {
   if (const Launch outer = read_launch();
       has_outer_launcher() && (outer.launcher != Launcher::srun || outer.ranks > 1))
     throw Error(
         Fault::config,
-        std::string(request->one_node ? "--nproc-per-node" : "-n") + " starts its own ranks, but " +
+        std::string(request.one_node ? "--nproc-per-node" : "-n") + " starts its own ranks, but " +
             (outer.launcher == Launcher::srun ? "srun" : "a launcher") + " has already started " +
             std::to_string(outer.ranks),
         "omit srun or mpirun, and pass the ranks of all nodes with -n; or omit the option, and let the "
         "launcher start one process per rank");
-  ranks::LaunchCommand launch = ranks::plan_launch(*request, comm::mpi_library());
+  ranks::LaunchCommand launch = ranks::plan_launch(request, comm::mpi_library());
   if (const char* const binding = environment_variable(ranks::kBindingVariable);
       binding && *binding != '\0') {
     ranks::check_binding_mode(binding);
     launch.of_ranks[ranks::kBindingVariable] = binding;
   }
+  return launch;
+}
+
+}  // namespace
+
+std::optional<int> start_ranks(const Context& context, const std::optional<ranks::RankRequest>& request) {
+  if (!request || is_started_rank()) return std::nullopt;
+  const ranks::LaunchCommand launch = plan_own_ranks(*request);
   if (launch.words.empty()) return std::nullopt;
-  std::vector<std::string> command = context.arguments();
-  command.insert(command.begin(), program_path());
-  return ranks::supervise(launch, command, signals == StopSignals::handled);
+  return ranks::supervise(launch, own_command(context), false).code;
+}
+
+std::optional<int> start_training(const Context& context, const std::optional<ranks::RankRequest>& request,
+                                  const cxxopts::ParseResult& words, ranks::TrainingCommand training) {
+  training.max_restarts = words["max-restarts"].as<int>();
+  training.run_directory = path_word(words, "run-dir");
+  if (training.max_restarts < 0)
+    throw Error(Fault::config, "--max-restarts cannot be negative", "omit it for no restarts");
+  if (is_started_rank()) return std::nullopt;
+  if (!request && training.max_restarts > 0 && has_outer_launcher()) {
+    if (context.rank() == 0)
+      std::fprintf(stderr,
+                   "lockstep: warning: --max-restarts has no effect under your own launcher: use -n, or a "
+                   "job of `lockstep slurm`\n");
+    return std::nullopt;
+  }
+  const ranks::LaunchCommand launch = request ? plan_own_ranks(*request) : ranks::LaunchCommand();
+  if (launch.words.empty() && training.max_restarts == 0) return std::nullopt;
+  return ranks::supervise_training(launch, own_command(context), training);
 }
 
 }  // namespace lockstep::cli

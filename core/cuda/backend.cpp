@@ -1,5 +1,6 @@
 // CUDA as a backend: streams, device memory, blocking copies and the vector kernels of core/vector/cuda.
 #include "core/device/backends.h"
+#include "core/device/memory_report.h"
 
 #include <cstring>
 #include <string>
@@ -30,8 +31,9 @@ Memory allocate_on_gpu(Device device, std::size_t bytes) {
     throw Error(Fault::device,
                 "out of memory: cannot allocate " + bytes_text(bytes) + " on " + name_of(device) + ": " +
                     bytes_text(free) + " of " + bytes_text(total) + " are free",
-                "use a smaller batch.microbatch, a smaller model, or a GPU that no other process uses (see "
-                "nvidia-smi)");
+                gpu_shortage_text(device, {.total = static_cast<std::int64_t>(total),
+                                           .free = static_cast<std::int64_t>(free),
+                                           .requested = static_cast<std::int64_t>(bytes)}));
   } else {
     cuda::check(status, "cudaMalloc");
   }

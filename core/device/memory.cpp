@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "core/device/backends.h"
+#include "core/device/memory_report.h"
 #include "core/error.h"
 
 namespace lockstep {
@@ -43,7 +44,9 @@ FlatSpan Memory::view(Dtype dtype, std::int64_t count, std::size_t offset) const
   return {static_cast<std::byte*>(data_) + offset, count, dtype, device_};
 }
 
-Memory allocate(Device device, std::size_t bytes) { return backend_of(device).allocate(device, bytes); }
+Memory allocate(Device device, std::size_t bytes) {
+  return counted(backend_of(device).allocate(device, bytes));
+}
 
 Memory allocate_staging(Device device, std::size_t bytes) {
   return backend_of(device).allocate_staging(device, bytes);

@@ -140,4 +140,12 @@ std::optional<SlurmJob> read_slurm_job(const Variables& variable) {
   return job;
 }
 
+NodeRequest read_node_request(const Variables& variable) {
+  const auto number = [&](const char* name) { return environment_number(variable, {name}).value_or(0); };
+  const int cores = number("SLURM_CPUS_ON_NODE");
+  const std::int64_t per_node_mib = number("SLURM_MEM_PER_NODE"), per_core_mib = number("SLURM_MEM_PER_CPU");
+  return {cores, number("SLURM_GPUS_ON_NODE"),
+          (per_node_mib > 0 ? per_node_mib : per_core_mib * cores) << 20};
+}
+
 }  // namespace lockstep

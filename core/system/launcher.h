@@ -51,4 +51,11 @@ struct SlurmJob {
 /// Empty outside a job.
 [[nodiscard]] std::optional<SlurmJob> read_slurm_job(const Variables& variable = environment_variable);
 
+/// What the Slurm job has on this node; 0 where that is unknown.
+struct NodeRequest {
+  int cores = 0, gpus = 0;
+  std::int64_t memory_bytes = 0;
+};
+[[nodiscard]] NodeRequest read_node_request(const Variables& variable = environment_variable);
+
 }  // namespace lockstep

@@ -2,6 +2,7 @@
 
 #include <dlfcn.h>
 
+#include <array>
 #include <utility>
 
 namespace lockstep {
@@ -22,15 +23,27 @@ bool call_nvml(const char* name, Arguments... arguments) {
   return function != nullptr && function(arguments...) == kNvmlSuccess;
 }
 
-/// Null if NVML does not know the GPU.
-void* nvml_device(const char* lookup, const std::string& name) {
+bool start_nvml() {
   static const bool kStarted = call_nvml("nvmlInit_v2");
-  void* device = nullptr;
-  return kStarted && call_nvml(lookup, name.c_str(), &device) ? device : nullptr;
+  return kStarted;
 }
 
-/// "GPU-01234567-89ab-cdef-0123-456789abcdef".
-std::string nvml_uuid(const std::string& uuid) {
+/// Null if NVML does not know the GPU.
+void* nvml_device(const char* lookup, const std::string& name) {
+  void* device = nullptr;
+  return start_nvml() && call_nvml(lookup, name.c_str(), &device) ? device : nullptr;
+}
+
+double nvml_energy_j(void* device) {
+  unsigned long long millijoules = 0;
+  const bool known =
+      device != nullptr && call_nvml("nvmlDeviceGetTotalEnergyConsumption", device, &millijoules);
+  return known ? static_cast<double>(millijoules) / 1e3 : -1;
+}
+
+}  // namespace
+
+std::string gpu_name(const std::string& uuid) {
   std::string digits = uuid.substr(uuid.starts_with("GPU-") ? 4 : 0);
   std::erase(digits, '-');
   if (digits.size() != 32) return "";
@@ -38,11 +51,9 @@ std::string nvml_uuid(const std::string& uuid) {
   return "GPU-" + digits;
 }
 
-}  // namespace
-
 GpuLoad gpu_load(const std::string& uuid) {
   GpuLoad load;
-  void* const device = nvml_device("nvmlDeviceGetHandleByUUID", nvml_uuid(uuid));
+  void* const device = nvml_device("nvmlDeviceGetHandleByUUID", gpu_name(uuid));
   if (device == nullptr) return load;
   struct {
     unsigned gpu = 0, memory = 0;
@@ -65,11 +76,22 @@ std::vector<std::string> throttling_names(std::uint32_t throttling) {
 }
 
 double gpu_energy_j(const std::string& bus) {
-  void* const device = nvml_device("nvmlDeviceGetHandleByPciBusId_v2", bus);
-  unsigned long long millijoules = 0;
-  const bool known =
-      device != nullptr && call_nvml("nvmlDeviceGetTotalEnergyConsumption", device, &millijoules);
-  return known ? static_cast<double>(millijoules) / 1e3 : -1;
+  return nvml_energy_j(nvml_device("nvmlDeviceGetHandleByPciBusId_v2", bus));
+}
+
+std::map<std::string, double> gpu_energies_j() {
+  std::map<std::string, double> energies_j;
+  unsigned count = 0;
+  if (!start_nvml() || !call_nvml("nvmlDeviceGetCount_v2", &count)) return energies_j;
+  for (unsigned index = 0; index < count; ++index) {
+    void* device = nullptr;
+    std::array<char, 96> uuid{};  // NVML_DEVICE_UUID_V2_BUFFER_SIZE
+    if (!call_nvml("nvmlDeviceGetHandleByIndex_v2", index, &device) ||
+        !call_nvml("nvmlDeviceGetUUID", device, uuid.data(), static_cast<unsigned>(uuid.size())))
+      continue;
+    if (const double joules = nvml_energy_j(device); joules >= 0) energies_j[uuid.data()] = joules;
+  }
+  return energies_j;
 }
 
 }  // namespace lockstep

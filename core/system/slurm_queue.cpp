@@ -29,6 +29,12 @@ std::string line_after(std::string_view text, std::string_view key) {
   return std::string(text.substr(0, text.find('\n')));
 }
 
+std::optional<std::int64_t> unix_time_in(std::string_view word) {
+  std::int64_t seconds = 0;
+  const auto [rest, error] = std::from_chars(word.data(), word.data() + word.size(), seconds);
+  return error == std::errc() && rest == word.data() + word.size() ? std::optional(seconds) : std::nullopt;
+}
+
 }  // namespace
 
 bool SlurmRecord::over() const {
@@ -45,10 +51,8 @@ SlurmRecord read_slurm_record(std::string_view text) {
   record.reason = word_after(text, "\n   JobState=", " Reason=");
   record.directory = line_after(text, "\n   WorkDir=");
   record.log = line_after(text, "\n   StdOut=");
-  const std::string_view end = word_after(text, "\n   StartTime=", " EndTime=");
-  std::int64_t seconds = 0;
-  const auto [rest, error] = std::from_chars(end.data(), end.data() + end.size(), seconds);
-  if (error == std::errc() && rest == end.data() + end.size()) record.end = seconds;
+  record.start = unix_time_in(word_after(text, "\n   StartTime=", "StartTime="));
+  record.end = unix_time_in(word_after(text, "\n   StartTime=", " EndTime="));
   return record;
 }
 

@@ -9,11 +9,12 @@
 namespace lockstep {
 
 struct SlurmRecord {
-  std::string state;                     ///< "RUNNING"; empty: the job is no longer known
-  std::optional<std::int64_t> end = {};  ///< time limit as a Unix time
-  std::string id = {};                   ///< for a task of a job array, its own number
-  std::string reason = {};               ///< why it waits
-  std::string directory = {}, log = {};  ///< its working directory and its standard output
+  std::string state;                       ///< "RUNNING"; empty: the job is no longer known
+  std::optional<std::int64_t> end = {};    ///< time limit as a Unix time
+  std::string id = {};                     ///< for a task of a job array, its own number
+  std::string reason = {};                 ///< why it waits
+  std::string directory = {}, log = {};    ///< its working directory and its standard output
+  std::optional<std::int64_t> start = {};  ///< as a Unix time
 
   /// True when the job has no running process and will not write again.
   [[nodiscard]] bool over() const;

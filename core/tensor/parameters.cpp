@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <numeric>
 
+#include "core/device/memory_report.h"
 #include "core/error.h"
 #include "core/hash.h"
 #include "core/round_up.h"
@@ -84,7 +85,7 @@ std::uint64_t canonical_hash(const SlotLayout& layout, const Read& read) {
 /// The memory of the gradient array: the lent one, checked, or our own.
 Memory gradient_array(const SlotLayout& layout, Device device, Memory lent, Dtype dtype) {
   const std::size_t bytes = static_cast<std::size_t>(layout.stored_count()) * size_of(dtype);
-  if (lent.data() == nullptr) return allocate(device, bytes);
+  if (lent.data() == nullptr) return allocate_for(MemoryPurpose::gradients, device, bytes);
   if (lent.bytes() < bytes || lent.device() != device) {
     throw Error(Fault::internal, "the external gradient buffer has " + std::to_string(lent.bytes()) +
                                      " bytes on " + name_of(lent.device()) + ", but " +
@@ -92,7 +93,7 @@ Memory gradient_array(const SlotLayout& layout, Device device, Memory lent, Dtyp
   }
   const std::vector<std::byte> zeros(bytes);
   copy_from_host(zeros.data(), lent.view(dtype, layout.stored_count()));
-  return lent;
+  return counted_for(MemoryPurpose::gradients, std::move(lent));
 }
 
 }  // namespace
@@ -157,11 +158,11 @@ ParameterStore::ParameterStore(SlotLayout parameters, SlotLayout state, Device d
       frozen_(all_.frozen()),
       state_(std::move(state)),
       device_(device),
-      values_(make_array(device, Dtype::f32, parameters_.stored_count())),
+      values_(make_array_for(MemoryPurpose::weights, device, Dtype::f32, parameters_.stored_count())),
       gradient_memory_(gradient_array(parameters_, device, std::move(gradient_memory), gradient_dtype)),
       gradients_(gradient_memory_.view(gradient_dtype, parameters_.stored_count())),
-      state_values_(make_array(device, Dtype::f32, state_.stored_count())),
-      frozen_values_(make_array(device, Dtype::f32, frozen_.stored_count())) {}
+      state_values_(make_array_for(MemoryPurpose::weights, device, Dtype::f32, state_.stored_count())),
+      frozen_values_(make_array_for(MemoryPurpose::weights, device, Dtype::f32, frozen_.stored_count())) {}
 
 void ParameterStore::move_gradients(Memory lent) {
   const Dtype dtype = gradients_.dtype;

@@ -97,6 +97,16 @@ RunState script_state(const fs::path& run, const std::string& checkpoints) {
   return state;
 }
 
+/// `code` applies unless the ranks have recorded one.
+LaunchResult result_from(std::map<std::string, std::string> fields, std::int64_t code) {
+  return {.code = static_cast<int>(natural_number(fields["exit_code"]).value_or(code)),
+          .status = fields["status"],
+          .failed_host = fields["failed_host"],
+          .context_lost = fields["context_lost"] == "true",
+          .script_exit = fields["script_exit"] == "true",
+          .needs_memory = fields["needs_memory"] == "true"};
+}
+
 }  // namespace
 
 std::optional<std::int64_t> natural_number(std::string_view text) {
@@ -189,16 +199,16 @@ void LaunchFiles::repeat_stop_request(const std::string& signal) const {
 }
 
 LaunchResult LaunchFiles::result(int launcher_code) const {
-  std::map<std::string, std::string> fields = outcome();
   std::int64_t code = launcher_code;
   // The launcher may return 0, or the code of a rank that it killed. So may a wrapper, with a code above 128.
   const auto of_wrapper = natural_number(file_text(exit_file_));
   if (of_wrapper && (code == 0 || *of_wrapper < 128)) code = *of_wrapper;
-  return {.code = static_cast<int>(natural_number(fields["exit_code"]).value_or(code)),
-          .status = fields["status"],
-          .failed_host = fields["failed_host"],
-          .context_lost = fields["context_lost"] == "true",
-          .script_exit = fields["script_exit"] == "true"};
+  return result_from(outcome(), code);
+}
+
+LaunchResult recorded_result(const fs::path& run) {
+  const auto pairs = key_value_pairs(run / ".outcome");
+  return result_from({pairs.begin(), pairs.end()}, 0);
 }
 
 }  // namespace lockstep::slurm

@@ -61,6 +61,9 @@ class LaunchFiles {
   std::string old_outcome_;  ///< the version of the file before the launch
 };
 
+/// What the last launch has written to .outcome. The code is 0 if it has recorded none.
+[[nodiscard]] LaunchResult recorded_result(const std::filesystem::path& run);
+
 /// Empty unless all of `text` is a non-negative integer.
 [[nodiscard]] std::optional<std::int64_t> natural_number(std::string_view text);
 

@@ -53,7 +53,8 @@ Action JobMachine::begin() {
 }
 
 Action JobMachine::launch() {
-  if (event_.stop_requested || count_.launches > kMaxLaunchesWithoutProgress) return requeue();
+  const bool is_futile = !policy_.max_restarts && count_.launches > kMaxLaunchesWithoutProgress;
+  if (event_.stop_requested || is_futile) return requeue();
   retired_before_launch_ = retired_.size();
   if (needs_check_) return ask(Kind::check, active_, &JobMachine::after_check);
   return ask(Kind::train, active_, &JobMachine::after_training);
@@ -137,7 +138,7 @@ Action JobMachine::after_spare_search() {
 }
 
 Action JobMachine::replace_nodes() {
-  if (!has_retired_node() && logs_reason_to_give_up()) return exit_with(kExitGaveUp);
+  if (const auto code = has_retired_node() ? std::nullopt : logs_reason_to_give_up()) return exit_with(*code);
   if (is_stopping()) return requeue();
   active_ = without(active_, retired_);
   return search_nodes(static_cast<std::size_t>(policy_.node_counts.front()), &JobMachine::relaunch);
@@ -155,7 +156,8 @@ Action JobMachine::relaunch() {
 }
 
 Action JobMachine::requeue() {
-  if (logs_reason_to_give_up()) return exit_with(kExitGaveUp);
+  if (policy_.max_restarts) return exit_with(result_.code);
+  if (const auto code = logs_reason_to_give_up()) return exit_with(*code);
   return {.kind = Kind::requeue, .nodes = without(retired_, flaky_), .code = kExitStopped};
 }
 
@@ -202,8 +204,11 @@ JobMachine::Retry JobMachine::retry_rule() {
   const int code = result_.code;
   const bool reported = result_.status == "failed";
   // A script may turn the loss of a node into any exception or exit code.
-  const Retry after_error = policy_.is_script ? Retry::if_node_lost : Retry::never;
+  Retry after_error = policy_.is_script ? Retry::if_node_lost : Retry::never;
+  if (policy_.is_script && policy_.max_restarts && code != code_of(Fault::diverged))
+    after_error = Retry::always;
   if (code == 0) return Retry::never;
+  if (result_.needs_memory) return Retry::always;
   if (reported && result_.script_exit) return after_error;
   if (code == code_of(Fault::device)) {
     // A lost CUDA context is a passing hardware fault, or a wrong kernel that fails again at the same step.
@@ -222,20 +227,28 @@ JobMachine::Retry JobMachine::retry_rule() {
   return is_code_among(code, {Fault::communication, Fault::busy, Fault::unfit}) ? Retry::always : after_error;
 }
 
-/// Also if training has stopped cleanly, or if another job uses the run directory.
+/// Also if training has stopped cleanly, unless new processes are all that it needs, or if another job uses
+/// the run directory.
 bool JobMachine::is_stopping() const {
-  return event_.stop_requested || result_.code == kExitStopped || result_.code == code_of(Fault::busy);
+  return event_.stop_requested || (result_.code == kExitStopped && !result_.needs_memory) ||
+         result_.code == code_of(Fault::busy);
 }
 
-bool JobMachine::logs_reason_to_give_up() {
-  if (!event_.run.repeated.empty()) {
-    log_.push_back("not requeuing: " + event_.run.repeated);
-    return true;
+std::optional<int> JobMachine::logs_reason_to_give_up() {
+  if (policy_.max_restarts && relaunches_ >= *policy_.max_restarts) {
+    log_.push_back("not restarting: --max-restarts is " + std::to_string(*policy_.max_restarts));
+    return result_.code;
   }
-  if (count_.launches < kMaxLaunchesWithoutProgress || has_progress()) return false;
+  // A script that restarts from the beginning may still succeed, but not if it always runs out of memory.
+  if (!event_.run.repeated.empty() && (!policy_.max_restarts || result_.needs_memory)) {
+    log_.push_back((policy_.max_restarts ? "not restarting: " : "not requeuing: ") + event_.run.repeated);
+    return kExitGaveUp;
+  }
+  if (policy_.max_restarts || count_.launches < kMaxLaunchesWithoutProgress || has_progress())
+    return std::nullopt;
   static_assert(kMaxLaunchesWithoutProgress == 3);
   log_.push_back("no new checkpoint after three launches: not requeuing; " + policy_.no_progress_hint);
-  return true;
+  return kExitGaveUp;
 }
 
 void JobMachine::count_launch() {

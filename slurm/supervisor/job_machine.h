@@ -16,8 +16,8 @@
 
 namespace lockstep::slurm {
 
-/// A job gives up after this many consecutive launches without progress, counted across requeues. A launch
-/// after which a node is retired does not count.
+/// A Slurm job gives up after this many consecutive launches without progress, counted across requeues. A
+/// launch after which a node is retired does not count.
 inline constexpr int kMaxLaunchesWithoutProgress = 3;
 
 /// The exit codes that are no Fault (docs/reference/run-files.md).
@@ -28,6 +28,9 @@ struct JobPolicy {
   bool check_first = false;            ///< check the nodes before training
   bool is_script = false;              ///< the ranks run a user's script, whose exit codes may mean anything
   std::string no_progress_hint = {};
+  /// Set for -n, which cannot be requeued. As under torchrun, it limits all relaunches, with or without
+  /// progress, and a script is relaunched after its own errors too.
+  std::optional<int> max_restarts = {};
 };
 
 /// The state that survives a requeue.
@@ -49,6 +52,7 @@ struct LaunchResult {
   std::string failed_host = {};
   bool context_lost = false;     ///< a CUDA error has destroyed the context
   bool script_exit = false;      ///< the script called sys.exit() with an error
+  bool needs_memory = false;     ///< it has stopped near the memory limit, or a worker was killed
   Nodes lost = {};               ///< that stopped responding before the ranks had connected
   std::optional<bool> fit = {};  ///< the verdict of a check, if it reached one
   Nodes unfit_hosts = {};        ///< that failed the check
@@ -127,7 +131,8 @@ class JobMachine {
 
   Action ask(Action::Kind kind, Nodes nodes, State then);
   Retry retry_rule();
-  bool logs_reason_to_give_up();
+  /// Returns the exit code.
+  std::optional<int> logs_reason_to_give_up();
   bool trim_to_node_count();
   void count_launch();
   void take_launch_result();

@@ -226,10 +226,14 @@ class JobSupervisor {
 
 }  // namespace
 
-void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell, const WrapCommand& wrap) {
+void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell, const WrapCommand& wrap,
+                   const DescribeUsage& describe_usage) {
   try {
     const JobOrder order = parse_job_order(arguments);
-    shell.exit(JobSupervisor(order, shell, wrap).run());
+    const int code = JobSupervisor(order, shell, wrap).run();
+    if (code != 0 && code != kExitStopped)  // ranks that end in order print it themselves
+      for (const std::string& line : describe_usage(order.run, order.id)) shell.log(line);
+    shell.exit(code);
   } catch (const Error& error) {
     shell.log(error.what() + (error.hint().empty() ? "" : "; " + error.hint()));
     shell.exit(error.exit_code());

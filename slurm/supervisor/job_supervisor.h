@@ -17,7 +17,11 @@ inline constexpr std::string_view kSupervisorCommand = "job-supervisor";
 using WrapCommand = std::function<std::vector<std::string>(const std::string& exit_file,
                                                            const std::vector<std::string>& command)>;
 
+/// Returns lines on what the job has used in all its starts, or none if it has left no record in `run`.
+using DescribeUsage = std::function<std::vector<std::string>(const std::string& run, const std::string& job)>;
+
 /// Runs one start of the job that `arguments` describe (job_order.h), and ends the batch script.
-void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell, const WrapCommand& wrap);
+void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell, const WrapCommand& wrap,
+                   const DescribeUsage& describe_usage);
 
 }  // namespace lockstep::slurm

@@ -2,13 +2,14 @@
 # slurm.sh: a real Slurm (munge, slurmctld, one slurmd a node) on this machine, for jobs as people submit them. The nodes are the hosts of
 # slow_link.sh: each has its own name, address and /dev/shm. Needs root (or the right to make namespaces), Slurm, munge and Open MPI.
 #
-#   slurm.sh [--nodes N] [--cores N] [--gpus N] [--set KEY=VALUE]... [--partition KEY=VALUE]... [--default-timers] [--check] -- COMMAND...
+#   slurm.sh [--nodes N] [--cores N] [--gpus N] [--set KEY=VALUE]... [--partition KEY=VALUE]... [--memory] [--default-timers] [--check] -- COMMAND...
 #
 #   --nodes N   how many nodes, n1 to nN (3)
 #   --cores N   cores that Slurm believes a node to have (64); `true`: those of this machine, and Slurm binds tasks to them
 #   --gpus N    GPUs that Slurm believes a node to have (0)
+#   --memory    enforce the --mem of jobs with cgroups
 #   --set KEY=VALUE         a setting of slurm.conf, such as KillWait=5. ProctrackType is proctrack/cgroup, as at most sites, if this
-#                           machine has cgroup v1, and otherwise proctrack/linuxproc. TaskPlugin=task/cgroup needs `--cores true`
+#                           machine has cgroup v1, and otherwise proctrack/linuxproc. TaskPlugin=task/cgroup and --memory need `--cores true`
 #   --partition KEY=VALUE   a setting of the partition `debug`, such as GraceTime=0
 #   --default-timers   keep Slurm's timeouts, such as 300 s until a silent node is down; otherwise they are shortened
 #   --check     only say whether this machine allows it: exit code 0 or 77, the reason on standard error
@@ -27,7 +28,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-nodes=3 cores=64 gpus=0 short_timers=1 check=
+nodes=3 cores=64 gpus=0 short_timers=1 check= memory=
 settings=() partition=()
 
 fail() { echo "slurm.sh: $1" >&2; exit "${2:-2}"; }
@@ -41,6 +42,7 @@ parse() {
       --set) settings+=("${2:?}") ;;
       --partition) partition+=("${2:?}") ;;
       --default-timers) short_timers=; shift; continue ;;
+      --memory) memory=memory; settings+=(TaskPlugin=task/cgroup SelectTypeParameters=CR_Core_Memory); shift; continue ;;
       --check) check=1; shift; continue ;;
       --) shift; command=("$@"); return ;;
       *) fail "unknown option '$1'; see the head of $0" ;;
@@ -59,14 +61,14 @@ require() {
   "$here/slow_link.sh" --check
 }
 
-# Slurm gets a subtree of our own cgroup as its root. Memory is never constrained. Its plugin for cgroup v2 would need systemd.
+# Slurm gets a subtree of our own cgroup as its root. Its plugin for cgroup v2 would need systemd.
 own_cgroup() { echo "/sys/fs/cgroup/$1$(sed -n "s/^[0-9]*:$1://p" /proc/self/cgroup)"; }
 has_cgroups() { [ -w "$(own_cgroup freezer)/tasks" ] && [ -w "$(own_cgroup cpuset)/tasks" ]; }
 
 make_cgroups() {
   local controller group
   mkdir "$SLURM_LAB/cgroup"
-  for controller in freezer cpuset; do
+  for controller in freezer $memory cpuset; do
     group=$(own_cgroup $controller)/slurm-${SLURM_LAB##*.}
     mkdir "$group"
     ln -s "$group" "$SLURM_LAB/cgroup/$controller"
@@ -74,6 +76,7 @@ make_cgroups() {
   cat "$group/../cpuset.cpus" >"$group/cpuset.cpus"
   cat "$group/../cpuset.mems" >"$group/cpuset.mems"
   printf '%s\n' CgroupPlugin=cgroup/v1 "CgroupMountpoint=$SLURM_LAB/cgroup" ConstrainCores=yes >"$SLURM_LAB/cgroup.conf"
+  [ -z "$memory" ] || echo ConstrainRAMSpace=yes >>"$SLURM_LAB/cgroup.conf"
 }
 
 remove_cgroups() {

@@ -46,6 +46,31 @@ TEST(JobMachine, failed_ranks_restart_in_place_while_there_is_progress) {
   EXPECT_EQ(SimulatedJob({}, 1).start({kKilled, kKilled, saves_and(kKilled), kKilled, kKilled}).code, 0);
 }
 
+TEST(JobMachine, a_stop_for_memory_relaunches_in_place_unless_a_stop_was_requested) {
+  const Launch full = ends({.code = 75, .status = "stopped", .needs_memory = true});
+  EXPECT_EQ(SimulatedJob({}, 1).start(Launches(5, saves_and(full))).code, 0);
+  EXPECT_EQ(SimulatedJob({}, 1).start(full).code, 78);
+  EXPECT_EQ(code_after(ends({.code = 3, .status = "failed", .needs_memory = true})), 0) << "a killed worker";
+  const auto warned = [&](SimulatedJob& job) {
+    job.stop_requested = true;
+    return saves_and(full)(job);
+  };
+  EXPECT_EQ(SimulatedJob({}, 1).start(warned).kind, Kind::requeue);
+}
+
+TEST(JobMachine, max_restarts_limits_all_relaunches_and_never_requeues) {
+  const JobPolicy script{.is_script = true, .max_restarts = 4};
+  for (const Launch& launch : {kKilled, saves_and(kKilled)}) {
+    SimulatedJob job(script, 1);
+    EXPECT_EQ(job.start(launch).code, 137);
+    EXPECT_EQ(job.nodes_of(Kind::train), "n1 n1 n1 n1 n1");
+  }
+  EXPECT_EQ(code_after(fails(2), script), 0);
+  for (const int code : {6, 7, 73}) EXPECT_EQ(code_after(fails(code), script), code);
+  EXPECT_EQ(code_after(fails(2), {.max_restarts = 4}), 2) << "a config stays invalid";
+  EXPECT_EQ(SimulatedJob(script, 1).start(kStopped).kind, Kind::exit);
+}
+
 TEST(JobMachine, launches_without_progress_are_counted_across_requeues) {
   SimulatedJob job({}, 1);
   for (const Launch& launch : {kStopped, kStopped, saves_and(kStopped), kStopped, kStopped})

@@ -17,7 +17,10 @@
 #include "tools/ranks/messages.h"
 #include "tools/ranks/signal_queue.h"
 #include "trainer/files/stop_file.h"
+#include "trainer/report/run_files.h"
 #include "trainer/run/signals.h"
+#include "trainer/usage/memory_text.h"
+#include "trainer/usage/process_family.h"
 
 namespace lockstep::ranks {
 
@@ -36,6 +39,18 @@ bool counts_oom_kill(const std::filesystem::path& file) {
   for (std::string line; read_line(counters, line);)
     if (line.starts_with("oom_kill ")) return line != "oom_kill 0";
   return false;
+}
+
+/// The run directory may still hold the sample of an earlier launch. A script whose worker was killed has
+/// already reported that, and exits with the same code.
+void explain_killed_rank(const std::string& run, int rank) {
+  const auto node = trainer::read_node_usage(run, this_host());
+  const trainer::RunOutcome outcome = trainer::read_outcome(run);
+  const bool is_current = node && node->began_s + node->seconds >= trainer::process_start_s();
+  if (is_current && outcome.exit_code != 128 + SIGKILL)
+    write_fully(STDERR_FILENO,
+                "lockstep: rank " + std::to_string(rank) + " on " + this_host() +
+                    " was killed\n  hint: " + trainer::explain_kill(run, this_host(), {.rank = rank}) + "\n");
 }
 
 }  // namespace
@@ -72,9 +87,11 @@ int JobRank::finish(int code) const {
   if (exceeded_memory_limit(groups, "/sys/fs/cgroup"))
     write_fully(STDERR_FILENO, "lockstep: the job exceeded its memory limit on " + this_host() +
                                    ": raise --mem, or use fewer data loader workers\n");
+  const Launch launch = read_launch();
+  if (code == 128 + SIGKILL)
+    explain_killed_rank(std::filesystem::path(exit_file_).parent_path(), launch.rank);
   if (!is_under_slurm_pmix()) return code;
   // The exit of a node's last task can kill the whole step (comm/failure/pmix_keeper.h).
-  const Launch launch = read_launch();
   create_file_once(exit_file_ + ".ended-" + std::to_string(launch.rank), "");
   for (int waited_s = 0; waited_s < slurm::kRescueLimit_s && another_rank_may_save(launch.ranks); ++waited_s)
     std::this_thread::sleep_for(std::chrono::seconds(1));

@@ -32,9 +32,8 @@ std::string JobStatus::add(const RankReport& report) {
   }
   if (!is_first) return "";
   if (!patience_s_) patience_s_ = kSurvivors_s;
-  return fmt::format("rank {} on {} was killed by signal {} ({}){}", report.rank, report.host, report.value,
-                     ::strsignal(report.value),
-                     report.value == SIGKILL ? "; the node may have run out of memory" : "");
+  return fmt::format("rank {} on {} was killed by signal {} ({})", report.rank, report.host, report.value,
+                     ::strsignal(report.value));
 }
 
 }  // namespace lockstep::ranks

@@ -52,14 +52,22 @@ std::vector<std::string> wrapper_command(const RankOrder& order) {
 
 class Supervisor {
  public:
-  Supervisor(const LaunchCommand& launch, const RankOrder& order)
+  Supervisor(const LaunchCommand& launch, const RankOrder& order, const ExplainKill& explain)
       : launch_(launch),
+        explain_(explain),
         handles_stops_(order.handles_stops),
         listener_(order.socket.empty() ? -1 : listen_for_wrappers(order.socket)),
         launcher_(launch, wrapper_command(order)),
         status_(launch.ranks) {}
 
-  int run() {
+  ~Supervisor() {
+    ::close(listener_);
+    for (const Wrapper& wrapper : wrappers_) ::close(wrapper.socket);
+  }
+  Supervisor(const Supervisor&) = delete;
+  Supervisor& operator=(const Supervisor&) = delete;
+
+  LaunchEnd run() {
     while ((!launcher_.exit_code() || !wrappers_.empty()) && monotonic_s() < give_up_at_s_) {
       wait_for_event();
       while (const int number = signals_.next()) on_signal(number);
@@ -72,7 +80,7 @@ class Supervisor {
       if (complete || monotonic_s() >= end_at_s_ || launcher_.exit_code()) end_job();
     }
     while (read_launcher()) continue;
-    return exit_code();
+    return {exit_code(), was_signalled_};
   }
 
  private:
@@ -134,15 +142,22 @@ class Supervisor {
   void on_report(const RankReport& report) {
     if (muted_) return;
     if (const std::string message = status_.add(report); !message.empty())
-      write_fully(STDERR_FILENO, "\nlockstep: " + message + "\n");
+      write_fully(STDERR_FILENO, "\nlockstep: " + message + cause_of_kill(report) + "\n");
     if (const auto patience_s = status_.patience_s())
       end_at_s_ =
           std::min(end_at_s_, monotonic_s() + *patience_s + (has_remote_ranks_ ? kRemoteOutput_s : 0));
   }
 
+  [[nodiscard]] std::string cause_of_kill(const RankReport& report) const {
+    if (report.value != SIGKILL) return "";
+    const std::string cause = explain_ ? explain_(report) : "";
+    return cause.empty() ? "; the node may have run out of memory" : "\n  hint: " + cause;
+  }
+
   void on_signal(int number) {
     if (number == SIGCHLD) return;
     if (number == SIGTSTP) return suspend();
+    was_signalled_ = true;
     status_.expect_signal(number);
     const bool is_repeated = number == SIGINT && std::exchange(interrupted_, true);
     const bool reaches_ranks = status_.all_started() && (attached_ > 0 || launch_.is_srun);
@@ -197,6 +212,7 @@ class Supervisor {
     if (ended_by_ != 0) return 128 + ended_by_;
     if (status_.all_ended() || status_.patience_s()) return status_.exit_code();
     const int code = launcher_.exit_code().value_or(0);
+    if (launch_.words.empty()) return code != 0 ? code : static_cast<int>(Fault::internal);  // of the wrapper
     throw Error(Fault::communication,
                 fmt::format("'{}' exited with code {} before the ranks had {}", launch_.words.front(), code,
                             status_.all_started() ? "finished" : "started"),
@@ -206,6 +222,7 @@ class Supervisor {
   static constexpr double kNever = 1e300;
 
   const LaunchCommand& launch_;
+  const ExplainKill& explain_;
   bool handles_stops_;
   SignalQueue signals_{supervised_signals()};
   int listener_;
@@ -217,6 +234,7 @@ class Supervisor {
   bool has_remote_ranks_ = false;
   int step_ = 0;                  ///< of srun
   std::vector<int> undelivered_;  ///< signals, until all ranks have started
+  bool was_signalled_ = false;
   bool interrupted_ = false;
   int ended_by_ = 0;  ///< a signal that could not be left to the ranks
   bool ending_ = false;
@@ -227,13 +245,14 @@ class Supervisor {
 
 }  // namespace
 
-int supervise(const LaunchCommand& launch, const std::vector<std::string>& command, bool handles_stops) {
+LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>& command, bool handles_stops,
+                    const ExplainKill& explain) {
   for (const int stream : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO})
     if (::fcntl(stream, F_GETFD) < 0) ::open("/dev/null", O_RDWR);  // takes the lowest free descriptor
   std::random_device random;
   const std::string socket = launch.is_srun ? "" : fmt::format("lockstep-{:08x}{:08x}", random(), random());
   trainer::hand_over_signals();
-  return Supervisor(launch, {socket, handles_stops, launch.of_ranks, command}).run();
+  return Supervisor(launch, {socket, handles_stops, launch.of_ranks, command}, explain).run();
 }
 
 }  // namespace lockstep::ranks

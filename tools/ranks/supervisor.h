@@ -9,18 +9,28 @@
 // launcher.
 #pragma once
 
+#include <functional>
 #include <string>
 #include <vector>
 
 #include "tools/ranks/launch_command.h"
+#include "tools/ranks/messages.h"
 
 namespace lockstep::ranks {
+
+struct LaunchEnd {
+  int code = 0;
+  bool was_signalled = false;  ///< the supervisor has received a signal that stops or ends the ranks
+};
+
+/// Returns what is known about a rank that has died of SIGKILL, or nothing.
+using ExplainKill = std::function<std::string(const RankReport&)>;
 
 /// Runs `command`, whose first word is the `lockstep` executable, on the ranks of `launch`. Returns their
 /// exit code, or dies of SIGINT if they did. `handles_stops`: the command has a SignalWatch. Throws
 /// Fault::config if the launcher cannot be executed, and Fault::communication if it fails. The process must
-/// have no other threads.
-[[nodiscard]] int supervise(const LaunchCommand& launch, const std::vector<std::string>& command,
-                            bool handles_stops);
+/// have no other threads. Without the words of a launcher, it runs one rank.
+[[nodiscard]] LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>& command,
+                                  bool handles_stops, const ExplainKill& explain = nullptr);
 
 }  // namespace lockstep::ranks

@@ -12,6 +12,8 @@
 #include "tools/report/script_record.h"
 #include "trainer/files/line_reader.h"
 #include "trainer/report/run_files.h"
+#include "trainer/usage/memory_text.h"
+#include "trainer/usage/usage_summary.h"
 
 namespace lockstep::report {
 
@@ -177,6 +179,17 @@ void add_diagnosis(const std::string& directory, const RunSummary& summary, RunR
     add_fact("restarts", text(restarts), run);
 }
 
+void add_usage(const std::string& directory, RunRecord& run) {
+  run.usage = trainer::read_usage(directory);
+  for (const auto& [label, text] :
+       trainer::usage_lines(trainer::launches_of_last_job(run.usage), {.is_done = run.status == "done"}))
+    add_fact(label, text, run);
+  for (std::size_t i = 0; i < run.usage.size(); ++i)
+    if (run.usage[i].ran_out_of_memory())
+      run.notes.push_back(
+          fmt::format("launch {} has not ended in order: {}", i + 1, trainer::kill_text(run.usage[i])));
+}
+
 }  // namespace
 
 std::int64_t restarts_of(const std::string& directory) {
@@ -219,6 +232,7 @@ RunRecord read_run(const std::string& directory) {
   read_lines(directory, std::round(summary.samples_per_s * summary.step_ms.median / 1e3), run);
   if (script) add_script_results(*script, summary, run);
   add_diagnosis(directory, summary, run);
+  add_usage(directory, run);
   run.last = read_evaluation(directory + "/evaluation.json");
   return run;
 }

@@ -10,6 +10,7 @@
 #include "tools/report/evaluation_record.h"
 #include "tools/report/statistics.h"
 #include "trainer/report/run_status.h"
+#include "trainer/usage/usage_record.h"
 
 namespace lockstep::report {
 
@@ -60,6 +61,7 @@ struct RunRecord {
   std::vector<LoggedEvaluation> throughput;  ///< of a script, in samples per second; the metric is empty
   /// From status.json. Its phases and its verdict are those of the summary, if there is one.
   trainer::LiveStatus live;
+  std::vector<trainer::UsageRecord> usage;  ///< one per launch
 };
 
 /// The launches after the first.

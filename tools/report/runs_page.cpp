@@ -140,6 +140,30 @@ std::string throughput_figure(const std::vector<RunRecord>& runs, const Against&
   return html_figure(svg(chart), "Of all ranks, including the time of evaluations and checkpoints.");
 }
 
+std::string memory_figure(const std::vector<RunRecord>& runs) {
+  constexpr double kGiB = 1 << 30;
+  LineChart chart{.title = "Host memory", .x_label = "minutes", .y_label = "GiB"};
+  for (const RunRecord& run : runs) {
+    Line line{.name = run.name, .dots = false}, limit{.name = "limit", .ideal = true, .dots = false};
+    double earlier_s = 0;
+    bool is_near_limit = false;  // a distant limit would flatten the curve
+    for (const trainer::UsageRecord& launch : run.usage) {
+      for (const auto& [seconds, bytes] : launch.history) {
+        const double minutes = (earlier_s + seconds) / 60;
+        line.marks.push_back({minutes, {.value = static_cast<double>(bytes) / kGiB}});
+        limit.marks.push_back({minutes, {.value = static_cast<double>(launch.available_bytes) / kGiB}});
+      }
+      earlier_s += launch.seconds;
+      is_near_limit = is_near_limit || launch.peak_bytes > launch.available_bytes / 4;
+    }
+    if (line.marks.size() < 2) continue;
+    chart.lines.push_back(line);
+    if (runs.size() == 1 && is_near_limit) chart.lines.push_back(limit);
+  }
+  return html_figure(svg(chart),
+                     "Of the fullest node, without the page cache, over the time of all launches.");
+}
+
 /// Against samples on the left, against time on the right. Runs may have different metrics.
 std::string figures_of(const std::vector<RunRecord>& runs) {
   std::set<std::string> metrics;
@@ -152,7 +176,7 @@ std::string figures_of(const std::vector<RunRecord>& runs) {
     for (const std::string& metric : metrics)
       figures += metric_figure(runs, metric, samples) + metric_figure(runs, metric, time);
   return figures + time_figure(runs, samples) + throughput_figure(runs, samples) +
-         rate_figure(runs, samples) + noise_figure(runs, samples);
+         rate_figure(runs, samples) + noise_figure(runs, samples) + memory_figure(runs);
 }
 
 std::string settings_text_of(const RunRecord& run) {

@@ -63,6 +63,14 @@ std::string step_times_and_notes(const RunRecord& run) {
   return text;
 }
 
+std::string memory_curve(const RunRecord& run) {
+  constexpr std::size_t kFewestPoints = 10;
+  std::vector<double> mib;
+  for (const trainer::UsageRecord& launch : run.usage)
+    for (const auto& [seconds, bytes] : launch.history) mib.push_back(static_cast<double>(bytes) / (1 << 20));
+  return mib.size() < kFewestPoints ? "" : plotted("host memory, MiB", mib);
+}
+
 std::string curves_of(const RunRecord& run) {
   std::vector<double> losses, values;
   for (const LoggedStep& step : run.steps)
@@ -82,7 +90,7 @@ std::string runs_text(const std::vector<RunRecord>& runs) {
   for (const RunRecord& run : runs) {
     Table table{.title = "Run " + run.name, .headers = {"", ""}};
     for (const auto& [name, value] : run.facts) table.rows.push_back({name, value});
-    text += terminal_table(table) + "\n" + diagnosis_lines(run) + curves_of(run) + "\n" +
+    text += terminal_table(table) + "\n" + diagnosis_lines(run) + curves_of(run) + memory_curve(run) + "\n" +
             weakest_classes(run.last);
     if (const Table classes = precision_table(run.last); !classes.rows.empty())
       text += terminal_table(classes) + "\n";

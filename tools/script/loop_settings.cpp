@@ -50,7 +50,8 @@ Config with_loop_settings(const Config& base, const std::vector<std::string>& ov
 
 Config with_script_settings(const Config& base, std::vector<std::string> overrides) {
   const auto others = [](const std::string& setting) {
-    return !setting.starts_with("run.sinks=") && !setting.starts_with("run.on_nonfinite=");
+    return !setting.starts_with("run.sinks=") && !setting.starts_with("run.on_nonfinite=") &&
+           !setting.starts_with("run.memory_");
   };
   const auto sinks = std::ranges::stable_partition(overrides, others);
   Config config =

@@ -19,6 +19,7 @@ enum class Treatment : std::uint8_t {
   ranks,
   binding,
   module,
+  own,       ///< Lockstep has the same option
   unneeded,  ///< Lockstep does the same without it
   one_node,  ///< rejected, unless it has its default value
   ignored,   ///< with a warning, unless it has its default value
@@ -61,7 +62,7 @@ constexpr TorchrunOption kTorchrunOptions[] = {
     {"--exit-barrier-timeout", Treatment::unneeded},
     {"--nnodes", Treatment::one_node, true, kNodesAdvice, "1"},
     {"--node-rank", Treatment::one_node, true, kNodesAdvice, "0"},
-    {"--max-restarts", Treatment::ignored, true, "a job of `lockstep slurm` restarts the script", "0"},
+    {"--max-restarts", Treatment::own},
     {"--role", Treatment::ignored, true, "ROLE_NAME is 'default'", "default"},
     {"--numa-binding", Treatment::binding},
     {"--event-log-handler", Treatment::ignored, true, "the result is in outcome.json in --run-dir", "null"},
@@ -98,6 +99,7 @@ void apply_torchrun_option(const TorchrunOption& option, const std::string& valu
   const bool is_usual = value == option.usual || (name == "--nnodes" && value == "1:1");
   if (option.treatment == Treatment::ranks) result.nproc_per_node = value;
   if (option.treatment == Treatment::binding) result.numa_binding = value;
+  if (option.treatment == Treatment::own) result.options.push_back(name + "=" + value);
   if (option.treatment == Treatment::module) result.command = {"-m"};
   if (option.treatment == Treatment::ignored && !is_usual)
     result.warnings.push_back("torchrun's " + name + " has no effect: " + advice);

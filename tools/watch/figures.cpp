@@ -102,14 +102,14 @@ std::vector<Text> phase_legend(const trainer::StepPhases& phases) {
   return legend;
 }
 
-std::vector<ScreenLine> loss_curve(const std::vector<trainer::LossHistory::Point>& history,
-                                   std::size_t columns, std::size_t rows, const Display& display) {
+std::vector<ScreenLine> curve_of(const std::vector<trainer::LossHistory::Point>& history, std::size_t columns,
+                                 std::size_t rows, const Display& display, bool from_zero) {
   constexpr std::array kBlocks{" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"};
   constexpr std::array kAscii{" ", "_", "_", ".", "-", "-", "=", "=", "#"};
   constexpr std::size_t kEighths = 8, kAxisColumns = 11;
   if (history.size() < 2 || columns < kAxisColumns + 2) return {};
   const std::vector<double> values = column_values(history, columns - kAxisColumns);
-  const auto [low, high] = std::ranges::minmax(values);
+  const double low = from_zero ? 0 : std::ranges::min(values), high = std::ranges::max(values);
   std::vector<ScreenLine> curve;
   for (std::size_t row = rows; row-- > 0;) {
     std::string text;

@@ -18,9 +18,9 @@ namespace lockstep::watch {
 [[nodiscard]] std::vector<Text> phase_legend(const trainer::StepPhases& phases);
 
 /// From the top row down, with the range of its values; empty for fewer than two points.
-[[nodiscard]] std::vector<ScreenLine> loss_curve(const std::vector<trainer::LossHistory::Point>& history,
-                                                 std::size_t columns, std::size_t rows,
-                                                 const Display& display);
+[[nodiscard]] std::vector<ScreenLine> curve_of(const std::vector<trainer::LossHistory::Point>& history,
+                                               std::size_t columns, std::size_t rows, const Display& display,
+                                               bool from_zero = false);
 
 /// A header and up to `most` ranks, the slowest first.
 [[nodiscard]] std::vector<ScreenLine> rank_table(const std::vector<trainer::RankStatus>& ranks,

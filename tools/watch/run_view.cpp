@@ -152,6 +152,7 @@ RunView read_view(const std::string& directory, std::int64_t total_steps) {
   view.job = view.outcome.job;
   view.restarts = report::restarts_of(directory);
   view.output = last_output(directory);
+  view.usage = trainer::read_node_usage(directory);
   const LiveStatus logged = logged_status(directory, view.evaluation);
   view.status = merged(trainer::read_status(directory).value_or(LiveStatus()), logged);
   view.ranks = static_cast<int>(view.status.ranks.size());

@@ -9,6 +9,7 @@
 
 #include "core/system/slurm_queue.h"
 #include "trainer/report/run_files.h"
+#include "trainer/usage/usage_record.h"
 
 namespace lockstep::watch {
 
@@ -37,6 +38,7 @@ struct RunView {
   std::int64_t restarts = 0;
   std::optional<trainer::RunEvent> evaluation;  ///< the newest
   std::vector<std::string> output;              ///< the last lines of rank 0's log, unescaped
+  std::optional<trainer::UsageRecord> usage;    ///< of the node of rank 0
   std::string job;
   SlurmRecord slurm;  ///< its state is empty if it is unknown
 };

@@ -8,8 +8,10 @@
 #include <set>
 #include <sstream>
 
+#include "core/device/memory.h"
 #include "tools/report/diagnosis_text.h"
 #include "tools/watch/figures.h"
+#include "trainer/usage/memory_text.h"
 
 namespace lockstep::watch {
 
@@ -71,6 +73,7 @@ class Overview {
       add_step();
       add_verdict();
     }
+    if (view.usage) add_memory(*view.usage);
     add("GPUs", words_of(report::gpu_text(status_.ranks)), " ");
     if (!view.directory.empty()) add_checkpoint();
     add_job();
@@ -135,7 +138,7 @@ class Overview {
 
   void add_loss(std::size_t curve_rows) {
     const auto& history = status_.loss_history;
-    const auto curve = loss_curve(history, columns_, curve_rows, display_);
+    const auto curve = curve_of(history, columns_, curve_rows, display_);
     std::vector<Text> parts{{status_.loss ? fmt::format("{:.4g}", *status_.loss) : "unknown"}};
     if (status_.loss && !std::isfinite(*status_.loss)) parts[0].style = Style::red;
     if (const auto& line = view_.evaluation)
@@ -159,6 +162,21 @@ class Overview {
     const bool is_alarm = verdict.cause != "healthy" && verdict.cause != "unknown";
     add("Verdict", words_of(report::verdict_text(verdict), is_alarm ? Style::yellow : Style::plain), " ");
     add("Remedy", words_of(verdict.remedy), " ");
+  }
+
+  void add_memory(const trainer::UsageRecord& usage) {
+    constexpr std::size_t kCurveColumns = 36;
+    const auto size = [](std::int64_t bytes) { return bytes_text(static_cast<std::size_t>(bytes)); };
+    if (usage.history.empty()) return;
+    const std::string text = fmt::format("{} of {}, peak {}", size(usage.history.back().second),
+                                         size(usage.available_bytes), size(usage.peak_bytes));
+    std::vector<Text> parts{{text, usage.last.fraction() >= 0.9 ? Style::yellow : Style::plain}};
+    std::vector<trainer::LossHistory::Point> history;
+    for (const auto& [seconds, bytes] : usage.history) history.emplace_back(0, static_cast<double>(bytes));
+    for (const ScreenLine& row : curve_of(history, kCurveColumns, 1, display_, true))
+      parts.push_back(row.front());
+    add("Memory", parts);
+    if (view_.state == RunState::silent) add("Last sample", words_of(trainer::kill_text(usage)), " ");
   }
 
   void add_checkpoint() {

@@ -15,6 +15,7 @@
 #include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_broadcast.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/files/disk_space.h"
 
 namespace lockstep::trainer {
 
@@ -22,9 +23,20 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Collective. If `work` throws on any rank, all ranks throw Fault::checkpoint.
-void all_or_none(comm::Control& control, const std::function<void()>& work) {
-  const auto failure = control.try_on_all(work);
+/// Adds to an error of `work` which file system is full, if that of `directory` is.
+void naming_full_disk(const fs::path& directory, const std::function<void()>& work) {
+  try {
+    work();
+  } catch (const std::exception& error) {
+    const std::string disk = full_disk_text(directory, disk_error_in(error.what()));
+    if (disk.empty()) throw;
+    throw Error(Fault::checkpoint, error.what() + ("; " + disk), "free some space there");
+  }
+}
+
+/// Collective. If `work` in `directory` throws on any rank, all ranks throw Fault::checkpoint.
+void all_or_none(comm::Control& control, const fs::path& directory, const std::function<void()>& work) {
+  const auto failure = control.try_on_all([&] { naming_full_disk(directory, work); });
   if (!failure) return;
   throw Error(Fault::checkpoint, "rank " + std::to_string(failure->rank()) + ": " + failure->what(),
               "free some disk space or make the run directory writable; older checkpoints are still intact");
@@ -70,7 +82,7 @@ std::vector<FileSum> write_states(const fs::path& aside, const Checkpoint& check
       equal_states(checkpoint.mine,
                    broadcast_state(rank == common ? checkpoint.mine : StateMap(), common, control));
   FileSum own;
-  all_or_none(control, [&] {
+  all_or_none(control, aside.parent_path(), [&] {
     if (rank == 0) manifest.files[kSharedFile] = write_summed(aside / kSharedFile, checkpoint.shared);
     if (rank == common || !has_common) own = write_summed(aside / rank_file(rank), checkpoint.mine);
   });
@@ -171,7 +183,7 @@ std::string save_checkpoint(const std::string& run_directory, const Checkpoint& 
   const fs::path aside = directory / control.broadcast(partial_name(step_name(checkpoint.step)));
   const bool first = control.rank() == 0;
   try {
-    all_or_none(control, [&] {
+    all_or_none(control, directory, [&] {
       if (!first) return;
       std::error_code full_disk;
       fs::create_directories(aside, full_disk);
@@ -180,7 +192,7 @@ std::string save_checkpoint(const std::string& run_directory, const Checkpoint& 
     });
     Manifest manifest{checkpoint.step, control.size(), checkpoint.fingerprint, {}};
     const std::vector<FileSum> sums = write_states(aside, checkpoint, manifest, control);
-    all_or_none(control, [&] {
+    all_or_none(control, directory, [&] {
       if (!first) return;
       complete(aside, checkpoint, manifest, sums, ExistingCheckpoint::replace);
       if (advance_latest(directory, checkpoint.step)) prune(directory, keep, checkpoint.step);
@@ -198,13 +210,14 @@ std::string save_checkpoint_alone(const std::string& run_directory, const Checkp
   const fs::path aside = directory / partial_name(step_name(checkpoint.step) + "-" + std::to_string(rank));
   fs::create_directories(directory);
   try {
-    if (!is_intact(directory / step_name(checkpoint.step))) {
+    naming_full_disk(directory, [&] {
+      if (is_intact(directory / step_name(checkpoint.step))) return;
       fs::create_directory(aside);
       Manifest manifest{checkpoint.step, ranks, checkpoint.fingerprint, {}, 0};
       manifest.files[kSharedFile] = write_summed(aside / kSharedFile, checkpoint.shared);
       complete(aside, checkpoint, manifest, {write_summed(aside / rank_file(0), checkpoint.mine)},
                ExistingCheckpoint::keep);
-    }
+    });
   } catch (...) {
     remove_atomically(aside);
     throw;
@@ -231,7 +244,7 @@ std::optional<Checkpoint> load_latest_checkpoint(const std::string& run_director
                                                  std::vector<std::string>& notes, const StateFilter& wanted) {
   const fs::path directory = checkpoints_of(run_directory);
   const bool first = control.rank() == 0;
-  all_or_none(control, [&] {
+  all_or_none(control, directory, [&] {
     if (first) restore_links(directory);
   });
   const std::vector<std::int64_t> steps = first ? steps_in(directory) : std::vector<std::int64_t>();

@@ -5,6 +5,7 @@
 #include <map>
 #include <utility>
 
+#include "core/device/memory_report.h"
 #include "core/error.h"
 #include "core/vector/vector.h"
 #include "trainer/device/backends.h"
@@ -92,7 +93,8 @@ void FlatOptimizer::allocate_ranges(std::span<const StateRange> ranges) {
     count += range.count;
   }
   memories_.clear();
-  for (std::size_t i = 0; i < names_.size(); ++i) memories_.push_back(make_array(device_, Dtype::f32, count));
+  for (std::size_t i = 0; i < names_.size(); ++i)
+    memories_.push_back(make_array_for(MemoryPurpose::optimizer, device_, Dtype::f32, count));
 }
 
 void FlatOptimizer::track_usage() {

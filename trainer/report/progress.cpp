@@ -102,13 +102,6 @@ std::string duration_text(double seconds) {
   return text;
 }
 
-std::string energy_text(double joules, double seconds) {
-  char text[80];
-  std::snprintf(text, sizeof text, "energy   %.4g kJ: %.3g W on average", joules / 1e3,
-                joules / std::max(seconds, 1e-3));
-  return text;
-}
-
 double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done, std::int64_t steps) {
   return elapsed_s / static_cast<double>(done - first) * static_cast<double>(steps - done);
 }

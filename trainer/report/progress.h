@@ -66,8 +66,6 @@ struct Progress {
 
 /// "0m07s", "59m59s"; from an hour on "1h00m". Rounded to what is shown.
 [[nodiscard]] std::string duration_text(double seconds);
-/// "energy   12.3 kJ: 410 W on average".
-[[nodiscard]] std::string energy_text(double joules, double seconds);
 /// Until `steps` are done, when those from `first` to `done` (at least one) took `elapsed_s`.
 [[nodiscard]] double seconds_left(double elapsed_s, std::int64_t first, std::int64_t done,
                                   std::int64_t steps);

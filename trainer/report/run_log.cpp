@@ -133,7 +133,6 @@ class TerminalLog final : public RunLog {
                         goodput.restarts, goodput.lost_steps));
     if (end.target) print("target   " + target_text(*end.target));
     if (!end.staleness.empty()) print("updates  " + staleness_text(end.staleness));
-    if (end.energy_j >= 0) print(energy_text(end.energy_j, here_s));
     if (!end.diagnosis.verdict.text.empty()) print("verdict  " + verdict_line(end.diagnosis.verdict));
     print("hash     parameters " + hash_text(end.parameter_hash) +
           (end.state_hash == 0 ? "" : ", buffers " + hash_text(end.state_hash)));

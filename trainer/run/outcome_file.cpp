@@ -14,6 +14,7 @@
 #include "trainer/files/line_file.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/run_files.h"
+#include "trainer/usage/usage_record.h"
 
 namespace lockstep::trainer {
 
@@ -21,6 +22,9 @@ namespace {
 
 /// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
 constexpr auto kContextLostMark = "(the CUDA context is lost)";
+
+/// From python/lockstep/_train/data/workers.py. The cause is usually the out-of-memory killer.
+constexpr auto kKilledWorkerMark = "a data worker was killed by SIGKILL";
 
 /// The launch ID until the ranks have connected and agreed on one. python/lockstep/_launch.py knows it too.
 constexpr auto kStartingLaunch = "starting";
@@ -34,6 +38,8 @@ std::string key_value_lines(const RunOutcome& outcome) {
   if (!outcome.failed_host.empty()) lines += "failed_host=" + outcome.failed_host + "\n";
   if (outcome.error.find(kContextLostMark) != std::string::npos) lines += "context_lost=true\n";
   if (outcome.script_exit) lines += "script_exit=true\n";
+  if (outcome.reason == kMemoryStopReason || outcome.error.find(kKilledWorkerMark) != std::string::npos)
+    lines += "needs_memory=true\n";
   return lines;
 }
 

@@ -4,6 +4,7 @@
 #include <chrono>
 
 #include "core/system/log.h"
+#include "trainer/usage/usage_record.h"
 
 namespace lockstep::trainer {
 
@@ -68,7 +69,11 @@ void StopRequest::save_if_the_loop_is_slow(Watchdog& self) {
   constexpr std::chrono::milliseconds kPollEvery{50};
   // With short steps the loop gets there within this time, and a second save would only delay it.
   constexpr std::chrono::milliseconds kGracePeriod{150};
-  while (run_.options.asked_to_stop().empty())
+  // This save copies the model, for which there is no room near the memory limit.
+  const auto is_urgent = [](const std::string& reason) {
+    return !reason.empty() && reason != kMemoryStopReason;
+  };
+  while (!is_urgent(run_.options.asked_to_stop()))
     if (!self.sleep(kPollEvery)) return;
   if (!self.sleep(kGracePeriod)) return;
   const std::lock_guard lock(mutex_);

@@ -2,10 +2,13 @@
 
 #include <algorithm>
 #include <cmath>
+#include <cstdlib>
 #include <limits>
 
 #include "core/system/host_clock.h"
 #include "core/system/slurm_queue.h"
+#include "trainer/files/run_lock.h"
+#include "trainer/usage/usage_record.h"
 
 namespace lockstep::trainer {
 
@@ -31,6 +34,13 @@ Clock::duration seconds(double count) {
 Clock::time_point at_wall_clock(std::int64_t second) {
   const auto left = std::chrono::system_clock::from_time_t(second) - std::chrono::system_clock::now();
   return host_time() + std::chrono::duration_cast<Clock::duration>(left);
+}
+
+/// A restart under -n does not extend the limit.
+Clock::time_point command_start() {
+  const char* const command = environment_variable(kCommandVariable);
+  return command != nullptr && relaunch_count() > 0 ? at_wall_clock(std::strtoll(command, nullptr, 10))
+                                                    : host_time();
 }
 
 }  // namespace
@@ -72,7 +82,7 @@ std::string TimeLimit::shortfall(const Progress& at, std::int64_t steps) {
 Clock::time_point job_end(const Options& run, const std::optional<SlurmJob>& job) {
   auto end = Clock::time_point::max();
   const std::string limit = run.text("time_limit");
-  if (!limit.empty()) end = host_time() + seconds(duration_s(limit, run.where("time_limit")));
+  if (!limit.empty()) end = command_start() + seconds(duration_s(limit, run.where("time_limit")));
   if (!job) return end;
   std::optional<std::int64_t> reported = job->end;
   if (!reported ||

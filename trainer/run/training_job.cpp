@@ -7,13 +7,16 @@
 
 #include "comm/flight_records.h"
 #include "comm/transport/rank_loss.h"
+#include "core/device/backends.h"
 #include "core/system/log.h"
+#include "trainer/files/disk_space.h"
 #include "trainer/files/rescue_token.h"
 #include "trainer/metric/target.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/outcome_file.h"
 #include "trainer/run/run_context.h"
+#include "trainer/setup/duration.h"
 #include "trainer/setup/input_paths.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/replay.h"
@@ -22,11 +25,20 @@ namespace lockstep::trainer {
 
 namespace {
 
+std::int64_t bytes_in_directory(const std::string& directory) {
+  std::uintmax_t bytes = 0;
+  std::error_code failure;
+  for (std::filesystem::directory_iterator entry(directory, failure), end; entry != end;
+       entry.increment(failure))
+    if (const std::uintmax_t size = entry->file_size(failure); !failure) bytes += size;
+  return static_cast<std::int64_t>(bytes);
+}
+
 /// The loop logs each step and evaluation before it saves them, so this is where a lost lock ends the run.
 class JobLog final : public RunLog {
  public:
-  JobLog(std::unique_ptr<RunLog> log, const JobOptions& options, const std::atomic<bool>& lock_lost)
-      : log_(std::move(log)), options_(options), lock_lost_(lock_lost) {}
+  JobLog(std::unique_ptr<RunLog> log, const JobOptions& options, const std::atomic<bool>& lock_lost, int rank)
+      : log_(std::move(log)), options_(options), lock_lost_(lock_lost), rank_(rank) {}
 
   void start(const RunFacts& facts) override { locked().start(facts); }
   void step(const StepRecord& record) override {
@@ -41,6 +53,12 @@ class JobLog final : public RunLog {
   }
   void checkpoint(std::int64_t step, const std::string& path, double seconds) override {
     locked().checkpoint(step, path, seconds);
+    if (rank_ != 0) return;
+    const std::string place = options_.training.run_directory + "/" + path;
+    if (checkpoint_bytes_ == 0)
+      checkpoint_bytes_ = bytes_in_directory(place);  // once: it has a file per rank
+    if (const std::string warning = disk_.after_save(place, checkpoint_bytes_); !warning.empty())
+      note("warning: " + warning);
   }
   void note(std::string_view sentence) override { locked().note(sentence); }
   void finish(const RunEnd& end) override { locked().finish(end); }
@@ -54,6 +72,9 @@ class JobLog final : public RunLog {
   std::unique_ptr<RunLog> log_;
   const JobOptions& options_;
   const std::atomic<bool>& lock_lost_;
+  int rank_;
+  DiskForecast disk_;
+  std::int64_t checkpoint_bytes_ = 0;
 };
 
 }  // namespace
@@ -67,7 +88,22 @@ TrainingJob::TrainingJob(JobOptions options)
   training.status = &status_;
   // Without the lock, stop requests are ignored: they would write a checkpoint into another job's run.
   training.asked_to_stop = [this, asked = training.asked_to_stop] {
-    return asked && !lock_lost_ ? asked() : std::string();
+    if (!asked || lock_lost_) return std::string();
+    const std::string reason = asked();
+    return reason.empty() && usage_ && usage_->wants_stop() ? kMemoryStopReason : reason;
+  };
+}
+
+void TrainingJob::start_monitor(const Config& config, comm::Control& control) {
+  const auto warn = [rank = control.rank()](const std::string& text) {
+    log::warn("{}", text);  // only the log of rank 0 reaches the terminal
+    if (rank != 0) std::fprintf(stderr, "lockstep: warning: %s\n", text.c_str());
+  };
+  const Options settings = config.section("run");
+  usage_.emplace(control, UsageOptions{settings.real("memory_gib"), settings.boolean("memory_stop"), warn});
+  options_.after_step = [this, after_step = options_.after_step](std::int64_t done) {
+    usage_->set_progress(done, StopSaves::current_step);
+    after_step(done);
   };
 }
 
@@ -141,6 +177,7 @@ Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_pt
   comm::Control control(host_collectives(given, world));
   require_same_settings(given, control);
   launch_ = control.broadcast(std::to_string(std::random_device()()));
+  if (options_.monitors_usage) start_monitor(given, control);
   if (world.size() > 1) options_.training.failure = failure_hooks(world);
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
   const Config config = with_replayed_choices(given, directory(), control);
@@ -154,10 +191,20 @@ Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_pt
     if (steps >= 0) return {.end = {.status = "done", .steps = steps}};
   }
   options_.training.run_directory = create_directory(config, control);
-  JobLog log(open_log(config, world.rank(), data_opened), options_, lock_lost_);
+  JobLog log(open_log(config, world.rank(), data_opened), options_, lock_lost_, world.rank());
+  if (usage_) {
+    const Device device = context.replica.device();
+    usage_->share_gpu(device.kind == DeviceKind::cpu ? "" : backend_of(device).identity(device), control);
+    usage_->record_in(directory(), control);
+  }
   for (const std::string& note : config.notes()) log.note(note);
   const Outcome outcome = train(context, log, options_.training);
   if (world.rank() == 0) write_outcome(directory(), outcome, status_);
+  if (!usage_) return outcome;
+  const std::string limit = config.section("run").text("time_limit");
+  const JobEnd end{outcome.exit_code == 0, limit.empty() ? 0 : duration_s(limit, "run.time_limit")};
+  for (const auto& [label, text] : usage_->finish(control, end, outcome.reason))
+    std::printf("%-8s %s\n", label.c_str(), text.c_str());
   return outcome;
 }
 

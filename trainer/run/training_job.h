@@ -6,20 +6,23 @@
 #include <chrono>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 
 #include "comm/collectives.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/run/training.h"
 #include "trainer/setup/batch_plan.h"
+#include "trainer/usage/usage_monitor.h"
 
 namespace lockstep::trainer {
 
 struct JobOptions {
   std::string directory;  ///< empty: runs/<name>-<number>
   std::string name;
-  TrainingOptions training;  ///< the job sets `run_directory` and `status`
-  bool quiet = false;        ///< nothing is printed
+  TrainingOptions training;     ///< the job sets `run_directory` and `status`
+  bool quiet = false;           ///< nothing is printed
+  bool monitors_usage = false;  ///< with a UsageMonitor, which takes the whole process for the job
   std::function<void()> after_setup = [] {};
   /// Called on every rank with the number of finished steps.
   std::function<void(std::int64_t)> after_step = [](std::int64_t) {};
@@ -43,6 +46,7 @@ class TrainingJob {
 
  private:
   [[nodiscard]] FailureHooks failure_hooks(comm::World& world);
+  void start_monitor(const Config& config, comm::Control& control);
   void mark_running(const std::string& locked) const;
   [[nodiscard]] std::string lock_existing(comm::Control& control);
   [[nodiscard]] std::string create_directory(const Config& config, comm::Control& control);
@@ -56,6 +60,7 @@ class TrainingJob {
   bool failed_first_ = false;
   std::atomic<bool> lock_lost_{false};
   RunLock lock_;
+  std::optional<UsageMonitor> usage_;
 };
 
 }  // namespace lockstep::trainer

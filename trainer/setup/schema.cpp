@@ -46,6 +46,12 @@ constexpr Setting kRun[] = {
     {"time_limit", SettingType::text, "",
      "wall-clock time limit, such as 90m, 12:00:00 or 2-12:00:00 (days first); the run saves a checkpoint "
      "and stops before it expires; empty: the Slurm job's limit, if any"},
+    {"memory_gib", SettingType::real, "0",
+     "host memory limit in GiB for the ranks, loader workers and shared memory of one node; 0: only the "
+     "limits of the cgroup and of the machine apply",
+     "[0,1e6]"},
+    {"memory_stop", SettingType::boolean, "true",
+     "stop gracefully shortly before growing memory use reaches its limit; false: only warn"},
 };
 constexpr Setting kBatch[] = {
     {"global", SettingType::integer, "0",

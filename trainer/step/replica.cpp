@@ -4,6 +4,7 @@
 #include <cmath>
 #include <utility>
 
+#include "core/device/memory_report.h"
 #include "core/error.h"
 #include "core/vector/vector.h"
 
@@ -45,8 +46,8 @@ Replica::Replica(std::unique_ptr<models::Module> module, const models::ModuleOpt
                                             options.backend_options.gradients);
   module_->initialise(seed_, *store_);
   if (compute_ == Dtype::f32) return;
-  working_ = make_array(device(), compute_, store_->values().count);
-  frozen_working_ = make_array(device(), compute_, store_->frozen().count);
+  working_ = make_array_for(MemoryPurpose::weights, device(), compute_, store_->values().count);
+  frozen_working_ = make_array_for(MemoryPurpose::weights, device(), compute_, store_->frozen().count);
 }
 
 void Replica::refresh_working(FlatSpan values, Stream& stream) {

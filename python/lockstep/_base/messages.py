@@ -9,8 +9,7 @@ import traceback
 from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
-import torch
-
+from . import exhaustion
 from .library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
 
 # The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose the error code.
@@ -73,8 +72,8 @@ def with_traceback(error: BaseException, status: int, context: str = "") -> Lock
     text = "".join(traceback.format_exception(type(error), error, frames)).rstrip()
     summary = ": ".join([type(error).__name__, *str(error).splitlines()[:1]])
     hint = ""
-    if isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)) or "can't allocate memory" in summary:
-        status, hint = DEVICE, "lower batch.microbatch, or set model.recompute=blocks"
+    if exhausted := exhaustion.classify(error):
+        status, hint = exhausted[0] or status, exhausted[1]
     elif HARDWARE_FAULT.search(summary):
         status, hint = UNFIT, "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node"
     elif PEER_FAILURE.search(summary):

@@ -36,6 +36,7 @@ from .supervision.drift import Drift
 from .supervision.hangs import Hangs
 from .supervision.stack_timer import StackTimer
 from .supervision.stop import Stop
+from .supervision.usage import MEMORY_STOP, Usage
 from .timing.monitor import Monitor
 
 T = TypeVar("T")
@@ -69,6 +70,7 @@ class Launcher:
             self.store = rendezvous.prepare(options, self.groups, self.directory)
         except Exception as raised:
             self.directory.abort(as_error(raised, COMMUNICATION))
+        self.usage = Usage(options, self.groups, self.directory, self.stop, self.restart)
         self.directory.announce_end = self.store.announce_end
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
@@ -138,6 +140,7 @@ class Launcher:
         if self.probe is not None:
             self.probe.after_step()
         self.restart.after_step(optimizer)
+        self.usage.after_step(step, optimizer)
         self.log.record(step, optimizer)
         if (own := job.current()) is not None and own.optimizers:
             self.groups.own_loop = True
@@ -194,6 +197,7 @@ class Launcher:
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
             self.ended.wait(INTERVAL_S)
+            self.usage.exchange()  # last, so that the next round passes on its stop request
             self.log.flush()  # before the next round, which may wait for another rank
         self.all_ended.set()
 
@@ -213,7 +217,8 @@ class Launcher:
         """Collective."""
         cause = self.stop.cause_of_end()  # first, because it depends on the script's handlers
         self.stop.ignore_signals()
-        reason = next(filter(None, self.groups.world.allgather_object(cause)), "")
+        causes = self.groups.world.allgather_object(self.usage.cause(cause))
+        reason = MEMORY_STOP if MEMORY_STOP in causes else next(filter(None, causes), "")
         if self.drift.samples:  # the first rank may have published its last ones only just now
             with self.store.connection() as store:
                 if store is not None:
@@ -227,6 +232,7 @@ class Launcher:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = self.restart.end(stopped=bool(reason))
         self.log.close(status, {**fields, **nonfinite, **self.monitor.finish()})
+        self.usage.finish("a divergence" if divergence else reason)
         if divergence:
             self.directory.report_common(divergence, "diverged error")
         elif self.groups.world.place.rank == 0:
@@ -249,7 +255,7 @@ class Launcher:
 
     def fail(self, error: LockstepError, raised: BaseException) -> NoReturn:
         """The first rank to get here reports, and ends the job."""
-        if reason := self.stop.explains(raised):
+        if not self.usage.is_stopping and (reason := self.stop.explains(raised)):
             self.directory.abort_stopped(reason)
         if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
             error = self.hangs.explain(error, self.store)

@@ -16,6 +16,8 @@ class Options:
     settings: dict[str, str]  # of --set
     compression: dict[str, Any]  # compress.* with the defaults; see tools/script/loop_settings.h
     deadline_s: float
+    memory_gib: float
+    memory_stop: bool
     steps: int  # 0: no limit
     on_nonfinite: str
     cpu_backend: str
@@ -33,7 +35,8 @@ class Options:
     def parse(text: str, command: list[str]) -> Options:
         fields = json.loads(text)
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
-        for own in "run.sinks", "run.on_nonfinite":  # the others are passed on to the collectives
+        # The others are passed on to the collectives.
+        for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
             fields["settings"].pop(own, None)
         return Options(**fields, command=command)
 

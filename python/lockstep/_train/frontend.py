@@ -16,7 +16,7 @@ from typing import Any
 
 import torch
 
-from .._base import abi, batch_norm
+from .._base import abi, batch_norm, exhaustion
 from .._base.job import begin
 from .._base.library import CONFIG, LockstepError, library
 from .._base.messages import as_error, findings, note, notes, recipe, with_status
@@ -179,6 +179,8 @@ class Frontend:
         def callback(_: int, call: Any) -> None:
             if self.plan:
                 self.script.task.step = call.contents.step
+            if method == "forward":
+                exhaustion.between_steps(call.contents.step)
             with pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
                 if method == "forward" and self.recorder and self.optimizer:
                     self.recorder.forward(self.runner, self.optimizer, call.contents)

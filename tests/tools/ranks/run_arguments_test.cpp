@@ -29,7 +29,8 @@ TEST(RunArguments, module_flag_may_precede_other_options) {
 }
 
 TEST(RunArguments, warns_only_of_options_that_would_have_had_an_effect) {
-  EXPECT_EQ(split_run_arguments({"-t3", "-r", "1", "--max_restarts=3", "a.py"}).warnings.size(), 3U);
+  EXPECT_EQ(split_run_arguments({"-t3", "-r", "1", "--role=x", "a.py"}).warnings.size(), 3U);
+  EXPECT_EQ(split_run_arguments({"--max_restarts", "3", "a.py"}).options, Words{"--max-restarts=3"});
   EXPECT_TRUE(split_run_arguments({"-t0", "--max_restarts=0", "--master_port=1", "a.py"}).warnings.empty());
 }
 

@@ -296,7 +296,7 @@ TEST(Progress, save_and_load_keep_skips_and_the_best) {
   }
 }
 
-TEST(RunLog, tells_energy_where_devices_count_it) {
+TEST(RunLog, records_energy_where_devices_count_it) {
   const ScratchDirectory scratch;
   RunEnd counted = kEnd;
   counted.energy_j = 2500;
@@ -306,9 +306,9 @@ TEST(RunLog, tells_energy_where_devices_count_it) {
       log.finish(end);
     });
   };
-  EXPECT_NE(ends(counted).find("energy   2.5 kJ"), std::string::npos);
+  ends(counted);
   EXPECT_EQ(Json::parse(std::ifstream(scratch.path() + "/summary.json")).at("energy_j"), 2500);
-  EXPECT_EQ(ends(kEnd).find("energy"), std::string::npos);
+  ends(kEnd);
   EXPECT_FALSE(Json::parse(std::ifstream(scratch.path() + "/summary.json")).contains("energy_j"));
 }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections import deque
 from pathlib import Path
 
 from torch.optim import Optimizer
@@ -16,7 +17,7 @@ from ..options import Options
 from ..run_directory import RunDirectory
 from .finder import Finder
 from .layout import Place
-from .record import Record
+from .record import Record, Save
 from .recorder import Recorder
 from .repeats import Repeats
 from .resumption import apply_start_from, resume_path
@@ -33,8 +34,11 @@ class Restart:
         self.directory = directory
         self.place = Place(options.checkpoints or directory.path)
         self.saves = Saves(self.place, options)
+        self.saves.warn = directory.print
         self.recorder: Recorder | None = None
         self.repeats: Repeats | None = None
+        self.measured_save: Save | None = None
+        self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)  # the path and the bytes, for another thread
         # Other nodes may have cached an older listing.
         added = self.world.allgather_object(self._begin() if directory.rank == 0 else None)[0]
         if isinstance(added, LockstepError):
@@ -99,6 +103,17 @@ class Restart:
         self.saves.after_step()
         if self.recorder is not None:
             self.recorder.after_step(optimizer)
+        self._measure_save()
+
+    def _measure_save(self) -> None:
+        """The recorder sees all files of a checkpoint, whatever has written them, but only those in its place."""
+        written, self.saves.unreported_bytes = self.saves.unreported_bytes, 0
+        if self.recorder is not None and self.recorder.status:
+            if (save := self.recorder.record.saves[-1]) is not self.measured_save:
+                self.measured_save = save
+                self.new_saves.append((save.path, sum(size for size, _ in save.files.values())))
+        elif written:
+            self.new_saves.append((self.saves.path, written))
 
     def latest_save(self) -> dict[str, object]:
         """Returns the field `checkpoint` of status.json, on any thread. Without a place, any torch.save() counts."""

@@ -6,6 +6,7 @@ Nearly all scripts and frameworks call torch.save(). For the others, the age of 
 from __future__ import annotations
 
 import bisect
+import contextlib
 import functools
 import math
 import os
@@ -16,6 +17,7 @@ from typing import Any
 
 import torch
 
+from ..._base import exhaustion
 from .. import patches
 from ..frameworks import how_to_save
 from ..options import Options
@@ -54,6 +56,8 @@ class Saves:
         self.ended_steps = array("q")  # their numbers
         self.before_save: Callable[[], None] = lambda: None
         self.after_save: Callable[[str], None] = lambda path: None
+        self.warn: Callable[[str], None] = lambda text: None
+        self.unreported_bytes = 0  # that torch.save() has written
         self.step = 0  # of the last call of torch.save()
         self.time_s = 0.0  # of that call
         self.path = ""  # of that call; empty for a stream
@@ -69,11 +73,18 @@ class Saves:
             if torch.is_storage(obj):  # as in pickling a tensor
                 return save(obj, *arguments, **keywords)
             self.before_save()
-            save(obj, *arguments, **keywords)
+            destination = arguments[0] if arguments else keywords.get("f")
+            try:
+                save(obj, *arguments, **keywords)
+            except Exception as error:
+                if disk := exhaustion.note_failed_save(error, destination):  # the script may catch the error
+                    self.warn(f"warning: torch.save() has failed: {disk}")
+                raise
             self.step = self.steps
             self.time_s = time.time()
-            destination = arguments[0] if arguments else keywords.get("f")
             self.path = os.fsdecode(destination) if isinstance(destination, (str, os.PathLike)) else ""
+            with contextlib.suppress(OSError):
+                self.unreported_bytes += os.path.getsize(self.path)
             self.after_save(self.path)
 
         return save_and_record

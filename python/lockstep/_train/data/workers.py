@@ -27,6 +27,7 @@ from typing import Any, BinaryIO
 
 import torch
 
+from ..._base.exhaustion import killed_worker_hint
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error
 from ..staging import HostBuffers, is_plain
@@ -92,12 +93,13 @@ def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
 
 
 class Worker:
-    """Both ends of one worker. A reply is the size of the result, or -1 minus the wait status of the process."""
+    """Both ends of one worker. A reply is the size of the result, or -1 minus the wait status and then the PID."""
 
     def __init__(self) -> None:
         self.channel, self.theirs = socket.socketpair()
         self.file = ctypes.CDLL(None).memfd_create(b"microbatch", 0)  # conda's Python lacks os.memfd_create
         self.ending = ""
+        self.hint = WORKER_HINT
         self.thread = ThreadPoolExecutor(1, "microbatches")  # starts with the first request, after the fork
 
     def submit(self, request: Request | StreamRequest, buffers: HostBuffers) -> Future[Any]:
@@ -112,12 +114,19 @@ class Worker:
                 reply = self.channel.recv(WORD, socket.MSG_WAITALL)
         size = int.from_bytes(reply, "little", signed=True)
         if size <= 0:
-            self.ending = self.ending or (ending_of(-1 - size) if size else "has ended")
-            raise LockstepError(f"a data worker {self.ending}", WORKER_HINT, DATA)
+            if not self.ending:
+                self._note_end(size)
+            raise LockstepError(f"a data worker {self.ending}", self.hint, DATA)
         value = read_result(self.file, size, buffers)
         if isinstance(value, LockstepError):
             raise value
         return value
+
+    def _note_end(self, reply: int) -> None:
+        self.ending = ending_of(-1 - reply) if reply else "has ended"
+        if reply and os.waitstatus_to_exitcode(-1 - reply) == -signal.SIGKILL:
+            process = int.from_bytes(self.channel.recv(WORD, socket.MSG_WAITALL), "little")
+            self.hint = f"{killed_worker_hint(process)}. The setting for their number is model.torch.workers"
 
     def reply(self, number: int) -> None:
         self.theirs.sendall(number.to_bytes(WORD, "little", signed=True))
@@ -184,6 +193,7 @@ class Supervisor:
             if worker := running.pop(process, None):
                 with contextlib.suppress(ConnectionError):
                     worker.reply(-1 - status)
+                    worker.reply(process)
 
     def close(self) -> None:
         for worker in self.workers:

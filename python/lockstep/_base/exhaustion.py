@@ -1,0 +1,207 @@
+"""Recognises the errors of an exhausted resource: memory, a worker that was killed, or a full disk.
+
+PyTorch's own messages name neither the cause nor a remedy. This module collects the facts, and liblockstep words them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import gc
+import json
+import os
+import re
+import signal
+import sys
+import tempfile
+import traceback
+from collections.abc import Iterable, Iterator
+from ctypes import byref, c_char_p
+from typing import Any
+
+import torch
+
+from .library import DEVICE, LockstepError, check, library
+
+KILLED = 128 + signal.SIGKILL  # the exit code of a killed rank, after which a job relaunches
+KILLED_WORKER = re.compile(r"DataLoader worker \(pid (\d+)\) is killed by signal: Killed")
+# Without its handler of SIGCHLD, as on another thread or under a framework, a DataLoader does not know the signal.
+LOST_WORKER = re.compile(r"DataLoader worker \(pid\(s\) (\d+)[\d, ]*\) exited unexpectedly")
+SHARED_MEMORY = re.compile(r"out of shared memory|unable to (allocate shared memory|write to file </torch_)")
+GPU_MEMORY = re.compile(r"CUDA (error: )?out of memory|CUBLAS_STATUS_ALLOC_FAILED")
+FAILED_WRITE = re.compile(r"unexpected pos \d+ vs \d+|PytorchStreamWriter failed")  # they lack the errno
+SIZE = r"([\d.]+) (bytes|KiB|MiB|GiB)"
+UNITS = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
+DISK_NOTE = "lockstep_disk"  # an attribute of the error of a save
+MOST_CAUSES = 8
+
+is_script = False  # `lockstep run`, where the settings of `lockstep train` do not apply
+save_places: list[str] = []  # where the script is known to save
+_first_step = sys.maxsize  # of this launch
+_in_use: dict[int, list[int]] = {}  # by GPU: PyTorch's bytes between two steps, early and lately
+
+
+def _explain(**facts: object) -> str:
+    text = c_char_p()
+    with contextlib.suppress(LockstepError):
+        check(library().lockstep_private_explain(json.dumps(facts).encode(), byref(text)))
+    return (text.value or b"").decode(errors="replace")
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    """Frameworks wrap errors, and torch.save() fails again while it cleans up."""
+    for _ in range(MOST_CAUSES):
+        if error is None:
+            return
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+def classify(raised: BaseException) -> tuple[int | None, str] | None:
+    """The exit code, or None to keep the usual one, and the hint. Returns None for all other errors."""
+    causes = list(_causes(raised))
+    if _is_gpu_memory(raised) or (raised.__cause__ is not None and _is_gpu_memory(raised.__cause__)):
+        return DEVICE, _gpu_hint(next(filter(_is_gpu_memory, causes)))
+    if isinstance(raised, MemoryError) or "can't allocate memory" in str(raised).partition("\n")[0]:
+        return DEVICE, _smaller_batch()
+    texts = "\n".join(map(str, causes))
+    if found := KILLED_WORKER.search(texts):
+        return KILLED if is_script else None, killed_worker_hint(int(found[1]))
+    if SHARED_MEMORY.search(texts):
+        state = full_disk("/dev/shm") or "shared memory, in /dev/shm, has probably run out"
+        return None, f"{state}; enlarge it (docker run --shm-size), or lower num_workers or prefetch_factor"
+    if found := LOST_WORKER.search(texts):
+        hint = _explain(worker=int(found[1]))
+        return (KILLED if is_script and hint.startswith("the kernel has killed") else None), hint
+    if disk := next(filter(None, map(_disk_of, causes)), ""):
+        return None, f"{disk}; free some space there, or save elsewhere"
+    return None
+
+
+def _smaller_batch() -> str:
+    if is_script:
+        return "lower the batch size, or shard the model with FSDP2"
+    return "lower batch.microbatch, or set model.recompute=blocks"
+
+
+def killed_worker_hint(process: int) -> str:
+    """With the last sample of this node's memory, if there is one."""
+    return _explain(worker=process) or "the node may have run out of memory: use fewer workers"
+
+
+def full_disk(path: str, number: int = 0) -> str:
+    """Says which file system is full or over quota, if that of `path` is. `number` is the errno, if it is known."""
+    return _explain(path=os.fsencode(path).decode(errors="replace"), errno=number)
+
+
+def note_failed_save(error: Exception, destination: object) -> str:
+    """Call it at once, since the script may remove the partial file. `destination` is a path or a file."""
+    path = destination if isinstance(destination, (str, os.PathLike)) else getattr(destination, "name", None)
+    if not isinstance(path, (str, os.PathLike)) or not isinstance(error, (OSError, RuntimeError)):
+        return ""
+    text = full_disk(os.fsdecode(path), next(filter(None, map(_disk_errno, _causes(error))), 0))
+    vars(error)[DISK_NOTE] = text
+    return text
+
+
+def _disk_errno(error: BaseException) -> int:
+    """Libraries such as safetensors keep only the system's text."""
+    return next((each for each in (errno.ENOSPC, errno.EDQUOT) if os.strerror(each) in str(error)), 0)
+
+
+def _disk_of(error: BaseException) -> str:
+    if DISK_NOTE in vars(error):
+        return str(vars(error)[DISK_NOTE])
+    if not (number := _disk_errno(error)) and not FAILED_WRITE.search(str(error)):
+        return ""
+    if isinstance(error, OSError) and isinstance(path := error.filename2 or error.filename, (str, os.PathLike)):
+        return full_disk(os.fsdecode(path), number)
+    # A failed write does not name its file, and the partial file may be gone.
+    places = list(dict.fromkeys([*save_places, ".", tempfile.tempdir or os.environ.get("TMPDIR", "/tmp")]))
+    found = next(filter(None, map(full_disk, places)), "")
+    if found or not number:
+        return found
+    free = ", ".join(f"'{each}' has {_free_mib(each)} MiB" for each in places if os.path.isdir(each))
+    problem = "exceeded your disk quota" if number == errno.EDQUOT else "run out of disk space"
+    return f"a write has {problem}; {free} free now"
+
+
+def _free_mib(directory: str) -> int:
+    space = os.statvfs(directory)
+    return space.f_bavail * space.f_frsize >> 20
+
+
+def _is_gpu_memory(error: BaseException) -> bool:
+    return isinstance(error, torch.cuda.OutOfMemoryError) or bool(GPU_MEMORY.search(str(error).partition("\n")[0]))
+
+
+def between_steps(completed: int) -> None:
+    """Notes PyTorch's GPU memory after 2, 4, 8, ... steps of this launch, to recognise a leak later."""
+    global _first_step
+    _first_step = min(_first_step, completed - 1)
+    steps = completed - _first_step
+    if steps >= 2 and steps & (steps - 1) == 0 and torch.cuda.is_initialized():
+        device = torch.cuda.current_device()
+        _in_use[device] = [*_in_use.get(device, [])[:1], torch.cuda.memory_allocated(device)]
+
+
+def _size_in(text: str, pattern: str) -> int | None:
+    found = re.search(pattern.format(SIZE), text)
+    return int(float(found[1]) * UNITS[found[2]]) if found else None
+
+
+def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> int:
+    """Counts each storage once. Those that cannot be resized belong to liblockstep, which counts them itself."""
+    total = 0
+    for tensor in tensors:
+        with contextlib.suppress(RuntimeError, AttributeError):  # no tensor, or one without a storage
+            storage = (tensor.to_local() if hasattr(type(tensor), "to_local") else tensor).untyped_storage()
+            if storage.device == device and storage.resizable() and storage.data_ptr() not in seen:
+                seen.add(storage.data_ptr())
+                total += storage.nbytes()
+    return total
+
+
+def _model_state(device: torch.device) -> list[int]:
+    """The bytes of all weights, gradients and optimizer states that this process has on the device."""
+    parameters, buffers, states = [], [], []
+    for each in gc.get_objects():
+        if issubclass(type(each), torch.nn.Module) and "_buffers" in vars(each):
+            parameters += each.parameters(recurse=False)
+            buffers += each.buffers(recurse=False)
+        elif issubclass(type(each), torch.optim.Optimizer) and "state" in vars(each):
+            parameters += [parameter for group in each.param_groups for parameter in group["params"]]
+            states += [value for state in each.state.values() if isinstance(state, dict) for value in state.values()]
+    gradients = [each.grad for each in parameters if each.is_leaf]
+    seen: set[int] = set()
+    with torch.no_grad():
+        return [_bytes_of(tensors, device, seen) for tensors in (parameters + buffers, gradients, states)]
+
+
+def _gpu_hint(error: BaseException) -> str:
+    """Some tensors were freed while the error was raised, but the allocator still reserves their memory."""
+    if not torch.cuda.is_initialized():
+        return _smaller_batch()
+    text = str(error)
+    index = int(found[1]) if (found := re.search(r"GPU (\d+)[ ;]", text)) else torch.cuda.current_device()
+    try:
+        free, total = torch.cuda.mem_get_info(index)
+        reserved = torch.cuda.memory_reserved(index)
+        state = _model_state(torch.device("cuda", index))
+    except (RuntimeError, AttributeError, TypeError):  # there may be no room even for a context
+        return f"check with nvidia-smi that no other process fills the GPU; otherwise {_smaller_batch()}"
+    modules = {frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)}
+    in_use = _in_use.get(index, [0])
+    hint = _explain(
+        device=index,
+        total=total,
+        free=free,
+        requested=_size_in(text, "Tried to allocate {}") or 0,
+        of_torch=[*state, max(reserved - sum(state), 0)],
+        # A closure runs the passes inside the optimizer's step.
+        in_optimizer="torch.optim.optimizer" in modules and not modules & {"torch.nn.modules.module", "torch.autograd"},
+        unusable=_size_in(text, "{} is reserved by PyTorch but unallocated") or 0,
+        leaked=in_use[-1] - in_use[0],
+        is_script=is_script,
+    )
+    return hint or _smaller_batch()

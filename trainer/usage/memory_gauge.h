@@ -1,0 +1,43 @@
+// The memory limit that applies to this process, and how much of it is in use. The candidates are the limits
+// of its cgroup and that one's ancestors (v1 or v2), and the machine's memory.
+//
+// Page cache never counts as used, because the kernel reclaims it before it kills a process.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <string>
+#include <vector>
+
+namespace lockstep::trainer {
+
+/// The numbers of a file with lines such as "anon 4096" or "MemTotal: 8 kB", in bytes where they have a unit.
+/// Missing files and keys give 0.
+using KernelCounters = std::map<std::string, std::int64_t>;
+[[nodiscard]] KernelCounters read_kernel_counters(const std::string& path);
+
+/// The processes that the kernel has killed on this machine for lack of memory, since it was booted.
+[[nodiscard]] std::int64_t oom_kill_count();
+
+struct GaugeReading {
+  std::int64_t used = 0;
+  std::int64_t shared = 0;  ///< the part of `used` in shared memory and tmpfs
+};
+
+struct MemoryGauge {
+  enum class Kind : std::uint8_t { machine, cgroup_v1, cgroup_v2 };
+  Kind kind = Kind::machine;
+  std::string file;  ///< with its counters
+  std::int64_t limit = 0;
+
+  [[nodiscard]] GaugeReading read() const;
+  [[nodiscard]] std::int64_t headroom() const { return limit - read().used; }
+  bool operator==(const MemoryGauge&) const = default;
+};
+
+/// The cgroups of this process that have a limit. `root` stands for "/".
+[[nodiscard]] std::vector<MemoryGauge> cgroup_gauges(const std::string& root = "");
+/// Of those and the machine, the one with the least headroom.
+[[nodiscard]] MemoryGauge tightest_gauge(const std::string& root = "");
+
+}  // namespace lockstep::trainer

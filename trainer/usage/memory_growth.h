@@ -1,0 +1,46 @@
+// Tells a leak from the ordinary ups and downs of memory use, in constant time and space per sample.
+//
+// Time is divided into *periods*, at several scales from half a second to weeks. The *floor* of a period is
+// its sample with the least memory, so activations and other temporary memory do not affect it. Memory
+// *grows* if, at some scale, the floors of the last four periods rise steadily while steps are made, and by
+// so much that the limit is at most three such rises away.
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <deque>
+#include <optional>
+
+#include "trainer/usage/usage_record.h"
+
+namespace lockstep::trainer {
+
+enum class MemoryOwner : std::uint8_t { ranks, workers, shared, other };
+
+struct MemoryGrowth {
+  MemoryOwner owner = MemoryOwner::other;  ///< of most of the increase
+  double bytes_per_s = 0;
+  double bytes_per_step = 0;
+};
+
+class GrowthDetector {
+ public:
+  /// Samples from before the end of the first step, which allocates the optimizer's state, are ignored.
+  void add(const MemorySample& sample);
+  /// From the longest scale that shows it. `headroom` is in bytes.
+  [[nodiscard]] std::optional<MemoryGrowth> growth(std::int64_t headroom) const;
+
+ private:
+  struct Period {
+    double began_s = 0, floor_s = 0;
+    std::int64_t first_step = 0, last_step = 0, floor_step = 0, floor = 0;
+    std::array<std::int64_t, 4> parts = {};  ///< of the floor, by MemoryOwner
+  };
+  using Periods = std::deque<Period>;  ///< the last one is incomplete
+
+  [[nodiscard]] static std::optional<MemoryGrowth> growth_in(const Periods& periods, std::int64_t headroom);
+
+  std::array<Periods, 22> scales_;
+};
+
+}  // namespace lockstep::trainer

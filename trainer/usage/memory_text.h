@@ -1,0 +1,30 @@
+// The messages about a node's memory: that it grows, and what it held before a process was killed.
+#pragma once
+
+#include <string>
+
+#include "trainer/usage/memory_growth.h"
+
+namespace lockstep::trainer {
+
+/// "1.2 GiB of 4.0 GiB (the cgroup's limit)"
+[[nodiscard]] std::string memory_use_text(const MemorySample& sample);
+/// "ranks 1.0 GiB, loader workers 200.0 MiB, shared memory 8.0 MiB, other 20.0 MiB"
+[[nodiscard]] std::string memory_parts_text(const MemorySample& sample);
+
+/// What grows, how fast, when it will reach the limit, and the usual cause.
+[[nodiscard]] std::string growth_text(const std::string& host, const MemorySample& now,
+                                      const MemoryGrowth& growth);
+
+/// A process that has died of SIGKILL. A negative number means that it is unknown.
+struct KilledProcess {
+  int rank = -1;
+  int worker = -1;  ///< its process ID
+};
+
+/// Whether memory was the cause, and what the last sample of `node` shows. It always mentions memory.
+[[nodiscard]] std::string kill_text(const UsageRecord& node, KilledProcess killed = {});
+/// The same from the files of the run. Empty if `host` has left no sample.
+[[nodiscard]] std::string explain_kill(const std::string& run, const std::string& host, KilledProcess killed);
+
+}  // namespace lockstep::trainer

@@ -1,0 +1,57 @@
+// Samples the memory, CPU time and energy of one node's ranks into a UsageRecord.
+//
+// The cost of a sample grows with the processes of the node, and that of a walk (process_family.h) with their
+// memory. So both are timed, and repeated only as often as a fixed share of one core allows.
+#pragma once
+
+#include <map>
+#include <set>
+#include <string>
+
+#include "core/device/energy.h"
+#include "trainer/usage/memory_gauge.h"
+#include "trainer/usage/process_family.h"
+
+namespace lockstep::trainer {
+
+/// The CPU time of the calling thread.
+[[nodiscard]] double thread_cpu_s();
+
+class NodeSampler {
+ public:
+  /// `ranks` maps process IDs to ranks. `declared_bytes` is the limit run.memory_gib, or 0.
+  NodeSampler(const std::map<int, int>& ranks, std::int64_t declared_bytes, const std::string& launch);
+
+  /// Updates record(). The sample's time is on the clock of now_s().
+  [[nodiscard]] MemorySample sample(std::int64_t step);
+  /// Updates the energy in record(), which is slower. `gpus` are those that the ranks use.
+  void read_energy(const std::set<std::string>& gpus);
+  [[nodiscard]] const UsageRecord& record() const noexcept { return record_; }
+
+ private:
+  [[nodiscard]] GaugeReading read_gauge();
+  [[nodiscard]] bool should_walk(const FamilyReading& family, const GaugeReading& gauge);
+  [[nodiscard]] MemorySample combine(const FamilyReading& family, const GaugeReading& gauge) const;
+  void record_times(const FamilyReading& family, std::int64_t step);
+  void record_memory(const FamilyReading& family, const MemorySample& sample);
+
+  ProcessFamily family_;
+  std::int64_t declared_bytes_;
+  std::int64_t requested_bytes_;  ///< from Slurm, which may not enforce it
+  MemoryGauge gauge_ = tightest_gauge();
+  bool uses_declared_ = false;
+  UsageRecord record_;
+  double began_s_;  ///< like the following times, on the clock of now_s()
+  double next_choice_s_ = 0;
+
+  double next_walk_s_ = 0, early_walks_s_ = 0;
+  std::int64_t used_at_walk_ = 0;  ///< the most
+
+  double training_began_s_ = 0, cpu_before_training_s_ = 0;
+  double keep_last_until_s_ = 0;
+  double history_step_s_ = 1;
+  ProcessorEnergy processors_;
+  std::map<std::string, double> first_gpu_energies_j_;
+};
+
+}  // namespace lockstep::trainer
