@@ -10,7 +10,7 @@ import runpy
 import sys
 import types
 
-from .._base.library import COMMUNICATION, CONFIG, DEVICE, LockstepError
+from .._base.library import COMMUNICATION, CONFIG, LockstepError
 from .._base.messages import with_traceback
 from .._base.torch_private import nccl_has_failed
 from .exits import status_of
@@ -77,10 +77,7 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
     # PyTorch's futures turn the backend's error into a RuntimeError.
     from_backend = backend_failure is not None and backend_failure.message.partition("\n")[0] in str(raised)
     status = raised.status if isinstance(raised, LockstepError) else CONFIG
-    error = with_traceback(raised, COMMUNICATION if from_backend or _is_communication(raised) else status)
-    if error.status == DEVICE and "batch.microbatch" in error.hint:
-        return LockstepError(error.message, "lower the batch size, or shard the model with FSDP2", DEVICE)
-    return error
+    return with_traceback(raised, COMMUNICATION if from_backend or _is_communication(raised) else status)
 
 
 def _passed_through_script(error: BaseException) -> bool:
