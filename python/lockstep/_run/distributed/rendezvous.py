@@ -223,7 +223,7 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         "MASTER_ADDR": store.address,
         "MASTER_PORT": store.port,
         "TORCHELASTIC_RESTART_COUNT": restarts,
-        "TORCHELASTIC_MAX_RESTARTS": 0,
+        "TORCHELASTIC_MAX_RESTARTS": os.environ.get("LOCKSTEP_MAX_RESTARTS", 0),
         "TORCHELASTIC_RUN_ID": directory.launch,  # Lightning then starts no processes and ignores Slurm's variables
         AGENT_STORE: True,
         "LOCKSTEP_RUN_DIR": directory.path,
