@@ -3,18 +3,17 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <filesystem>
-#include <fstream>
 
 #include "core/device/memory.h"
-#include "core/system/input_file.h"
 #include "trainer/external/torch_model.h"
 #include "trainer/setup/placement.h"
+#include "trainer/usage/memory_gauge.h"
 
 namespace lockstep::doctor {
 namespace {
 
-/// cgroup v1 reports "no limit" as a number near 2^63.
 constexpr std::int64_t kNoMemoryLimit = std::int64_t{1} << 60;
 
 /// Whether the XDG directory `variable`, or else `in_home`, can be written or created.
@@ -33,18 +32,8 @@ bool can_write_home(const char* variable, const char* in_home) {
 
 std::int64_t cgroup_memory_limit(const std::string& root) {
   std::int64_t lowest = kNoMemoryLimit;
-  std::ifstream groups = open_if_regular(root + "/proc/self/cgroup");
-  for (std::string line; std::getline(groups, line);) {
-    const bool v2 = line.starts_with("0::/");
-    if (!v2 && line.find(":memory:/") == std::string::npos) continue;
-    const std::string mount = root + (v2 ? "/sys/fs/cgroup" : "/sys/fs/cgroup/memory");
-    for (std::filesystem::path group = line.substr(line.find('/'));; group = group.parent_path()) {
-      std::ifstream file =
-          open_if_regular(mount + group.string() + (v2 ? "/memory.max" : "/memory.limit_in_bytes"));
-      if (std::int64_t limit = 0; file >> limit && limit < lowest) lowest = limit;
-      if (!group.has_relative_path()) break;
-    }
-  }
+  for (const trainer::MemoryGauge& gauge : trainer::cgroup_gauges(root))
+    lowest = std::min(lowest, gauge.limit);
   return lowest == kNoMemoryLimit ? 0 : lowest;
 }
 
