@@ -127,7 +127,7 @@ def plateau():
 
 
 def page_cache():
-    log, peak, _ = limited(f"{RUN} {SCRIPT} cache --steps 300 --pause 0.03")
+    log, peak, _ = limited(f"{RUN} {SCRIPT} cache --steps 120")
     assert "warning" not in log and peak >= 0.99 * (LIMIT_MIB << 20), log
     return "no warning, although the cache has filled the cgroup; " + expect("used .*", log)[0]
 
@@ -137,7 +137,7 @@ def kill(victim):
     process = f"{'a loader worker of ' * (victim == 'worker')}rank 1 \\(process {Path('victim').read_text()}\\)"
     found = expect(f"hint: the kernel has killed .* The killed process, {process}, had ([\\d.]+) MiB", log)
     assert kills == 1 and float(found[1]) > 300, log
-    expect(f"largest process was {process}", shell(f"{LOCKSTEP} report run"))
+    expect(f"largest process +{process}", shell(f"{LOCKSTEP} report run"))
     return found[0]
 
 

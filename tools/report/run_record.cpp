@@ -184,10 +184,14 @@ void add_usage(const std::string& directory, RunRecord& run) {
   for (const auto& [label, text] :
        trainer::usage_lines(trainer::launches_of_last_job(run.usage), {.is_done = run.status == "done"}))
     add_fact(label, text, run);
-  for (std::size_t i = 0; i < run.usage.size(); ++i)
-    if (run.usage[i].ran_out_of_memory())
-      run.notes.push_back(
-          fmt::format("launch {} has not ended in order: {}", i + 1, trainer::kill_text(run.usage[i])));
+  if (run.usage.empty() || run.usage.back().ended) return;  // otherwise it runs, has failed or was killed
+  const trainer::UsageRecord& launch = run.usage.back();
+  add_fact("last memory sample",
+           fmt::format("{} on {}, after step {}", trainer::memory_use_text(launch.last), launch.host,
+                       launch.last.step),
+           run);
+  add_fact("of which", trainer::memory_parts_text(launch.last), run);
+  add_fact("largest process", trainer::largest_process_text(launch.last), run);
 }
 
 }  // namespace

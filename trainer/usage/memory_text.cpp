@@ -59,6 +59,11 @@ std::string memory_parts_text(const MemorySample& sample) {
                      memory_size(sample.workers), memory_size(sample.shared), memory_size(sample.other()));
 }
 
+std::string largest_process_text(const MemorySample& sample) {
+  if (sample.processes.empty()) return "";
+  return process_text(sample.processes.front()) + ", with " + memory_size(sample.processes.front().bytes);
+}
+
 std::string growth_text(const std::string& host, const MemorySample& now, const MemoryGrowth& growth) {
   const OwnerText& owner = kOwnerTexts[static_cast<std::size_t>(growth.owner)];
   const double left_s = std::max(0.0, static_cast<double>(now.limit - now.used) / growth.bytes_per_s);
@@ -84,9 +89,7 @@ std::string kill_text(const UsageRecord& node, KilledProcess killed) {
   if (victim != last.processes.end())
     text +=
         fmt::format(". The killed process, {}, had {}", process_text(*victim), memory_size(victim->bytes));
-  if (victim != last.processes.begin())
-    text += fmt::format(". The largest process was {}, with {}", process_text(last.processes.front()),
-                        memory_size(last.processes.front().bytes));
+  if (victim != last.processes.begin()) text += ". The largest process was " + largest_process_text(last);
   if (!was_short) return text;
   if (last.fraction() < 0.9) text += ". The peak came too suddenly for a sample";
   return text + (node.job.empty() ? ". Provide more memory" : ". Raise --mem") +

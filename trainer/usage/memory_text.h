@@ -12,6 +12,9 @@ namespace lockstep::trainer {
 /// "ranks 1.0 GiB, loader workers 200.0 MiB, shared memory 8.0 MiB, other 20.0 MiB"
 [[nodiscard]] std::string memory_parts_text(const MemorySample& sample);
 
+/// "a loader worker of rank 1 (process 12), with 680.0 MiB"; empty without processes.
+[[nodiscard]] std::string largest_process_text(const MemorySample& sample);
+
 /// What grows, how fast, when it will reach the limit, and the usual cause.
 [[nodiscard]] std::string growth_text(const std::string& host, const MemorySample& now,
                                       const MemoryGrowth& growth);

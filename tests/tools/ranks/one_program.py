@@ -105,10 +105,10 @@ class OneProgram(unittest.TestCase):
         self.run_program("data", "import", "text", "--input", "text.txt", "--output", "text.h5")
         Path("q.yaml").write_text(RECIPE + more)
 
-    def start_training(self):
+    def start_training(self, *options):
         self.write_recipe()
         with open("log", "w") as log:
-            job = subprocess.Popen([PROGRAM, *TRAIN], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            job = subprocess.Popen([PROGRAM, *TRAIN, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.addCleanup(job.wait)
         self.addCleanup(job.kill)
         until(lambda: re.search(r"step +3/", Path("log").read_text()))
@@ -244,6 +244,18 @@ class OneProgram(unittest.TestCase):
         self.assertRegex(Path("log").read_text(), "rank 1 on .* was killed by signal 9")
         self.assertNotRegex(Path("log").read_text(), BANNER)
         self.assertTrue(Path("run/checkpoints/latest").exists(), Path("log").read_text())
+
+    def test_max_restarts_resumes_after_a_kill_but_not_after_a_stop(self):
+        job = self.start_training("--max-restarts", "5")
+        victim = self.rank_processes()[1]
+        os.kill(victim, signal.SIGKILL)
+        until(lambda: re.search(r"(?s)restart 1 of 5.*step +\d+/", Path("log").read_text()))
+        job.terminate()
+        self.assertEqual(job.wait(HUNG_S), 75)
+        log = Path("log").read_text()
+        self.assertRegex(log, rf"hint: .* The killed process, rank 1 \(process {victim}\), had")
+        self.assertRegex(log, r"with 1 restart\(s\) and [01] lost step")
+        self.assertNotIn("restart 2", log)
 
     def test_no_rank_outlives_the_command(self):
         job = self.start_training()

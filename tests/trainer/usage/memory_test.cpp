@@ -7,6 +7,7 @@
 #include <fstream>
 #include <functional>
 
+#include "core/device/memory_report.h"
 #include "tests/support/scratch_directory.h"
 #include "trainer/usage/memory_gauge.h"
 #include "trainer/usage/memory_text.h"
@@ -105,6 +106,28 @@ TEST(GrowthDetector, ignores_what_ordinary_runs_do) {
   const auto evaluation = [](double t) { return 200 + 10 * std::max(0.0, t - 530); };
   EXPECT_LT(first_alarm(600, evaluation, &MemorySample::ranks, 520).at_s, 0) << "no steps";
   EXPECT_GT(first_alarm(600, evaluation).at_s, 0);
+}
+
+TEST(GpuShortage, counts_the_blocks_of_lockstep_until_they_are_released) {
+  const Device gpu{DeviceKind::cuda, 63};
+  int released = 0;
+  const auto block = [&](MemoryPurpose purpose, std::size_t mib) {
+    return counted_for(purpose, Memory(&released, mib << 20, gpu, [&](void*) { ++released; }));
+  };
+  const Memory weights = block(MemoryPurpose::weights, 200), gradients = block(MemoryPurpose::gradients, 200);
+  Memory moments = block(MemoryPurpose::optimizer, 400);
+  const GpuShortage shortage{
+      .total = kLimit, .free = 10 * kMiB, .requested = 20 * kMiB, .of_torch = {0, 0, 0, 90 * kMiB}};
+  EXPECT_EQ(
+      gpu_shortage_text(gpu, shortage),
+      "of the GPU's 1000.0 MiB, weights take 200.0 MiB, gradients 200.0 MiB, optimizer state 400.0 MiB, "
+      "activations and the rest 90.0 MiB, other processes and CUDA contexts 100.0 MiB; 10.0 MiB are free. "
+      "The "
+      "model's state needs the most, so a smaller batch helps little: set optimizer.shard=true and use more "
+      "GPUs");
+  moments = Memory();
+  EXPECT_EQ(released, 1);
+  EXPECT_NE(gpu_shortage_text(gpu, shortage).find("optimizer state 0 bytes"), std::string::npos);
 }
 
 TEST(KillText, names_the_victim_and_the_largest_process) {
