@@ -61,5 +61,6 @@ endif()
 # Memory limits and full disks that the kernel enforces. Skipped (77) without root and a writable memory cgroup of version 1.
 set(real_limits python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/real_limits.py $<TARGET_FILE:lockstep>)
 add_test(NAME cluster.real_limits COMMAND ${real_limits})
-add_test(NAME cluster.slurm_memory COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/slurm.sh --nodes 1 --cores true --memory -- ${real_limits} slurm)
+add_test(NAME cluster.slurm_memory COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/slurm.sh --nodes 1 --cores true --memory -- ${real_limits}
+                                           slurm_leak slurm_kill)
 set_tests_properties(cluster.real_limits cluster.slurm_memory PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 1800 RUN_SERIAL TRUE)

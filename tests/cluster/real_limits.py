@@ -2,9 +2,9 @@
 """real_limits.py LOCKSTEP [CASE...]: scripts under a memory limit and on a small disk, both enforced by the kernel.
 
 Each case gets a new child of this process's own memory cgroup, or a tmpfs in a private mount namespace. It needs root
-and cgroup v1. The case `slurm` runs only if it is named:
+and cgroup v1. The cases on Slurm run only if they are named:
 
-    tests/cluster/slurm.sh --nodes 1 --cores true --memory -- python3 tests/cluster/real_limits.py LOCKSTEP slurm
+    tests/cluster/slurm.sh --nodes 1 --cores true --memory -- python3 tests/cluster/real_limits.py LOCKSTEP slurm_leak
 """
 
 import contextlib
@@ -94,18 +94,30 @@ def leak():
     return f"{log.count('stopped by the memory limit')} stops, no kill, torchrun's weights; {compare_peaks(log, peak)}"
 
 
-def slurm():
-    expected = unlimited_weights()
-    options = f"--nodes 1 --ranks-per-node 2 --mem={LIMIT_MIB}M --time 20 --run-dir run --checkpoints out"
-    job = shell(f"{LOCKSTEP} slurm {options} -J q --submit --parsable -- {SCRIPT} losses --steps {LEAKING_STEPS}").split()[-1]
+def slurm_job(arguments):
+    """Returns the job's log, and the kernel's peak in bytes."""
+    options = f"--nodes 1 --ranks-per-node 2 --mem={LIMIT_MIB}M --time 20 --run-dir run --checkpoints out -J q"
+    job = shell(f"{LOCKSTEP} slurm {options} --submit --parsable -- {SCRIPT} {arguments}").split()[-1]
     peak = 0
-    while (state := expect(r"JobState=(\w+)", shell(f"scontrol show job {job}"))[1]) in ("PENDING", "RUNNING"):
+    while expect(r"JobState=(\w+)", shell(f"scontrol show job {job}"))[1] in ("PENDING", "RUNNING"):
         for file in Path(os.environ["SLURM_LAB"], "cgroup/memory").glob(f"*/*/job_{job}/memory.max_usage_in_bytes"):
             with contextlib.suppress(OSError):
                 peak = int(file.read_text())
         time.sleep(1)
-    log = Path(f"q-{job}.out").read_text()
-    assert state in ("COMPLETING", "COMPLETED") and weights(".") == expected, log
+    return Path(f"q-{job}.out").read_text(), peak
+
+
+def slurm_kill():
+    log, _ = slurm_job("sudden --victim rank")
+    victim = f"The killed process, rank 1 \\(process {Path('victim').read_text()}\\)"
+    expect(f"rank 1 on n1 was killed\n  hint: the kernel has killed .* {victim}.* Raise --mem", log)
+    return expect("(?s)after three launches.*(request --cpus-per-task=1 --mem=2560M for the next job)", log)[1]
+
+
+def slurm_leak():
+    expected = unlimited_weights()
+    log, peak = slurm_job(f"losses --steps {LEAKING_STEPS}")
+    assert weights(".") == expected, log
     assert set(re.findall(r"exited with code (\d+)", log)) == {"75", "0"} and "oom-kill" not in log, log
     expect(r"of 1.2 GiB of memory, \dm\d\ds of 20m00s in \d+ launches", log)
     request = expect(r"request (.*) for the next job", log)[1]
@@ -177,6 +189,7 @@ CASES = {
     "disk_of_script": disk_of_script,
     "disk_of_model": disk_of_model,
 }
+SLURM_CASES = {"slurm_leak": slurm_leak, "slurm_kill": slurm_kill}
 
 
 def main():
@@ -188,7 +201,8 @@ def main():
         with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:  # /tmp may be in memory
             os.chdir(directory)
             try:
-                print(f"ok     {name}: {dict(CASES, slurm=slurm)[name]()}", flush=True)
+                case = CASES.get(name) or SLURM_CASES[name]
+                print(f"ok     {name}: {case()}", flush=True)
             except AssertionError as error:
                 print(f"FAILED {name}: {error}", flush=True)
                 failures += 1
