@@ -1,5 +1,6 @@
 #include "trainer/usage/memory_gauge.h"
 
+#include <algorithm>
 #include <cstdlib>
 #include <filesystem>
 
@@ -7,19 +8,20 @@
 
 namespace lockstep::trainer {
 
-KernelCounters read_kernel_counters(const std::string& path) {
+KernelCounters read_kernel_counters(const std::string& path, std::initializer_list<std::string_view> keys) {
   KernelCounters counters;
   std::ifstream file = open_if_regular(path);
-  for (std::string line; std::getline(file, line);) {
+  for (std::string line; (keys.size() == 0 || counters.size() < keys.size()) && std::getline(file, line);) {
     const std::size_t end = line.find_first_of(": ");
-    if (end == std::string::npos) continue;
+    const std::string_view key = std::string_view(line).substr(0, end);
+    if (end == std::string::npos || (keys.size() > 0 && std::ranges::find(keys, key) == keys.end())) continue;
     const std::int64_t number = std::strtoll(line.c_str() + end + 1, nullptr, 10);
-    counters[line.substr(0, end)] = line.ends_with(" kB") ? number * 1024 : number;
+    counters[std::string(key)] = line.ends_with(" kB") ? number * 1024 : number;
   }
   return counters;
 }
 
-std::int64_t oom_kill_count() { return read_kernel_counters("/proc/vmstat")["oom_kill"]; }
+std::int64_t oom_kill_count() { return read_kernel_counters("/proc/vmstat", {"oom_kill"})["oom_kill"]; }
 
 /// Shared memory is on the lists of anonymous pages. The kernel's own memory is left out under v1, where it
 /// cannot be told from the caches of directory entries and inodes.

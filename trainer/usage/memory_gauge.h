@@ -5,16 +5,19 @@
 #pragma once
 
 #include <cstdint>
+#include <initializer_list>
 #include <map>
 #include <string>
+#include <string_view>
 #include <vector>
 
 namespace lockstep::trainer {
 
 /// The numbers of a file with lines such as "anon 4096" or "MemTotal: 8 kB", in bytes where they have a unit.
-/// Missing files and keys give 0.
+/// Missing files and keys give 0. If `keys` are given, it keeps only those, which is faster.
 using KernelCounters = std::map<std::string, std::int64_t>;
-[[nodiscard]] KernelCounters read_kernel_counters(const std::string& path);
+[[nodiscard]] KernelCounters read_kernel_counters(const std::string& path,
+                                                  std::initializer_list<std::string_view> keys = {});
 
 /// The processes that the kernel has killed on this machine for lack of memory, since it was booted.
 [[nodiscard]] std::int64_t oom_kill_count();

@@ -25,13 +25,13 @@ constexpr double kChooseLimitEvery_s = 30;
 constexpr double kKeepAfterKill_s = 60;
 constexpr std::size_t kMostHistoryPoints = 128, kMostRecordedProcesses = 32;
 
-}  // namespace
-
 double thread_cpu_s() {
   timespec time{};
   ::clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time);
   return static_cast<double>(time.tv_sec) + 1e-9 * static_cast<double>(time.tv_nsec);
 }
+
+}  // namespace
 
 NodeSampler::NodeSampler(const std::map<int, int>& ranks, std::int64_t declared_bytes,
                          const std::string& launch)
@@ -145,8 +145,11 @@ void NodeSampler::record_memory(const FamilyReading& family, const MemorySample&
 }
 
 MemorySample NodeSampler::sample(std::int64_t step) {
+  constexpr double kWeightOfNewCost = 0.1;  // the first sample reads every process of the machine
+  const double start_s = thread_cpu_s();
   FamilyReading family = family_.read();
   GaugeReading gauge = read_gauge();
+  cost_s_ += kWeightOfNewCost * (thread_cpu_s() - start_s - cost_s_);
   if (should_walk(family, gauge) && !family.has_lost_rank) {
     const double before_s = thread_cpu_s();
     family_.walk();

@@ -14,9 +14,6 @@
 
 namespace lockstep::trainer {
 
-/// The CPU time of the calling thread.
-[[nodiscard]] double thread_cpu_s();
-
 class NodeSampler {
  public:
   /// `ranks` maps process IDs to ranks. `declared_bytes` is the limit run.memory_gib, or 0.
@@ -26,6 +23,8 @@ class NodeSampler {
   [[nodiscard]] MemorySample sample(std::int64_t step);
   /// Updates the energy in record(), which is slower. `gpus` are those that the ranks use.
   void read_energy(const std::set<std::string>& gpus);
+  /// The CPU time of a recent sample, without a walk.
+  [[nodiscard]] double cost_s() const noexcept { return cost_s_; }
   [[nodiscard]] const UsageRecord& record() const noexcept { return record_; }
 
  private:
@@ -44,6 +43,7 @@ class NodeSampler {
   double began_s_;  ///< like the following times, on the clock of now_s()
   double next_choice_s_ = 0;
 
+  double cost_s_ = 0;
   double next_walk_s_ = 0, early_walks_s_ = 0;
   std::int64_t used_at_walk_ = 0;  ///< the most
 

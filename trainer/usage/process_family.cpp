@@ -91,7 +91,8 @@ void ProcessFamily::find_workers() {
 
 /// Returns false if the process has ended.
 bool ProcessFamily::update(int process, Member& member, FamilyReading& reading) {
-  KernelCounters status = read_kernel_counters(process_file(process, "status"));
+  KernelCounters status =
+      read_kernel_counters(process_file(process, "status"), {"VmHWM", "VmRSS", "RssAnon", "RssShmem"});
   if (!status.contains("VmRSS")) return false;
   if (status["VmHWM"] > member.peak)
     reading.spike = std::max(reading.spike, status["VmHWM"] - std::max(status["VmRSS"], member.resident));

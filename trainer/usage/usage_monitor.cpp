@@ -94,15 +94,11 @@ void UsageMonitor::share_gpu(const std::string& gpu, comm::Control& control) {
 }
 
 void UsageMonitor::watch(Watchdog& self) {
-  // The cost of a sample follows the cheapest recent one, because a walk has its own budget.
-  double cheapest_s = kSampleShare * kSampleEvery_s;
   for (double pause_s = kSampleEvery_s; self.sleep(std::chrono::duration<double>(pause_s));) {
     const std::lock_guard lock(mutex_);
     try {
-      const double before_s = thread_cpu_s();
       const MemorySample sample = sampler_->sample(step_);
-      cheapest_s = std::min(1.2 * cheapest_s, thread_cpu_s() - before_s);
-      pause_s = std::min(std::max(kSampleEvery_s, cheapest_s / kSampleShare), check_growth(sample));
+      pause_s = std::min(std::max(kSampleEvery_s, sampler_->cost_s() / kSampleShare), check_growth(sample));
       write_if_due(sample);
     } catch (const std::exception&) {  // memory may be short, and the training does not depend on a sample
       pause_s = kSampleEvery_s;
