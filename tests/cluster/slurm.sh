@@ -28,7 +28,7 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-nodes=3 cores=64 gpus=0 short_timers=1 check= memory=
+nodes=3 cores=64 gpus=0 short_timers=1 check='' memory=''
 settings=() partition=()
 
 fail() { echo "slurm.sh: $1" >&2; exit "${2:-2}"; }
@@ -69,7 +69,7 @@ make_cgroups() {
   local controller group
   mkdir "$SLURM_LAB/cgroup"
   for controller in freezer $memory cpuset; do
-    group=$(own_cgroup $controller)/slurm-${SLURM_LAB##*.}
+    group=$(own_cgroup "$controller")/slurm-${SLURM_LAB##*.}
     mkdir "$group"
     ln -s "$group" "$SLURM_LAB/cgroup/$controller"
   done
