@@ -154,6 +154,11 @@ def test_a_failed_save_names_the_full_disk(scripts, call):
     assert re.search("hint: .*" + expected, log)
 
 
+def test_an_exceeded_quota_is_named_through_the_error_of_a_framework(scripts):
+    scripts.write("import errno, os", "raise ValueError from OSError(errno.EDQUOT, os.strerror(errno.EDQUOT), 'a.pt')")
+    assert re.search(r"hint: your disk quota is exceeded on the file system /.*, which holds 'a.pt'", scripts.run(status=2))
+
+
 def test_another_failed_save_does_not_blame_the_disk(scripts):
     scripts.write(RESUMING, "torch.save(1, 'missing/last.pt')")
     assert "disk" not in scripts.run(status=2).replace(str(scripts.path), "")
