@@ -78,8 +78,9 @@ int error_of_test_write(const fs::path& place) {
   if (!is_device) ::unlink(name.c_str());
   const std::vector<char> piece(is_device ? 0 : 1 << 20, 'x');
   // The first write may be short instead of failing. NFS reports errors only when it flushes.
-  const auto write = [&] { return ::write(file, piece.data(), piece.size()) >= 0; };
-  const int error = write() && write() && (is_device || ::fsync(file) == 0) ? 0 : errno;
+  bool fits = true;
+  for (int i = 0; i < 2 && fits; ++i) fits = ::write(file, piece.data(), piece.size()) >= 0;
+  const int error = fits && (is_device || ::fsync(file) == 0) ? 0 : errno;
   ::close(file);
   return error;
 }
