@@ -50,6 +50,7 @@ nav:
       - guides/clusters.md
       - guides/failures.md
       - guides/resources.md
+      - guides/nan.md
       - guides/troubleshooting.md
   - Performance:
       - guides/performance.md

@@ -39,8 +39,8 @@ cxxopts::Options script_run_usage() {
   add_restarts_option(options);
   options.add_options()  //
       ("s,set",
-       "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s, run.memory_* or "
-       "run.sinks",
+       "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s, run.memory_*, "
+       "run.on_nonfinite or run.sinks",
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
        cxxopts::value<std::string>()->default_value(""))                                           //

@@ -293,19 +293,6 @@ def test_scale_of_a_grad_scaler():
     assert scaler.scale(torch.ones(())) == private.grad_scale(scaler) == 8
 
 
-# DataLoader
-
-
-def test_loader_iterator():
-    loader = torch.utils.data.DataLoader(range(5), 3, num_workers=1, persistent_workers=True)
-    iterator = iter(loader)
-    epoch = private.batch_epoch(iterator)
-    assert iter(loader) is iterator and private.batch_epoch(iterator) not in (epoch, None)
-    assert isinstance(iterator, private.LoaderIterator)
-    assert getattr(iter(torch.utils.data.DataLoader(range(5), 3)), private.NEXT_INDICES)() == [0, 1, 2]
-    assert private.batch_epoch(iter(torch.utils.data.DataLoader(range(5), None))) is None
-
-
 # torch.distributed
 
 
@@ -336,14 +323,6 @@ def test_a_group_without_nccl_has_no_nccl_state(world, monkeypatch):
     """gpu/test_gpu_failures.py tests these with NCCL."""
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
     assert (private.nccl_trace(), private.nccl_timeouts(), private.nccl_has_failed()) == (None, set(), False)
-
-
-def test_the_wait_for_a_batch_is_recognised(monkeypatch):
-    iterator, awaited = iter(torch.utils.data.DataLoader(range(2), num_workers=1)), []
-    get = iterator._data_queue.get
-    spy = lambda **options: awaited.append(private.awaited_batch(sys._getframe(1))) or get(**options)  # noqa: E731
-    monkeypatch.setattr(iterator._data_queue, "get", spy)
-    assert len(list(iterator)) == len(set(awaited) - {None}) == 2 and private.awaited_batch(sys._getframe()) is None
 
 
 def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):
@@ -399,11 +378,6 @@ if RECENT:
         private.after_fsdp_backward(layer, lambda: gradients.append(private.fsdp_parameter(record).grad))
         layer(torch.ones(2)).sum().backward()
         assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
-
-
-def test_a_loader_says_whether_it_delivers_in_order():
-    assert private.delivers_in_order(iter(torch.utils.data.DataLoader([1])))
-    assert not (RECENT and private.delivers_in_order(iter(torch.utils.data.DataLoader([1], num_workers=1, in_order=False))))
 
 
 def test_nodes_are_numbered_in_the_order_of_their_creation():

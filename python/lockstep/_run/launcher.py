@@ -232,7 +232,7 @@ class Launcher:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = self.restart.end(stopped=bool(reason))
         self.log.close(status, {**fields, **nonfinite, **self.monitor.finish()})
-        self.usage.finish("a divergence" if divergence else reason)
+        self.usage.finish("a divergence" if divergence else reason, has_failed=bool(divergence))
         if divergence:
             self.directory.report_common(divergence, "diverged error")
         elif self.groups.world.place.rank == 0:

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import torch
 import torch.distributed.fsdp  # noqa: F401  (for the fork server)
 from conftest import with_growing_margin
 
@@ -106,6 +107,22 @@ def test_a_lost_rank_is_named(scripts, wrap):
 def test_a_stop_signal_ends_all_ranks_after_one_step(scripts, wrap):
     outcome = fail(scripts, "--fault", "stop_signal", "--wrap", wrap, status=75)
     assert (outcome["status"], outcome["reason"]) == ("stopped", "SIGUSR1") and outcome["step"] >= 6
+
+
+@WRAPPERS
+@pytest.mark.parametrize("fault", ["stuck_gpu", "stuck_host", "network_error", "lost_rank", "stop_signal"])
+def test_a_relaunch_ends_with_the_weights_of_an_undisturbed_run(scripts, wrap, fault):
+    """--max-restarts and a Slurm job share their rules. After a stop signal, the job is requeued instead."""
+    scripts.torchrun(PLANTED, "--device", "cpu", ranks=4, env={"CUDA_VISIBLE_DEVICES": "-1"})
+    expected = torch.load(scripts.path / "final.pt")
+    for name in "saved.pt", "final.pt":
+        (scripts.path / name).unlink()
+    command = "-n", 4, "--max-restarts", 1, *DEADLINE, PLANTED, "--wrap", wrap, "--fault", fault, "--deadline-s", 8
+    if fault == "stop_signal":
+        assert "restart 1" not in scripts.run(*command, status=75)
+    assert ("restart 1 of 1" in scripts.run(*command)) == (fault != "stop_signal")
+    torch.testing.assert_close(torch.load(scripts.path / "final.pt"), expected)
+    assert scripts.read("summary.json")["steps"] == 6
 
 
 @pytest.mark.parametrize(

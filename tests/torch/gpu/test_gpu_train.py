@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from harness import Plain, assert_weights
+from harness import Plain, assert_weights, overrides
 
 OWN_GPUS = "transport.name=nccl", "device.cuda.share=false"
 
@@ -37,3 +37,20 @@ def test_a_steady_step_waits_only_for_earlier_steps_and_copies_no_gradient(proje
     counted = json.loads(re.findall(r"counted (\{.*\})", project.log)[0])
     assert counted["host_waits"] == 0 and counted["pacing_waits"] <= 2 * 40
     assert counted["bytes_to_host"] < 40 * 1024 and len(counted["contexts"]) == 1
+
+
+@pytest.mark.parametrize(
+    "settings", ["train.clip_norm=0.05", "sync.name=local_sgd sync.period=2", "sync.name=diloco sync.period=2"]
+)
+def test_the_order_of_the_streams_changes_no_bit(lockstep, tmp_path, settings):
+    """With NCCL the host does not wait for an all-reduce, so only the waits between streams order it."""
+    small = "model={name: mlp, mlp: {hidden: [8, 8]}}", "batch.global=8", "train={steps: 4, epochs: 0}", "run.log_every=1"
+    device = "device={name: cuda, cuda: {graph: 'off', tune: false}}", "exchange.first_bucket_mib=0.0001"
+    options = overrides([*small, *device, "exchange.bucket_mib=0.0001", "transport.name=nccl", *settings.split()])
+    results = []
+    for order in "immediate", "deferred":
+        lockstep("train", "quickstart", "--run-dir", order, *options, ranks=2, env={"SIMULATED_GPU_ORDER": order})
+        lines = map(json.loads, (tmp_path / order / "metrics.jsonl").read_text().splitlines())
+        summary = json.loads((tmp_path / order / "summary.json").read_text())
+        results.append((summary["parameter_hash"], [line["loss"] for line in lines if line["event"] == "step"]))
+    assert results[0] == results[1]

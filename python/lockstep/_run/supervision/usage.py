@@ -65,9 +65,10 @@ class Usage:
         """Replaces the signal that has stood for this rank's request."""
         return MEMORY_STOP if self.is_stopping and cause == signal.SIGUSR1.name else cause
 
-    def finish(self, reason: str) -> None:
-        """Collective, after the script. `reason` is why it is not done, or empty."""
-        for label, text in self._update(dict(gpu=self.gpu, end=reason))["lines"]:
+    def finish(self, reason: str, has_failed: bool) -> None:
+        """Collective, after the script. `reason` is why it is not done. After a failure, the supervisor prints."""
+        lines = self._update(dict(gpu=self.gpu, end=reason))["lines"]
+        for label, text in () if has_failed else lines:
             self.directory.note(f"{label} {text}")
 
     def _saves(self) -> int:
