@@ -35,7 +35,7 @@ def commands(lockstep: str, name: str, directory: Path) -> dict[str, list[str]]:
         "train.precision": "bf16",
         "optimizer.name": "adamw",
         "train.clip_norm": 1.0,
-        "data.workers": 0,
+        "model.torch.workers": 0,
     }
     options = [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
     own = "-n", str(RANKS), "--run-dir"

@@ -44,11 +44,12 @@ class Turns:
         self.counters, self.starts = simulated_gpu.counters(), [time.perf_counter()]
 
 
-_turns, _loss = Turns(), workloads.loss
+_loss = workloads.loss
+vars(sys)["turns"] = Turns()  # Lockstep would save an object of this file as state of the model
 
 
 def loss(module: torch.nn.Module, batch: Any) -> torch.Tensor:
-    _turns.begin_step()
+    vars(sys)["turns"].begin_step()
     return _loss(module, batch)
 
 

@@ -18,6 +18,7 @@
 #include "tests/simulated_gpu/runtime/hardware.h"
 #include "tests/simulated_gpu/runtime/operation.h"
 #include "tests/simulated_gpu/runtime/streams.h"
+#include "trainer/device/step_rules.h"
 
 namespace simulated_gpu {
 namespace {
@@ -40,6 +41,11 @@ cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {
   if (std::strncmp(name, "_ZN2at4cuda", 11) == 0 && std::strstr(name, "spin_kernel") != nullptr) {
     const std::chrono::nanoseconds cycles(*static_cast<std::int64_t*>(arguments[0]));  // torch.cuda._sleep()
     enqueue(stream, [cycles] { std::this_thread::sleep_for(cycles); });
+  } else if (std::strncmp(name, "_ZN8lockstep", 12) == 0 && std::strstr(name, "11open_kernel") != nullptr) {
+    // The trainer of the CUDA build reads the step's number back, to learn that the step has run.
+    auto* const scalars = *static_cast<lockstep::StepScalars**>(arguments[0]);
+    const auto opening = *static_cast<lockstep::trainer::StepOpening*>(arguments[1]);
+    enqueue(stream, [=] { lockstep::trainer::open_step(*scalars, opening); });
   } else {
     skip_kernel(stream, name);
   }
