@@ -61,7 +61,7 @@ def test_a_stuck_network_blames_no_rank(scripts, wrap):
     def attempt(factor):
         options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
         outcome = fail(scripts, "--fault", "stuck_network", *options, options=DEADLINE)
-        assert "check the network" in outcome["hint"] and not blamed(scripts.log) and not outcome.get("failed_host")
+        assert "check the links between" in outcome["hint"] and not blamed(scripts.log) and not outcome.get("failed_host")
 
     with_growing_margin(attempt)
 
@@ -70,7 +70,7 @@ def test_without_marks_a_rank_that_waits_for_its_gpu_is_not_blamed(scripts):
     def attempt(factor):
         options = "--readers", "0", "--deadline-s", 4 * factor
         outcome = fail(scripts, "--fault", "stuck_gpu", *options, options=(*DEADLINE, "--measure", "off"))
-        assert "check the GPUs and the network" in outcome["hint"] and not blamed(scripts.log), scripts.log
+        assert "check the GPUs and the links" in outcome["hint"] and not blamed(scripts.log), scripts.log
 
     with_growing_margin(attempt)
 

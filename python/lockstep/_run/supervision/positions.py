@@ -85,9 +85,10 @@ class Positions:
             return "look for Xid messages in dmesg on that host; if it recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
         if not self.on_gpu or self.absent or self.silent:
             return ""
+        links = "the network, with `lockstep doctor`" if len(set(self.hosts)) > 1 else "the links between the GPUs"
         if self.is_uncertain:
-            return "a kernel or an NCCL collective does not complete: check the GPUs and the network"
-        return "all GPUs have begun the same collectives: check the network with `lockstep doctor` and NCCL_DEBUG=INFO"
+            return f"a kernel or an NCCL collective does not complete: check the GPUs and {links}"
+        return f"all GPUs have begun the same collectives: set NCCL_DEBUG=INFO, and check {links}"
 
     def report(self, records: str) -> str:
         """`records` is the directory that has the details."""
