@@ -25,7 +25,7 @@ class ScriptMonitor {
     monitor_.exchange({.threads = request.value("threads", 1),
                        .workers = request.value("workers", 0),
                        .failed = request.value("failed", false)},
-                      request.value("uuid", ""));
+                      request.value("uuid", ""), trainer::read_observed_code(request.at("code").dump()));
     try {
       return control_.rank() == 0 ? report(request) : Json::object();
     } catch (const std::exception& error) {  // the training does not depend on it

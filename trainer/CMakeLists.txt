@@ -202,7 +202,8 @@ lockstep_library(
 lockstep_sources(
   lockstep_trainer diagnosis
   PROFILE general
-  SOURCES bottleneck/monitor.cpp bottleneck/rank_probe.cpp bottleneck/remedies.cpp bottleneck/totals.cpp bottleneck/verdict.cpp
+  SOURCES bottleneck/lines.cpp bottleneck/monitor.cpp bottleneck/rank_probe.cpp bottleneck/remedies.cpp
+          bottleneck/totals.cpp bottleneck/verdict.cpp
           run/observers/diagnosis_observer.cpp)
 lockstep_sources(
   lockstep_trainer usage

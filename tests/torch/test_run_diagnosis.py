@@ -175,7 +175,7 @@ CAUSES = {
         "garbage_collection",
         1,
     ),
-    "own_loader": ("train({'x': torch.randn(4, 4)} for _ in range(15) if spend(50))", "unknown", None),
+    "own_loader": ("train({'x': torch.randn(4, 4)} for _ in range(15) if spend(50))", "other", None),
 }
 
 
@@ -263,6 +263,23 @@ def test_a_job_that_compresses_is_not_advised_to_compress(scripts):
     scripts.run("--set", "compress.name=int8", ranks=2)
     assert verdict(scripts) == ("communication", None)
     assert "Remedy: gradient accumulation" in scripts.log
+
+
+@pytest.mark.parametrize("dtype", ["float32", "bfloat16"])
+def test_only_float32_gradients_are_worth_compressing(scripts, dtype):
+    scripts.write(
+        VIRTUAL,
+        f"torch.set_default_dtype(torch.{dtype})",
+        PLAIN.replace("DDP(Net())", "DDP(net)").replace("model =", "net = Net()\nnet.layers.append(nn.Linear(4, 65536))\nmodel ="),
+        """
+        switch = timeline.Timeline.switch
+        timeline.Timeline.switch = lambda self, to: spend(300 * (self.activity == timeline.WAIT)) * 0 or switch(self, to)
+        train(loader(15))
+        """,
+    )
+    scripts.run("--cpu-backend", "gloo", ranks=2)
+    assert verdict(scripts) == ("communication", None) and "network" not in scripts.log
+    assert ("compress.name" in scripts.log) == (dtype == "float32")
 
 
 def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):

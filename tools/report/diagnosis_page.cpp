@@ -71,7 +71,10 @@ std::string gpu_figure(std::vector<RankStatus> ranks, const std::string& suffix)
 
 std::string advice_of(const trainer::Verdict& verdict) {
   if (verdict.cause == "unknown" && verdict.text.empty()) return "";
-  return "Verdict: " + verdict_text(verdict) + (verdict.remedy.empty() ? "" : " Remedy: " + verdict.remedy);
+  std::string text = verdict_text(verdict);
+  if (const std::string details = trainer::verdict_details(verdict); !details.empty())
+    text += details.substr(text.ends_with('.') ? 1 : 0) + ".";
+  return "Verdict: " + text + (verdict.remedy.empty() ? "" : " Remedy: " + verdict.remedy);
 }
 
 }  // namespace

@@ -161,6 +161,8 @@ class Overview {
     const trainer::Verdict& verdict = status_.verdict;
     const bool is_alarm = verdict.cause != "healthy" && verdict.cause != "unknown";
     add("Verdict", words_of(report::verdict_text(verdict), is_alarm ? Style::yellow : Style::plain), " ");
+    add("Lines", words_of(trainer::slow_lines_text(verdict)), " ");
+    add("Settings", words_of(trainer::observations_text(verdict)), " ");
     add("Remedy", words_of(verdict.remedy), " ");
   }
 

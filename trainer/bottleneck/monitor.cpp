@@ -36,6 +36,7 @@ Totals with_pauses_of(Totals recent, const Totals& whole) {
   for (const Activity pause : {Activity::evaluation, Activity::checkpoint}) {
     recent.seconds += scale * whole.removable_s[pause] - recent.removable_s[pause];
     recent.removable_s[pause] = scale * whole.removable_s[pause];
+    recent.lines.places[pause] = whole.lines.places[pause];
     for (std::size_t rank = 0; rank < recent.ranks.size(); ++rank)
       recent.ranks[rank].seconds[pause] = scale * whole.ranks[rank].seconds[pause];
   }
@@ -97,7 +98,7 @@ void Monitor::add(const StepTimes& step) {
   ++first_pending_;
 }
 
-Totals Monitor::exchange(RankSetup setup, const std::string& gpu) {
+Totals Monitor::exchange(RankSetup setup, const std::string& gpu, const std::optional<ObservedCode>& code) {
   probe_.measure(setup, gpu);
   std::array<std::int64_t, 2> bounds{first_pending_, -(first_pending_ + std::ssize(pending_))};
   control_.reduce(std::span<std::int64_t>(bounds),
@@ -107,6 +108,10 @@ Totals Monitor::exchange(RankSetup setup, const std::string& gpu) {
     if (first_pending_ >= bounds[0]) steps.push_back(pending_.front());
 
   Totals interval = combine_steps(steps, setup, control_);
+  if (code) {
+    interval.lines = combine_lines(code->lines, control_);
+    settings_ = code->settings;
+  }
   if (control_.rank() != 0) return interval;
   whole_ += interval;
   if (interval.steps > 0) recent_.push_back(interval);
@@ -122,6 +127,7 @@ Totals Monitor::exchange(RankSetup setup, const std::string& gpu) {
 
 Verdict Monitor::judge(const Totals& totals, JobFacts& facts) {
   facts.hosts = hosts_;
+  facts.settings = settings_;
   Verdict verdict = verdict_on(totals, facts);
   // A trial on a GPU would disturb the training, and without one the cost of compressing is unknown.
   if (verdict.cause != "communication" || facts.gradient_values == 0 || facts.gpu) return verdict;

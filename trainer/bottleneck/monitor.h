@@ -22,9 +22,10 @@ class Monitor {
   /// Adds this rank's next step. Ranks may be at different steps; only those that all have are combined.
   void add(const StepTimes& step);
   /// Collective. Returns the totals of the new steps, the same on all ranks. RankProbe completes `setup`.
-  Totals exchange(RankSetup setup, const std::string& gpu);
+  /// Either all ranks pass `code`, or none.
+  Totals exchange(RankSetup setup, const std::string& gpu, const std::optional<ObservedCode>& code = {});
 
-  // The others are for rank 0. They fill in `hosts` and `compressors` of the facts.
+  // The others are for rank 0. They fill in `hosts`, `settings` and `compressors` of the facts.
 
   /// Sets the times, the ranks and the verdict of `status`, from the recent steps.
   void describe(LiveStatus& status, JobFacts facts);
@@ -38,6 +39,7 @@ class Monitor {
 
   comm::Control& control_;
   std::vector<std::string> hosts_;
+  std::vector<std::string> settings_;
   RankProbe probe_;
   std::deque<StepTimes> pending_;
   std::int64_t first_pending_ = 0;  ///< the index of its first step

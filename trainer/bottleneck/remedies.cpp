@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <functional>
 
 namespace lockstep::trainer {
 
@@ -60,10 +61,29 @@ std::string communication_remedy(const JobFacts& facts, double exposed_s, double
   const char* const larger_steps = facts.route == Route::script
                                        ? "gradient accumulation over {} batches without synchronisation"
                                        : "gradient accumulation ({} times batch.global)";
+  const bool one_host = std::ranges::adjacent_find(facts.hosts, std::not_equal_to()) == facts.hosts.end();
   return compressor_advice(facts, exposed_s, step_s) +
          fmt::format(fmt::runtime(larger_steps), kAccumulation) +
-         fmt::format(" would save about {:.0f} %; `lockstep doctor` measures the network",
-                     percent_with(kAccumulation));
+         fmt::format(" would save about {:.0f} %", percent_with(kAccumulation)) +
+         (one_host ? "" : "; `lockstep doctor` measures the network");
+}
+
+std::string setting_advice(const JobFacts& facts, const std::string& setting) {
+  if (setting == "anomaly_detection")
+    return "autograd's anomaly detection is on, which is meant only for debugging";
+  if (setting == "float64") return "the model computes in float64, where float32 may be enough";
+  if (setting == "launch_blocking") return "CUDA_LAUNCH_BLOCKING=1 makes the host wait for every kernel";
+  if (setting != "no_tf32") return setting;
+  return fmt::format(
+      "matrix multiplications run in float32 without TF32, which {} enables",
+      facts.route == Route::script ? "torch.set_float32_matmul_precision(\"high\")" : "train.precision=tf32");
+}
+
+std::string line_remedy(const JobFacts& facts, bool named) {
+  if (!named) return "log less often, and look for work between the steps with torch.profiler";
+  return fmt::format(
+      "make that code faster or run it less often; if it prepares data, move it to {} with workers",
+      facts.route == Route::script ? "a DataLoader" : "the dataset,");
 }
 
 std::string threads_remedy(const JobFacts& facts, int threads) {

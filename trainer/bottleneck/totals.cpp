@@ -121,6 +121,7 @@ Totals& Totals::operator+=(const Totals& more) {
   unequal_s += more.unequal_s;
   stalls_s += more.stalls_s;
   jitter_s += more.jitter_s;
+  lines += more.lines;
   for (std::size_t i = 0; i < kActivities; ++i) removable_s.values[i] += more.removable_s.values[i];
   ranks.resize(std::max(ranks.size(), more.ranks.size()));
   for (std::size_t rank = 0; rank < more.ranks.size(); ++rank) {

@@ -5,49 +5,16 @@
 // in which phase the others wait. *Work* is the busy time in forward, backward, the optimizer and other code.
 #pragma once
 
-#include <array>
-#include <cstddef>
 #include <cstdint>
 #include <optional>
 #include <span>
 #include <vector>
 
 #include "comm/collectives.h"
+#include "trainer/bottleneck/activity.h"
+#include "trainer/bottleneck/lines.h"
 
 namespace lockstep::trainer {
-
-/// What a rank spends time on. python/lockstep/_run/timing/timeline.py has the same order.
-enum class Activity : std::uint8_t {
-  data,
-  forward,
-  backward,
-  optimizer,
-  other,
-  garbage,  ///< Python's garbage collector
-  evaluation,
-  checkpoint,
-  wait
-};
-inline constexpr std::size_t kActivities = 9;
-
-template <class Real>
-struct ByActivity {
-  std::array<Real, kActivities> values = {};
-
-  [[nodiscard]] Real& operator[](Activity activity) { return values[static_cast<std::size_t>(activity)]; }
-  [[nodiscard]] Real operator[](Activity activity) const {
-    return values[static_cast<std::size_t>(activity)];
-  }
-  [[nodiscard]] Real work() const {
-    using enum Activity;
-    return (*this)[forward] + (*this)[backward] + (*this)[optimizer] + (*this)[other];
-  }
-  /// The time between steps.
-  [[nodiscard]] Real apart() const { return (*this)[Activity::evaluation] + (*this)[Activity::checkpoint]; }
-  [[nodiscard]] Real busy() const {
-    return work() + apart() + (*this)[Activity::data] + (*this)[Activity::garbage];
-  }
-};
 
 /// One step of one rank, from the end of the step before. Local steps are added to the next synchronised one.
 struct StepTimes {
@@ -87,6 +54,7 @@ struct Totals {
   double stalls_s = 0;   ///< saved if no rank's work took longer than the others', or far longer than usual
   double jitter_s = 0;   ///< saved if each step were as fast as the fastest of its interval
   std::vector<RankTotals> ranks;
+  LineSamples lines = {};
 
   Totals& operator+=(const Totals& more);
   /// The first that has stopped measuring.

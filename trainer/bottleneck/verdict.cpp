@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cmath>
 #include <functional>
+#include <iterator>
 #include <map>
 #include <optional>
 #include <utility>
@@ -27,6 +28,10 @@ constexpr double kOthersAtMost = 0.25;
 /// AdamW on one CPU core takes about half of these. A GPU takes longer per tensor than per value.
 constexpr double kUpdatePerValue_s = 12e-9, kGpuUpdatePerValue_s = 0.1e-9, kUpdatePerTensor_s = 100e-6;
 
+/// A verdict lists at most so many lines, each with at least this fraction of the time that it explains.
+constexpr std::size_t kMostLines = 3;
+constexpr double kLineShare = 0.10;
+
 using Finding = std::optional<Verdict>;
 
 class Diagnosis {
@@ -42,11 +47,15 @@ class Diagnosis {
   [[nodiscard]] Verdict verdict() const {
     const Finding unequal = unequal_batches();
     Finding best;
-    for (const Finding& each : {threads(), data(), unequal ? unequal : slow_ranks(), communication(),
-                                checkpoints(), evaluation(), garbage(), optimizer(), other_code()})
+    for (const Finding& each :
+         {threads(), data(), unequal ? unequal : slow_ranks(), communication(), checkpoints(), evaluation(),
+          garbage(), optimizer(), other_code(), code_in_forward()})
       if (each && (!best || each->gain > best->gain)) best = each;
     if (!best) best = stalls();
-    return best ? *best : without_cause();
+    Verdict verdict = best ? *best : without_cause();
+    for (const std::string& setting : facts_.settings)
+      verdict.observations.push_back(setting_advice(facts_, setting));
+    return verdict;
   }
 
  private:
@@ -117,12 +126,37 @@ class Diagnosis {
     return verdict;
   }
 
-  /// `does` is what the ranks spend the time on.
-  [[nodiscard]] Verdict spent_on(Activity activity, const char* cause, const char* does) const {
-    Verdict verdict = blaming(ranks_in(activity), cause, removable_s(activity));
-    verdict.text +=
-        fmt::format(" {} for up to {:.1f} ms per step, of {:.1f} ms", does,
-                    ms(ranks_[rank_with_most(time_in(activity))].seconds[activity]), ms(totals_.seconds));
+  /// Those of `lines` that matter for `explained_s`.
+  [[nodiscard]] std::vector<SlowLine> notable(std::vector<SlowLine> lines, double explained_s) const {
+    std::erase_if(lines, [&](const SlowLine& line) { return line.ms < kLineShare * ms(explained_s); });
+    std::ranges::stable_sort(lines, std::greater(), &SlowLine::ms);
+    lines.resize(std::min(lines.size(), kMostLines));
+    return lines;
+  }
+  /// While a GPU computes, the line at which the host waits for it is not the one that takes the time.
+  [[nodiscard]] std::vector<SlowLine> lines_in(Activity activity, double seconds) const {
+    using enum Activity;
+    const bool on_host =
+        activity == data || activity == other || activity == garbage || activity == checkpoint;
+    if (facts_.gpu && !on_host) return {};
+    return notable(totals_.lines.divide(activity, ms(seconds)), seconds);
+  }
+  /// For a verdict that blames no activity.
+  [[nodiscard]] std::vector<SlowLine> slowest_lines() const {
+    std::vector<SlowLine> lines;
+    for (const Activity activity : {Activity::data, Activity::forward, Activity::other})
+      std::ranges::move(lines_in(activity, mean(time_in(activity))), std::back_inserter(lines));
+    return notable(lines, totals_.seconds);
+  }
+
+  /// `does` is what the ranks spend the time on. Ranks that take turns at it cost more than each one spends.
+  [[nodiscard]] Verdict spent_on(Activity activity, const char* cause, const char* does,
+                                 std::optional<double> avoidable_s = {}) const {
+    const double cost_s = avoidable_s.value_or(removable_s(activity));
+    Verdict verdict = blaming(ranks_in(activity), cause, cost_s);
+    verdict.text += fmt::format(" {}, which costs {:.1f} ms per step, of {:.1f} ms", does, ms(cost_s),
+                                ms(totals_.seconds));
+    verdict.lines = lines_in(activity, cost_s);
     return verdict;
   }
 
@@ -163,8 +197,8 @@ class Diagnosis {
     const double excess_s = removable_s(Activity::optimizer) - ordinary_s * totals_.steps - turns_s();
     if (facts_.parameters == 0 || !exceeds(excess_s, kOrdinaryShare)) return {};
     if (ranks_in(Activity::optimizer).size() < ranks_.size()) return {};  // see slow_ranks()
-    Verdict verdict = spent_on(Activity::optimizer, "optimizer", "runs the optimizer");
-    verdict.gain = share(excess_s + turns_s());
+    Verdict verdict = spent_on(Activity::optimizer, "optimizer",
+                               "runs an optimizer that is slower than AdamW", excess_s + turns_s());
     verdict.remedy = "use a fused optimizer, or accumulate gradients so that it runs less often";
     return verdict;
   }
@@ -174,14 +208,32 @@ class Diagnosis {
         std::ranges::min(ranks_, {}, time_in(Activity::other)).seconds[Activity::other];
     if (!exceeds(everywhere_s - turns_s(), kOrdinaryShare) || everywhere_s < 2 * kFixedCost_s * totals_.steps)
       return {};
-    Verdict verdict = spent_on(Activity::other, "other", "runs other code");
-    verdict.text += ", outside data loading, forward, backward and the optimizer";
-    verdict.remedy = "log less often, and look for work between the steps with torch.profiler";
-    if (const std::string missing = unmeasured(); !missing.empty())
-      return Verdict{.text =
-                         fmt::format("{:.0f} % of the time is in no known phase, and {} cannot be measured",
-                                     100 * verdict.gain, missing)};
-    return verdict;
+    Verdict verdict =
+        spent_on(Activity::other, "other", "runs code outside forward, backward and the optimizer");
+    verdict.remedy = line_remedy(facts_, !verdict.lines.empty());
+    if (facts_.knows_forward && facts_.knows_backward && (facts_.knows_wait || !verdict.lines.empty()))
+      return verdict;
+    return Verdict{.text = fmt::format("{:.0f} % of the time is in no known phase, and {} cannot be measured",
+                                       100 * verdict.gain, unmeasured()),
+                   .lines = facts_.gpu ? std::vector<SlowLine>() : verdict.lines};
+  }
+
+  /// The forward pass lasts until backward(), and so includes a metric, or the loading of the next batch.
+  [[nodiscard]] Finding code_in_forward() const {
+    if (facts_.gpu) return {};
+    const double forward_s =
+        std::ranges::min(ranks_, {}, time_in(Activity::forward)).seconds[Activity::forward];
+    const std::vector<SlowLine> lines = notable(totals_.lines.outside_model(ms(forward_s)), totals_.seconds);
+    double cost_s = 0;
+    for (const SlowLine& line : lines) cost_s += line.ms * totals_.steps / 1e3;
+    if (!exceeds(cost_s, kOrdinaryShare)) return {};
+    return Verdict{.cause = "other",
+                   .gain = share(cost_s),
+                   .text = fmt::format("each rank runs code outside the model before backward, which costs "
+                                       "{:.1f} ms per step, of {:.1f} ms",
+                                       ms(cost_s), ms(totals_.seconds)),
+                   .remedy = line_remedy(facts_, true),
+                   .lines = lines};
   }
 
   [[nodiscard]] Finding communication() const {
@@ -189,12 +241,16 @@ class Diagnosis {
     if (ranks_.size() == 1 || !facts_.knows_wait || !exceeds(exposed_s - turns_s(), kOrdinaryShare))
       return {};
     const int reductions = facts_.own_collectives ? 1 : facts_.reductions_per_step;  // one of them stays
-    return Verdict{
+    const double saved_s = reductions > 1 ? exposed_s - exposed_s / reductions : exposed_s;
+    Verdict verdict{
         .cause = "communication",
-        .gain = share(reductions > 1 ? exposed_s - exposed_s / reductions : exposed_s),
+        .gain = share(saved_s),
         .text = fmt::format("even the last rank waits for communication for {:.1f} ms per step, of {:.1f} ms",
                             ms(exposed_s), ms(totals_.seconds)),
         .remedy = communication_remedy(facts_, exposed_s / totals_.steps, totals_.seconds / totals_.steps)};
+    if (reductions > 1) verdict.text += fmt::format("; {:.1f} ms of that can be avoided", ms(saved_s));
+    if (facts_.own_collectives) verdict.lines = lines_in(Activity::wait, exposed_s);
+    return verdict;
   }
 
   [[nodiscard]] Finding unequal_batches() const {
@@ -256,6 +312,12 @@ class Diagnosis {
                                            {Activity::optimizer, "the optimizer"}})
         if (lead_in(activity) > 1.5 * half_s) verdict.text += std::string(", mostly in ") + name;
     }
+    if (slow.preempted_s - usual.preempted_s <= half_s)
+      for (const Activity activity :
+           {Activity::forward, Activity::backward, Activity::optimizer, Activity::other})
+        if (lead_in(activity) > (activity == Activity::other ? 1 : 1.5) * half_s)
+          verdict.lines = lines_in(activity, slow.seconds[activity]);
+    for (SlowLine& line : verdict.lines) line.ms = std::min(line.ms, ms(verdict.gain * totals_.seconds));
     if (!facts_.balancing.empty()) verdict.remedy += ", or " + facts_.balancing;
   }
 
@@ -269,7 +331,8 @@ class Diagnosis {
                             ms(totals_.stalls_s), ms(totals_.seconds)),
         .remedy =
             "look for other programs on the hosts, for recompilation, and for occasional work "
-            "in the model"};
+            "in the model",
+        .lines = slowest_lines()};
   }
 
   [[nodiscard]] Finding threads() const {
@@ -298,7 +361,8 @@ class Diagnosis {
 
   [[nodiscard]] Verdict without_cause() const {
     if (!facts_.knows_wait)
-      return {.text = "no bottleneck was found, but " + unmeasured() + " cannot be measured"};
+      return {.text = "no bottleneck was found, but " + unmeasured() + " cannot be measured",
+              .lines = slowest_lines()};
     const double computing_s =
         mean([](const RankTotals& rank) { return rank.seconds.work() - rank.seconds[Activity::other]; });
     std::string text = fmt::format("forward, backward and the optimizer take {:.0f} % of the time",
@@ -308,7 +372,8 @@ class Diagnosis {
     else if (const double preempted = share(mean(&RankTotals::preempted_s)); preempted >= kOrdinaryShare)
       text +=
           fmt::format("; data workers or other programs take {:.0f} % of the ranks' cores", 100 * preempted);
-    return {.cause = "healthy", .gain = 0, .text = text};
+    if (!facts_.settings.empty()) return {.cause = "settings", .text = text, .lines = slowest_lines()};
+    return {.cause = "healthy", .gain = 0, .text = text, .lines = slowest_lines()};
   }
 
   const Totals& totals_;

@@ -1,6 +1,7 @@
 #include "trainer/report/run_status.h"
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include <cmath>
 
@@ -22,7 +23,11 @@ void list_fields(JsonFields& field, StepPhases& self) {
   LOCKSTEP_FIELDS(data, forward, backward, wait, optimizer, other);
 }
 
-void list_fields(JsonFields& field, Verdict& self) { LOCKSTEP_FIELDS(cause, rank, host, gain, text, remedy); }
+static void list_fields(JsonFields& field, SlowLine& self) { LOCKSTEP_FIELDS(file, line, function, ms); }
+
+void list_fields(JsonFields& field, Verdict& self) {
+  LOCKSTEP_FIELDS(cause, rank, host, gain, text, remedy, lines, observations);
+}
 
 void list_fields(JsonFields& field, StragglerCost& self) { LOCKSTEP_FIELDS(rank, last_in, cost_ms); }
 
@@ -42,8 +47,29 @@ void list_fields(JsonFields& field, LiveStatus& self) {
   LOCKSTEP_FIELDS(ranks, verdict, checkpoint, deadline_s);
 }
 
+std::string slow_lines_text(const Verdict& verdict) {
+  std::string text;
+  for (const SlowLine& each : verdict.lines) {
+    const bool named = !each.function.empty() && !each.function.starts_with('<');  // as in "<module>"
+    text += fmt::format("{}{}:{}{}, {:.1f} ms per step", text.empty() ? "" : "; ", each.file, each.line,
+                        named ? " in " + each.function + "()" : "", each.ms);
+  }
+  return text;
+}
+
+std::string observations_text(const Verdict& verdict) {
+  return fmt::format("{}", fmt::join(verdict.observations, "; "));
+}
+
+std::string verdict_details(const Verdict& verdict) {
+  std::string text;
+  if (!verdict.lines.empty())
+    text = (verdict.lines.size() == 1 ? ". Slowest line: " : ". Slowest lines: ") + slow_lines_text(verdict);
+  return verdict.observations.empty() ? text : text + ". Costly settings: " + observations_text(verdict);
+}
+
 std::string verdict_line(const Verdict& verdict) {
-  std::string line = verdict.cause + ": " + verdict.text;
+  std::string line = verdict.cause + ": " + verdict.text + verdict_details(verdict);
   if (verdict.gain > 0) line += fmt::format(". Possible gain: {:.0f} % of the run time", 100 * verdict.gain);
   return verdict.remedy.empty() ? line : line + ". Remedy: " + verdict.remedy;
 }

@@ -26,6 +26,14 @@ struct StepPhases {
   double optimizer = kNotRecorded, other = kNotRecorded;
 };
 
+/// A line of the user's Python code, with the library code that it calls.
+struct SlowLine {
+  std::string file;
+  int line = 0;
+  std::string function;
+  double ms = kNotRecorded;  ///< per step
+};
+
 /// What limits the speed of a run.
 struct Verdict {
   std::string cause = "unknown";  ///< "healthy", or one of the causes in docs/guides/performance.md
@@ -33,6 +41,8 @@ struct Verdict {
   std::string host;               ///< if one rank or host causes it
   double gain = kNotRecorded;     ///< the fraction of the run time that removing the cause would save
   std::string text, remedy;
+  std::vector<SlowLine> lines = {};            ///< where the time goes, the slowest first
+  std::vector<std::string> observations = {};  ///< settings that cost an unknown amount of time
 };
 
 /// The waiting that one rank has caused.
@@ -108,6 +118,12 @@ void list_fields(JsonFields& field, Verdict& self);
 void list_fields(JsonFields& field, StragglerCost& self);
 void list_fields(JsonFields& field, LiveStatus& self);
 
+/// "train.py:4 in get_batch(), 50.1 ms per step; ...". Empty if the verdict has no lines.
+[[nodiscard]] std::string slow_lines_text(const Verdict& verdict);
+/// The observations in one sentence, which may be empty.
+[[nodiscard]] std::string observations_text(const Verdict& verdict);
+/// The two with their labels, each as ". Label: text".
+[[nodiscard]] std::string verdict_details(const Verdict& verdict);
 /// "data: rank 1 on n2 waits ... Possible gain: 31 % of the run time. Remedy: ...".
 [[nodiscard]] std::string verdict_line(const Verdict& verdict);
 

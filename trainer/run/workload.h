@@ -58,6 +58,8 @@ class Workload {
   virtual void set_step(std::int64_t /*step*/) {}
   /// Called with the newest evaluation, also with the one that a checkpoint records.
   virtual void evaluated(std::int64_t /*step*/, const NamedValues& /*values*/) {}
+  /// For the diagnosis, see read_observed_code(). Empty on all ranks if the user has no Python code.
+  [[nodiscard]] virtual std::string observed_code() { return {}; }
   /// Selects examples for the report from an evaluation of so many microbatches; null: none.
   [[nodiscard]] virtual std::unique_ptr<ExampleObserver> observe_examples(
       std::int64_t /*microbatches*/) const {

@@ -33,6 +33,7 @@ from .recipe.script import Script, pack_code
 from .recipe.trials import Trials
 from .replica import Replica
 from .runner import Runner
+from .sampling import Sampling
 from .settings import Settings
 from .task import Arguments, Plan, Task
 
@@ -49,6 +50,7 @@ class Frontend:
         self.optimizer: own_optimizer.OwnOptimizer | None = None
         self.failure: LockstepError | None = None
         self.opened = ""
+        self.sampling = Sampling()
         self.recorder: Recorder | None = None  # in the run that `lockstep check` compares with the definition
         self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
 
@@ -181,6 +183,8 @@ class Frontend:
                 self.script.task.step = call.contents.step
             if method == "forward":
                 exhaustion.between_steps(call.contents.step)
+            if isinstance(self.runner, Replica):
+                self.sampling.before_pass(self.runner, method, call.contents)
             with pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
                 if method == "forward" and self.recorder and self.optimizer:
                     self.recorder.forward(self.runner, self.optimizer, call.contents)
@@ -218,6 +222,7 @@ def run_command(arguments: list[str]) -> int:
     try:
         return int(library().lockstep_private_main(len(arguments), argv, ctypes.byref(callbacks)))
     finally:
+        frontend.sampling.stop()
         if frontend.recorder:
             frontend.recorder.save()
         if frontend.data:

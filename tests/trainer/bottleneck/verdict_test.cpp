@@ -163,6 +163,8 @@ TEST(Verdicts, what_cannot_be_measured_is_unknown) {
   EXPECT_EQ(verdict_on(totals_of(adding(data, 1), {.failed = true}), kTwoHosts).cause, "unknown");
   JobFacts facts = kTwoHosts;
   facts.knows_data = false;
+  EXPECT_EQ(verdict_on(totals_of(adding(other, 0.1f)), facts).cause, "other");
+  facts.knows_forward = false;
   EXPECT_EQ(verdict_on(totals_of(adding(other, 0.1f)), facts).cause, "unknown");
   EXPECT_EQ(verdict_on(totals_of(adding(other, 0)), facts).cause, "healthy");
   facts.knows_wait = false;
@@ -191,6 +193,57 @@ TEST(Verdicts, a_power_limit_explains_only_what_the_other_gpus_do_faster) {
   EXPECT_FALSE(blames_gpu(other, {0, 0, 0, kLimit}));
   EXPECT_TRUE(blames_gpu(backward, {0, 0, 0, kLimit}));
   EXPECT_TRUE(blames_gpu(backward, {kLimit, kLimit, kLimit, kLimit | kPowerBrake}));
+}
+
+TEST(Verdicts, the_milliseconds_in_the_text_are_the_gain) {
+  const Plant in_turns = [](StepTimes& times, int rank, int step) {
+    times.seconds[data] += step % 4 == rank ? 0.1f : 0;
+  };
+  const Verdict verdict = verdict_on(totals_of(in_turns), kTwoHosts);
+  EXPECT_TRUE(verdict.text.ends_with("costs 102.0 ms per step, of 200.0 ms")) << verdict.text;
+  EXPECT_NEAR(verdict.gain, 102.0 / 200, 1e-4);
+}
+
+TEST(Verdicts, only_ranks_on_several_hosts_have_a_network_to_check) {
+  const Totals slow_link = totals_of(adding(wait, 0.1f));
+  EXPECT_NE(verdict_on(slow_link, kTwoHosts).remedy.find("network"), std::string::npos);
+  EXPECT_EQ(verdict_on(slow_link, {.hosts = {"a", "a", "a", "a"}}).remedy.find("network"), std::string::npos);
+}
+
+TEST(Verdicts, a_line_outside_the_model_is_a_cause_only_with_enough_samples_and_on_cpus) {
+  const auto with = [](const LineSamples::Place& place, double samples, bool gpu) {
+    Totals totals = totals_of(adding(forward, 0.1f));
+    totals.lines.add(forward, place, {1.0, samples});
+    totals.lines.add(forward, {}, {0.3, samples});
+    JobFacts facts = kTwoHosts;
+    facts.gpu = gpu;
+    return verdict_on(totals, facts);
+  };
+  const Verdict metric = with({"a.py", 7, "score", true}, 50, false);
+  EXPECT_EQ(metric.cause, "other");
+  EXPECT_NEAR(metric.gain, 0.5, 1e-4);
+  EXPECT_EQ(slow_lines_text(metric), "a.py:7 in score(), 100.0 ms per step");
+  EXPECT_EQ(with({"a.py", 7, "score", true}, 5, false).cause, "healthy");
+  EXPECT_EQ(with({"a.py", 7, "forward", false}, 50, false).cause, "healthy");
+  EXPECT_TRUE(with({"a.py", 7, "score", true}, 50, true).lines.empty());
+}
+
+TEST(Monitors, name_the_line_of_the_rank_that_the_others_wait_for) {
+  on_ranks(3, [](comm::Control& control) {
+    Monitor monitor(control, "n");
+    for (int step = 0; step < 20; ++step)
+      monitor.add(made_step(adding(other, 0.097f, {2}), 3, control.rank(), step));
+    ObservedCode code{.settings = {"float64"}};
+    code.lines.add(other, {"a.py", 1 + control.rank(), "<module>"}, {control.rank() == 2 ? 1.5 : 0.06, 9});
+    for (int line = 10; line < 20 && control.rank() == 2; ++line)
+      code.lines.add(other, {"a.py", line, ""}, {0.05, 3});
+    monitor.exchange({}, "", code);
+    if (control.rank() != 0) return;
+    const Verdict verdict = monitor.conclude({}).verdict;
+    EXPECT_EQ(verdict.rank, 2);
+    EXPECT_EQ(slow_lines_text(verdict), "a.py:3, 75.0 ms per step");
+    EXPECT_TRUE(observations_text(verdict).starts_with("the model computes in float64"));
+  });
 }
 
 TEST(Monitors, recommend_no_compressor_whose_cost_was_not_measured) {

@@ -123,8 +123,10 @@ class DiagnosisObserver final : public StepObserver {
   /// The ranks' clocks differ, so they find the step of the next exchange from the totals that all have.
   void exchange() {
     const auto threads = facts_.gpu ? 1 : device_settings(run_.config, run_.device).integer("threads");
-    const Totals interval = monitor_.exchange(
-        {.threads = static_cast<int>(threads), .workers = loader_workers(run_.config)}, gpu_);
+    const std::string code = run_.workload->observed_code();
+    const Totals interval =
+        monitor_.exchange({.threads = static_cast<int>(threads), .workers = loader_workers(run_.config)},
+                          gpu_, code.empty() ? std::nullopt : std::optional(read_observed_code(code)));
     next_exchange_ =
         steps_ +
         (interval.seconds > 0 ? std::llround(kUpdateEvery_s * interval.steps / interval.seconds) : 1);

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 import weakref
 from array import array
 from collections.abc import Callable
@@ -14,6 +15,7 @@ import torch
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
+from ..._base import lines
 from ..._base.library import check, library
 from ..._base.torch_private import ddp_comm_hooks
 from ..distributed import compression
@@ -29,6 +31,20 @@ from .waits import Waits
 
 WARM_UP_STEPS = 3  # they compile, allocate and rebuild DDP's buckets
 ROUNDS_PER_UPDATE = 12  # of supervision, about 3 s
+MOSTLY = 0.9
+
+
+def _script_directory() -> str:
+    """With -m, it is the working directory."""
+    main = sys.modules["__main__"]
+    is_file = getattr(main, "__spec__", None) is None and hasattr(main, "__file__")
+    return os.path.dirname(main.__file__ or "") if is_file else os.getcwd()
+
+
+def _compressible_values(gradients: list[torch.nn.Parameter]) -> int:
+    """The gain of a compressor is predicted for an all-reduce of float32 values."""
+    values = sum(each.numel() for each in gradients if each.dtype == torch.float32)
+    return values if 4 * values >= MOSTLY * sum(each.nbytes for each in gradients) else 0
 
 
 class Monitor:
@@ -51,6 +67,7 @@ class Monitor:
         self.timeline = Timeline()
         self.waits = Waits(self.timeline, models, self.ranks, gpu)
         self.phases = Phases(self.timeline, self.waits, progress, nonfinite)
+        self.sampler = lines.LineSampler(self.timeline.add_sample)
         self.rounds = 0
         self.is_installed = False
         self.has_warned = False
@@ -85,6 +102,9 @@ class Monitor:
             self.phases.after_step()
         if step >= WARM_UP_STEPS and step & (step - 1) == 0:  # scripts change these rarely
             self._find_facts(optimizer)
+            self.phases.reads_settings = True
+        if step == WARM_UP_STEPS:
+            self.sampler.start(_script_directory(), self.timeline.thread)
         self.waits.reductions = 0
 
     def _find_facts(self, optimizer: Optimizer) -> None:
@@ -100,7 +120,7 @@ class Monitor:
             threads=1 if on_gpu else torch.get_num_threads(),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
-            gradient_values=0 if compression.is_applied() else sum(each.numel() for each in gradients),
+            gradient_values=0 if compression.is_applied() else _compressible_values(gradients),
             reductions_per_step=max(self.waits.reductions, 1) if len(models) == 1 else 1,
         )
         if gradients:  # as a ring all-reduce sends them
@@ -116,11 +136,13 @@ class Monitor:
     def finish(self) -> dict[str, object]:
         """Collective, after the script. Returns fields of summary.json."""
         self.timeline.thread = 0
+        self.sampler.stop()
         return self._update(last=True)
 
     def _update(self, last: bool) -> dict[str, Any]:
         steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
         steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
+        samples = [self.timeline.samples.popleft() for _ in range(len(self.timeline.samples))]
         times = array("f", [value for step in steps for value in step])
         # On a GPU, FSDP and other sharded models make streams wait, which no call shows.
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
@@ -136,6 +158,7 @@ class Monitor:
             workers=int(self.phases.training_loader[1]),
             failed=bool(self.timeline.failure),
             status={**self.status, **self.progress.status(), "step": self.directory.step},
+            code=lines.report(samples, self.phases.settings),
             last=last,
         )
         reply = c_char_p()

@@ -23,6 +23,7 @@ from torch import nn
 from torch.nn.modules.module import register_module_forward_pre_hook
 
 from ..._base import torch_private
+from ..._base.costly_settings import costly_settings
 from ..._base.torch_private import LoaderIterator, is_compiling, uncompiled
 from .. import patches
 from ..nonfinite.observations import Observations
@@ -61,6 +62,8 @@ class Phases:
         self.last_loader = self.training_loader
         self.evaluated_loader: tuple[int, int] | None = None  # read since then, and since Module.train()
         self.watches_safetensors = False
+        self.settings: list[str] = []  # the costly ones
+        self.reads_settings = False  # in the next backward pass
 
     def install(self) -> None:
         """Before the script starts, because it may import these, and torch.compile may guard on them."""
@@ -236,6 +239,8 @@ class Phases:
         if timeline.activity == EVALUATION or (timeline.activity == self.between and any(self.training_loader)):
             timeline.activity = FORWARD
         self.seen.update((timeline.switch(BACKWARD), BACKWARD))
+        if self.reads_settings:
+            self.reads_settings, self.settings = False, costly_settings(tensors)
         return self.waits.watch_backward(tensors)
 
     @failsafe

@@ -1,0 +1,60 @@
+"""Reads the settings that slow down a run without showing in any phase. trainer/bottleneck/remedies.cpp words them.
+
+The autograd graph shows what the model computes with, wherever the user has enabled autocast: under it, a cast lies
+between a parameter and its matrix multiplication.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import torch
+
+MOST_NODES = 20_000
+MULTIPLICATIONS = ("AddmmBackward0", "MmBackward0")
+NOTABLE = 0.25  # of the parameters' elements
+
+
+def _leaves(loss: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
+    """All that get a gradient, and those that enter a matrix multiplication without a cast."""
+    leaves, multiplied = [], {}
+    pending: list[Any] = [] if loss.grad_fn is None else [loss.grad_fn]
+    seen = set(pending)
+    while pending and len(seen) < MOST_NODES:
+        node = pending.pop()
+        if type(node).__name__ == "AccumulateGrad":
+            leaves.append(node.variable)
+        for source, _ in node.next_functions:
+            if source is not None and source not in seen:
+                seen.add(source)
+                pending.append(source)
+            if type(node).__name__ in MULTIPLICATIONS:
+                factor = source.next_functions[0][0] if type(source).__name__ == "TBackward0" else source
+                if type(factor).__name__ == "AccumulateGrad":
+                    multiplied[factor] = factor.variable
+    return leaves, list(multiplied.values())
+
+
+def _lacks_tf32(device: torch.device) -> bool:
+    """Whether this GPU has TF32, but matrix multiplications may not use it."""
+    if torch.version.hip or torch.cuda.get_device_capability(device) < (8, 0):
+        return False
+    flags = torch.backends.cuda.matmul  # from 2.9 on, reading allow_tf32 raises if the script has set fp32_precision
+    return bool(flags.fp32_precision != "tf32" if torch.__version__ >= "2.9" else not flags.allow_tf32)
+
+
+def costly_settings(loss: object) -> list[str]:
+    """Call it just before the backward pass. It visits the whole graph, so call it rarely."""
+    if isinstance(loss, (list, tuple)) and loss:
+        loss = loss[0]
+    leaves, multiplied = _leaves(loss) if isinstance(loss, torch.Tensor) else ([], [])
+    notable = NOTABLE * sum(each.numel() for each in leaves)
+    in_float32 = [each for each in multiplied if each.is_cuda and each.dtype == torch.float32]
+    found = {
+        "anomaly_detection": torch.is_anomaly_enabled(),
+        "float64": sum(each.numel() for each in leaves if each.dtype == torch.float64) > notable,
+        "no_tf32": sum(each.numel() for each in in_float32) > notable and _lacks_tf32(in_float32[0].device),
+        "launch_blocking": os.environ.get("CUDA_LAUNCH_BLOCKING") == "1" and any(each.is_cuda for each in leaves),
+    }
+    return [name for name, applies in found.items() if applies]

@@ -1,0 +1,130 @@
+"""Samples the stacks of the threads that train, to find the user's slow lines (trainer/bottleneck/lines.h).
+
+A thread takes the samples, so the script keeps its signals and timers. It needs the GIL, and gets it late if a call
+holds it. A sample therefore stands for all the time since the one before. What remains of that bias is at most the
+interpreter's switch interval of 5 ms, which a line that holds the GIL loses to the next one that releases it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import gc
+import os
+import random
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from time import perf_counter
+from types import CodeType, FrameType
+from typing import NamedTuple
+
+import torch
+
+from .swallowed import swallowed
+from .user_code import is_below, is_users_code
+
+# The interval grows with the run, which is short if it has fewer than so many samples.
+SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.02, 0.1, 300
+MOST_SAMPLES = 4096  # that wait for a report
+DEEPEST_STACK = 256
+LONGEST_FILE = 150  # bytes
+TORCH_FILES = os.path.join(os.path.dirname(torch.__file__), "")
+MODULE_FILE = torch.nn.modules.module.__file__
+
+Stack = list[tuple[CodeType, int]]  # with line numbers, the innermost frame first
+
+
+class Sample(NamedTuple):
+    """As LineSamples::Place, after the time that it stands for."""
+
+    seconds: float
+    file: str = ""
+    line: int = 0
+    function: str = ""
+    outside_model: bool = False
+
+
+def report(samples: Iterable[tuple[int, Sample]], settings: list[str]) -> dict[str, object]:
+    """For read_observed_code(). Each sample follows its activity."""
+    return {"samples": [[activity, *sample] for activity, sample in samples], "settings": settings}
+
+
+@functools.lru_cache(maxsize=4096)
+def _shown_name(file: str, home: str) -> str:
+    """Empty unless the user has written the file. torch.compile writes its code into a temporary directory."""
+    if "/torchinductor_" in file or not is_users_code(file, home):
+        return ""
+    name = os.path.relpath(file, home) if is_below(file, home) else file
+    return name.encode(errors="replace")[-LONGEST_FILE:].decode(errors="ignore")
+
+
+@contextlib.contextmanager
+def _without_collections() -> Iterator[None]:
+    """Before Python 3.12, a collection can start inside sys._current_frames() and deadlock (CPython's gh-106883)."""
+    pauses = sys.version_info < (3, 12) and gc.isenabled()
+    if pauses:
+        gc.disable()
+    try:
+        yield
+    finally:
+        if pauses:
+            gc.enable()
+
+
+def _stack_of(frame: FrameType | None) -> Stack:
+    stack: Stack = []
+    while frame is not None and len(stack) < DEEPEST_STACK:
+        stack.append((frame.f_code, frame.f_lineno or 0))
+        frame = frame.f_back
+    return stack
+
+
+class LineSampler:
+    """Calls `receive` on its own thread. It keeps no frame, which would keep the frame's tensors alive."""
+
+    def __init__(self, receive: Callable[[Sample, Stack], None]) -> None:
+        self.receive = receive
+        self.stopped = threading.Event()
+        self.thread: threading.Thread | None = None
+
+    def start(self, home: str, thread: int | None = None) -> None:
+        """Samples that thread, or else all others. `home` is the directory of the user's file."""
+        sampling = threading.Thread(target=self._run, args=(home, thread), name="lockstep lines", daemon=True)
+        with contextlib.suppress(RuntimeError):  # the limit on threads has been reached
+            sampling.start()
+            self.thread = sampling
+
+    def stop(self) -> None:
+        self.stopped.set()
+        if self.thread is not None:
+            self.thread.join()
+
+    def _run(self, home: str, thread: int | None) -> None:
+        jitter = random.Random()  # or the samples could keep hitting the same part of a step
+        began = last = perf_counter()
+        while True:
+            interval_s = min(max((last - began) / ENOUGH_SAMPLES, SHORTEST_INTERVAL_S), LONGEST_INTERVAL_S)
+            if self.stopped.wait(interval_s * jitter.uniform(0.5, 1.5)):
+                return
+            now = perf_counter()
+            with swallowed(OSError):  # the script may have removed its working directory
+                for stack in self._stacks(thread):
+                    self.receive(self._sample(stack, now - last, home), stack)
+            last = now
+
+    @staticmethod
+    def _stacks(thread: int | None) -> list[Stack]:
+        with _without_collections():
+            frames = sys._current_frames()
+            del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all
+            return [_stack_of(frame) for each, frame in frames.items() if thread in (None, each)]
+
+    @staticmethod
+    def _sample(stack: Stack, seconds: float, home: str) -> Sample:
+        for depth, (code, line) in enumerate(stack):
+            if name := _shown_name(code.co_filename, home):
+                files = [each.co_filename for each, _ in stack]
+                in_model = MODULE_FILE in files or any(each.startswith(TORCH_FILES) for each in files[:depth])
+                return Sample(seconds, name, line, code.co_name.encode(errors="replace").decode(), not in_model)
+        return Sample(seconds)

@@ -1,0 +1,137 @@
+"""The verdict names the user's slow line and costly settings. Slow lines sleep, ever longer if the machine is busy."""
+
+import pytest
+from conftest import with_growing_margin
+from scripted import DDP_SCRIPT
+
+
+def first_line(verdict, directory):
+    """Its file and its text."""
+    assert verdict["lines"], verdict
+    line = verdict["lines"][0]
+    return line["file"], (directory / line["file"]).read_text().splitlines()[line["line"] - 1].strip()
+
+
+@pytest.mark.basic
+def test_a_loader_of_the_scripts_own_is_named_with_its_time(scripts, lockstep):
+    def attempt(factor):
+        scripts.write(
+            DDP_SCRIPT,
+            f"""
+            def get_batch():
+                time.sleep({0.05 * factor})
+            for _ in range(25):
+                get_batch()
+                step()
+            """,
+        )
+        scripts.run(ranks=2)
+        summary = scripts.read("summary.json")
+        verdict = summary["verdict"]
+        assert verdict["cause"] == "other" and first_line(verdict, scripts.path) == ("train.py", f"time.sleep({0.05 * factor})")
+        assert verdict["lines"][0]["ms"] == pytest.approx(50 * factor, rel=0.25)
+        return f"train.py:{verdict['lines'][0]['line']} in get_batch(), {verdict['lines'][0]['ms']:.1f} ms per step"
+
+    expected = with_growing_margin(attempt)
+    for text in scripts.log, lockstep("watch", "run"), lockstep("report", "run"), (scripts.path / "run/report.html").read_text():
+        assert expected in " ".join(text.split())
+
+
+def test_a_line_that_holds_the_gil_on_one_rank_outweighs_one_that_is_sampled_more_often(scripts):
+    def attempt(factor):
+        scripts.write(
+            DDP_SCRIPT,
+            f"""
+            import ctypes
+            for index in range(20):
+                step()
+                if rank == 1 and index % 3 == 0:
+                    ctypes.PyDLL(None).usleep({300_000 * factor})
+                if rank == 1:
+                    time.sleep({0.03 * factor})
+            """,
+        )
+        scripts.run(ranks=2)
+        verdict = scripts.read("summary.json")["verdict"]
+        assert (verdict["cause"], verdict["rank"]) == ("slow_rank", 1) and "usleep" in first_line(verdict, scripts.path)[1]
+
+    with_growing_margin(attempt)
+
+
+SLOW_PARTS = {
+    "data": """
+        class Slow(torch.utils.data.Subset):
+            def __getitem__(self, index):
+                time.sleep(SECONDS / 16)
+                return self.dataset[index]
+            def __getitems__(self, indices):
+                return [self[each] for each in indices]
+        fast = dataset
+        dataset = lambda split: Slow(fast(split), range(len(fast(split))))
+        """,
+    "other": """
+        def loss(net, batch):
+            time.sleep(SECONDS)
+            return torch.nn.functional.cross_entropy(net(batch[0]), batch[1])
+        """,
+}
+
+
+@pytest.mark.parametrize("cause", SLOW_PARTS)
+def test_a_model_file_gets_the_same_verdict(project, cause):
+    def attempt(factor):
+        project.write(f"import time\nSECONDS = {0.04 * factor}\ntorch.autograd.set_detect_anomaly(True)", SLOW_PARTS[cause])
+        verdict = project.train("train.steps=20", "model.torch.workers=0", "eval.split=none", run=f"run{factor}")["verdict"]
+        file, text = first_line(verdict, project.path)
+        assert (verdict["cause"], file) == (cause, "net.py") and text.startswith("time.sleep(SECONDS")
+        assert "Slowest line" in project.log and "Costly settings: autograd's anomaly detection" in project.log
+
+    with_growing_margin(attempt)
+
+
+def test_costly_settings_are_observations_without_a_gain(scripts, lockstep):
+    """The clock advances only in the forward pass, so there is no other cause."""
+    scripts.write(
+        """
+        import torch
+        from lockstep._run.timing import timeline
+        passes = []
+        timeline.perf_counter = lambda: len(passes) / 100
+        net = torch.nn.Linear(4, 1).double()
+        net.register_forward_hook(lambda *_: passes.append(1))
+        optimizer = torch.optim.SGD(net.parameters(), 0.1)
+        for _ in range(15):
+            with torch.autograd.set_detect_anomaly(True):
+                net(torch.ones(4).double()).backward()
+            optimizer.step()
+        """
+    )
+    scripts.run()
+    verdict = scripts.read("summary.json")["verdict"]
+    assert (verdict["cause"], verdict["gain"], len(verdict["observations"])) == ("settings", None, 2)
+    for text in scripts.log, lockstep("watch", "run"), lockstep("report", "run"):
+        assert "anomaly" in text and "float64" in text and "gain" not in text
+
+
+@pytest.mark.parametrize("measure", ["on", "off"])
+def test_the_sampler_keeps_no_tensor_alive_and_can_be_turned_off(scripts, measure):
+    scripts.write(
+        DDP_SCRIPT,
+        f"""
+        import gc, threading, weakref
+        def holding():
+            tensor = torch.ones(1)
+            time.sleep(0.2)
+            return weakref.ref(tensor)
+        for _ in range(4):
+            step()
+        assert any(each.name == "lockstep lines" for each in threading.enumerate()) == {measure == "on"}
+        gc.disable()
+        reference = holding()
+        for _ in range(600):
+            if reference() is not None:
+                time.sleep(0.1)
+        assert reference() is None
+        """,
+    )
+    scripts.run("--measure", measure)
