@@ -5,6 +5,7 @@ lockstep_sources(
   PROFILE general
   SOURCES command.cpp
           context.cpp
+          sampler_turn.cpp
           script_monitor.cpp
           script_run.cpp
           script_usage.cpp

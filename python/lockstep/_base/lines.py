@@ -1,13 +1,15 @@
 """Samples the stacks of the threads that train, to find the user's slow lines (trainer/bottleneck/lines.h).
 
 A thread takes the samples, so the script keeps its signals and timers. It needs the GIL, and gets it late if a call
-holds it. A sample therefore stands for all the time since the one before. What remains of that bias is at most the
-interpreter's switch interval of 5 ms, which a line that holds the GIL loses to the next one that releases it.
+holds it. A sample therefore stands for all the time since the one before, and api/sampler_turn.cpp keeps the main
+thread at that call until it is taken. What remains of the bias is at most the interpreter's switch interval of 5 ms,
+which a line that holds the GIL loses to the next one that releases it.
 """
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import functools
 import gc
 import os
@@ -21,6 +23,7 @@ from typing import NamedTuple
 
 import torch
 
+from .library import library
 from .swallowed import swallowed
 from .user_code import is_below, is_users_code
 
@@ -31,6 +34,12 @@ DEEPEST_STACK = 256
 LONGEST_FILE = 150  # bytes
 TORCH_FILES = os.path.join(os.path.dirname(torch.__file__), "")
 MODULE_FILE = torch.nn.modules.module.__file__
+GIL_FUNCTIONS = (ctypes.c_void_p * 3)(
+    *(
+        ctypes.cast(ctypes.pythonapi[name], ctypes.c_void_p)
+        for name in ("Py_AddPendingCall", "PyEval_SaveThread", "PyEval_RestoreThread")
+    )
+)
 
 Stack = list[tuple[CodeType, int]]  # with line numbers, the innermost frame first
 
@@ -85,7 +94,7 @@ class LineSampler:
 
     def __init__(self, receive: Callable[[Sample, Stack], None]) -> None:
         self.receive = receive
-        self.stopped = threading.Event()
+        self.stopped = False
         self.thread: threading.Thread | None = None
 
     def start(self, home: str, thread: int | None = None) -> None:
@@ -96,16 +105,18 @@ class LineSampler:
             self.thread = sampling
 
     def stop(self) -> None:
-        self.stopped.set()
+        self.stopped = True
         if self.thread is not None:
             self.thread.join()
 
     def _run(self, home: str, thread: int | None) -> None:
         jitter = random.Random()  # or the samples could keep hitting the same part of a step
+        await_sample = library().lockstep_private_await_sample
         began = last = perf_counter()
         while True:
             interval_s = min(max((last - began) / ENOUGH_SAMPLES, SHORTEST_INTERVAL_S), LONGEST_INTERVAL_S)
-            if self.stopped.wait(interval_s * jitter.uniform(0.5, 1.5)):
+            await_sample(ctypes.c_double(interval_s * jitter.uniform(0.5, 1.5)), GIL_FUNCTIONS)
+            if self.stopped:
                 return
             now = perf_counter()
             with swallowed(OSError):  # the script may have removed its working directory
