@@ -19,7 +19,7 @@ struct GilFunctions {
   void (*restore_thread)(void*);
 };
 
-/// An earlier pending call has not been delayed by a long call. Python's switch interval is 5 ms.
+/// A pending call that runs sooner has not waited for a long call. Python's switch interval is 5 ms.
 constexpr std::chrono::milliseconds kLateTurn{4}, kLongestTurn{20};
 constexpr std::chrono::microseconds kTurnPoll{50};
 

@@ -80,7 +80,7 @@ SLOW_PARTS = {
 @pytest.mark.parametrize("cause", SLOW_PARTS)
 def test_a_model_file_gets_the_same_verdict(project, cause):
     def attempt(factor):
-        project.write(f"import time\nSECONDS = {0.04 * factor}\ntorch.autograd.set_detect_anomaly(True)", SLOW_PARTS[cause])
+        project.write(f"import time\nSECONDS = {0.08 * factor}\ntorch.autograd.set_detect_anomaly(True)", SLOW_PARTS[cause])
         verdict = project.train("train.steps=20", "model.torch.workers=0", "eval.split=none", run=f"run{factor}")["verdict"]
         file, text = first_line(verdict, project.path)
         assert (verdict["cause"], file) == (cause, "net.py") and text.startswith("time.sleep(SECONDS")

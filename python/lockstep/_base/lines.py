@@ -27,8 +27,8 @@ from .library import library
 from .swallowed import swallowed
 from .user_code import is_below, is_users_code
 
-# The interval grows with the run, which is short if it has fewer than so many samples.
-SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.02, 0.1, 300
+# A sample delays the training by about 0.2 ms. The interval grows once a short run would have enough samples.
+SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.05, 0.1, 100
 MOST_SAMPLES = 4096  # that wait for a report
 DEEPEST_STACK = 256
 LONGEST_FILE = 150  # bytes
