@@ -100,7 +100,8 @@ std::string nccl_obstacle(const FastNetwork& network, const std::string& root) {
   if (network.kind == kSlingshot) {
     const std::string& plugin = settings["NCCL_NET_PLUGIN"];
     if (plugin == "none") return "NCCL_NET_PLUGIN=none is set";
-    return plugin.empty() && is_library_missing("libnccl-net.so") ? "libnccl-net.so is not found" : "";
+    const bool is_missing = is_library_missing("libnccl-net.so") && is_library_missing("librccl-net.so");
+    return plugin.empty() && is_missing ? "libnccl-net.so is not found" : "";
   }
   if (const std::string& disabled = settings["NCCL_IB_DISABLE"];
       std::strtol(disabled.c_str(), nullptr, 0) != 0)

@@ -80,7 +80,7 @@ def limit_threads() -> None:
     """As torchrun does. PyTorch and NumPy read the variable when they are imported."""
     local_ranks = os.environ.get("OMPI_COMM_WORLD_LOCAL_SIZE") or os.environ.get("MPI_LOCALNRANKS") or "1"
     threads = os.environ.get("SLURM_CPUS_PER_TASK") or ("1" if local_ranks != "1" else "")
-    if os.environ.get("SLURM_GPUS_ON_NODE", "0") != "0":  # the CPUs are for DataLoader workers, which inherit it
+    if os.environ.get("SLURM_GPUS_ON_NODE", "0") not in ("0", "1"):  # the CPUs are for DataLoader workers, which inherit it
         threads = "1"
     if threads:
         os.environ.setdefault("OMP_NUM_THREADS", threads)

@@ -1,6 +1,7 @@
 """The phases and the verdict of a script. Its clock is virtual, so no result depends on the machine's speed."""
 
 import importlib
+import os
 import shutil
 import subprocess
 import sys
@@ -369,21 +370,20 @@ int nvmlDeviceGetCurrentClocksThrottleReasons(void* device, unsigned long long* 
 
 @pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
 def test_status_has_the_load_that_nvml_reports(scripts):
-    build = ["cc", "-shared", "-fPIC", "-Wl,-soname,libnvidia-ml.so.1", "-xc", "-", "-o", scripts.path / "nvml.so"]
+    build = ["cc", "-shared", "-fPIC", "-Wl,-soname,libnvidia-ml.so.1", "-xc", "-", "-o", scripts.path / "libnvidia-ml.so.1"]
     subprocess.run(build, input=NVML, text=True, check=True)
     scripts.write(
         DDP_SCRIPT,
         """
-        import ctypes
         from lockstep._run.timing.monitor import Monitor
-        ctypes.CDLL("./nvml.so")
         uuid = "01234567-89ab-cdef-0123-456789abcde" + "f0"[rank]
         Monitor._find_facts = lambda self, _: self.facts.update(uuid=uuid)
         for _ in range(4):
             step()
         """,
     )
-    scripts.run(ranks=2)
+    scripts.python = sys.executable  # the fork server has read the library path already
+    scripts.run(ranks=2, env={"LD_LIBRARY_PATH": f"{scripts.path}:{os.environ.get('LD_LIBRARY_PATH', '')}"})
     gpus = [each["gpu"] for each in scripts.read("status.json")["ranks"]]
     assert gpus == [{"utilisation": 0.75, "throttled": ["power", "thermal"]}, None]
 

@@ -102,7 +102,13 @@ def test_skipped_steps_and_infinite_masks_are_no_alarm(scripts):
     scripts.write(
         DDP_SCRIPT,
         """
-        optimizer.add_param_group({"params": [torch.nn.Parameter(torch.tensor([0.0, -torch.inf]))]})
+        mask, unused = (torch.nn.Parameter(torch.tensor([0.0, each])) for each in (-torch.inf, torch.nan))
+        optimizer.add_param_group({"params": [mask, unused]})
+        mask.grad = torch.zeros(2)
+        optimizer.step()
+        optimizer.add_param_group({"params": [late := torch.nn.Parameter(torch.ones(1))]})
+        late.grad = torch.zeros(1)
+        optimizer.step()
         scaler = torch.amp.GradScaler("cpu", init_scale=2.0**127)
         for index in range(30):
             optimizer.zero_grad()
@@ -123,8 +129,9 @@ def test_skipped_steps_and_infinite_masks_are_no_alarm(scripts):
     assert not scripts.warnings()
 
 
-def test_weights_that_no_loss_shows_are_found_by_the_end(scripts):
-    scripts.write(SAVING, "train(range(1, 6), bad=0)", "model.bias.data[0] = torch.inf")
+@pytest.mark.parametrize("end", ["", "del model, optimizer"])
+def test_weights_that_no_loss_shows_are_found_by_the_end(scripts, end):
+    scripts.write(SAVING, "train(range(1, 6), bad=0)", "model.bias.data[0] = torch.inf", end)
     assert "in 1 of 2 parameter tensors" in scripts.run(status=7)
 
 

@@ -58,7 +58,7 @@ def test_gpu_support_of_cray_mpich_stays_on_only_with_its_library(lockstep, tmp_
     assert ("GPU support is on" in lockstep("bench", "allreduce", "-b", "4", "-e", "4", env=variables)) == has_gtl
 
 
-@pytest.mark.parametrize("gpus, threads", [({}, 3), ({"SLURM_GPUS_ON_NODE": "4"}, 1)])
+@pytest.mark.parametrize("gpus, threads", [({}, 3), ({"SLURM_GPUS_ON_NODE": "1"}, 3), ({"SLURM_GPUS_ON_NODE": "4"}, 1)])
 def test_cpus_of_a_gpu_rank_are_left_to_its_workers(scripts, gpus, threads):
     scripts.write("import os; print('threads:', os.environ['OMP_NUM_THREADS'])")
     command = ["env", "-u", "OMP_NUM_THREADS", PROGRAM, "run", "--python", scripts.python, "train.py"]

@@ -59,7 +59,14 @@ class TrainingLaunches {
 
  private:
   slurm::Event launch_and_inspect() {
-    const LaunchEnd end = launch();
+    LaunchEnd end;
+    try {
+      end = launch();
+    } catch (const Error& error) {  // the launcher has died before any rank has reported
+      if (error.fault() != Fault::communication) throw;
+      print_restart_line(error.what());
+      end.code = error.exit_code();
+    }
     if (!files_) continue_in(find_run());
     slurm::LaunchResult result = run_.empty() ? slurm::LaunchResult() : slurm::recorded_result(run_);
     // Unlike a launcher's exit code, that of the supervisor is reliable.

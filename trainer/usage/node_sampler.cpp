@@ -93,7 +93,7 @@ MemorySample NodeSampler::combine(const FamilyReading& family, const GaugeReadin
   const bool is_machine = gauge_.kind == MemoryGauge::Kind::machine;
   sample.limited_by = uses_declared_ ? "run.memory_gib" : is_machine ? "machine" : "cgroup";
   sample.limit = uses_declared_ ? declared_bytes_ : gauge_.limit;
-  sample.shared = uses_declared_ ? family.shared : gauge.shared;
+  sample.shared = uses_declared_ || is_machine ? family.shared : gauge.shared;  // not that of other users
   sample.used = uses_declared_ ? sample.ranks + sample.workers + sample.shared : gauge.used;
   std::ranges::sort(sample.processes, std::greater(), &ProcessMemory::bytes);
   sample.processes.resize(std::min(sample.processes.size(), kMostRecordedProcesses));

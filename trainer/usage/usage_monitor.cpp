@@ -75,9 +75,13 @@ UsageMonitor::UsageMonitor(comm::Control& control, UsageOptions options)
 }
 
 void UsageMonitor::record_in(const std::string& run, comm::Control& control) {
-  const std::optional<UsageRecord> previous = rank_ == 0 ? archive_usage(run) : std::nullopt;
-  const bool was_killed = previous && previous->ran_out_of_memory();
-  const double fatal_limit = control.maximum(was_killed ? static_cast<double>(previous->last.limit) : 0);
+  std::int64_t killed_at = 0;  // the highest limit at which any launch of this run was killed
+  if (rank_ == 0) {
+    archive_usage(run);
+    for (const UsageRecord& launch : read_usage(run))
+      if (launch.ran_out_of_memory()) killed_at = std::max(killed_at, launch.last.limit);
+  }
+  const double fatal_limit = control.maximum(static_cast<double>(killed_at));
   const std::lock_guard lock(mutex_);
   monitored_run() = run_ = std::filesystem::absolute(run);  // the user's code may change the directory
   if (!sampler_) return;
@@ -110,7 +114,10 @@ double UsageMonitor::check_growth(const MemorySample& sample) {
   constexpr double kNoHurry_s = 60;
   if (std::exchange(limit_, sample.limit) != sample.limit) detector_ = {};
   detector_.add(sample);
-  const std::optional<MemoryGrowth> growth = detector_.growth(sample.limit - sample.used);
+  if (sample.step >= 1 && first_fraction_ == 0) first_fraction_ = sample.fraction();
+  // Close to the limit, the smallest rise would otherwise count as growth.
+  const std::int64_t headroom = std::max(sample.limit - sample.used, sample.limit / 32);
+  const std::optional<MemoryGrowth> growth = detector_.growth(headroom);
   // On a shared machine, other people's processes grow all the time.
   if (!growth || (growth->owner == MemoryOwner::other && sample.limited_by == "machine")) return kNoHurry_s;
   if (!std::exchange(has_warned_, true)) options_.warn(growth_text(this_host(), sample, *growth));
@@ -129,6 +136,8 @@ void UsageMonitor::request_stop(const MemorySample& sample, const MemoryGrowth& 
     obstacle = "run.memory_stop is false";
   else if (growth.owner == MemoryOwner::other)
     obstacle = "a relaunch would not free that memory";
+  else if (relaunches && first_fraction_ >= kStopAtFraction)
+    obstacle = "it was as high at the first step, so a relaunch would not help";
   else if (saves_ == StopSaves::nothing || (saves_ == StopSaves::earlier_step && !relaunches))
     obstacle = "the script would not save; let it save when lockstep.should_stop() returns True";
   const std::string state = "memory use on " + this_host() + " has reached " + memory_use_text(sample);

@@ -76,8 +76,9 @@ class UsageMonitor {
   std::optional<NodeSampler> sampler_;  ///< only on the lowest rank of a node
   std::set<std::string> gpus_;
   GrowthDetector detector_;
-  std::int64_t limit_ = 0;  ///< to which the detector's samples refer
-  double stop_at_;          ///< a fraction of it
+  std::int64_t limit_ = 0;     ///< to which the detector's samples refer
+  double stop_at_;             ///< a fraction of it
+  double first_fraction_ = 0;  ///< of the limit, in the first sample after a step
   bool has_warned_ = false, has_decided_ = false, has_written_kill_ = false;
   double next_write_s_ = 0, next_energy_s_ = 0, written_fraction_ = 0;
   std::optional<Watchdog> thread_;

@@ -75,7 +75,7 @@ class Launcher:
         self.hangs = Hangs(options, self.groups, self.directory, self.steps)
         self.drift = Drift(self.groups, self.directory)
         self.progress = Progress(self.steps, options.steps, self.directory.rank)
-        self.nonfinite = Watch(options, self.groups, self.directory, self.progress.samples)
+        self.nonfinite = Watch(options, self.groups, self.directory, self.progress.samples, self.steps)
         observers = self.progress, self.hangs.gpu, self.nonfinite.observations
         self.monitor = Monitor(self.groups, self.directory, self.drift.models, *observers)
         self.restart.saves.before_save = self.before_save

@@ -11,6 +11,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import math
+import os
 import threading
 import time
 import weakref
@@ -57,7 +58,6 @@ class Findings:
     bad_step: int | None = None  # after which they were first found not to be; None while they are finite
     bad_tensors: int = 0
     tensors: int = 0
-    is_sharded: bool = False
     on_gpu: bool = False
     suspects: list[Pass] = field(default_factory=list)
 
@@ -96,7 +96,12 @@ class Observations(Observer):
         self.checked_step = -1
         self.suspected_step = self.relieved_step = -1  # of the last suspect, and of the first finite pass after one
         self.next_check = 0.0
-        self.allowed: torch.Tensor | None = None  # the extremes that were infinite before step 1, as in a mask
+        self.device = torch.device("cpu")  # of the last check
+        self.last_check: weakref.finalize[Any, Any] | None = None
+        # By the id() of each trained parameter: which of its extremes were infinite from the start, as in a mask.
+        self.allowed: dict[int, torch.Tensor] = {}
+        self.passes = 0
+        os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
 
     @isolated
     def before_backward(self, tensors: Any) -> None:
@@ -105,7 +110,9 @@ class Observations(Observer):
             return
         loss = local_part(root) if root.numel() == 1 else None
         current = Pass(self.step + 1, zero if loss is None else self.readback.send(loss), self.samples.delivery())
-        self.unread.append(current)
+        with self.lock:
+            self.unread.append(current)
+        self.passes += 1
         if not math.isfinite(current.loss() or 0) and self.checked_step < self.step:
             self.check_weights()  # they may be the cause
         if self.witness() is None and self.searches < 3:
@@ -128,17 +135,34 @@ class Observations(Observer):
         with self.lock:
             if self.unread:
                 self.unread[-1].has_ended = True
+        if self.check is not None:  # its slot would be used again if no step follows
+            self.update()
 
     @isolated
     def before_first_step(self, optimizer: Optimizer) -> None:
-        self.optimizer = weakref.ref(optimizer)
+        self._follow(optimizer)
         self.check_weights()
+
+    def _follow(self, optimizer: Optimizer) -> None:
+        if self.optimizer() is optimizer:
+            return
+        self.optimizer = weakref.ref(optimizer)
+        if self.last_check is not None:
+            self.last_check.detach()
+        # The optimizer may be a local variable of the script, and so be gone before the end.
+        self.last_check = weakref.finalize(optimizer, self._check_released, optimizer.param_groups)
+        self.last_check.atexit = False
+
+    @isolated
+    def _check_released(self, groups: list[dict[str, Any]]) -> None:
+        if threading.current_thread() is threading.main_thread() and not is_capturing():
+            self.update()
+            self._begin_check([each for group in groups for each in group["params"] if id(each) in self.allowed])
 
     @isolated
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.step = step
-        if self.optimizer() is not optimizer:
-            self.optimizer = weakref.ref(optimizer)
+        self._follow(optimizer)
         self.update()
         # A suspect may have spoilt good weights, and a finite pass after it may show that bad ones have recovered.
         changed_step = self.suspected_step if self.findings.bad_step is None else self.relieved_step
@@ -148,28 +172,37 @@ class Observations(Observer):
     @isolated
     def check_weights(self) -> None:
         """Begins a check, unless one is in flight. On a CPU, it also ends it."""
-        optimizer, began = self.optimizer(), time.monotonic()
-        if optimizer is None or self.check is not None or is_capturing():
+        self.update()
+        if (optimizer := self.optimizer()) is None or self.check is not None or is_capturing():
             return
-        parameters = [each for group in optimizer.param_groups for each in group["params"]]
-        parts = [part for each in parameters if (part := local_part(each)) is not None and part.is_floating_point()]
-        with contextlib.suppress(NotImplementedError):  # for their data type
+        parameters = (each for group in optimizer.param_groups for each in group["params"])
+        state = getattr(optimizer, "state", {})
+        # A parameter that has never been trained may hold anything, such as the contents of torch.empty().
+        self._begin_check([p for p in parameters if id(p) in self.allowed or p.grad is not None or p in state])
+
+    def _begin_check(self, parameters: list[torch.Tensor]) -> None:
+        began = time.monotonic()
+        locals_ = {id(each): local_part(each) for each in parameters}
+        parts = {key: part for key, part in locals_.items() if part is not None and part.is_floating_point()}
+        self.device = next((each.device for each in parts.values() if each.is_cuda), torch.device("cpu"))
+        with self.lock, contextlib.suppress(NotImplementedError):  # for their data type
             self.check = self.step, self.readback.send(self._count_bad(parts)) if parts else zero
         self.findings.tensors = len(parts)
-        self.findings.on_gpu = any(each.is_cuda for each in parts)
-        self.findings.is_sharded = any(hasattr(each, "placements") for each in parameters)
+        self.findings.on_gpu = self.device.type == "cuda"
         self.checked_step = self.step
         self.update()
         interval_s = CHECK_EVERY_S if self.findings.bad_step is None else CHECK_EVERY_S_WHILE_BAD
         self.next_check = began + max(interval_s, (time.monotonic() - began) / SHARE_OF_CHECKS * (self.step > 2))
 
-    def _count_bad(self, parts: list[torch.Tensor]) -> torch.Tensor:
+    def _count_bad(self, parts: dict[int, torch.Tensor]) -> torch.Tensor:
         """The extremes of a tensor are NaN if any element is, and computing them needs no memory."""
-        device = next((each.device for each in parts if each.is_cuda), parts[0].device)
-        extremes = torch.stack([end.to(device, non_blocking=True) for each in parts for end in torch.aminmax(each)])
-        if self.allowed is None or (self.allowed.shape, self.allowed.device) != (extremes.shape, device):
-            self.allowed = extremes.isinf() if self.step == 0 else torch.zeros_like(extremes, dtype=torch.bool)
-        return (extremes.isnan() | (extremes.isinf() & ~self.allowed)).view(-1, 2).any(1).sum()
+        ends = [end.to(self.device, non_blocking=True) for each in parts.values() for end in torch.aminmax(each)]
+        extremes = torch.stack(ends).view(-1, 2)
+        infinite = extremes.isinf()
+        if parts.keys() != self.allowed.keys():
+            self.allowed = {key: self.allowed.get(key, row) for key, row in zip(parts, infinite)}
+        allowed = torch.stack([self.allowed[key].to(self.device) for key in parts])
+        return (extremes.isnan() | (infinite & ~allowed)).any(1).sum()
 
     def update(self) -> None:
         """Reads the numbers that have arrived."""

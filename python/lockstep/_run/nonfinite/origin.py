@@ -80,8 +80,8 @@ def find(everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
     text = f"the weights became NaN or Inf in step {step}, which began in the {kind} of {_where(ranks, hosts)}"
     is_everywhere = len(ranks) == len(hosts)
     hint = ALL_RANKS_HINT if is_everywhere and len(ranks) > 1 and kind == LOSS else HINTS[kind]
-    # A finite loss on any rank shows that the weights were still good.
-    is_proven = not is_everywhere or kind == GRADIENT or max(each.findings.finite_step for each in everyone) == step - 1
+    # A bad loss may be the result of the previous update, unless the weights were checked after that.
+    is_proven = kind == GRADIENT or max(each.findings.finite_step for each in everyone) == step - 1
     text += _batch(ranks[0], last[ranks[0]])
     return Origin(step, ranks, last[ranks[0]].indices, step if is_proven else step - 1, text, hint)
 

@@ -16,6 +16,7 @@ from ..._base.library import DIVERGED, LockstepError
 from ..distributed.groups import Groups
 from ..options import Options
 from ..progress.samples import Samples
+from ..progress.steps import Steps
 from ..run_directory import RunDirectory
 from . import origin
 from .observations import Observations
@@ -32,7 +33,10 @@ PLANS = {
 class Watch:
     """The training thread reports its steps, and the thread that exchanges stop requests calls exchange()."""
 
-    def __init__(self, options: Options, groups: Groups, directory: RunDirectory, samples: Samples) -> None:
+    def __init__(
+        self, options: Options, groups: Groups, directory: RunDirectory, samples: Samples, steps: Steps
+    ) -> None:
+        self.steps = steps
         self.mode = options.on_nonfinite
         self.patience_s = PATIENCE_S[self.mode]
         self.groups = groups
@@ -45,6 +49,7 @@ class Watch:
         self.origin: origin.Origin | None = None  # while the weights of any rank are bad
         self.has_reported = False
         self.reported_at = 0.0
+        self.saved_at: object = None
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
         if completed == 0:
@@ -63,22 +68,24 @@ class Watch:
 
     def before_save(self) -> None:
         """Keeps the script from overwriting a good checkpoint. The save would wait for the GPU anyway."""
-        if self.mode == "stop" and threading.current_thread() is threading.main_thread():
+        state = self.observations.step, self.observations.passes  # a sharded save calls it for each tensor
+        if self.mode == "stop" and state != self.saved_at and threading.current_thread() is threading.main_thread():
+            self.saved_at = state
             self._check_now()
             self._publish()
 
     def _check_now(self) -> None:
         observations = self.observations
-        for _ in range(2):  # a check in flight, and then a new one
+        for _ in range(0 if observations.failure else 2):  # a check in flight, and then a new one
             observations.check_weights()
             if observations.check is not None:
-                torch.cuda.synchronize()
+                torch.cuda.synchronize(observations.device)
             observations.update()
 
     def _publish(self) -> None:
         """After a change, it holds the script back until the other thread has acted, because it may save next."""
         was_bad, self.is_bad = self.is_bad, self.observations.findings.bad_step is not None
-        if self.is_bad != was_bad:
+        if self.is_bad != was_bad and not self.observations.failure:
             limit = time.monotonic() + (ENDED_WITHIN_S if self.mode == "stop" else REPORT_WITHIN_S)
             while self.has_reported != self.is_bad and time.monotonic() < limit:
                 time.sleep(0.01)
@@ -90,7 +97,9 @@ class Watch:
         counts = array("i", [self.is_bad])
         group.allreduce_counts(counts, "the check for NaN")
         if counts[0] and self.origin is None:
-            self._report(origin.find(group.allgather_object(self._contribution()), self.groups.hosts))
+            everyone = group.allgather_object(self._contribution())
+            if any(each.findings.bad_step is not None for each in everyone):  # or they have just recovered
+                self._report(origin.find(everyone, self.groups.hosts))
         elif not counts[0] and self.origin is not None:
             self.origin = None
             self.avoid_saves(0)
@@ -111,7 +120,8 @@ class Watch:
 
     def _report(self, found: origin.Origin) -> None:
         self.origin, self.reported_at = found, time.monotonic()
-        self.avoid_saves(found.unsafe_step)
+        # Another optimizer may have spoilt its weights after the previous step, and before a save.
+        self.avoid_saves(max(found.unsafe_step - self.steps.has_several, 1))
         if self.mode != "stop":
             self.directory.note(f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}")
             self.has_reported = True

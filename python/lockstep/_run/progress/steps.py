@@ -36,6 +36,7 @@ class Steps:
         self.leader = 0  # by id(), so as not to keep an optimizer's state alive
         self.others: set[int] = set()  # have stepped since the leader has
         self.stepping = False
+        self.has_several = False  # optimizers
         self.in_captured_step = False
         self.captured: list[weakref.ref[Optimizer]] = []  # the steps of the capture in progress
         self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = weakref.WeakKeyDictionary()
@@ -97,4 +98,5 @@ class Steps:
             self.others.clear()
             return True
         self.others.add(key)
+        self.has_several = True
         return False

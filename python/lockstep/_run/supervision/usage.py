@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from array import array
 from ctypes import byref, c_char_p, c_double, c_void_p
 from typing import Any
 
@@ -31,6 +32,8 @@ class Usage:
     def __init__(self, options: Options, groups: Groups, directory: RunDirectory, stop: Stop, restart: Restart) -> None:
         """Collective."""
         self.directory = directory
+        self.control = groups.control
+        self.saves = NOTHING  # the most that any rank would save; often only rank 0 does
         self.stop = stop
         self.restart = restart
         self.rounds = 0
@@ -51,6 +54,10 @@ class Usage:
     def exchange(self) -> None:
         """Collective, in each round of supervision."""
         self.rounds += 1
+        own = self._saves()
+        counts = array("i", [own >= EARLIER_STEP, own >= CURRENT_STEP])
+        self.control.allreduce_counts(counts, "what a stop would save")
+        self.saves = sum(map(bool, counts))
         request: dict[str, object] = {}
         if self.rounds >= FIRST_GPU_ROUND and self.rounds & (self.rounds - 1) == 0:
             request["gpu"] = self.gpu
@@ -77,7 +84,7 @@ class Usage:
         return EARLIER_STEP if self.restart.saves.step > 0 or self.restart.latest_save() else NOTHING
 
     def _update(self, request: dict[str, object]) -> dict[str, Any]:
-        text = json.dumps(dict(request, step=self.directory.step, saves=self._saves())).encode()
+        text = json.dumps(dict(request, step=self.directory.step, saves=self.saves)).encode()
         reply = c_char_p()
         check(library().lockstep_private_update_usage(self.handle, text, byref(reply)))
         fields: dict[str, Any] = json.loads(reply.value or b"{}")
