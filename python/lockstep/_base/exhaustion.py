@@ -166,7 +166,7 @@ def _model_state(device: torch.device) -> list[int]:
     """The bytes of all weights, gradients and optimizer states that this process has on the device."""
     parameters, buffers, states = [], [], []
     for each in gc.get_objects():
-        if issubclass(type(each), torch.nn.Module) and "_buffers" in vars(each):
+        if issubclass(type(each), torch.nn.Module) and "training" in vars(each):  # it has been initialised
             parameters += each.parameters(recurse=False)
             buffers += each.buffers(recurse=False)
         elif issubclass(type(each), torch.optim.Optimizer) and "state" in vars(each):
