@@ -69,8 +69,8 @@ def test_a_setting_keeps_the_job_alive(scripts, mode, warnings):
 def test_a_restart_avoids_the_checkpoints_after_the_bad_step(scripts):
     scripts.write(SAVING, "sys.argv[1:] or train(range(1, 10))")
     scripts.run(*RESUME, status=7)
-    for _ in range(2):
-        assert re.search(r"found the checkpoint \S+/out/step-5.pt", scripts.run(*RESUME))
+    for run in "run", "run", "other":
+        assert re.search(r"found the checkpoint \S+/out/step-5.pt", scripts.run(*RESUME, "--run-dir", run))
         assert "step-9.pt: it was saved after the weights had become NaN" in scripts.log
 
 

@@ -231,7 +231,7 @@ class Launcher:
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = self.restart.end(stopped=bool(reason))
-        self.log.close(status, {**fields, **nonfinite, **self.monitor.finish()})
+        self.log.close(status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)})
         self.usage.finish("a divergence" if divergence else reason, has_failed=bool(divergence))
         if divergence:
             self.directory.report_common(divergence, "diverged error")

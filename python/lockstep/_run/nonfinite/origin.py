@@ -90,7 +90,7 @@ def _without_suspect(step: int, ranks: list[int], everyone: list[Contribution], 
     findings = everyone[ranks[0]].findings
     share = f"{findings.bad_tensors} of {findings.tensors} parameter tensors"
     if step == 0:
-        hint = "the script has probably loaded a checkpoint that holds such values"
+        hint = "the script has probably loaded a checkpoint that holds such values; name an earlier one with --start-from"
         return Origin(0, ranks, None, 1, f"the weights are NaN or Inf before step 1, in {share}", hint)
     # If the next loss is the first that shows them, they were still finite one step earlier.
     shows_next = any(each.step == step + 1 for each in everyone[ranks[0]].suspects)

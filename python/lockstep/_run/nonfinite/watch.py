@@ -49,6 +49,7 @@ class Watch:
         self.origin: origin.Origin | None = None  # while the weights of any rank are bad
         self.has_reported = False
         self.reported_at = 0.0
+        self.unsafe_step = 0
         self.saved_at: object = None
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
@@ -106,6 +107,7 @@ class Watch:
             self.directory.note(f"the weights are finite again after step {self.directory.step}")
             self.has_reported = False
         if self.origin and self.directory.rank == 0 and time.monotonic() - self.reported_at >= self.patience_s:
+            self.avoid_saves(self.unsafe_step)  # also those since the report
             self.directory.abort(self._error(self.origin))
 
     def _contribution(self) -> origin.Contribution:
@@ -121,7 +123,8 @@ class Watch:
     def _report(self, found: origin.Origin) -> None:
         self.origin, self.reported_at = found, time.monotonic()
         # Another optimizer may have spoilt its weights after the previous step, and before a save.
-        self.avoid_saves(max(found.unsafe_step - self.steps.has_several, 1))
+        self.unsafe_step = max(found.unsafe_step - self.steps.has_several, 1)
+        self.avoid_saves(self.unsafe_step)
         if self.mode != "stop":
             self.directory.note(f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}")
             self.has_reported = True

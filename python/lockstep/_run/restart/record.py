@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import itertools
 import json
 import os
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from .layout import Candidate, without_numbers
 RECORD_FILE = ".saves.json"  # hidden, because stored batch scripts take any other JSON file for a checkpoint
 FORMAT = 1
 MOST_SAVES = 64
+MOST_OTHER_RUNS = 2000
 # The phases of the last launch. One that was killed stays in its phase.
 STARTING, TRAINING, ENDED = "starting", "training", "ended"
 
@@ -112,10 +114,20 @@ class Record:
             return self.nonfinite_step > 0 and self.seen.get(path) != candidate.signature
         return save.launch == self.launch and 0 < self.nonfinite_step <= save.step
 
+    def list_nonfinite(self, candidates: list[Candidate]) -> None:
+        self.nonfinite = {str(each.path): each.signature for each in candidates if self.is_nonfinite(each)}
+
     def end_nonfinite(self, candidates: list[Candidate]) -> None:
         """Later saves are good again."""
-        self.nonfinite = {str(each.path): each.signature for each in candidates if self.is_nonfinite(each)}
+        self.list_nonfinite(candidates)
         self.nonfinite_step = 0
+
+    def inherit_nonfinite(self, directory: Path) -> None:
+        """A command that is repeated without --run-dir gets a new run directory next to the old one."""
+        with contextlib.suppress(OSError, TypeError, ValueError):
+            others = (each for each in directory.parent.iterdir() if each != directory)
+            for other in itertools.islice(others, MOST_OTHER_RUNS):
+                self.nonfinite.update(Record.read(other).nonfinite)
 
     def ignores(self, candidate: Candidate) -> bool:
         """A launch that was killed before its first step may have written such a file again."""

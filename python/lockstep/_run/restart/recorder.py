@@ -153,6 +153,7 @@ class Recorder(Observer):
             candidates = self.finder.candidates()
             self.record.end_nonfinite(candidates)
             self.record.nonfinite_step = step
+            self.record.list_nonfinite(candidates)
             self._update(candidates, counts=False)
             self.record.write(self.directory)
 
@@ -206,7 +207,9 @@ class Recorder(Observer):
                     if self.record.seen.get(str(each.path)) != each.signature:
                         assessed = assess(each, predecessors(members, index), self.record, is_seen=True)
                         changed |= self._consider(assessed, was_due, is_last)
-            if changed or is_last:
+            if self.record.nonfinite_step:
+                self.record.list_nonfinite(candidates)
+            if changed or is_last or self.record.nonfinite_step:
                 self._update(candidates, self._has_new_steps())
                 self.record.write(self.directory)
 

@@ -57,6 +57,8 @@ class Restart:
         finder = Finder(self.place, Record.read(run), is_named=bool(options.checkpoints))
         added = []
         if options.on_restart:
+            if finder.record.launch == 0:
+                finder.record.inherit_nonfinite(run)
             try:
                 if not apply_start_from(finder, options.start_from) and options.start_from:
                     self.directory.note(f"an earlier launch of this run has applied --start-from {options.start_from}")

@@ -133,13 +133,13 @@ class Monitor:
         if self.rounds % ROUNDS_PER_UPDATE == 1:
             self._update(last=False)
 
-    def finish(self) -> dict[str, object]:
+    def finish(self, prints: bool) -> dict[str, object]:
         """Collective, after the script. Returns fields of summary.json."""
         self.timeline.thread = 0
         self.sampler.stop()
-        return self._update(last=True)
+        return self._update(last=True, prints=prints)
 
-    def _update(self, last: bool) -> dict[str, Any]:
+    def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
         steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
         steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
         samples = [self.timeline.samples.popleft() for _ in range(len(self.timeline.samples))]
@@ -166,7 +166,7 @@ class Monitor:
         text = json.dumps(request).encode()
         check(library().lockstep_private_update_monitor(self.handle, address, c_int64(len(steps)), text, byref(reply)))
         fields: dict[str, Any] = json.loads(reply.value or b"{}")
-        if line := fields.pop("line", ""):
+        if (line := fields.pop("line", "")) and prints:
             self.directory.note(f"verdict: {line}")
         if (failure := fields.pop("error", self.timeline.failure)) and not self.has_warned:
             self.has_warned = True
