@@ -154,6 +154,13 @@ void intercept(const c10::OperatorHandle& op, c10::DispatchKeySet keys, Stack* s
     return;
   }
   const Stack results(stack->begin() + first, stack->end());
+  if (results.size() == 1 && results[0].isBool()) {  // as of equal(), which has waited for the stream
+    const DeviceAccess access;
+    Stack computed = on_cpu(arguments);
+    op.callBoxed(computed);
+    stack->back() = computed[0];
+    return;
+  }
   if (scope.own.read_back) resize_results(op, arguments, results);
   enqueue_on_cpu(op, arguments, results);
 }
@@ -166,7 +173,8 @@ bool install() {
   for (const c10::OperatorName& name : dispatcher.getAllOpNames()) {
     const std::optional<c10::OperatorHandle> op = dispatcher.findSchema(name);
     if (!op || name.getNamespace() != "aten" || op->hasKernelForDispatchKey(DispatchKey::BackendSelect) ||
-        op->hasKernelForDispatchKey(DispatchKey::CompositeImplicitAutograd))
+        (op->hasKernelForDispatchKey(DispatchKey::CompositeImplicitAutograd) &&
+         !op->hasKernelForDispatchKey(DispatchKey::CUDA)))
       continue;
     library.impl(c10::toString(name).c_str(), torch::CppFunction::makeFromBoxedFunction<&intercept>());
   }

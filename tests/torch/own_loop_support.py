@@ -1,5 +1,6 @@
 """Joins the job for own_loop_checks.py, and compares a distributed loop with plain PyTorch."""
 
+import os
 import sys
 import warnings
 from functools import partial
@@ -45,6 +46,10 @@ def compare(loop, tolerance=2e-5, **options):
 
 def run_checks(names):
     for check in [function for name, function in names.items() if name.startswith("check_")]:
+        if check.__name__ == "check_unusual_parameters" and "SIMULATED_GPU_BUILD" in os.environ:  # sparse tensors
+            if RANK == 0:
+                print("omitted", check.__name__, flush=True)
+            continue
         check()
         if RANK == 0:
             print("passed", check.__name__, flush=True)

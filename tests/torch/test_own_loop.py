@@ -17,7 +17,7 @@ def without_torch(code, directory, ranks=2, status=0):
 
 def run_checks(script, directory, ranks):
     output = launch([sys.executable, script, DEVICE, ROOT / "examples/own_loop/gan.py"], directory, ranks)
-    assert re.findall(r"passed (\w+)", output) == re.findall(r"^def (check_\w+)", script.read_text(), re.M)
+    assert re.findall(r"(?:passed|omitted) (\w+)", output) == re.findall(r"^def (check_\w+)", script.read_text(), re.M)
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 3])

@@ -37,6 +37,7 @@ def test_a_model_trains_to_the_weights_that_it_has_on_the_cpu(scripts):
         assert (trained[1]["7.weight"] - start[7].weight).abs().max() > 0.01
         numbers = torch.arange(6, device="cuda")
         assert numbers[numbers > 2].tolist() == [3, 4, 5] and (numbers % 3).unique().tolist() == [0, 1, 2]
+        assert numbers.equal(numbers.clone()) and not numbers.equal(numbers + 1)
         draws = [(torch.manual_seed(seed), torch.rand(4, device="cuda").tolist())[1] for seed in (1, 1, 2)]
         assert draws[0] == draws[1] != draws[2]
         """,
