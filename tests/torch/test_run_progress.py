@@ -145,7 +145,7 @@ def assert_own_losses(scripts):
 @pytest.mark.basic
 def test_loss_is_that_of_the_applied_gradients_or_absent(scripts):
     scripts.write(LOOPS)
-    scripts.run()
+    scripts.run("--set", "run.on_nonfinite=off")  # one of its losses is NaN
     assert_own_losses(scripts)
     assert not events(scripts, "throughput") and "samples_per_s" not in scripts.read("summary.json")
 

@@ -37,6 +37,7 @@ def test_replacing_the_word_torchrun_is_enough(scripts):
 def torchrun_spellings():
     for action in torch.distributed.run.get_args_parser()._actions:
         value = "1" if action.default is None or action.dest == "nnodes" else str(action.default)
+        value = "node" if action.dest == "numa_binding" else value
         if action.dest not in NOT_FOR_A_RUN:
             yield from ((action.dest, [name] + [value] * (action.nargs != 0)) for name in action.option_strings)
 

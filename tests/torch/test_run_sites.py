@@ -81,7 +81,8 @@ def two_sockets(tmp_path):
     inside = [*with_mounts(tmp_path, "sys/devices/system/node", "sys/bus/pci", *packages), "taskset", "-c"]
 
     def run(*options, **variables):
-        command = [*inside, "{},{}".format(*cpus), PROGRAM, "run", "--python", "./show.sh", *options, "train.py"]
+        visible = [] if "CUDA_VISIBLE_DEVICES" in variables else ["env", "-u", "CUDA_VISIBLE_DEVICES"]  # CTest sets it
+        command = [*inside, "{},{}".format(*cpus), *visible, PROGRAM, "run", "--python", "./show.sh", *options, "train.py"]
         log = launch(command, tmp_path, env={"PATH": f"{tmp_path}:{os.environ['PATH']}", **variables})
         return [line.partition(": ")[2] for line in sorted(log.splitlines()) if line.startswith(("rank", "lockstep"))]
 
