@@ -14,6 +14,8 @@ import lockstep as hvd
 DEVICE, EXAMPLE = sys.argv[1:]
 hvd.init(settings={"exchange.first_bucket_mib": 0.001, "exchange.bucket_mib": 0.005, "run.deadline_s": 900})
 RANK, RANKS = hvd.rank(), range(hvd.size())
+if DEVICE == "cuda":
+    torch.cuda.set_device(hvd.local_rank() % torch.cuda.device_count())
 torch.backends.cudnn.enabled = False  # it would use TF32
 warnings.filterwarnings("error", message=".*(gradients were modified|optimizer.step|check_replicas)")
 
