@@ -31,7 +31,7 @@ TEST_F(Doctor, a_healthy_machine_gives_no_alarm) {
     EXPECT_EQ(alarms(file("found.json")), Names{}) << ran.output;
     const Json found = json_of(file("found.json"));
     EXPECT_EQ(ran.code, found["exit_code"]) << ran.output;
-    EXPECT_EQ(found["checks"].size(), 20U);
+    EXPECT_EQ(found["checks"].size(), 21U);
     for (const Json& check : found["checks"]) EXPECT_PRED2(holds, ran.output, std::string(check["value"]));
   }
 }
