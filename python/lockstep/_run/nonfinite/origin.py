@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ..supervision.positions import ranks_text
+from ..supervision.positions import ranks_on_hosts
 from .observations import GRADIENT, LOSS, Findings
 
 MOST_INDICES = 64  # in the log
@@ -61,9 +61,7 @@ def _batch(rank: int, suspect: Suspect) -> str:
 
 
 def _where(ranks: list[int], hosts: Sequence[str]) -> str:
-    if len(ranks) == len(hosts) > 1:
-        return "all ranks"
-    return f"{ranks_text(ranks)} on {', '.join(list(dict.fromkeys(hosts[each] for each in ranks))[:4])}"
+    return "all ranks" if len(ranks) == len(hosts) > 1 else ranks_on_hosts(ranks, hosts)
 
 
 def find(everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
@@ -78,8 +76,7 @@ def find(everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
     last = {rank: each for rank, each in at_step if each.kind == kind}  # an earlier pass may have been skipped
     ranks = sorted(last)
     text = f"the weights became NaN or Inf in step {step}, which began in the {kind} of {_where(ranks, hosts)}"
-    is_everywhere = len(ranks) == len(hosts)
-    hint = ALL_RANKS_HINT if is_everywhere and len(ranks) > 1 and kind == LOSS else HINTS[kind]
+    hint = ALL_RANKS_HINT if len(ranks) == len(hosts) > 1 and kind == LOSS else HINTS[kind]
     # A bad loss may be the result of the previous update, unless the weights were checked after that.
     is_proven = kind == GRADIENT or max(each.findings.finite_step for each in everyone) == step - 1
     text += _batch(ranks[0], last[ranks[0]])

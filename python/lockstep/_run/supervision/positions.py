@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import sysconfig
 import traceback
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ..._base.messages import OWN_FILES
@@ -40,12 +40,18 @@ def line_of(stack: traceback.StackSummary, home: str) -> str:
     return f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
 
 
-def ranks_text(ranks: Iterable[int]) -> str:
+def _ranks_text(ranks: Iterable[int]) -> str:
     """ "rank 3" or "ranks 0-2, 5"."""
     ordered = sorted(ranks)
     runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda at: at[1] - at[0])]
     listed = ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
     return f"ranks {listed}" if len(ordered) > 1 else f"rank {listed}"
+
+
+def ranks_on_hosts(ranks: Collection[int], hosts: Sequence[str]) -> str:
+    """ "ranks 0-2 on n1, n2". `hosts` has the host of every rank."""
+    own = list(dict.fromkeys(hosts[rank] for rank in sorted(ranks)))
+    return f"{_ranks_text(ranks)} on {', '.join(own[:4])}{', ...' if len(own) > 4 else ''}"
 
 
 class Positions:
@@ -101,13 +107,9 @@ class Positions:
         lines = []
         if self.silent:
             lines.append(
-                f"  {self._where(self.silent)} did not answer: stopped, cut off, or in a call that holds the GIL; "
-                f"see rank-{min(self.silent)}.log"
+                f"  {ranks_on_hosts(self.silent, self.hosts)} did not answer: stopped, cut off, or in a call that "
+                f"holds the GIL; see rank-{min(self.silent)}.log"
             )
         for (_, state, step, line), ranks in sorted(alike.items()):
-            lines.append(f"  {self._where(ranks)}{state}, after step {step}, {line}")
+            lines.append(f"  {ranks_on_hosts(ranks, self.hosts)}{state}, after step {step}, {line}")
         return "\n".join(lines[:MOST_LINES] + ([f"  ... see {records}"] if len(lines) > MOST_LINES else []))
-
-    def _where(self, ranks: Iterable[int]) -> str:
-        hosts = list(dict.fromkeys(self.hosts[rank] for rank in sorted(ranks)))
-        return f"{ranks_text(ranks)} on {', '.join(hosts[:4])}{', ...' if len(hosts) > 4 else ''}"
