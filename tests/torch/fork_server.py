@@ -48,6 +48,9 @@ def run_script(client):
     signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
     fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)  # if the client is killed, SIGIO ends this process
+    # After a fork, the first use rebuilds PyTorch's thread pool, and a second thread that arrives meanwhile aborts.
+    torch = sys.modules["torch"]
+    torch.set_num_threads(torch.get_num_threads())
     atexit._clear()  # they are the test's, and `lockstep run` calls a script's
     try:
         runpy.run_path(sys.argv[0], run_name="__main__")
