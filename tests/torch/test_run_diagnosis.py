@@ -329,9 +329,10 @@ def test_gpu_phases_are_timed_by_events_without_waiting(monkeypatch):
 
     class Event:
         def __init__(self, enable_timing):
-            self.index = len(events)
+            assert enable_timing
 
         def record(self, stream):
+            self.index = len(events)
             events.append(self)
 
         def query(self):

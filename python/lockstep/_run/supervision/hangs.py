@@ -32,6 +32,7 @@ from .stack_timer import StackTimer
 ANSWER_WITHIN_S = 5
 AFTER_AN_END_S = 3  # once a rank has finished the script, those that wait for it need not wait for the deadline
 AFTER_A_HANG_S = 30  # an error within this time is its result
+WHILE_TRAINING_S = 1  # between two polls while the steps advance, because each poll takes the GIL from them
 ABORTING = "1", "3"  # the modes in which the watchdog ends the process
 LET_CAUSE_REPORT_S = 2.0  # a communication error is usually the result of another rank's error
 COMMUNICATING = (
@@ -57,6 +58,7 @@ class Hangs:
         self.rank = groups.world.place.rank
         self.some_ended = self.ended = False
         self.state: object = None
+        self.polled_step = 0
         self.failed_at: traceback.StackSummary | None = None  # the main thread has left the script with an error
         self.changed_at = self.armed_at = self.asked_at = 0.0
         self.reported_s = 0.0  # the longest limit that has been investigated since the state has changed
@@ -73,6 +75,9 @@ class Hangs:
     def poll(self, store: Store, ended: bool, timer: StackTimer) -> None:
         now = time.monotonic()
         self.ended = ended
+        step, self.polled_step = self.polled_step, self.steps.count
+        if step != self.polled_step and now - self.changed_at < min(WHILE_TRAINING_S, self.deadline_s / 8):
+            return
         if (state := (self._stack(), self.steps.count, self.groups.counts())) != self.state:
             self.state = state
             self.changed_at = now

@@ -57,6 +57,7 @@ class Timeline:
         self.own_wait_lead_s = 0.0  # OWN_WAIT less WAIT, in all steps
         self.stream: Any = None  # of a GPU
         self.last: Any = None  # a host time or an event
+        self.spare_events: list[Any] = []  # that have been read; creating one costs more than recording it
         # What has ended, its event, the host's time then, and its samples.
         self.marks: collections.deque[tuple[int, Any, float, list[tuple[float, Sample]]]] = collections.deque()
         self.new_samples: list[tuple[float, Sample]] = []  # of the current activity, with the host's time
@@ -109,18 +110,22 @@ class Timeline:
             self._read_marks()
 
     def _event(self) -> Any:
-        event = vars(torch.cuda)["Event"](enable_timing=True)
+        event = self.spare_events.pop() if self.spare_events else vars(torch.cuda)["Event"](enable_timing=True)
         event.record(self.stream)
         return event
 
     def _read_marks(self) -> None:
+        """A stream passes its events in order, so one query is enough while the GPU waits for the host."""
+        newest = next((mark for ended, mark, _, _ in reversed(self.marks) if ended != END_OF_STEP), None)
+        all_passed = newest is not None and newest.query()
         while self.marks:
             ended, mark, host_s, samples = self.marks[0]
             if ended == END_OF_STEP:
                 self._finish(mark)
-            elif mark.query():
+            elif all_passed or mark.query():
                 gpu_s = self.last.elapsed_time(mark) / 1e3
                 self.seconds[ended] += gpu_s
+                self.spare_events.append(self.last)
                 self.last = mark
                 if samples:
                     self.step_samples += [(ended, sample) for time_s, sample in samples if time_s >= host_s - gpu_s]
