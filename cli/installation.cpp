@@ -71,6 +71,13 @@ void add_python_option(cxxopts::Options& options, const std::string& group) {
                              cxxopts::value<std::string>()->default_value(kDefaultPython));
 }
 
+std::vector<std::string> candidate_interpreters(const std::string& python) {
+  std::vector<std::string> candidates = other_interpreters(kDefaultPython);
+  candidates.insert(candidates.begin(), kDefaultPython);
+  if (!python.empty()) candidates.insert(candidates.begin(), python);
+  return candidates;
+}
+
 void exec_python(const PythonCommand& command) {
   std::vector<std::string> words{
       command.python, require_installed("share/lockstep/python") / "lockstep/_launch.py", program_path()};

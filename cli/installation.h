@@ -22,6 +22,9 @@ namespace lockstep::cli {
 /// Adds --python, for exec_python().
 void add_python_option(cxxopts::Options& options, const std::string& group);
 
+/// The interpreters to try, in order, for work that needs no PyTorch. `python` may be empty.
+[[nodiscard]] std::vector<std::string> candidate_interpreters(const std::string& python);
+
 struct PythonCommand {
   std::string python;                  ///< the interpreter
   std::string setting;                 ///< the setting or option that selects it, for errors

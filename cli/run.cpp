@@ -18,6 +18,7 @@
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/system/wrapped_rank.h"
+#include "slurm/job.h"
 #include "tools/ranks/gpu_binding.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
@@ -172,7 +173,7 @@ int run_script(Context& context) {
   const auto words = parse_run_options(given.options);
   if (!words) return 0;
   const script::ScriptCommand command(given.command);
-  command.require_file();
+  if (environment_variable(slurm::kCodeVariable) == nullptr) command.require_file();  // else the job has it
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
   if (given.numa_binding) {
     ranks::check_binding_mode(*given.numa_binding);

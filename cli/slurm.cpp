@@ -21,6 +21,7 @@
 #include "slurm/shell_text.h"
 #include "slurm/site.h"
 #include "slurm/sweep.h"
+#include "tools/jobs/frozen_code.h"
 #include "tools/jobs/submission.h"
 #include "tools/jobs/times.h"
 
@@ -45,28 +46,34 @@ std::string run_of_job(const slurm::Job& job, const std::string& number) {
   return run;
 }
 
+jobs::CodeFreezer freezer_for(const jobs::SlurmRequest& request) {
+  return {find_installed("share/lockstep/python") / "lockstep/_freeze.py",
+          candidate_interpreters(request.freezing.python)};
+}
+
 /// The job stores its snapshot when it starts. This copy is for one that is cancelled in the queue, and is
 /// skipped where only compute nodes can write to the run directory.
-void record_submission(const slurm::Job& job, const std::string& run) {
+void record_submission(const slurm::Job& job, const std::string& run, const jobs::CodeFreezer& freezer) {
   std::error_code failure;
   fs::create_directories(run, failure);
   if (!failure) failure = replace_file(run + "/" + slurm::kSubmissionFile, job.snapshot);
+  if (!failure && !job.script.empty()) freezer.keep(job.code, run);
   if (failure)
     jobs::print_warning("cannot write to the run directory '" + run +
                         "' from this machine: " + failure.message());
 }
 
 /// Returns the exit code.
-int submit_job(const slurm::Job& job, const std::string& script) {
+int submit_job(const slurm::Job& job, const std::string& script, const jobs::CodeFreezer& freezer) {
   if (std::ranges::any_of(job.options, slurm::wants_sbatch_output)) {
     const int code = slurm::submit_passthrough(script, slurm::sbatch_arguments(job));
     if (code == 0 && !job.run_directory.empty() && !slurm::sbatch_value(job.options, "test-only"))
-      record_submission(job, job.run_directory);
+      record_submission(job, job.run_directory, freezer);
     return code;
   }
   const std::string number = slurm::submit(script, slurm::sbatch_arguments(job));
   const std::string run = run_of_job(job, number);
-  record_submission(job, run);
+  record_submission(job, run, freezer);
   std::printf("submitted job %s: run directory %s, log %s\n", number.c_str(), run.c_str(),
               slurm::log_file(job, number).c_str());
   return 0;
@@ -94,18 +101,21 @@ int run_slurm(Context& context) {
       load_python_model(context, run.config, {trainer::ModelUse::Purpose::check, run.directory});
   for (const std::string& note : request.notes) std::fprintf(stderr, "note: %s\n", readable(note).c_str());
   slurm::Job job = request.job;
-  if (!job.script.empty() && job.checkpoints.empty()) std::fputs(kNoCheckpointsNote, stderr);
+  if (!job.script.empty() && job.checkpoints.empty() && job.sweep.empty())
+    std::fputs(kNoCheckpointsNote, stderr);
   job.code = jobs::submitted_code();
   jobs::add_lead_time(job);
   const jobs::JobFindings findings = check_job(request);
   report_findings(findings, job, words->count("submit") > 0 && words->count("force") == 0);
+  const jobs::CodeFreezer freezer = freezer_for(request);
+  if (request.freezing.enabled) job.code = freezer.freeze(job, request.freezing.earlier);
   job.fewer_nodes = findings.fewer_nodes;
   job.launcher = launcher_of(request);
   jobs::leave_out_bad_nodes(job);
   const std::string script = slurm::batch_script(job);
   const std::string file = words->count("script") > 0 ? path_word(*words, "script") : "";
   if (!file.empty()) jobs::write_script(file, script);
-  if (words->count("submit") > 0) return submit_job(job, script);
+  if (words->count("submit") > 0) return submit_job(job, script, freezer);
   for (const std::string& variable : slurm::overriding_variables(job))
     jobs::print_warning(variable +
                         " overrides the script's #SBATCH line: unset it before sbatch, or use --submit");

@@ -50,7 +50,9 @@ cxxopts::Options slurm_usage() {
   add("submit", "submit the job");
   add("force", "submit even if data, weights or the device are missing on this machine");
   add("reload-recipe",
-      "resubmit a run with the current config file, ignoring its stored settings and job options");
+      "resubmit a run with the current config file or code; with a config or a script, also ignore its "
+      "stored "
+      "settings and job options");
   add("o,script", "write the script to this file", cxxopts::value<std::string>());
   add("print-runtime", "print the shell code that the templates in slurm/ evaluate, for srun or mpirun",
       cxxopts::value<std::string>());
@@ -58,6 +60,8 @@ cxxopts::Options slurm_usage() {
   add("on-restart", std::string("for a script: ") + script::kOnRestartHelp, cxxopts::value<std::string>());
   add("start-from", std::string("for a script: ") + script::kStartFromHelp, cxxopts::value<std::string>());
   add("measure", std::string("for a script: ") + script::kMeasureHelp, cxxopts::value<std::string>());
+  add("freeze", "for a script: on (default) to run the code as it was submitted, or off",
+      cxxopts::value<std::string>());
   add("python", "for a script: the interpreter (default: python3)", cxxopts::value<std::string>());
   add("cpu-backend", "for a script: what serves its Gloo process groups, lockstep (default) or gloo",
       cxxopts::value<std::string>());
@@ -96,7 +100,7 @@ Known look_up(const std::string& word) {
     if (is_option(setting) && slurm_option(setting) == name)
       return {true, separate && setting.type != SettingType::boolean};
   for (const char* known : {"set", "script", "print-runtime", "checkpoints", "on-restart", "start-from",
-                            "measure", "python", "cpu-backend"})
+                            "measure", "freeze", "python", "cpu-backend"})
     if (name == known) return {true, separate};
   return {false, separate};
 }

@@ -15,6 +15,7 @@
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
 #include "tools/script/script_command.h"
+#include "tools/script/script_sweep.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::cli {
@@ -31,10 +32,11 @@ constexpr std::array kScriptSection{
     Setting{"cpu_backend", SettingType::text, "lockstep", "what serves Gloo groups", "lockstep|gloo"},
     Setting{"start_from", SettingType::text, "", "where the first launch begins"},
     Setting{"measure", SettingType::text, "on", "whether the script is measured", "on|off"},
+    Setting{"freeze", SettingType::text, "on", "whether the job runs the code as it was submitted", "on|off"},
     Setting{"directory", SettingType::text, "", "the working directory"},
     Setting{"command", SettingType::texts, "[]", "the script and its arguments"},
     Setting{"settings", SettingType::texts, "[]", "for `lockstep run --set`"}};
-constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(6);
+constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(7);
 
 std::string script_override(std::string_view key, const std::string& text) {
   return "script." + std::string(key) + "=" + to_text(YamlScalar{text, true});
@@ -107,9 +109,11 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   job.folder = stored.text("directory");
   job.settings = stored.texts("settings");
   job.checkpoints = stored.text("checkpoints");
-  if (!script::restart_arguments(stored.text("on_restart")).empty())
-    job.run_options.push_back("--on-restart=" + stored.text("on_restart"));
-  script::check_start_from(stored.text("start_from"), script::restart_arguments(stored.text("on_restart")));
+  const std::vector<std::string> keys = config.section("slurm").texts("array");
+  const auto on_restart =
+      (keys.empty() ? script::restart_arguments : script::split_restart_text)(stored.text("on_restart"));
+  if (!on_restart.empty()) job.run_options.push_back("--on-restart=" + stored.text("on_restart"));
+  script::check_start_from(stored.text("start_from"), on_restart);
   if (!stored.text("start_from").empty())
     job.run_options.push_back("--start-from=" + stored.text("start_from"));
   if (stored.text("measure") != "on") job.run_options.emplace_back("--measure=off");
@@ -120,6 +124,7 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   const auto is_deadline = [](const std::string& setting) { return setting.starts_with("run."); };
   job.mpi_over_tcp =
       slurm::allocation_of(job).gpus_per_node > 0 && std::ranges::all_of(job.settings, is_deadline);
+  if (!keys.empty()) script::add_sweep(keys, job);
   return job;
 }
 
@@ -132,11 +137,31 @@ std::string script_submission_in(const std::string& run) {
   return text;
 }
 
+/// The directory that has the submission of `run`: its own, or that of the sweep that it is a task of.
+std::string submitted_directory(const std::string& run) {
+  if (run.empty() || !last_submission(run).empty()) return run;
+  const std::filesystem::path task = (std::filesystem::path(run) / "").lexically_normal().parent_path();
+  const std::string sweep = task.has_parent_path() ? task.parent_path().string() : ".";
+  const bool is_task = is_script_submission(last_submission(sweep)) &&
+                       std::ranges::count(slurm::sweep_members(sweep), task.filename().string()) > 0;
+  return is_task ? sweep : run;
+}
+
+/// Resubmits one task of a sweep.
+void keep_only_task(const std::string& run, slurm::Job& job) {
+  const std::filesystem::path name =
+      (std::filesystem::path(run) / "").lexically_normal().parent_path().filename();
+  std::erase_if(job.sweep, [&](const slurm::SweepTask& task) { return task.folder != name; });
+  if (job.sweep.empty())
+    throw Error(Fault::config, "'" + run + "' is a task of a sweep, but not of this --array",
+                "omit --array, or pass the directory of the sweep");
+}
+
 }  // namespace
 
 bool resubmits_script(const cxxopts::ParseResult& words) {
   return words.count("config") == 0 && words.count("run-dir") > 0 &&
-         is_script_submission(last_submission(path_word(words, "run-dir")));
+         is_script_submission(last_submission(submitted_directory(path_word(words, "run-dir"))));
 }
 
 jobs::SlurmRequest read_script_request(const cxxopts::ParseResult& words,
@@ -147,29 +172,28 @@ jobs::SlurmRequest read_script_request(const cxxopts::ParseResult& words,
                 "both a config ('" + words["config"].as<std::string>() + "') and a script are given",
                 "give only one; the arguments of a script follow its name");
   const bool reload = words.count("reload-recipe") > 0;
-  if (reload && command.empty())
-    throw Error(Fault::config, "--reload-recipe ignores the stored script", "add -- SCRIPT.py ARGUMENTS");
   std::vector<std::string> typed = typed_script_job(words, command);
-  const std::string run = words.count("run-dir") > 0
-                              ? path_word(words, "run-dir")
-                              : script_job_config("", typed).section("slurm").text("run_dir");
-  const std::string stored = reload ? "" : script_submission_in(run);
+  const std::string wanted = words.count("run-dir") > 0
+                                 ? path_word(words, "run-dir")
+                                 : script_job_config("", typed).section("slurm").text("run_dir");
+  const std::string run = submitted_directory(wanted);
+  const std::string stored = reload && !command.empty() ? "" : script_submission_in(run);
   const Config before = script_job_config(stored, typed);
-  if (!before.section("slurm").texts("array").empty())
-    throw Error(
-        Fault::config, "--array does not apply to a script: all tasks would share its checkpoints",
-        "submit one job per value; or pass sbatch's -a 0-3, and let the script choose its settings and "
-        "its checkpoint directory by SLURM_ARRAY_TASK_ID");
   add_sbatch_options(before.section("slurm"), sbatch, !stored.empty(), typed);
   const std::vector<std::string> settings =
       script_run_settings(before.section("script").texts("settings"), words);
   typed.push_back("script.settings=" + yaml_list(settings));
-  const Config config = script::with_script_settings(script_job_config(stored, typed), settings);
+  const Config config = script_job_config(stored, typed);
   const Options options = config.section("slurm");
   jobs::SlurmRequest request{script_job(config, run), options.text("launcher"), options.text("mpi"), {}, {}};
-  request.runs.push_back({config, run});
+  if (run != wanted) keep_only_task(wanted, request.job);
+  for (const slurm::SweepTask& task : request.job.sweep)
+    static_cast<void>(script::with_script_settings(config, task.settings));
+  request.runs.push_back({script::with_script_settings(config, request.job.settings), run});
+  request.freezing = {config.section("script").text("freeze") == "on",
+                      config.section("script").text("python"), reload ? "" : run};
   if (!stored.empty())
-    request.notes.push_back("resubmitting " + run + " with" + typed_options_of(request.job));
+    request.notes.push_back("resubmitting " + wanted + " with" + typed_options_of(request.job));
   const std::string suggestion =
       script::RestartAdvice(script::ScriptCommand(request.job.script), request.job.folder).suggestion();
   if (!suggestion.empty() && config.section("script").text("on_restart").empty())

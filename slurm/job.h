@@ -11,13 +11,22 @@ namespace lockstep::slurm {
 /// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
 inline constexpr const char* kSubmissionFile = ".submission.yaml";
 
-/// Names the file to which a job has written Job::code (python/lockstep/_train/recipe/code.py).
+/// Next to it, for a script: its Job::code.
+inline constexpr const char* kSubmittedCodeFile = ".submission.code";
+
+/// Names the file to which a job has written Job::code (python/lockstep/_base/kept/code.py).
 inline constexpr const char* kCodeVariable = "LOCKSTEP_SUBMITTED_CODE";
+
+/// In the words of a SweepTask, it stands for the task's run directory. No argument can hold it.
+inline constexpr char kRunMark = '\0';
 
 /// One member of a sweep.
 struct SweepTask {
   std::string folder;                 ///< run directory, relative to the sweep's directory
   std::vector<std::string> settings;  ///< "rate.peak=0.1"
+  /// For a PyTorch script, these replace those of the Job.
+  std::vector<std::string> script = {}, run_options = {};
+  std::string checkpoints = {};
 };
 
 /// The input of batch_script(). Strings may contain any character that is valid in a file name.
@@ -52,7 +61,7 @@ struct Job {
   /// Not empty: the job runs `lockstep scale` with these arguments instead of training, in `run_directory`.
   /// With a `script`, the command is `lockstep scale SETTINGS STUDY -- SCRIPT`, without `run_options`.
   std::vector<std::string> study = {};
-  std::string code = {};  ///< a PyTorch model's files as lines of Base64, embedded together with `snapshot`
+  std::string code = {};  ///< the user's files as lines of Base64, embedded together with `snapshot`
   /// Not empty: the job runs this PyTorch script (`train.py ARGS` or `-m MODULE ARGS`) with `lockstep run`.
   /// `snapshot` then only records the submission.
   std::vector<std::string> script = {};

@@ -53,7 +53,7 @@ cp -- "$recipe" "$submission.$SLURM_JOB_ID" && mv -f -- "$submission.$SLURM_JOB_
 )bash";
 
 constexpr auto kCodeBegin = R"bash(
-# Likewise the model's Python file and its local modules, compressed. Remove this part to train the current files.
+# Likewise your Python files, compressed. Remove this part to train the current files.
 code_file=$(realpath -ms -- "$run/.job-$SLURM_JOB_ID.code")
 cat >"$code_file" <<'END_OF_CODE' || exit 2
 )bash";
@@ -224,14 +224,38 @@ void add_run(const Job& job, Script& script) {
   script.line("esac");
 }
 
-void add_pytorch_script(const Job& job, Script& script) {
-  const std::string arguments = quoted_arguments(job.run_options) + " --" + quoted_arguments(job.script);
-  script.line("script=(" + arguments.substr(1) + ")", "for `lockstep run`");
-  if (job.checkpoints.empty()) return script.line("checkpoints=$run", "where the script saves");
-  script.line("checkpoints=$(printf %s " + shell_path(job.checkpoints) + ") || exit 2",
+/// `quote` is applied to the text around each kRunMark.
+std::string task_word(const std::string& text, std::string (*quote)(const std::string&)) {
+  const std::size_t mark = text.find(kRunMark);
+  if (mark == std::string::npos) return quote(text);
+  return (mark > 0 ? quote(text.substr(0, mark)) : "") + R"("$run_path")" +
+         (mark + 1 < text.size() ? task_word(text.substr(mark + 1), quote) : "");
+}
+
+void add_script_words(const SweepTask& task, Script& script) {
+  std::string words;
+  for (const std::string& option : task.run_options) words += task_word(option, shell_quote) + " ";
+  words += "--";
+  for (const std::string& argument : task.script) words += " " + task_word(argument, shell_quote);
+  script.line("script=(" + words + ")", "for `lockstep run`");
+  if (task.checkpoints.empty()) return script.line("checkpoints=$run", "where the script saves");
+  script.line("checkpoints=$(printf %s " + task_word(task.checkpoints, shell_path) + ") || exit 2",
               "where the script saves");
   script.line("[[ $checkpoints != -* ]] || checkpoints=./$checkpoints");
   script.line(R"(script=(--checkpoints "$checkpoints" "${script[@]}"))");
+}
+
+void add_pytorch_script(const Job& job, Script& script) {
+  if (job.sweep.empty())
+    return add_script_words({"", {}, job.script, job.run_options, job.checkpoints}, script);
+  script.line(R"(run_path=$(realpath -ms -- "$run"))");
+  script.line("case $SLURM_ARRAY_TASK_ID in");
+  for (std::size_t task = 0; task < job.sweep.size(); ++task) {
+    script.line(std::to_string(task) + ")");
+    add_script_words(job.sweep[task], script);
+    script.line(";;");
+  }
+  script.line("esac");
 }
 
 /// No line can end its here-document: each of a resolved recipe holds a colon, and Base64 has no underscore.

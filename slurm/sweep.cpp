@@ -1,9 +1,12 @@
 #include "slurm/sweep.h"
 
+#include <algorithm>
 #include <set>
 
+#include "core/config/yaml_text.h"
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/system/input_file.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -11,18 +14,19 @@ namespace {
 /// Most file systems take names of 255 bytes.
 constexpr std::size_t kLongestFolder = 200;
 
-std::vector<std::string> values_of(const std::string& list) {
+std::vector<std::string> values_of(const std::string& list, SweepValues kind) {
   std::vector<std::string> values(1);
   int depth = 0;
   char quote = 0;
   for (const char c : list) {
     if (quote != 0) {
       if (c == quote) quote = 0;
-    } else if (c == '\'' || c == '"') {
+    } else if ((c == '\'' || c == '"') &&
+               (kind == SweepValues::settings || values.back().empty() || depth > 0)) {
       quote = c;
     } else if (c == '[' || c == '{') {
       ++depth;
-    } else if (c == ']' || c == '}') {
+    } else if ((c == ']' || c == '}') && depth > 0) {
       --depth;
     }
     if (c == ',' && depth == 0 && quote == 0) {
@@ -31,16 +35,28 @@ std::vector<std::string> values_of(const std::string& list) {
       values.back() += c;
     }
   }
+  if (kind == SweepValues::settings) return values;
+  if (quote != 0 || depth > 0)
+    throw Error(Fault::config, "the values '" + excerpt(list) + "' have an unclosed quote or bracket",
+                "put quotes around a value that holds a comma or a single bracket");
+  for (std::string& value : values)
+    if (value.size() > 1 && value.find_first_of("'\"") == 0 && value.back() == value.front())
+      value = value.substr(1, value.size() - 2);
   return values;
 }
 
-/// Names that differ only in what a folder cannot hold get a number.
-void name_folders(std::vector<SweepTask>& tasks) {
+/// Names that differ only in what a folder cannot hold get a number. A script receives its name in an
+/// argument, where Hydra would not accept `=` and `,`.
+void name_folders(std::vector<SweepTask>& tasks, SweepValues kind) {
   std::set<std::string> taken;
   for (std::size_t number = 0; number < tasks.size(); ++number) {
     std::string name;
     for (const std::string& setting : tasks[number].settings)
       name += (name.empty() ? "" : ",") + folder_name(setting);
+    if (kind == SweepValues::arguments) {
+      std::ranges::replace(name, '=', '-');
+      std::ranges::replace(name, ',', '_');
+    }
     name.resize(std::min(name.size(), kLongestFolder));
     if (!taken.insert(name).second) name += "-" + std::to_string(number);
     taken.insert(name);
@@ -60,7 +76,7 @@ std::string folder_name(const std::string& text) {
   return name;
 }
 
-std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys) {
+std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys, SweepValues values) {
   std::vector<SweepTask> tasks(keys.empty() ? 0 : 1);
   for (const std::string& key : keys) {
     const std::size_t equals = key.find('=');
@@ -69,15 +85,33 @@ std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys) {
                   "write the sweep as KEY=VALUE,VALUE,...");
     std::vector<SweepTask> longer;
     for (const SweepTask& task : tasks) {
-      for (const std::string& value : values_of(key.substr(equals + 1))) {
+      for (const std::string& value : values_of(key.substr(equals + 1), values)) {
         longer.push_back(task);
         longer.back().settings.push_back(key.substr(0, equals + 1) + value);
       }
     }
     tasks = std::move(longer);
   }
-  name_folders(tasks);
+  name_folders(tasks, values);
   return tasks;
+}
+
+std::vector<std::string> sweep_members(const std::string& directory) {
+  constexpr std::size_t kSubmissionBytes = 4 << 20;
+  std::vector<std::string> keys, members;
+  auto values = SweepValues::settings;
+  try {
+    const std::string text = file_start(directory + "/" + kSubmissionFile, kSubmissionBytes);
+    for (const YamlLeaf& leaf : yaml_leaves(text, kSubmissionFile)) {
+      if (leaf.path == "script.command") values = SweepValues::arguments;
+      if (leaf.path != "slurm.array") continue;
+      for (const YamlScalar& key : leaf.value.items) keys.push_back(key.text);
+    }
+    for (const SweepTask& task : sweep_tasks(keys, values)) members.push_back(task.folder);
+  } catch (const Error&) {
+    return {};  // a damaged file: the directory is shown as one run
+  }
+  return members;
 }
 
 }  // namespace lockstep::slurm

@@ -1,6 +1,7 @@
 // A hyperparameter sweep: one run per combination of values, in a directory named after them.
 #pragma once
 
+#include <cstdint>
 #include <string>
 #include <vector>
 
@@ -12,8 +13,18 @@ namespace lockstep::slurm {
 /// `._=+,@-` become `_`.
 [[nodiscard]] std::string folder_name(const std::string& text);
 
+enum class SweepValues : std::uint8_t {
+  settings,   ///< YAML, which keeps its quotes
+  arguments,  ///< of a script: quotes around a whole value are removed, and others are ordinary characters
+};
+
 /// The tasks of a sweep over `keys`, each "rate.peak=0.1,0.2"; commas inside brackets and quotes belong to a
 /// value. The last key changes fastest. Throws Fault::config for a key without values.
-[[nodiscard]] std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys);
+[[nodiscard]] std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys,
+                                                 SweepValues values = SweepValues::settings);
+
+/// The names of the tasks' run directories, also of those that have not started. Empty unless a sweep was
+/// submitted to `directory`.
+[[nodiscard]] std::vector<std::string> sweep_members(const std::string& directory);
 
 }  // namespace lockstep::slurm

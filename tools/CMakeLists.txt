@@ -39,6 +39,7 @@ lockstep_library(
           forecast/script_load.cpp
           forecast/step_model.cpp
           jobs/checks.cpp
+          jobs/frozen_code.cpp
           jobs/submission.cpp
           jobs/times.cpp
           ranks/allocation.cpp
@@ -98,10 +99,12 @@ lockstep_library(
           script/restart_advice.cpp
           script/run_arguments.cpp
           script/script_command.cpp
+          script/script_sweep.cpp
           watch/figures.cpp
           watch/job_runs.cpp
           watch/run_view.cpp
           watch/screen.cpp
+          watch/sweep_view.cpp
           watch/terminal.cpp
   LINKS lockstep::trainer lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)

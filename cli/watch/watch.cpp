@@ -1,6 +1,7 @@
 // lockstep watch RUN_DIR | JOB_ID [--once]
 //
 // Only reads files and asks Slurm, so that it works on a login node.
+#include <algorithm>
 #include <cmath>
 #include <cstdio>
 #include <filesystem>
@@ -9,9 +10,11 @@
 #include "cli/config_file.h"
 #include "core/excerpt.h"
 #include "core/system/host_clock.h"
+#include "slurm/sweep.h"
 #include "tools/report/run_record.h"
 #include "tools/watch/job_runs.h"
 #include "tools/watch/screen.h"
+#include "tools/watch/sweep_view.h"
 
 namespace lockstep::cli {
 
@@ -25,10 +28,10 @@ cxxopts::Options watch_usage() {
                            "Shows the progress, the loss and the bottleneck of a run on one screen, until it "
                            "ends or you press q.\nSee docs/guides/performance.md.\n");
   options.positional_help("RUN_DIR | JOB_ID").show_positional_help();
-  options.add_options()                                                                      //
-      ("run", "a run directory, or the ID of a Slurm job", cxxopts::value<std::string>())    //
-      ("once", "print the screen once, as when the output is not a terminal")                //
-      ("interval", "seconds between updates", cxxopts::value<double>()->default_value("2"))  //
+  options.add_options()                                                                                    //
+      ("run", "the directory of a run or sweep, or the ID of a Slurm job", cxxopts::value<std::string>())  //
+      ("once", "print the screen once, as when the output is not a terminal")                              //
+      ("interval", "seconds between updates", cxxopts::value<double>()->default_value("2"))                //
       ("total-steps", "the length of a script's own loop, for the ETA",
        cxxopts::value<std::int64_t>()->default_value("0"))  //
       ("h,help", "show this help");
@@ -96,6 +99,45 @@ watch::RunView follow(WatchedRun& run, watch::RunView view, double interval_s) {
   return view;
 }
 
+/// The directory of the sweep that `word` names, as a directory or as the ID of its job array; or empty.
+std::string sweep_of(const std::string& word) {
+  if (!slurm::sweep_members(word).empty()) return word;
+  if (word.find('_') != std::string::npos || !watch::is_job_id(word)) return "";
+  std::error_code none;
+  for (const auto& entry : std::filesystem::directory_iterator("runs", none))
+    if (entry.path().string().ends_with("-" + word) && !slurm::sweep_members(entry.path()).empty())
+      return entry.path();
+  return "";
+}
+
+/// Tasks that have no directory yet are queued. It does not ask Slurm, which would take a query per task.
+void watch_sweep(const std::string& sweep, std::int64_t total_steps, double interval_s, bool follows) {
+  const std::vector<std::string> members = slurm::sweep_members(sweep);
+  const auto read_tasks = [&] {
+    std::vector<watch::RunView> tasks;
+    for (const std::string& member : members) {
+      const std::string run = std::filesystem::path(sweep) / member;
+      tasks.push_back(watch::read_view(run, total_steps));
+      if (!report::is_run_directory(run)) tasks.back().state = watch::RunState::queued;
+    }
+    return tasks;
+  };
+  const auto is_over = [](const watch::RunView& task) {  // a stopped task is usually requeued
+    return task.state == watch::RunState::done || task.state == watch::RunState::failed;
+  };
+  std::vector<watch::RunView> tasks = read_tasks();
+  if (follows && !std::ranges::all_of(tasks, is_over)) {
+    watch::FullScreen terminal;
+    for (; !std::ranges::all_of(tasks, is_over); tasks = read_tasks()) {
+      terminal.draw(watch::sweep_screen(sweep, tasks), watch::current_display());
+      if (!terminal.wait(interval_s)) break;
+    }
+  }
+  watch::Display display = watch::current_display();
+  display.rows = 0;
+  std::fputs(watch::rendered(watch::sweep_screen(sweep, tasks), display).c_str(), stdout);
+}
+
 int run_watch(Context& context) {
   const auto words = parse_words(watch_usage(), context);
   if (!words || !context.works_alone()) return 0;
@@ -106,10 +148,15 @@ int run_watch(Context& context) {
   if (!(interval_s >= 0.1)) throw Error(Fault::config, "--interval must be at least 0.1", "omit it for 2 s");
   if (total_steps < 0) throw Error(Fault::config, "--total-steps must not be negative", "omit it");
 
-  WatchedRun run(path_word(*words, "run"), total_steps);
+  const std::string word = path_word(*words, "run");
+  const bool follows = words->count("once") == 0 && watch::is_interactive();
+  if (const std::string sweep = sweep_of(word); !sweep.empty()) {
+    watch_sweep(sweep, total_steps, interval_s, follows);
+    return 0;
+  }
+  WatchedRun run(word, total_steps);
   watch::RunView view = run.view();
-  if (words->count("once") == 0 && watch::is_interactive() && !watch::has_ended(view))
-    view = follow(run, view, interval_s);
+  if (follows && !watch::has_ended(view)) view = follow(run, view, interval_s);
   watch::Display display = watch::current_display();
   display.rows = 0;
   std::fputs(watch::rendered(watch::screen_of(view, display), display).c_str(), stdout);

@@ -23,6 +23,12 @@ struct SlurmRequest {
   std::string mpi;       ///< auto, or a plugin of srun
   std::vector<RequestedRun> runs;
   std::vector<std::string> notes;
+  /// For a script.
+  struct Freezing {
+    bool enabled = false;
+    std::string python = {};   ///< the job's interpreter; empty: the default
+    std::string earlier = {};  ///< the directory whose code the job keeps; empty: it takes the current code
+  } freezing = {};
 };
 
 /// The thread-count setting of the config's device ("device.cpu.threads"); empty when it has none.

@@ -46,7 +46,8 @@ std::string common_metric(const std::vector<RunRecord>& runs) {
   for (const RunRecord& run : runs)
     if (!run.evaluations.empty() && !run.evaluations.back().metric.empty())
       ++counts[run.evaluations.back().metric];
-  if (counts.empty()) return std::ranges::any_of(runs, &RunRecord::of_script) ? kStepTime : kTrainingLoss;
+  const auto compares_speed = [](const RunRecord& run) { return run.of_script && !run.in_sweep; };
+  if (counts.empty()) return std::ranges::any_of(runs, compares_speed) ? kStepTime : kTrainingLoss;
   return std::ranges::max_element(counts, {}, [](const auto& count) { return count.second; })->first;
 }
 

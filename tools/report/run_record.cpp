@@ -9,6 +9,7 @@
 #include <set>
 
 #include "core/error.h"
+#include "slurm/sweep.h"
 #include "tools/report/script_record.h"
 #include "trainer/files/line_reader.h"
 #include "trainer/report/run_files.h"
@@ -168,6 +169,23 @@ void add_script_results(const ScriptRecord& script, const RunSummary& summary, R
   add_known("seconds to the last step", text(run.seconds));
 }
 
+/// The tasks of a sweep are ranked by what the script has written to results.json, or by the training loss.
+/// The loss of one batch is too noisy for that, so it is the mean of the last tenth of the steps.
+void add_task_results(const std::string& directory, RunRecord& run) {
+  run.in_sweep = !slurm::sweep_members(directory + "/..").empty();
+  for (const char* file :
+       {"/all_results.json", "/results.json"})  // the first is that of Hugging Face's Trainer
+    if (const auto results = trainer::read_json_file(directory + file); results.is_object())
+      for (const auto& [name, value] : results.items())
+        if (value.is_number()) run.results.emplace(name, value.get<double>());
+  if (!run.in_sweep) return;
+  run.settings.erase("script");
+  std::vector<double> losses;
+  for (const LoggedStep& step : std::span(run.steps).last((run.steps.size() + 9) / 10))
+    if (!std::isnan(step.loss)) losses.push_back(step.loss);
+  if (!losses.empty()) run.training_loss = arithmetic_mean(losses).value;
+}
+
 void add_diagnosis(const std::string& directory, const RunSummary& summary, RunRecord& run) {
   run.live = trainer::read_status(directory).value_or(trainer::LiveStatus());
   if (std::isfinite(summary.phases_ms.other) && run.status == summary.status) {
@@ -235,6 +253,7 @@ RunRecord read_run(const std::string& directory) {
   run.settings = trainer::read_settings(directory);
   read_lines(directory, std::round(summary.samples_per_s * summary.step_ms.median / 1e3), run);
   if (script) add_script_results(*script, summary, run);
+  if (script) add_task_results(directory, run);
   add_diagnosis(directory, summary, run);
   add_usage(directory, run);
   run.last = read_evaluation(directory + "/evaluation.json");

@@ -49,6 +49,10 @@ void reject_unknown_placeholders(const std::string& text) {
 
 std::vector<std::string> restart_arguments(const std::string& text) {
   reject_unknown_placeholders(text);
+  return split_restart_text(text);
+}
+
+std::vector<std::string> split_restart_text(const std::string& text) {
   std::vector<std::string> arguments;
   bool in_argument = false;
   char quote = 0;

@@ -32,7 +32,9 @@ inline constexpr const char* kOnRestartHelp =
     "arguments to add to the script's if a complete checkpoint exists, e.g. '--resume {checkpoint}'";
 
 /// Splits the value of --on-restart at blanks outside quotes, and removes the quotes. Throws Fault::config
-/// for an unclosed quote, or a placeholder other than {checkpoint}.
+/// for an unclosed quote.
+[[nodiscard]] std::vector<std::string> split_restart_text(const std::string& text);
+/// The same, but it also throws for a placeholder other than {checkpoint}.
 [[nodiscard]] std::vector<std::string> restart_arguments(const std::string& text);
 
 /// Throws Fault::config if --start-from is given without --on-restart, which it needs to take effect.

@@ -9,7 +9,6 @@ import traceback
 from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
-from . import exhaustion
 from .library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
 
 # The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose the error code.
@@ -66,6 +65,8 @@ def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> L
 
 def with_traceback(error: BaseException, status: int, context: str = "") -> LockstepError:
     """Keeps the traceback from the first frame outside this package."""
+    from . import exhaustion  # it needs PyTorch, unlike the freezing of code on a login node
+
     frames = error.__traceback__
     while frames and frames.tb_next and frames.tb_frame.f_code.co_filename.startswith(OWN_FILES):
         frames = frames.tb_next

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib.util
 import os
 import sysconfig
 
-import torch
-
-LIBRARIES = (sysconfig.get_path("stdlib"), os.path.dirname(torch.__file__), os.path.dirname(os.path.dirname(__file__)))
+_TORCH = getattr(importlib.util.find_spec("torch"), "origin", None) or ""  # a login node need not have it
+LIBRARIES = (sysconfig.get_path("stdlib"), os.path.dirname(_TORCH), os.path.dirname(os.path.dirname(__file__)))
 SITE_DIRECTORIES = ("site-packages", "dist-packages")
 
 

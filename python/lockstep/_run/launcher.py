@@ -23,6 +23,7 @@ from . import exits, patches, script
 from .check.probe import Probe
 from .distributed import backend, compression, ddp, gpu_setup, rendezvous
 from .distributed.groups import Groups
+from .frozen import use as frozen
 from .isolation import Observer
 from .nonfinite.watch import Watch
 from .options import Options
@@ -114,7 +115,7 @@ class Launcher:
             self.progress.install()
             self.monitor.install()
         self.stop.install()
-        workers.install()
+        workers.install(preloads_script=not frozen.install(self.directory.path, self.directory.rank, self.directory.note))
         if self.probe is not None:
             self.probe.install(self.directory.rank, lambda: bool(self.stop.requested))
         ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"

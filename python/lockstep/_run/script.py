@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import importlib.machinery
+import io
 import os
 import re
 import runpy
@@ -49,7 +50,9 @@ def execute(command: list[str]) -> None:
     sys.path.insert(0, os.path.dirname(os.path.realpath(path)))
     main.__file__ = path
     main.__loader__ = loader = importlib.machinery.SourceFileLoader("__main__", path)
-    exec(loader.source_to_code(loader.get_data(path), path), vars(main))
+    with io.open_code(path) as file:
+        source = file.read()
+    exec(loader.source_to_code(source, path), vars(main))
 
 
 def _is_communication(error: BaseException | None, depth: int = 0) -> bool:

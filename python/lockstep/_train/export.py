@@ -15,7 +15,7 @@ from .._base.messages import listing, note
 from .._base.swallowed import swallowed
 from .._base.torch_private import original_module
 from .model import plain_name
-from .recipe.code import replacing
+from .._base.kept.code import replacing
 from .recipe.script import Script
 from .state.weights import is_description
 

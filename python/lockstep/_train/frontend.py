@@ -28,7 +28,7 @@ from .definition import comparison
 from .definition.trace import EPOCH_STEPS, Recorder, default_optimizer
 from .predict import Predictor
 from .recipe import optimizers
-from .recipe.code import write_json
+from .._base.kept.code import write_json
 from .recipe.script import Script, pack_code
 from .recipe.trials import Trials
 from .replica import Replica

@@ -22,7 +22,7 @@ from .data.datasets import Datasets, collate
 from .data.split import whole
 from .metrics.builtin import inputs_of
 from .objective import apply, is_detector
-from .recipe.code import replacing
+from .._base.kept.code import replacing
 from .runner import Runner
 from .seeds import derive, seed_host
 

@@ -10,9 +10,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from ..._base.kept.code import DIRECTORY as KEPT_CODE
 from .contents import File, is_log_or_media
 
-SKIPPED_DIRECTORIES = {"wandb", "mlruns", "__pycache__", "lost+found"}
+SKIPPED_DIRECTORIES = {"wandb", "mlruns", "__pycache__", "lost+found", KEPT_CODE}
 HIDDEN_STATE = re.compile(r"^\.metadata$|checkpoint|ckpt|snapshot")
 
 

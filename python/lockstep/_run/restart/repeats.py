@@ -37,7 +37,9 @@ IN_ACCESS_OR_CLOSE_NOWRITE = 0x11
 # The numbers in a path that differ between two starts that do the same work: steps, versions, dates and metrics.
 INCIDENTAL = re.compile(r"(checkpoint|ckpt|step|epoch|iter|version|-v)[a-z]*[=_-]?\d+|\d+\.\d+|\d{4}[\d_/:-]*")
 # Of the run directory. Lockstep replaces some of them, and `lockstep watch` reads them.
-OWN_FILES = re.compile(r"(status|outcome|script|summary)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log")
+OWN_FILES = re.compile(
+    r"(status|outcome|script|summary|code|packages)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log|code\.patch"
+)
 
 Sample = list[list[float]]
 

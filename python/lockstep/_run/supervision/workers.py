@@ -22,13 +22,14 @@ from .. import patches
 _loop: Callable[..., None] | None = None  # PyTorch's own, once install() has replaced it
 
 
-def install() -> None:
+def install(preloads_script: bool = True) -> None:
+    """A fork server that preloads the script reads its current version, not the frozen one."""
     global _loop
     _loop = patches.attribute(patches.WORKER_LOOP)
     patches.install(patches.WORKER_HANDLERS, _shielding)
     patches.assign(patches.WORKER_LOOP, _run_worker)
     # The workers of a fork server end when it does. "__main__" is the default.
-    multiprocessing.set_forkserver_preload(["__main__", f"{__package__}.fork_server"])
+    multiprocessing.set_forkserver_preload(["__main__" if preloads_script else "torch", f"{__package__}.fork_server"])
 
 
 def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:

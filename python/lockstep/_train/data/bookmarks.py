@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from ..._base.swallowed import swallowed
-from ..recipe.code import replacing
+from ..._base.kept.code import replacing
 from .cursor import Cursor
 from .samples import content_digest
 

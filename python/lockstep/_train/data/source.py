@@ -9,7 +9,7 @@ from typing import Any
 
 from ..._base.library import DATA, LockstepError
 from ..._base.messages import chosen, finding, note, recipe, warn
-from ..recipe.code import write_json
+from ..._base.kept.code import write_json
 from ..recipe.script import Script
 from ..task import Plan
 from .datamodule import define_dataset

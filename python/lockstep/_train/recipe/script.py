@@ -24,9 +24,9 @@ from ..._base.library import LockstepError
 from ..._base.messages import note
 from ..seeds import seed_host
 from ..task import Task
-from . import code
-from .code import Snapshot, Source, Submission, keep_version, write_json
-from .local_modules import LocalModules, read_source, show_in_tracebacks
+from ..._base.kept import code
+from ..._base.kept.code import Snapshot, Source, Submission, keep_version, write_json
+from ..._base.kept.local_modules import LocalModules, read_source, show_in_tracebacks
 
 RECORD = "torch.json"
 MAY_DEFINE_MODEL = re.compile(rb"^\s*(def model\b|from .* import .*(\bmodel\b|[*(]))", re.MULTILINE)
@@ -154,6 +154,7 @@ class Script:
         self.local: LocalModules = LocalModules(file, self.directory, kept, self._choose, prefers_kept)
         self.local.on_import = self._imported
         self.local.install()
+        sys.path.insert(0, self.local.home)
         _opened.append(self)
         stem = self.path.stem
         origin = source.copy or file

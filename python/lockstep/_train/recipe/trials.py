@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from .code import write_json
+from ..._base.kept.code import write_json
 from .foresight import Foresight, foresee
 from .script import Script
 

@@ -1,4 +1,4 @@
-"""The user's code as data: the model's file and its local modules, in a run directory or in a batch script."""
+"""The user's code as data: a model file or a script with its local modules, in a run directory or in a batch script."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import json
 import os
 import shutil
 import zlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ..._base.library import LockstepError
-from ..._base.messages import listing
-from ..._base.user_code import is_below
+from ..library import LockstepError
+from ..messages import listing
+from ..user_code import is_below
 
 DIRECTORY = "torch-code"  # in the run directory
 SUBMITTED = "LOCKSTEP_SUBMITTED_CODE"  # kCodeVariable in slurm/job.h
@@ -55,16 +55,33 @@ class Snapshot:
 
         return Snapshot(home, {moved(path): source for path, source in self.modules.items()})
 
-    def limited(self, limit_bytes: int) -> Snapshot:
-        """Keeps only the hashes of the files that exceed the limit: first those outside `home`, then the largest."""
+    def limited(self, limit_bytes: int, optional: Collection[str] = ()) -> Snapshot:
+        """Keeps only the hashes of the files over the limit: the optional ones, those outside `home`, the largest."""
         modules = dict(self.modules)
-        for path in sorted(modules, key=lambda path: (not is_below(path, self.home), len(modules[path].content or ""))):
+        sizes = {path: len(source.content or "") for path, source in modules.items()}
+        for path in sorted(modules, key=lambda path: (path in optional, not is_below(path, self.home), sizes[path])):
             source = modules[path]
-            if len(source.content or "") > limit_bytes:
+            if sizes[path] > limit_bytes:
                 modules[path] = Source(source.name, source.sha256, None)
             else:
-                limit_bytes -= len(source.content or "")
+                limit_bytes -= sizes[path]
         return Snapshot(self.home, modules)
+
+    def as_json(self) -> dict[str, Any]:
+        """Latin-1 maps bytes to characters one to one."""
+        modules = {
+            path: [each.name, each.sha256, None if each.content is None else each.content.decode("latin-1")]
+            for path, each in self.modules.items()
+        }
+        return {"home": self.home, "modules": modules}
+
+    @classmethod
+    def from_json(cls, entry: dict[str, Any]) -> Snapshot:
+        modules = {
+            path: Source(name, sha256, None if text is None else text.encode("latin-1"))
+            for path, (name, sha256, text) in entry["modules"].items()
+        }
+        return cls(entry["home"], modules)
 
     def left_out(self, holder: str, limit_bytes: int) -> str:
         """A sentence on the files without content; empty if there are none."""
@@ -107,12 +124,25 @@ class Submission:
     snapshot: Snapshot
 
     def as_json(self, snapshot: Snapshot) -> dict[str, Any]:
-        """Latin-1 maps bytes to characters one to one."""
-        modules = {
-            path: [each.name, each.sha256, None if each.content is None else each.content.decode("latin-1")]
-            for path, each in snapshot.modules.items()
-        }
-        return {"source": self.source.decode("latin-1"), "home": snapshot.home, "modules": modules}
+        return {"source": self.source.decode("latin-1"), **snapshot.as_json()}
+
+
+def encode(content: dict[str, Any]) -> str:
+    """Lines of Base64, for a batch script."""
+    return base64.encodebytes(zlib.compress(json.dumps(content).encode(), 9)).decode()
+
+
+def read_encoded(file: str, hint: str) -> dict[str, Any]:
+    try:
+        return dict(json.loads(zlib.decompress(base64.b64decode(Path(file).read_bytes()))))
+    except (OSError, ValueError, zlib.error) as error:
+        raise LockstepError(f"cannot read the submitted code in '{file}': {error}", hint) from None
+
+
+def submitted_entry(key: str) -> dict[str, Any] | None:
+    """None outside a job of `lockstep slurm`, and for a key that was not submitted."""
+    hint = f"submit the job again, or unset {SUBMITTED} to use the current files"
+    return read_encoded(file, hint).get(key) if (file := os.environ.get(SUBMITTED)) else None
 
 
 def pack(models: list[Submission]) -> dict[str, Any]:
@@ -120,8 +150,7 @@ def pack(models: list[Submission]) -> dict[str, Any]:
     limit_bytes = LIMIT_BYTES
     while True:
         snapshots = [each.snapshot.limited(limit_bytes) for each in models]
-        content = {each.setting: each.as_json(snapshot) for each, snapshot in zip(models, snapshots)}
-        code = base64.encodebytes(zlib.compress(json.dumps(content).encode(), 9)).decode()
+        code = encode({each.setting: each.as_json(snapshot) for each, snapshot in zip(models, snapshots)})
         if len(code) <= PACKED_LIMIT_BYTES:
             warnings = {snapshot.left_out("the job", limit_bytes) for snapshot in snapshots} - {""}
             return {"code": code if models else "", "warnings": sorted(warnings)}
@@ -131,21 +160,8 @@ def pack(models: list[Submission]) -> dict[str, Any]:
 
 
 def submitted(setting: str) -> Submission | None:
-    """None outside a job of `lockstep slurm`, and for a file that was not submitted."""
-    if not (file := os.environ.get(SUBMITTED)):
-        return None
-    try:
-        entry = json.loads(zlib.decompress(base64.b64decode(Path(file).read_bytes()))).get(setting)
-    except (OSError, ValueError, zlib.error) as error:
-        hint = f"submit the job again, or unset {SUBMITTED} to use the current files"
-        raise LockstepError(f"cannot read the submitted code in '{file}': {error}", hint) from None
-    if entry is None:
-        return None
-    modules = {
-        path: Source(name, sha256, None if text is None else text.encode("latin-1"))
-        for path, (name, sha256, text) in entry["modules"].items()
-    }
-    return Submission(setting, entry["source"].encode("latin-1"), Snapshot(entry["home"], modules))
+    entry = submitted_entry(setting)
+    return Submission(setting, entry["source"].encode("latin-1"), Snapshot.from_json(entry)) if entry else None
 
 
 def write_json(path: Path, value: Any, indent: int | None = None) -> None:

@@ -1,4 +1,4 @@
-"""Records the local modules of the model's file, and makes Python import given versions of them.
+"""Records the local modules of a model file or a script, and makes Python import given versions of them.
 
 A module is local if it is not installed, and local code imports it or it is found where local modules are. Every
 version is imported under its original path, so `__file__` and `__path__` still lead to the user's data. Each file is
@@ -19,9 +19,9 @@ from importlib.util import decode_source, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
-from ..._base.patching import replaced
-from ..._base.swallowed import swallowed
-from ..._base.user_code import is_installed
+from ..patching import replaced
+from ..swallowed import swallowed
+from ..user_code import is_installed
 from .code import LIMIT_BYTES, Snapshot, Source
 from .imports import imported_names, modules_below, named_paths
 
@@ -66,7 +66,6 @@ class LocalModules:
         self.patch = contextlib.ExitStack()
         self.patch.enter_context(replaced(SourceFileLoader, "get_code", lambda *args: self._code_of(*args)))
         sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
-        sys.path.insert(0, self.home)
 
     def uninstall(self) -> None:
         """Lets another model file have other modules of the same names."""
@@ -100,8 +99,9 @@ class LocalModules:
             return True
         if is_installed(os.path.dirname(path), self.home):
             return False
-        frame: types.FrameType | None = sys._getframe(3)
-        while frame and str(frame.f_globals.get("__name__")).startswith(("importlib", "_frozen_importlib")):
+        frame: types.FrameType | None = sys._getframe(1)
+        machinery = "importlib", "_frozen_importlib", __name__, type(self).__module__
+        while frame and str(frame.f_globals.get("__name__")).startswith(machinery):
             frame = frame.f_back
         importer = self._absolute(str(frame.f_globals.get("__file__"))) if frame else ""
         return importer == self.file or importer in self.used or root_of(name, path) in self.roots

@@ -1,0 +1,1 @@
+"""Keeps the user's code as data, and makes Python import the kept version."""

@@ -1,0 +1,124 @@
+"""Freezes a script's project for tools/jobs/frozen_code.cpp. It does not import PyTorch, which a login node may lack."""
+
+from __future__ import annotations
+
+import collections
+import json
+import os
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from ..._base.kept.code import LIMIT_BYTES, PACKED_LIMIT_BYTES, Snapshot, encode, read_encoded
+from ..._base.kept.local_modules import read_source
+from ..._base.library import LockstepError
+from ..._base.messages import listing
+from ..._base.user_code import is_below
+from . import record
+from .project import Project
+
+NEW_CODE = "add --reload-recipe to take the current code"
+CURRENT = "each start uses the current version"
+
+
+def _shown(path: str) -> str:
+    return os.path.relpath(path) if is_below(path, os.getcwd()) else path
+
+
+def _size_error(project: Project, paths: list[str]) -> LockstepError:
+    sizes: collections.Counter[str] = collections.Counter()
+    for path in paths:
+        sizes[_shown(path)] = len(project.snapshot.modules[path].content or "")
+    largest = ", ".join(f"'{path}' ({size / 2**20:.1f} MiB)" for path, size in sizes.most_common(3))
+    limits = f"{LIMIT_BYTES >> 20} MiB, or {PACKED_LIMIT_BYTES >> 20} MiB after compression"
+    return LockstepError(
+        f"the code that the script imports exceeds what a job can keep ({limits}); the largest files are {largest}",
+        "move data out of these files, or install large libraries with pip; or add --freeze off",
+    )
+
+
+def _warnings(project: Project, left_out: list[str]) -> list[str]:
+    warnings = []
+    needed = [path for path in left_out if path not in project.optional]
+    packages = {project.snapshot.modules[path].name.partition(".")[0] or path for path in needed}
+    if packages:
+        problem = f"{listing(sorted(packages))} is too large to freeze, and is not installed as a copy"
+        warnings.append(f"{problem} (as with `pip install -e`): {CURRENT}, with a warning if it has changed")
+    if project.compiled:
+        compiled = listing(sorted(map(_shown, project.compiled)))
+        warnings.append(f"compiled modules cannot be frozen ({compiled}): {CURRENT}")
+    if others := len(left_out) - len(needed):
+        problem = f"the project is large, so {others} file(s) that no import statement leads to are not frozen"
+        warnings.append(f"{problem}; the job warns if it uses one that has changed")
+    return warnings
+
+
+def _freeze(request: dict[str, Any]) -> dict[str, Any]:
+    packages = record.installed_packages()
+    project = Project(request["command"], request["outputs"])
+    if project.main.endswith((".zip", ".pyz")):
+        return {"warnings": [f"an archive cannot be frozen: {CURRENT}"]}
+    if project.main and not os.path.isfile(project.main):  # the checks of the job report that
+        return {}
+    project.collect(request["arguments"])
+    environment = "" if request["in_container"] else sys.prefix
+    facts = dict(project.history(), environment=environment, packages=packages, submitted_s=time.time())
+    facts["started"] = project.main or request["command"][1]
+    if len(facts["patch"]) > PACKED_LIMIT_BYTES // 4:
+        facts["patch"] = "The uncommitted changes were too large to keep as a patch.\n"
+    limit_bytes = LIMIT_BYTES
+    while True:
+        snapshot = project.snapshot.limited(limit_bytes, project.optional)
+        code = encode({record.KEY: {**facts, **snapshot.as_json()}})
+        if len(code) <= PACKED_LIMIT_BYTES or not limit_bytes:
+            break
+        limit_bytes = limit_bytes * 3 // 4
+    whole = {path for path, source in project.snapshot.modules.items() if source.content is not None}
+    left_out = [path for path in whole if snapshot.modules[path].content is None]
+    own = [path for path in whole - project.optional if is_below(path, project.home) or path == project.main]
+    if len(code) > PACKED_LIMIT_BYTES or not set(own).isdisjoint(left_out):
+        raise _size_error(project, own)
+    return {"code": code, "warnings": _warnings(project, left_out)}
+
+
+def _has_trained(run: Path) -> bool:
+    return any(each.stat().st_size for pattern in ("metrics.jsonl", "*/metrics.jsonl") for each in run.glob(pattern))
+
+
+def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
+    """A resubmitted run keeps its code. Until it has made a step, a mistake in the code can simply be corrected."""
+    file = Path(request["earlier"], record.ENCODED)
+    if not request["earlier"] or not file.exists() or not _has_trained(file.parent):
+        return None
+    entry = read_encoded(str(file), NEW_CODE)[record.KEY]
+    snapshot = Snapshot.from_json(entry)
+    project = Project(request["command"], [])
+    started = os.path.relpath(project.main) if project.main else request["command"][1]
+    if started != (os.path.relpath(entry["started"], snapshot.home) if project.main else entry["started"]):
+        return None
+    changed = [
+        _shown(path)
+        for path, source in sorted(snapshot.moved_to(os.getcwd()).modules.items())
+        if source.content is not None and getattr(read_source("", path), "sha256", "") != source.sha256
+    ]
+    problem = f"the run keeps the code that it was submitted with, without your changes to {listing(changed)}"
+    return {"code": file.read_text(), "warnings": [f"{problem}: {NEW_CODE}"] if changed else []}
+
+
+def serve(file: str) -> None:
+    """Replaces the request in the file by the reply."""
+    request = json.loads(Path(file).read_bytes().decode(errors="surrogateescape"))
+    reply: dict[str, Any] = {}
+    try:
+        if "keep" in request:
+            Path(file).write_text(request["code"])
+            record.keep(request["code"], read_encoded(file, "")[record.KEY], request["keep"])
+        else:
+            os.chdir(request["directory"])
+            reply = _earlier_code(request) or _freeze(request)
+    except LockstepError as error:
+        reply = {"error": error.message, "hint": error.hint}
+    except OSError as error:
+        reply = {"warnings": [f"cannot keep a copy of the code: {error}"]}
+    Path(file).write_bytes(json.dumps({"done": True, **reply}, ensure_ascii=False).encode(errors="replace"))

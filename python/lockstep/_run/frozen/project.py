@@ -1,0 +1,171 @@
+"""Finds the files of a script's project.
+
+The *needed* files are those that the script's import statements and arguments lead to. The other code and
+configuration files of the project are *optional*: they are kept while there is room, for imports and reads that the
+source text does not show.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from importlib.machinery import EXTENSION_SUFFIXES
+
+from ..._base.kept.code import LIMIT_BYTES, Snapshot, Source
+from ..._base.kept.local_modules import LocalModules, read_source, root_of
+from ..._base.user_code import SITE_DIRECTORIES, is_below, is_installed
+
+CONFIG_SUFFIXES = (".yaml", ".yml", ".toml", ".gin", ".ini", ".cfg")
+LARGEST_CONFIG_BYTES = 256 << 10  # a larger file is data
+LARGEST_WATCHED_BYTES = 4 << 20
+MOST_OPTIONAL_FILES = 10_000
+MOST_ENTRIES = 5000  # of one directory, and of a tree without code, before the rest is taken for data
+SKIPPED_NAMES = {"__pycache__", "node_modules", *SITE_DIRECTORIES}
+# A directory with one of these entries is an environment, or the output of a run.
+FOREIGN = re.compile(r"pyvenv\.cfg|conda-meta|outcome\.json|\.submission\.yaml|\.hydra|wandb-metadata\.json")
+OUTPUT = re.compile(r".*\.(pt|pth|ckpt|safetensors)|events\.out\.tfevents\..*")
+GIT_TIMEOUT_S = 60
+
+
+def git(directory: str, *arguments: str) -> str | None:
+    """None outside a repository, or without Git."""
+    command = ["git", "--no-optional-locks", "-C", directory, *arguments]
+    with contextlib.suppress(OSError, subprocess.SubprocessError):
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=GIT_TIMEOUT_S, check=True)
+        return os.fsdecode(done.stdout)
+    return None
+
+
+def key_of(path: str) -> str:
+    """The same for all paths to a directory's file. A link to a file is a file of its own."""
+    directory, name = os.path.split(path)
+    return os.path.join(os.path.realpath(directory), name)
+
+
+def _is_readable(path: str, most_bytes: int) -> bool:
+    with contextlib.suppress(OSError, ValueError):
+        return os.path.isfile(path) and os.path.getsize(path) <= most_bytes
+    return False
+
+
+class Project:
+    """The files of `command`, which is SCRIPT ARGS or -m MODULE ARGS, relative to the working directory."""
+
+    def __init__(self, command: list[str], outputs: list[str]) -> None:
+        """Nothing below the directories `outputs` is optional."""
+        self.command = command
+        self.outputs = {os.path.realpath(each) for each in outputs}
+        self.snapshot = Snapshot(os.getcwd())
+        self.optional: set[str] = set()
+        self.compiled: set[str] = set()  # extension modules next to needed ones
+        self.optional_bytes = self.barren_entries = 0
+        self.walked: set[str] = set()
+        main = os.path.join(command[0], "__main__.py") if os.path.isdir(command[0]) else command[0]
+        self.main = "" if command[0] == "-m" else key_of(main)
+        self.home = os.path.dirname(os.path.realpath(main)) if self.main else os.getcwd()  # the first entry of sys.path
+        self.repository = (git(self.home, "rev-parse", "--show-toplevel") or "").removesuffix("\n")
+        listed = git(self.repository, "ls-files", "-z", "*.json") if self.repository else ""
+        self.tracked_json = {os.path.join(self.repository, each) for each in (listed or "").split("\0")}
+
+    def collect(self, arguments: list[str]) -> None:
+        """`arguments` are those of all tasks."""
+        self._add_imported()
+        self._add_arguments(arguments)
+        needed = [(path, source.name) for path, source in self.snapshot.modules.items() if source.name]
+        packages = {(root, name.partition(".")[0]) for path, name in needed if (root := root_of(name, path))}
+        for root, package in sorted(packages):
+            self._add_tree(os.path.join(root, package), root)
+        for directory in {os.path.dirname(path) for path, _ in needed} | {self.home}:
+            self.compiled.update(each.path for each in _entries(directory) if each.name.endswith((*EXTENSION_SUFFIXES,)))
+        self._add_tree(self.home, self.home)
+        for directory in os.getcwd(), self.repository:
+            if directory and not is_below(os.path.realpath(os.path.expanduser("~")) + "/", directory):
+                self._add_tree(directory, "")
+
+    def _add_imported(self) -> None:
+        if self.main:
+            source = self.snapshot.modules[self.main] = read_source("", self.main) or Source.of("", b"")
+            text = source.content or b""
+        else:
+            text = f"import {self.command[1]}.__main__".encode()
+        sys.path.insert(0, self.home)
+        local = LocalModules(os.path.join(self.home, "-"), os.getcwd(), {}, lambda path, current: None, False)
+        local.scan(text)
+        sys.path.remove(self.home)
+        for path, source in local.used.items():
+            self.snapshot.modules[key_of(path)] = source
+
+    def _add_arguments(self, arguments: list[str]) -> None:
+        """Of a file that may be data, only the hash is kept, so that a change is reported."""
+        for argument in arguments:
+            for word in {argument, argument.partition("=")[2], argument.removeprefix("@")}:
+                if _is_readable(word, LARGEST_WATCHED_BYTES) and (source := read_source("", path := key_of(word))):
+                    is_kept = path.endswith(".py") or self._is_config(path)
+                    self.snapshot.modules.setdefault(path, source if is_kept else Source("", source.sha256, None))
+
+    def _is_config(self, path: str) -> bool:
+        is_named = path.endswith(CONFIG_SUFFIXES) or path in self.tracked_json
+        return is_named and _is_readable(path, LARGEST_CONFIG_BYTES)
+
+    def _add_tree(self, directory: str, root: str) -> None:
+        """`root` is the entry of sys.path from which its modules are imported, if that is known."""
+        self.barren_entries = 0
+        if not is_installed(directory, self.home):
+            for path in self._walk(os.path.realpath(directory), is_top=True):
+                if len(self.optional) >= MOST_OPTIONAL_FILES or self.optional_bytes > 2 * LIMIT_BYTES:
+                    return
+                if path not in self.snapshot.modules and (source := read_source(_module_name(path, root), path)):
+                    self.snapshot.modules[path] = source
+                    self.optional.add(path)
+                    self.optional_bytes += len(source.content or "")
+
+    def _walk(self, directory: str, is_top: bool = False) -> Iterator[str]:
+        entries = [] if directory in self.walked else _entries(directory)
+        self.walked.add(directory)
+        has_code = any(each.name.endswith(".py") for each in entries)
+        marks = (FOREIGN,) if has_code else (FOREIGN, OUTPUT)
+        if not is_top and any(mark.fullmatch(each.name) for each in entries for mark in marks):
+            return
+        self.barren_entries += len(entries)
+        for entry in entries:
+            if _is_readable(entry.path, LIMIT_BYTES) if entry.name.endswith(".py") else self._is_config(entry.path):
+                self.barren_entries = 0
+                yield entry.path
+        for entry in entries:
+            if has_code or is_top:
+                self.barren_entries = 0
+            is_skipped = entry.name.startswith(".") or entry.name in SKIPPED_NAMES or entry.path in self.outputs
+            if not is_skipped and self.barren_entries < MOST_ENTRIES and entry.is_dir(follow_symlinks=False):
+                yield from self._walk(entry.path)
+
+    def history(self) -> dict[str, str]:
+        """The commit, and the uncommitted changes to the files that are kept."""
+        commit = git(self.repository, "rev-parse", "HEAD") if self.repository else None
+        if not commit:
+            return {"commit": "", "patch": ""}
+        kept = {path for path, source in self.snapshot.modules.items() if source.content is not None}
+        changed = (git(self.repository, "diff", "--name-only", "--no-renames", "-z", "HEAD") or "").split("\0")
+        paths = [os.path.join(self.repository, each) for each in changed if each]
+        code = [each for each in paths if each in kept or (each.endswith(".py") and not os.path.exists(each))]
+        options = "--no-color", "--no-ext-diff", "--src-prefix=a/", "--dst-prefix=b/"
+        patch = git(self.repository, "--literal-pathspecs", "diff", *options, "HEAD", "--", *code) if code else ""
+        return {"commit": commit.strip(), "patch": patch or ""}
+
+
+def _entries(directory: str) -> list[os.DirEntry[str]]:
+    with contextlib.suppress(OSError), os.scandir(directory) as entries:
+        return sorted(itertools.islice(entries, MOST_ENTRIES), key=lambda each: each.name)
+    return []
+
+
+def _module_name(path: str, root: str) -> str:
+    """Empty if the file cannot be imported from `root`."""
+    if not (root and path.endswith(".py") and is_below(path, root := os.path.realpath(root))):
+        return ""
+    parts = os.path.relpath(path, root).removesuffix(".py").removesuffix("/__init__").split("/")
+    return ".".join(parts) if all(each.isidentifier() for each in parts) else ""
