@@ -48,6 +48,7 @@ nav:
   - Installation and clusters:
       - guides/install.md
       - guides/clusters.md
+      - guides/experiments.md
       - guides/failures.md
       - guides/resources.md
       - guides/nan.md

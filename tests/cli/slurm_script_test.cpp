@@ -88,6 +88,29 @@ TEST_F(SlurmScript, mistakes_are_rejected_before_submission) {
   expect_refused(slurm("quickstart --checkpoints out"), 2, {"--checkpoints applies only to a script"});
 }
 
+TEST_F(SlurmScript, a_sweep_fills_arguments_settings_and_checkpoints) {
+  const Ran ran = slurm(
+      "--array lr=0.1,0.15 --array 'c=fp16' --checkpoints '~/out/{lr}/*.pt' --set 'compress.name={c}' -- "
+      "train.py '--lr={lr}' '{other}'");
+  for (const char* text : {"--array=0-1\n", "1) run+=/lr-0.15_c-fp16 settings+=(--set compress.name=fp16)",
+                           "script=(-- train.py --lr=0.15 '{other}')", "\"${HOME:?}\"'/out/0.15/*.pt'"})
+    EXPECT_PRED2(holds, ran.output, text);
+}
+
+TEST_F(SlurmScript, a_sweep_whose_tasks_could_share_checkpoints_is_rejected) {
+  for (const char* options :
+       {"--array lr=1,2", "--array lr=1,2 --checkpoints out", "--array lr=1,1 --checkpoints 'o{lr}'",
+        "--array lr=1,15 --checkpoints 'out/{lr}*.pt'", "--array lr=a,a/b --checkpoints '{lr}'",
+        "--array lr=a,./a/ --checkpoints '{lr}'", "--array lr=1,2 --checkpoints '{run}/..'"})
+    expect_refused(slurm(std::string(options) + " -- train.py '{lr}'"), 2, {"would share", "{run}"});
+  expect_refused(slurm("--array 'lr=$A,b' --checkpoints '{lr}' -- train.py '{lr}'"), 2,
+                 {"would be expanded"});
+  expect_refused(slurm("--array lr=1,2 --checkpoints '{lr}' -- train.py"), 2, {"no argument has {lr}"});
+  expect_refused(slurm("--array run=1,2 -- train.py '{run}'"), 2, {"which is taken"});
+  expect_refused(slurm("--array 'a=[1,2' -- train.py '{a}' '{run}'"), 2, {"unclosed"});
+  expect_refused(slurm("--array c=fp16,zip --set 'compress.name={c}' -- train.py '{run}'"), 2, {"zip"});
+}
+
 TEST_F(SlurmScript, options_after_the_dashes_still_go_to_sbatch) {
   const Ran ran = slurm("quickstart -- -m cyclic --qos=high");
   EXPECT_EQ(ran.code, 0) << ran.output;

@@ -250,7 +250,7 @@ constexpr Setting kSlurm[] = {
     {"partition", SettingType::text, "", "partition (queue) to submit to; empty: Slurm's default"},
     {"array", SettingType::texts, "[]",
      "hyperparameter sweep as a job array: \"rate.peak=0.1,0.2\" trains once per value; several keys give a "
-     "grid search over all combinations"},
+     "grid search over all combinations. For a script, \"lr=0.1,0.2\" fills {lr} in its arguments"},
     {"run_dir", SettingType::text, "",
      "run directory; an existing run resumes with its own settings, nodes and time limit; empty: "
      "runs/<config name>-<job ID>",

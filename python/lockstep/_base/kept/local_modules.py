@@ -8,6 +8,7 @@ read once: an edit during the run affects neither later imports nor tracebacks.
 from __future__ import annotations
 
 import contextlib
+import io
 import linecache
 import os
 import sys
@@ -16,7 +17,6 @@ import types
 from collections.abc import Callable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import decode_source, spec_from_file_location
-from pathlib import Path
 from typing import Any
 
 from ..patching import replaced
@@ -39,8 +39,10 @@ def show_in_tracebacks(file: str, content: bytes) -> None:
 
 
 def read_source(name: str, path: str) -> Source | None:
+    """The file as it is on the disk. In a script's job, open() would return the submitted version."""
     try:
-        return Source.of(name, Path(path).read_bytes())
+        with io.FileIO(path) as file:
+            return Source.of(name, file.readall())
     except OSError:
         return None
 

@@ -6,7 +6,6 @@ A file that the run itself has written is its output from then on, so a later st
 from __future__ import annotations
 
 import builtins
-import contextlib
 import functools
 import hashlib
 import multiprocessing.spawn  # noqa: F401  (it is patched)
@@ -22,7 +21,7 @@ from typing import Any
 
 from ..._base.kept import code
 from ..._base.kept.code import Snapshot, Source
-from ..._base.kept.local_modules import LocalModules, show_in_tracebacks
+from ..._base.kept.local_modules import LocalModules, read_source, show_in_tracebacks
 from ..._base.user_code import LIBRARIES, SITE_DIRECTORIES, is_below
 from .. import patches
 from . import record
@@ -142,10 +141,7 @@ class Frozen:
 
     def replacement(self, path: str) -> bytes | None:
         """None if the file on the disk is to be read."""
-        current = None
-        with contextlib.suppress(OSError), _open(path, "rb") as file:
-            current = Source.of("", file.read(code.LIMIT_BYTES + 1))
-        chosen = self._choose(path, current)
+        chosen = self._choose(path, read_source("", path))
         return chosen.content if chosen else None
 
     def _choose(self, path: str, current: Source | None) -> Source | None:
