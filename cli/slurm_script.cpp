@@ -124,7 +124,7 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   const auto is_deadline = [](const std::string& setting) { return setting.starts_with("run."); };
   job.mpi_over_tcp =
       slurm::allocation_of(job).gpus_per_node > 0 && std::ranges::all_of(job.settings, is_deadline);
-  if (!keys.empty()) script::add_sweep(keys, job);
+  script::add_sweep(keys, job);
   return job;
 }
 
@@ -177,6 +177,9 @@ jobs::SlurmRequest read_script_request(const cxxopts::ParseResult& words,
                                  ? path_word(words, "run-dir")
                                  : script_job_config("", typed).section("slurm").text("run_dir");
   const std::string run = submitted_directory(wanted);
+  if (run != wanted && (reload || words.count("freeze") > 0))
+    throw Error(Fault::config, "all tasks of a sweep run the same code, so that their results are comparable",
+                "to change it for all, pass --run-dir " + run);
   const std::string stored = reload && !command.empty() ? "" : script_submission_in(run);
   const Config before = script_job_config(stored, typed);
   add_sbatch_options(before.section("slurm"), sbatch, !stored.empty(), typed);

@@ -2,10 +2,12 @@
 
 #include <algorithm>
 #include <set>
+#include <utility>
 
 #include "core/config/yaml_text.h"
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "core/hash.h"
 #include "core/system/input_file.h"
 
 namespace lockstep::slurm {
@@ -24,9 +26,9 @@ std::vector<std::string> values_of(const std::string& list, SweepValues kind) {
     } else if ((c == '\'' || c == '"') &&
                (kind == SweepValues::settings || values.back().empty() || depth > 0)) {
       quote = c;
-    } else if (c == '[' || c == '{') {
+    } else if (c == '[' || c == '{' || (c == '(' && kind == SweepValues::arguments)) {
       ++depth;
-    } else if ((c == ']' || c == '}') && depth > 0) {
+    } else if ((c == ']' || c == '}' || (c == ')' && kind == SweepValues::arguments)) && depth > 0) {
       --depth;
     }
     if (c == ',' && depth == 0 && quote == 0) {
@@ -39,10 +41,26 @@ std::vector<std::string> values_of(const std::string& list, SweepValues kind) {
   if (quote != 0 || depth > 0)
     throw Error(Fault::config, "the values '" + excerpt(list) + "' have an unclosed quote or bracket",
                 "put quotes around a value that holds a comma or a single bracket");
+  if (std::ranges::count(values, "") > 0)
+    throw Error(Fault::config, "one of the values '" + excerpt(list) + "' is empty",
+                "remove the comma, or write \"\"");
   for (std::string& value : values)
     if (value.size() > 1 && value.find_first_of("'\"") == 0 && value.back() == value.front())
       value = value.substr(1, value.size() - 2);
   return values;
+}
+
+/// Other values must never lead to the same directory, not even in a later sweep.
+std::string with_hash_if_lossy(const std::string& name, const std::vector<std::string>& settings) {
+  constexpr std::size_t kDigits = 8;
+  std::string exact;
+  for (const std::string& setting : settings) exact += (exact.empty() ? "" : ",") + setting;
+  const auto separators = std::ranges::count(name, ',') + std::ranges::count(name, '=');
+  if (name == exact && name.size() <= kLongestFolder && std::cmp_equal(separators + 1, 2 * settings.size()))
+    return name;
+  std::uint64_t hash = 0;
+  for (std::size_t i = 0; i < exact.size(); ++i) hash += mix(i, static_cast<unsigned char>(exact[i]));
+  return name.substr(0, kLongestFolder - kDigits - 1) + "-" + hash_text(hash).substr(0, kDigits);
 }
 
 /// Names that differ only in what a folder cannot hold get a number. A script receives its name in an
@@ -54,6 +72,7 @@ void name_folders(std::vector<SweepTask>& tasks, SweepValues kind) {
     for (const std::string& setting : tasks[number].settings)
       name += (name.empty() ? "" : ",") + folder_name(setting);
     if (kind == SweepValues::arguments) {
+      name = with_hash_if_lossy(name, tasks[number].settings);
       std::ranges::replace(name, '=', '-');
       std::ranges::replace(name, ',', '_');
     }

@@ -97,6 +97,16 @@ TEST_F(SlurmScript, a_sweep_fills_arguments_settings_and_checkpoints) {
     EXPECT_PRED2(holds, ran.output, text);
 }
 
+TEST_F(SlurmScript, the_directory_of_a_task_depends_only_on_its_values) {
+  const auto directory = [&](const std::string& values, const std::string& task) {
+    const std::string rest =
+        after(slurm("--array 'b=" + values + "' -- train.py '{b}' '{run}'").output, task + ") run+=/");
+    return rest.substr(0, rest.find(' '));
+  };
+  EXPECT_EQ(directory("(1,2),[1,2]", "1"), directory("[1,2]", "0"));
+  EXPECT_NE(directory("(1,2)", "0"), directory("[1,2]", "0"));
+}
+
 TEST_F(SlurmScript, a_sweep_whose_tasks_could_share_checkpoints_is_rejected) {
   for (const char* options :
        {"--array lr=1,2", "--array lr=1,2 --checkpoints out", "--array lr=1,1 --checkpoints 'o{lr}'",
@@ -106,6 +116,9 @@ TEST_F(SlurmScript, a_sweep_whose_tasks_could_share_checkpoints_is_rejected) {
   expect_refused(slurm("--array 'lr=$A,b' --checkpoints '{lr}' -- train.py '{lr}'"), 2,
                  {"would be expanded"});
   expect_refused(slurm("--array lr=1,2 --checkpoints '{lr}' -- train.py"), 2, {"no argument has {lr}"});
+  expect_refused(slurm("--array lr=1,2 -- train.py '{lr}' '{run}/../out'"), 2, {"would share"});
+  expect_refused(slurm("-- train.py --out '{run}'"), 2, {"there is no --array"});
+  expect_refused(slurm("--array lr=1,2, -- train.py '{lr}' '{run}'"), 2, {"is empty"});
   expect_refused(slurm("--array run=1,2 -- train.py '{run}'"), 2, {"which is taken"});
   expect_refused(slurm("--array 'a=[1,2' -- train.py '{a}' '{run}'"), 2, {"unclosed"});
   expect_refused(slurm("--array c=fp16,zip --set 'compress.name={c}' -- train.py '{run}'"), 2, {"zip"});

@@ -107,15 +107,48 @@ def test_resubmission_keeps_the_code_until_it_is_reloaded(job):
 
 def test_files_that_the_run_writes_are_not_frozen(job):
     ending = """
-    print("saw", open("state.yaml").read(), open("moved.yaml").read())
-    for name in "state.yaml", "partial":
+    import pickle, shutil
+    print("saw", *(open(name).read() for name in ("state.yaml", "moved.yaml", "last/meta.yaml")))
+    os.mkdir("next")
+    for name in "state.yaml", "partial", "next/meta.yaml":
         pathlib.Path(name).write_text(f"start {os.environ['SLURM_RESTART_COUNT']}")
-    os.replace("partial", "moved.yaml")
+    pathlib.Path("partial").replace("moved.yaml")
+    shutil.rmtree("last")
+    os.rename("next", "last")
+    assert all(pickle.loads(pickle.dumps(each)) is each for each in (open, os.rename, os.unlink))
     """
-    job.write({"train.py": SCRIPT + textwrap.dedent(ending), "state.yaml": "none", "moved.yaml": "none"})
+    files = dict.fromkeys(["state.yaml", "moved.yaml", "last/meta.yaml"], "none")
+    job.write({"train.py": SCRIPT + textwrap.dedent(ending), **files})
     job.submit("--", "train.py")
-    assert "saw none none" in job.start(status=0)
-    assert "saw start 0 start 0" in job.start(status=0)
+    job.write({"state.yaml": "of another job"})
+    log = job.start(status=0)
+    assert "saw none none none" in log and "warning: the script overwrites" in log
+    assert [each.read_text() for each in job.path.glob("runs/train-7/.written/*-state.yaml")] == ["of another job"]
+    log = job.start(status=0)
+    assert "saw start 0 start 0 start 0" in log and "changed" not in log
+
+
+def test_links_package_data_and_new_arguments_are_frozen(job, tmp_path_factory):
+    ending = """
+    import pkgutil
+    print("saw old", pkgutil.get_data("package", "a.yaml").decode(), *(open(name).read() for name in sys.argv[1:]))
+    print("linked", open("conf/b.yaml").read(), open("beside/c.yaml").read())
+    """
+    outside = tmp_path_factory.mktemp("conf")
+    (job.path / "conf").symlink_to(outside)
+    (job.path / "current").symlink_to("v1")
+    configs = "v1/package/a.yaml", "conf/b.yaml", "beside/c.yaml"
+    job.write({"v1/train.py": SCRIPT + textwrap.dedent(ending), "v1/helper.py": "", "v1/package/__init__.py": ""})
+    job.write({**dict.fromkeys(configs, "old"), "beside/mean.pt": "", "v2/train.py": "print('saw new')"})
+    job.submit("--", "current/train.py")
+    job.write(dict.fromkeys(configs, "new"))
+    assert "warning: 'beside/c.yaml' has changed since the submission, and is not frozen" in job.start(status=0)
+    job.write({"later.yaml": "old"})
+    job.submit("--run-dir", "runs/train-7", "--", "current/train.py", "later.yaml")
+    job.write({"later.yaml": "new"})
+    (job.path / "current").unlink()
+    (job.path / "current").symlink_to("v2")
+    assert "saw old old old\nlinked old new" in job.start(status=0)
 
 
 @pytest.mark.parametrize("method", ["spawn", "forkserver"])
@@ -220,6 +253,7 @@ def test_values_of_a_sweep_stay_data_and_the_report_ranks_its_tasks(job):
     assert "Best: lr-0.4_text-it_s" in lockstep("report", "runs/train-7")
     assert "Best: lr-0.1_" in lockstep("report", "runs/train-7", "--rank-by", "eval_loss")
     assert "sweep runs/train-7: 3 done, 1 queued" in lockstep("watch", "7")
+    assert "all tasks of a sweep run the same code" in job.submit("--run-dir", runs[2], "--reload-recipe", status=2)
     job.submit("--run-dir", runs[2])
     assert "#SBATCH --array=0-0" in (job.path / "job.sh").read_text()
     assert f"restart 0: {runs[2]} from last.pt" in job.start_task(0)

@@ -104,7 +104,8 @@ void require_separate_checkpoints(const std::vector<slurm::SweepTask>& tasks) {
   std::vector<std::string> places;
   for (const slurm::SweepTask& task : tasks) {
     const auto has_run = [](const std::string& word) {
-      return word.find(slurm::kRunMark) != std::string::npos;
+      return word.find(slurm::kRunMark) != std::string::npos &&
+             word.find("/..", word.find(slurm::kRunMark)) == std::string::npos;
     };
     if (task.checkpoints.empty() && std::ranges::none_of(task.script, has_run))
       throw Error(Fault::config, "the tasks of --array would share the script's checkpoints",
@@ -133,6 +134,13 @@ std::string common_directory(const std::string& checkpoints) {
 }  // namespace
 
 void add_sweep(const std::vector<std::string>& keys, slurm::Job& job) {
+  const auto has_run = [](const std::string& word) {
+    return word.find("{run}") == 0 || word.find("={run}") != std::string::npos;
+  };
+  if (keys.empty() && (has_run(job.checkpoints) || std::ranges::any_of(job.script, has_run)))
+    throw Error(Fault::config, "{run} stands for the directory of a task, but there is no --array",
+                "choose a directory with --run-dir, and write its path instead");
+  if (keys.empty()) return;
   job.sweep = slurm::sweep_tasks(keys, slurm::SweepValues::arguments);
   for (slurm::SweepTask& task : job.sweep) {
     Placeholders placeholders(task);

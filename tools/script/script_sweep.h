@@ -10,8 +10,8 @@
 namespace lockstep::script {
 
 /// Converts `job`, whose arguments, settings, run options and checkpoints hold the placeholders, into a job
-/// array with a task for each combination of `keys`. Throws Fault::config if a key is not used, or if tasks
-/// could share checkpoints.
+/// array with a task for each combination of `keys`, if there are any. Throws Fault::config if a key is not
+/// used, or if tasks could share checkpoints.
 void add_sweep(const std::vector<std::string>& keys, slurm::Job& job);
 
 }  // namespace lockstep::script

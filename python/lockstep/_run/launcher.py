@@ -115,7 +115,8 @@ class Launcher:
             self.progress.install()
             self.monitor.install()
         self.stop.install()
-        workers.install(preloads_script=not frozen.install(self.directory.path, self.directory.rank, self.directory.note))
+        is_frozen = frozen.install(self.restart.command, self.directory.path, self.directory.rank, self.directory.note)
+        workers.install(preloads_script=not is_frozen)
         if self.probe is not None:
             self.probe.install(self.directory.rank, lambda: bool(self.stop.requested))
         ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"

@@ -48,11 +48,14 @@ SUPERVISING = (
         "Only on several nodes, or if MPI has started CUDA: notices the script's own NCCL_DEBUG or choice of GPUs.",
     ),
     Patch(
-        ("builtins.open", "io.open", "io.open_code", "os.rename", "os.replace"),
+        ("builtins.open", "io.open", "io.open_code", "os.rename", "os.replace", "os.remove", "os.unlink"),
         "Only in a job with frozen code: reads the submitted version of a file, unless the run itself has written it.",
     ),
     Patch(
-        ("importlib.machinery.SourceFileLoader.get_code", "multiprocessing.spawn.get_preparation_data"),
+        (
+            *(f"importlib.machinery.SourceFileLoader.{name}" for name in ("get_code", "get_data")),
+            "multiprocessing.spawn.get_preparation_data",
+        ),
         "Only in such a job: imports the submitted version of a module, also in the processes that the script spawns.",
     ),
     Patch(("sys.excepthook",), "Prints an error once for the whole job, instead of once per rank."),

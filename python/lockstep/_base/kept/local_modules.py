@@ -57,6 +57,7 @@ class LocalModules:
         self.choose = choose
         self.kept, self.prefers_kept = kept, prefers_kept
         self.kept_paths = {source.name: path for path, source in kept.items() if source.content is not None}
+        self.members = {name[:at]: name for name in self.kept_paths for at, c in enumerate(name) if c == "."}  # by package
         self.used: dict[str, Source] = {}  # by absolute path, without the model's file
         self.imported: list[str] = []  # the names of those that this process has imported
         self.roots = [self.home]  # entries of sys.path with local modules
@@ -129,12 +130,9 @@ class LocalModules:
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: Any = None) -> ModuleSpec | None:
         """Only kept modules, and the namespace packages above them, need another finder than Python's."""
-        if name in self.kept_paths or self._member_of(name):
+        if name in self.kept_paths or name in self.members:
             return self._or_kept(name, self._find_elsewhere(name, path))
         return None
-
-    def _member_of(self, package: str) -> str:
-        return next((name for name in self.kept_paths if name.startswith(package + ".")), "")
 
     def _or_kept(self, name: str, found: ModuleSpec | None) -> ModuleSpec | None:
         """A module in another entry of sys.path wins as long as the kept one exists: the search order has chosen it."""
@@ -144,7 +142,7 @@ class LocalModules:
                 if not self.prefers_kept or (elsewhere and os.path.exists(file)):
                     return found
             return spec_from_file_location(name, file)
-        if found is None and (member := self._member_of(name)):
+        if found is None and (member := self.members.get(name)):
             found = ModuleSpec(name, None, is_package=True)
             root = root_of(member, self.kept_paths[member])
             found.submodule_search_locations = [os.path.join(root, *name.split("."))]

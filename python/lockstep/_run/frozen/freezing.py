@@ -51,6 +51,9 @@ def _warnings(project: Project, left_out: list[str]) -> list[str]:
     if others := len(left_out) - len(needed):
         problem = f"the project is large, so {others} file(s) that no import statement leads to are not frozen"
         warnings.append(f"{problem}; the job warns if it uses one that has changed")
+    elif project.is_cut:
+        problem = "the project is large, so some files that no import statement leads to may not be frozen"
+        warnings.append(f"{problem}; the job warns if it imports one")
     return warnings
 
 
@@ -94,16 +97,18 @@ def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
     entry = read_encoded(str(file), NEW_CODE)[record.KEY]
     snapshot = Snapshot.from_json(entry)
     project = Project(request["command"], [])
-    started = os.path.relpath(project.main) if project.main else request["command"][1]
-    if started != (os.path.relpath(entry["started"], snapshot.home) if project.main else entry["started"]):
+    if entry["started"] != (project.main or request["command"][1]):
         return None
     changed = [
         _shown(path)
-        for path, source in sorted(snapshot.moved_to(os.getcwd()).modules.items())
+        for path, source in sorted(snapshot.modules.items())
         if source.content is not None and getattr(read_source("", path), "sha256", "") != source.sha256
     ]
     problem = f"the run keeps the code that it was submitted with, without your changes to {listing(changed)}"
-    return {"code": file.read_text(), "warnings": [f"{problem}: {NEW_CODE}"] if changed else []}
+    project.add_arguments(request["arguments"])
+    snapshot.modules = {**project.snapshot.modules, **snapshot.modules}  # a new argument may name a new file
+    code = encode({record.KEY: {**entry, **snapshot.as_json()}})
+    return {"code": code, "warnings": [f"{problem}: {NEW_CODE}"] if changed else []}
 
 
 def serve(file: str) -> None:

@@ -25,10 +25,13 @@ LARGEST_CONFIG_BYTES = 256 << 10  # a larger file is data
 LARGEST_WATCHED_BYTES = 4 << 20
 MOST_OPTIONAL_FILES = 10_000
 MOST_ENTRIES = 5000  # of one directory, and of a tree without code, before the rest is taken for data
+MOST_ENTRIES_IN_ALL = 200_000
+MOST_CONFIGS = 1000  # of one directory; more are annotations
 SKIPPED_NAMES = {"__pycache__", "node_modules", *SITE_DIRECTORIES}
 # A directory with one of these entries is an environment, or the output of a run.
 FOREIGN = re.compile(r"pyvenv\.cfg|conda-meta|outcome\.json|\.submission\.yaml|\.hydra|wandb-metadata\.json")
-OUTPUT = re.compile(r".*\.(pt|pth|ckpt|safetensors)|events\.out\.tfevents\..*")
+# Configuration files next to one of these are outputs too, unless Git tracks them.
+OUTPUT = re.compile(r".*\.(pt|pth|pth\.tar|ckpt|safetensors|distcp|bin|npz)|events\.out\.tfevents\..*")
 GIT_TIMEOUT_S = 60
 
 
@@ -53,6 +56,14 @@ def _is_readable(path: str, most_bytes: int) -> bool:
     return False
 
 
+class StaticImports(LocalModules):
+    """Leaves out the modules that a computed name might stand for. They are optional."""
+
+    def _matching(self, pattern: str, package: str, directory: str, packages: dict[str, list[str]]) -> Iterator[str]:
+        if not pattern.endswith("*"):
+            yield pattern
+
+
 class Project:
     """The files of `command`, which is SCRIPT ARGS or -m MODULE ARGS, relative to the working directory."""
 
@@ -63,19 +74,21 @@ class Project:
         self.snapshot = Snapshot(os.getcwd())
         self.optional: set[str] = set()
         self.compiled: set[str] = set()  # extension modules next to needed ones
-        self.optional_bytes = self.barren_entries = 0
+        self.optional_bytes = self.barren_entries = self.entries = 0
+        self.is_cut = False  # the search has reached a limit
         self.walked: set[str] = set()
         main = os.path.join(command[0], "__main__.py") if os.path.isdir(command[0]) else command[0]
         self.main = "" if command[0] == "-m" else key_of(main)
         self.home = os.path.dirname(os.path.realpath(main)) if self.main else os.getcwd()  # the first entry of sys.path
         self.repository = (git(self.home, "rev-parse", "--show-toplevel") or "").removesuffix("\n")
-        listed = git(self.repository, "ls-files", "-z", "*.json") if self.repository else ""
-        self.tracked_json = {os.path.join(self.repository, each) for each in (listed or "").split("\0")}
+        patterns = ["*" + each for each in (*CONFIG_SUFFIXES, ".json")]
+        listed = git(self.repository, "ls-files", "-z", *patterns) if self.repository else ""
+        self.tracked = {os.path.join(self.repository, each) for each in (listed or "").split("\0")}
 
     def collect(self, arguments: list[str]) -> None:
         """`arguments` are those of all tasks."""
         self._add_imported()
-        self._add_arguments(arguments)
+        self.add_arguments(arguments)
         needed = [(path, source.name) for path, source in self.snapshot.modules.items() if source.name]
         packages = {(root, name.partition(".")[0]) for path, name in needed if (root := root_of(name, path))}
         for root, package in sorted(packages):
@@ -94,13 +107,13 @@ class Project:
         else:
             text = f"import {self.command[1]}.__main__".encode()
         sys.path.insert(0, self.home)
-        local = LocalModules(os.path.join(self.home, "-"), os.getcwd(), {}, lambda path, current: None, False)
+        local = StaticImports(os.path.join(self.home, "-"), os.getcwd(), {}, lambda path, current: None, False)
         local.scan(text)
         sys.path.remove(self.home)
         for path, source in local.used.items():
             self.snapshot.modules[key_of(path)] = source
 
-    def _add_arguments(self, arguments: list[str]) -> None:
+    def add_arguments(self, arguments: list[str]) -> None:
         """Of a file that may be data, only the hash is kept, so that a change is reported."""
         for argument in arguments:
             for word in {argument, argument.partition("=")[2], argument.removeprefix("@")}:
@@ -109,7 +122,7 @@ class Project:
                     self.snapshot.modules.setdefault(path, source if is_kept else Source("", source.sha256, None))
 
     def _is_config(self, path: str) -> bool:
-        is_named = path.endswith(CONFIG_SUFFIXES) or path in self.tracked_json
+        is_named = path.endswith(CONFIG_SUFFIXES) or path in self.tracked
         return is_named and _is_readable(path, LARGEST_CONFIG_BYTES)
 
     def _add_tree(self, directory: str, root: str) -> None:
@@ -118,6 +131,7 @@ class Project:
         if not is_installed(directory, self.home):
             for path in self._walk(os.path.realpath(directory), is_top=True):
                 if len(self.optional) >= MOST_OPTIONAL_FILES or self.optional_bytes > 2 * LIMIT_BYTES:
+                    self.is_cut = True
                     return
                 if path not in self.snapshot.modules and (source := read_source(_module_name(path, root), path)):
                     self.snapshot.modules[path] = source
@@ -127,21 +141,29 @@ class Project:
     def _walk(self, directory: str, is_top: bool = False) -> Iterator[str]:
         entries = [] if directory in self.walked else _entries(directory)
         self.walked.add(directory)
-        has_code = any(each.name.endswith(".py") for each in entries)
-        marks = (FOREIGN,) if has_code else (FOREIGN, OUTPUT)
-        if not is_top and any(mark.fullmatch(each.name) for each in entries for mark in marks):
-            return
+        self.entries += len(entries)
         self.barren_entries += len(entries)
+        if not is_top and any(FOREIGN.fullmatch(each.name) for each in entries):
+            return
+        modules = [each.path for each in entries if each.name.endswith(".py") and _is_readable(each.path, LIMIT_BYTES)]
+        configs = [each.path for each in entries if each.name.endswith((*CONFIG_SUFFIXES, ".json"))]
+        if len(configs) > MOST_CONFIGS:
+            configs = []
+        elif not (modules or is_top) and any(OUTPUT.fullmatch(each.name) for each in entries):
+            configs = [each for each in configs if each in self.tracked]
+        for path in *modules, *filter(self._is_config, configs):
+            self.barren_entries = 0
+            yield path
         for entry in entries:
-            if _is_readable(entry.path, LIMIT_BYTES) if entry.name.endswith(".py") else self._is_config(entry.path):
+            if entry.name.startswith(".") or entry.name in SKIPPED_NAMES or not _is_directory(entry):
+                continue
+            if is_top or os.path.join(directory, "__init__.py") in modules:  # any of its directories may have code
                 self.barren_entries = 0
-                yield entry.path
-        for entry in entries:
-            if has_code or is_top:
-                self.barren_entries = 0
-            is_skipped = entry.name.startswith(".") or entry.name in SKIPPED_NAMES or entry.path in self.outputs
-            if not is_skipped and self.barren_entries < MOST_ENTRIES and entry.is_dir(follow_symlinks=False):
-                yield from self._walk(entry.path)
+            self.is_cut |= self.entries > MOST_ENTRIES_IN_ALL
+            path = os.path.realpath(entry.path) if entry.is_symlink() else entry.path
+            is_outer = is_below(self.home + "/", path) and entry.is_symlink()
+            if self.barren_entries < MOST_ENTRIES and not (self.is_cut or is_outer or path in self.outputs):
+                yield from self._walk(path)
 
     def history(self) -> dict[str, str]:
         """The commit, and the uncommitted changes to the files that are kept."""
@@ -161,6 +183,12 @@ def _entries(directory: str) -> list[os.DirEntry[str]]:
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         return sorted(itertools.islice(entries, MOST_ENTRIES), key=lambda each: each.name)
     return []
+
+
+def _is_directory(entry: os.DirEntry[str]) -> bool:
+    with contextlib.suppress(OSError):  # a link may lead where the user may not look
+        return entry.is_dir()
+    return False
 
 
 def _module_name(path: str, root: str) -> str:

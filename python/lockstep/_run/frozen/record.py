@@ -20,12 +20,14 @@ RECORD, PATCH, PACKAGES = "code.json", "code.patch", "packages.json"
 def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
     """Writes a copy for resubmission, and one for the user to read. The job itself uses neither."""
     stored = Path(directory, ENCODED)
-    if stored.exists() and stored.read_text() == encoded:
-        return
+    with contextlib.suppress(OSError, ValueError, KeyError):
+        is_outdated = json.loads(Path(directory, RECORD).read_text())["submitted_s"] > entry["submitted_s"]
+        if is_outdated or stored.read_text() == encoded:  # a job that was submitted earlier may start later
+            return
     files = Snapshot.from_json(entry).store(directory)
     if entry["patch"] or Path(directory, PATCH).exists():
         keep_version(Path(directory, PATCH), os.fsencode(entry["patch"]))
-    facts = {name: entry[name] for name in ("commit", "environment", "packages")}
+    facts = {name: entry[name] for name in ("submitted_s", "commit", "environment", "packages")}
     write_json(Path(directory, RECORD), {**facts, **files}, indent=2)
     with replacing(stored) as partial:
         partial.write_text(encoded)

@@ -1,11 +1,12 @@
 """Makes a process import and read the submitted versions of a project's files, under their original paths.
 
-A file that the run itself has written is its output from then on, so a later start reads the current version.
+A file that the run or its sweep has written is its output from then on, so a later start reads the current version.
 """
 
 from __future__ import annotations
 
 import builtins
+import contextlib
 import functools
 import hashlib
 import multiprocessing.spawn  # noqa: F401  (it is patched)
@@ -22,11 +23,14 @@ from typing import Any
 from ..._base.kept import code
 from ..._base.kept.code import Snapshot, Source
 from ..._base.kept.local_modules import LocalModules, read_source, show_in_tracebacks
-from ..._base.user_code import LIBRARIES, SITE_DIRECTORIES, is_below
+from ..._base.user_code import LIBRARIES, SITE_DIRECTORIES, is_below, is_installed
 from .. import patches
 from . import record
+from .project import CONFIG_SUFFIXES
 
-WRITTEN = ".written"  # in the run directory: an empty file for each frozen file that the run has written
+SUBMISSION = ".submission.yaml"  # kSubmissionFile in slurm/job.h
+WRITTEN = ".written"  # next to it: an empty file for each frozen file that the run or its sweep has changed
+NOT_FROZEN = "warning: {} has changed since the submission, and is not frozen: using the new file"
 
 _real_directory = functools.cache(os.path.realpath)
 _open = builtins.open
@@ -42,7 +46,7 @@ class FrozenModules(LocalModules):
     """Python finds each module as usual, unless its file has been removed."""
 
     def _absolute(self, path: str) -> str:
-        return _key(os.path.join(self.directory, path))
+        return _key(path)
 
     def _code_of(self, loader: SourceFileLoader, name: str) -> types.CodeType | None:
         file = os.fspath(loader.path)
@@ -50,70 +54,88 @@ class FrozenModules(LocalModules):
         return self.get_code(loader, name) if is_library and file not in self.kept else super()._code_of(loader, name)
 
     def _or_kept(self, name: str, found: ModuleSpec | None) -> ModuleSpec | None:
-        file = self.kept_paths.get(name) or self.kept_paths[self._member_of(name)]
+        file = self.kept_paths.get(name) or self.kept_paths[self.members[name]]
         return found if os.path.exists(file) else super()._or_kept(name, found)
 
 
-class Open:
-    """Replaces open(). Like that, and unlike a Python function, it does not become a method in a class."""
+class BuiltIn:
+    """Replaces a built-in function. Like that, it can be pickled, and does not become a method in a class."""
 
-    def __init__(self, frozen: Frozen) -> None:
-        self._frozen = frozen
-        functools.update_wrapper(self, _open)
-        self.__module__ = "builtins"
+    def __init__(self, module: str, original: Callable[..., Any], call: Callable[..., Any]) -> None:
+        functools.update_wrapper(self, original)
+        self.__module__ = module
+        self._call = functools.partial(call, original)
 
     def __reduce__(self) -> str:
-        return "open"
+        return str(vars(self)["__name__"])
 
-    def __call__(self, file: Any, mode: str = "r", *arguments: Any, **keywords: Any) -> Any:
-        if (path := self._frozen.path_of(file)) and not set("wax+").isdisjoint(mode):
-            self._frozen.release(path)
-        elif path and len(arguments) < 6 and (content := self._frozen.replacement(path)) is not None:
-            with tempfile.TemporaryFile() as copy:
-                copy.write(content)
-                copy.seek(0)
-                return _open(file, mode, *arguments, **{**keywords, "opener": lambda *_: os.dup(copy.fileno())})
-        return _open(file, mode, *arguments, **keywords)
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        return self._call(*arguments, **keywords)
 
 
 class Frozen:
     """The submitted files, in a rank or in a process that it has spawned."""
 
-    def __init__(self, snapshot: Snapshot, run: str, report: Callable[[str], None] = lambda text: None) -> None:
-        self.home, self.files, self.run, self.report = snapshot.home, snapshot.modules, run, report
-        self.names = {os.path.basename(path) for path in self.files}
+    def __init__(self, entry: dict[str, Any], home: str, shared: str, report: Callable[[str], None]) -> None:
+        """`home` is the job's directory on this node, and `shared` the directory of the run or of its sweep."""
+        self.home, self.shared, self.report = home, shared, report
+        self.submitted_s: float = entry["submitted_s"]
+        self.files = Snapshot.from_json(entry).moved_to(home).modules
+        self.names = {name for path in self.files for name in path.split("/")}
         self.reported: set[str] = set()
+        self.replaced: set[str] = set()  # the files in place of which this process has read the submitted version
         self.process = os.getpid()
-        self.modules = FrozenModules(os.path.join(self.home, "-"), self.home, self.files, self._choose, True)
+        self.modules = FrozenModules(os.path.join(home, "-"), home, self.files, self._choose, True)
 
     def install(self) -> None:
         self.modules.install()
-        replacement = Open(self)
-        patches.assign("builtins.open", replacement)
-        patches.assign("io.open", replacement)
-        if sys.version_info[:2] == (3, 10):  # Path.open() has its own reference
-            vars(pathlib)["_normal_accessor"].open = replacement
-        patches.install("io.open_code", self._opening_code)
-        for name in "os.rename", "os.replace":
-            patches.install(name, self._renaming)
+        patches.assign("io.open", patches.install("builtins.open", lambda old: BuiltIn("builtins", old, self._open)))
+        patches.install("io.open_code", lambda old: BuiltIn("io", old, self._open_code))
+        changes = {"rename": self._rename, "replace": self._rename, "remove": self._remove, "unlink": self._remove}
+        for name, call in changes.items():
+            patches.install(f"os.{name}", functools.partial(BuiltIn, "os", call=call))
+        if accessor := vars(pathlib).get("_normal_accessor"):  # before Python 3.11, it has its own references
+            vars(accessor).update(rename=os.rename, replace=os.replace, unlink=os.unlink)
+            if accessor.open is _open:
+                accessor.open = builtins.open
+        patches.install("importlib.machinery.SourceFileLoader.get_data", self._reading_data)
         patches.install("multiprocessing.spawn.get_preparation_data", self._preparing)
 
-    def _opening_code(self, open_code: Callable[[str], Any]) -> Callable[[str], Any]:
-        def open_frozen_code(path: str) -> Any:
-            if (key := self.path_of(path)) and (source := self.modules._use("", key)) and source.content is not None:
-                show_in_tracebacks(path, source.content)  # it may be edited later
-                return Open(self)(path, "rb")
-            return open_code(path)
+    def _open(self, original: Callable[..., Any], /, file: Any, mode: str = "r", *others: Any, **keywords: Any) -> Any:
+        if (path := self._path_of(file)) and not set("wax+").isdisjoint(mode):
+            self._release(path)
+        elif path and len(others) < 6 and (content := self._replacement(path)) is not None:
+            with tempfile.TemporaryFile() as copy:
+                copy.write(content)
+                copy.seek(0)
+                return original(file, mode, *others, **{**keywords, "opener": lambda *_: os.dup(copy.fileno())})
+        return original(file, mode, *others, **keywords)
 
-        return open_frozen_code
+    def _open_code(self, original: Callable[[str], Any], /, path: str) -> Any:
+        if (key := self._path_of(path)) in self.files and (source := self.modules._use("", key)) and source.content:
+            show_in_tracebacks(path, source.content)  # it may be edited later
+        return self._open(_open, path, "rb") if key in self.files else original(path)
 
-    def _renaming(self, rename: Callable[..., None]) -> Callable[..., None]:
-        def release_and_rename(src: Any, dst: Any, **keywords: Any) -> None:
-            if path := self.path_of(dst):
-                self.release(path)
-            rename(src, dst, **keywords)
+    def _reading_data(self, get_data: Callable[[Any, str], bytes]) -> Callable[[Any, str], bytes]:
+        """For pkgutil.get_data(). Python would cache the code of a submitted module as that of the current one."""
 
-        return functools.partial(release_and_rename)  # which does not become a method either
+        def get_frozen_data(loader: Any, path: str) -> bytes:
+            key = "" if os.fspath(path).endswith((".py", ".pyc")) else self._path_of(path)
+            content = self._replacement(key) if key else None
+            return get_data(loader, path) if content is None else content
+
+        return get_frozen_data
+
+    def _rename(self, original: Callable[..., None], /, src: Any, dst: Any, **keywords: Any) -> None:
+        for target in self._path_of(src, keywords.get("src_dir_fd")), self._path_of(dst, keywords.get("dst_dir_fd")):
+            is_directory = target and not os.path.isfile(target)
+            for path in target, *(each for each in self.files if is_directory and is_below(each, target)):
+                self._release(path)
+        original(src, dst, **keywords)
+
+    def _remove(self, original: Callable[..., None], /, path: Any, *, dir_fd: int | None = None) -> None:
+        self._release(self._path_of(path, dir_fd))
+        original(path, dir_fd=dir_fd)
 
     def _preparing(self, prepare: Callable[[str], dict[str, Any]]) -> Callable[[str], dict[str, Any]]:
         """A spawned process unpickles these data before it imports the script."""
@@ -122,27 +144,47 @@ class Frozen:
     def __reduce__(self) -> tuple[Any, ...]:
         """The child has not yet taken over sys.path, so it may not find this package."""
         load = f"import sys; sys.path.insert(0, {os.path.dirname(LIBRARIES[-1])!r}); import {__name__} as use"
-        return exec, (f"{load}; use.install_in_child({self.home!r}, {self.run!r})", {})
+        return exec, (f"{load}; use.install_in_child({self.home!r}, {self.shared!r})", {})
 
-    def path_of(self, file: Any) -> str:
-        """Empty unless it is a submitted file."""
-        if not isinstance(file, (str, bytes, os.PathLike)):
+    def _path_of(self, file: Any, directory: int | None = None) -> str:
+        """Empty unless it may be a submitted file, a directory of one, or another configuration file."""
+        path = os.fsdecode(file).rstrip("/") if isinstance(file, (str, bytes, os.PathLike)) else ""
+        if not path or not (os.path.basename(path) in self.names or path.endswith(CONFIG_SUFFIXES)):
             return ""
-        path = os.fsdecode(file)
-        return key if os.path.basename(path) in self.names and (key := _key(path)) in self.files else ""
+        with contextlib.suppress(OSError, ValueError):  # the call itself reports that
+            return _key(path if directory is None else os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path))
+        return ""
 
     def _marker(self, path: str) -> Path:
-        return Path(self.run, WRITTEN, hashlib.sha256(os.fsencode(os.path.relpath(path, self.home))).hexdigest())
+        return Path(self.shared, WRITTEN, hashlib.sha256(os.fsencode(os.path.relpath(path, self.home))).hexdigest())
 
-    def release(self, path: str) -> None:
+    def _is_watched(self, path: str) -> bool:
+        return path.endswith(CONFIG_SUFFIXES) and is_below(path, self.home) and not is_below(path, self.shared)
+
+    def _release(self, path: str) -> None:
+        """Before this process changes a file."""
+        if not (path in self.files or self._is_watched(path)):
+            return
         self.modules.used.pop(path, None)
-        self._marker(path).parent.mkdir(exist_ok=True)
-        self._marker(path).touch()
+        marker = self._marker(path)
+        marker.parent.mkdir(exist_ok=True)
+        marker.touch()
+        if path in self.replaced and (current := read_source("", path)):
+            self.replaced.remove(path)
+            code.keep_version(copy := Path(f"{marker}-{os.path.basename(path)}"), current.content or b"")
+            problem = f"the script overwrites '{path}' after it has read the submitted version"
+            self.report(f"warning: {problem}; the newer one is now in '{copy}'. If jobs share it, use --freeze off")
 
-    def replacement(self, path: str) -> bytes | None:
+    def _replacement(self, path: str) -> bytes | None:
         """None if the file on the disk is to be read."""
-        chosen = self._choose(path, read_source("", path))
-        return chosen.content if chosen else None
+        if path in self.files:
+            chosen = self._choose(path, read_source("", path))
+            return chosen.content if chosen else None
+        if self._is_watched(path) and not is_installed(os.path.dirname(path), self.home):
+            with contextlib.suppress(OSError):
+                if os.path.getmtime(path) > self.submitted_s and not self._marker(path).exists():
+                    self._report(path, NOT_FROZEN)
+        return None
 
     def _choose(self, path: str, current: Source | None) -> Source | None:
         """The submitted version, or None for the current one. Reports each difference once."""
@@ -154,10 +196,11 @@ class Frozen:
             return None
         if submitted.content is None:
             if current:
-                self._report(path, "warning: {} has changed since the submission, and is not frozen: using the new file")
+                self._report(path, NOT_FROZEN)
             return None
         state = "has changed" if current else "was removed"
         self._report(path, f"{{}} {state} since the job was submitted: using the submitted version")
+        self.replaced.add(path)
         return submitted
 
     def _report(self, path: str, text: str) -> None:
@@ -166,26 +209,34 @@ class Frozen:
             self.report(text.format(repr(os.path.relpath(path, self.home) if is_below(path, self.home) else path)))
 
 
-def install_in_child(home: str, run: str) -> None:
+def install_in_child(home: str, shared: str) -> None:
     if entry := code.submitted_entry(record.KEY):
-        Frozen(Snapshot.from_json(entry).moved_to(home), run).install()
+        Frozen(entry, home, shared, lambda text: None).install()
 
 
-def install(run: str, rank: int, report: Callable[[str], None]) -> bool:
-    """In a rank, before the script starts. Returns False outside a job with frozen code."""
+def install(command: list[str], run: str, rank: int, report: Callable[[str], None]) -> bool:
+    """In a rank, before the script starts. Returns False outside a job with frozen code.
+
+    If a link on the path of the script has been changed, `command` gets the path at which the script was submitted.
+    """
     if not (entry := code.submitted_entry(record.KEY)):
         return False
-    snapshot = Snapshot.from_json(entry).moved_to(os.getcwd())
+    is_task = not Path(run, SUBMISSION).exists() and Path(run, "..", SUBMISSION).exists()
+    shared = os.path.realpath(os.path.dirname(run) if is_task else run)
     if rank == 0:
         changes = " with uncommitted changes" if entry["patch"] else ""
         commit = f", commit {entry['commit'][:10]}{changes}" if entry["commit"] else ""
         report(f"using the code as it was submitted{commit}")
-        is_task = not Path(run, ".submission.yaml").exists() and Path(run, "../.submission.yaml").exists()
         try:
-            record.keep(Path(os.environ[code.SUBMITTED]).read_text(), entry, os.path.dirname(run) if is_task else run)
+            record.keep(Path(os.environ[code.SUBMITTED]).read_text(), entry, shared)
             if warning := record.package_changes(entry, run):
                 report(f"warning: {warning}")
         except OSError as error:
             report(f"warning: cannot keep a copy of the code in the run directory: {error}")
-    Frozen(snapshot, run, report).install()
+    home = os.path.realpath(entry["home"]) if os.path.isdir(entry["home"]) else os.getcwd()
+    frozen = Frozen(entry, home, shared, report)
+    (started,) = Snapshot(entry["home"], {entry["started"]: Source("", "", None)}).moved_to(home).modules
+    if command[0] != "-m" and not os.path.isdir(command[0]) and _key(command[0]) != started:
+        command[0] = started
+    frozen.install()
     return True
