@@ -41,6 +41,7 @@ lockstep_library(
           hdf5/output_file.cpp
           hdf5/self_contained.cpp
           hdf5/writer.cpp
+          image/image_archives.cpp
           image/image_labels.cpp
           image/image_listing.cpp
           image/image_report.cpp
@@ -60,6 +61,7 @@ lockstep_library(
           inference/unlabelled_images.cpp
           inference/unlabelled_rows.cpp
           inference/unlabelled_samples.cpp
+          io/file_archive.cpp
           io/file_kind.cpp
           io/globs.cpp
           io/numpy_header.cpp
@@ -84,6 +86,7 @@ lockstep_library(
           schema/cf/cf_grid.cpp
           schema/cf/cf_calendar.cpp
           schema/cf/cf_time.cpp
+          table/json_rows.cpp
           table/plan.cpp
           table/schema.cpp
           text/tokenizer_json.cpp

@@ -17,9 +17,13 @@ std::optional<bool> parse_boolean(std::string_view text) {
 
 std::string boolean_choice(std::string_view choices, std::string_view text) {
   const std::optional<bool> value = parse_boolean(text);
-  while (value.has_value() && !choices.empty()) {
+  const auto same_letter = [](unsigned char a, unsigned char b) {
+    return std::tolower(a) == std::tolower(b);
+  };
+  while (!choices.empty()) {
     const std::string_view choice = choices.substr(0, choices.find('|'));
-    if (parse_boolean(choice) == value) return std::string(choice);
+    if (value ? parse_boolean(choice) == value : std::ranges::equal(choice, text, same_letter))
+      return std::string(choice);
     choices.remove_prefix(std::min(choice.size() + 1, choices.size()));
   }
   return std::string(text);

@@ -1,4 +1,5 @@
 // A config: the keys given by file and --set, checked against the schema, and the scopes that read them.
+#include "core/config/boolean.h"
 #include "core/config/config_keys.h"
 
 #include <algorithm>
@@ -194,8 +195,11 @@ Options Config::section(std::string_view path) const {
 
 std::string Config::part_name(std::string_view kind) const {
   const auto found = given_.find(std::string(kind) + ".name");
-  return found == given_.end() ? kind_of(schema_, kind).fallback
-                               : read_text(found->second.value).value_or("");
+  const KindSchema& schema = kind_of(schema_, kind);
+  if (found == given_.end()) return schema.fallback;
+  std::string names;
+  for (const RowSchema& row : schema.rows) names += std::string(row.name) + "|";
+  return boolean_choice(names, read_text(found->second.value).value_or(""));
 }
 
 Options Config::part(std::string_view kind) const { return part(kind, part_name(kind)); }

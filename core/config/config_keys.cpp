@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "core/config/boolean.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 
@@ -96,7 +97,7 @@ void KnownKeys::check(const std::string& key, const Given& given) const {
   const auto name = read_text(given.value);
   const std::vector<std::string> names = names_of(*known.kind);
   for (const std::string& each : names) {
-    if (name == each) return;
+    if (name && boolean_choice(each, *name) == each) return;
   }
   const Error error = unknown_name(known.kind->kind, name.value_or(given.value), names);
   const std::string part = part_with_settings(name.value_or(""), names);

@@ -90,7 +90,10 @@ std::vector<double> Options::reals(std::string_view key) const {
 }
 std::vector<std::string> Options::texts(std::string_view key) const {
   std::vector<std::string> texts = parsed_setting(read_texts(value(key, SettingType::texts)), where(key));
-  if (find(settings_, key)->choices == kPath) std::ranges::transform(texts, texts.begin(), expand_path);
+  if (find(settings_, key)->choices == kPath)
+    std::ranges::transform(texts, texts.begin(), expand_path);
+  else
+    for (std::string& text : texts) text = boolean_choice(find(settings_, key)->choices, text);
   return texts;
 }
 

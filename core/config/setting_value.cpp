@@ -34,7 +34,6 @@ std::optional<bool> as_boolean(const YamlScalar& scalar) {
 }
 
 std::optional<double> as_real(const YamlScalar& scalar) {
-  if (scalar.quoted) return std::nullopt;
   if (scalar.text == ".inf") return std::numeric_limits<double>::infinity();
   if (scalar.text == "-.inf") return -std::numeric_limits<double>::infinity();
   const auto value = number<double>(scalar.text);
@@ -42,7 +41,6 @@ std::optional<double> as_real(const YamlScalar& scalar) {
 }
 
 std::optional<std::int64_t> as_integer(const YamlScalar& scalar) {
-  if (scalar.quoted) return std::nullopt;
   if (const auto value = number<std::int64_t>(scalar.text)) return value;
   if (scalar.text.find_first_of("eE") == std::string::npos) return std::nullopt;
   const auto value = number<double>(scalar.text);

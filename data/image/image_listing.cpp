@@ -220,7 +220,7 @@ void Lister::add_split(const SplitFolder& split) {
   if (named.classes.empty()) return note_unlabelled(folder, split.split);
   if (const std::string merged = named.merge_spellings(); !merged.empty())
     listing_.notes.push_back(merged + ", and are treated as one class");
-  if (train) name_classes(named, listed);
+  if (train) name_classes(named, listed || folder.numbered);
   const auto labels = numbers_of(named, folder);
   for (auto& image : named.images) image.label = labels[static_cast<std::size_t>(image.label)];
   listing_.splits.push_back({split.split, std::move(named.images)});
@@ -248,6 +248,8 @@ ImageListing Lister::list(const LabelColumns& columns) {
   listing_.has_splits = !found.splits.empty();
   if (found.splits.empty()) found.splits.push_back({"train", found.root});
   for (const auto& split : found.splits) add_split(split);
+  if (!archives_at(root_).empty() && left_out.contains("*.xml"))
+    listing_.notes.emplace_back("annotations in an archive are not read: to import boxes, extract it");
   std::vector<std::string> kinds;
   for (const auto& [kind, count] : left_out) kinds.push_back(fmt::format("{} x {}", count, kind));
   if (!kinds.empty()) listing_.notes.push_back("skipped non-image files: " + abbreviated_list(kinds, 10));

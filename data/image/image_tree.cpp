@@ -12,7 +12,9 @@
 
 #include "core/error.h"
 #include "data/codec/codec.h"
+#include "data/image/image_archives.h"
 #include "data/io/bytes_file.h"
+#include "data/io/file_archive.h"
 
 namespace lockstep::data {
 namespace {
@@ -40,14 +42,6 @@ bool is_image(const fs::path& path) {
   // Text can start with "BM", and camera raw files and map overviews are TIFF containers.
   if (format == "BMP") return start[6] == 0 && start[14] != 0 && start[15] == 0;
   return has_decoder(format) && (format != "TIFF" || !name.has_extension());
-}
-
-std::string kind_of_file(const fs::path& path) {
-  const std::string name = path.filename().string();
-  if (name.starts_with("._")) return "._* (macOS)";
-  if (name == ".DS_Store" || lower(name) == "thumbs.db" || lower(name) == "desktop.ini") return name;
-  if (name.starts_with('.')) return "hidden";
-  return path.has_extension() ? "*" + lower(path.extension().string()) : "no extension";
 }
 
 class Reader {
@@ -117,8 +111,31 @@ std::int64_t ImageTree::count() const {
   return images_below;
 }
 
+std::string kind_of_file(const fs::path& path) {
+  const std::string name = path.filename().string();
+  if (name.starts_with("._")) return "._* (macOS)";
+  if (name == ".DS_Store" || lower(name) == "thumbs.db" || lower(name) == "desktop.ini") return name;
+  if (name.starts_with('.')) return "hidden";
+  return path.has_extension() ? "*" + lower(path.extension().string()) : "no extension";
+}
+
+std::vector<std::string> archives_at(const std::string& path) {
+  std::error_code unknown;
+  if (fs::is_regular_file(path, unknown)) return {path};
+  std::vector<std::string> archives;
+  for (const fs::directory_entry& entry : fs::directory_iterator(path, unknown)) {
+    const std::string name = entry.path().filename();
+    if (name.starts_with('.')) continue;
+    if (entry.is_directory(unknown) || without_image_extension(name) != name) return {};
+    if (has_archive_name(lower(name))) archives.push_back(entry.path());
+  }
+  std::ranges::sort(archives);
+  return archives;
+}
+
 ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out, std::vector<std::string>* others) {
-  return Reader(left_out, others).read(path);
+  const std::vector<std::string> archives = archives_at(path);
+  return archives.empty() ? Reader(left_out, others).read(path) : read_archive_tree(path, archives, left_out);
 }
 
 std::string without_image_extension(const std::string& path) {

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <filesystem>
 #include <map>
 #include <string>
 #include <vector>
@@ -14,6 +15,7 @@ struct ImageTree {
   std::string path;
   std::vector<ImageTree> folders;   ///< sorted by name; omits those with files but no images
   std::vector<std::string> images;  ///< sorted file names
+  bool numbered = false;            ///< its directories stand for the class numbers of WebDataset shards
 
   /// Number of images, including subdirectories.
   [[nodiscard]] std::int64_t count() const;
@@ -28,8 +30,16 @@ struct ImageTree {
 /// Number of skipped files by kind: "Thumbs.db", "*.csv", ...
 using SkippedFiles = std::map<std::string, std::int64_t>;
 
-/// Follows symbolic links unless they form a cycle. Throws Fault::data if a directory cannot be read.
-/// `others`, if not null, receives the paths of the visible regular files that are not images.
+/// The key in SkippedFiles for a file that is no image.
+[[nodiscard]] std::string kind_of_file(const std::filesystem::path& path);
+
+/// The archives that stand for `path`: itself if it is a file, or its files if it is a directory that has
+/// only archives and no subdirectories or images.
+[[nodiscard]] std::vector<std::string> archives_at(const std::string& path);
+
+/// Follows symbolic links unless they form a cycle. Lists the content of archives_at(), if there are any.
+/// Throws Fault::data if a directory cannot be read. `others`, if not null, receives the paths of the visible
+/// regular files that are not images.
 [[nodiscard]] ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out,
                                         std::vector<std::string>* others = nullptr);
 

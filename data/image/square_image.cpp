@@ -9,6 +9,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/image/image_archives.h"
 #include "data/io/bytes_file.h"
 
 namespace lockstep::data {
@@ -136,6 +137,7 @@ void SquareImage::store(int orientation, std::byte* into) const {
 }
 
 std::vector<std::byte> read_image(const std::string& path) {
+  if (auto archived = read_archived_image(path)) return *std::move(archived);
   std::error_code unknown;
   const std::uintmax_t size = std::filesystem::file_size(path, unknown);
   if (!unknown && size > static_cast<std::uintmax_t>(kMostImageBytes)) {

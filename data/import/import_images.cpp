@@ -31,7 +31,8 @@ namespace {
 constexpr Setting kImagesOwnSettings[] = {
     {"input", SettingType::text, nullptr,
      "directory with one subdirectory per class (ImageFolder layout), or with train, test and validation "
-     "directories in that layout, or with COCO, YOLO, Pascal VOC or CSV annotations",
+     "directories in that layout, or with COCO, YOLO, Pascal VOC or CSV annotations; or a ZIP or tar archive "
+     "with class directories, or WebDataset shards",
      kPath},
     {"size", SettingType::integer, "224", "height and width of the stored images, in pixels", "[1,8192]"},
     {"width", SettingType::integer, "0", "width of the stored images if they are not square; 0: size",

@@ -16,7 +16,8 @@ namespace lockstep::data {
 namespace {
 
 constexpr Setting kTableOwnSettings[] = {
-    {"input", SettingType::text, nullptr, "CSV or TSV file, plain or compressed (gzip, xz, zstd)", kPath},
+    {"input", SettingType::text, nullptr, "CSV, TSV or JSON Lines file, plain or compressed (gzip, xz, zstd)",
+     kPath},
     {"target", SettingType::text, nullptr,
      "column to predict: its name, or its 1-based position if the table has no header"},
     {"test", SettingType::text, "", "table for the test split; empty: sample rows from the input", kPath},
@@ -33,6 +34,9 @@ constexpr Setting kTableOwnSettings[] = {
     {"most_categories", SettingType::integer, "100",
      "maximum number of categories per column; columns with more are dropped", "[1,1000]"},
     {"header", SettingType::text, "auto", "whether the table has a header row", "auto|yes|no"},
+    {"last_row", SettingType::text, "auto",
+     "whether the last row is a sample, or holds totals and is left out; auto: from its sums and its label",
+     "auto|sample|totals"},
     {"delimiter", SettingType::text, "auto", "column delimiter", "auto|comma|semicolon|tab|pipe"},
     {"decimal", SettingType::text, "auto", "decimal separator", "auto|point|comma"},
     {"encoding", SettingType::text, "auto",
@@ -45,7 +49,8 @@ TableFormat table_format_of(const Options& settings) {
   return {.encoding = settings.text("encoding"),
           .delimiter = settings.text("delimiter"),
           .header = settings.text("header"),
-          .decimal = settings.text("decimal")};
+          .decimal = settings.text("decimal"),
+          .last_row = settings.text("last_row")};
 }
 
 TableColumnOptions wishes_of(const Options& settings) {
@@ -74,7 +79,7 @@ class TableWriter {
     TableRows rows(survey.path, survey.form, survey.layout);
     std::int64_t untold = 0, first_untold = 0;
     for (std::vector<std::string> cells; rows.next(cells);) {
-      if (!takes(rows.row())) continue;
+      if (rows.row() == survey.totals_row || !takes(rows.row())) continue;
       const auto target = encoder.target(cells, rows.row());
       if (!target && untold++ == 0) first_untold = rows.row();
       if (!target) continue;
@@ -123,6 +128,12 @@ void write_facts(SetWriter& writer, const TableSchema& schema) {
   writer.fact("class_names", names);
 }
 
+void note_totals(SetWriter& writer, const TableSurvey& survey) {
+  if (survey.totals_row > 0)
+    writer.note(fmt::format("'{}', row {} holds totals, and is left out; --last-row sample keeps it",
+                            survey.path, survey.totals_row));
+}
+
 Written import_table(const Options& settings) {
   const std::string test = settings.text("test");
   const auto seed = static_cast<std::uint64_t>(settings.integer("seed"));
@@ -142,11 +153,13 @@ Written import_table(const Options& settings) {
   const TableSchema schema = infer_table_schema(survey, wishes, notes);
   SetWriter writer(settings);
   for (const std::string& note : notes) writer.note(note);
+  note_totals(writer, survey);
   TableWriter table(writer, schema);
   table.write("train", survey, trains);
   if (!test.empty()) {
-    table.write("test", survey_table(test, table_format_of(settings), {wishes.target}),
-                [](std::int64_t) { return true; });
+    const TableSurvey test_survey = survey_table(test, table_format_of(settings), {wishes.target});
+    note_totals(writer, test_survey);
+    table.write("test", test_survey, [](std::int64_t) { return true; });
   } else if (drawn > 0) {
     table.write("test", survey, tests);
   }
@@ -156,7 +169,7 @@ Written import_table(const Options& settings) {
 
 }  // namespace
 
-const DataTool kTableImporter{"table", "a table (CSV, TSV) with a column to predict", kTableSettings,
-                              import_table};
+const DataTool kTableImporter{"table", "a table (CSV, TSV, JSON Lines) with a column to predict",
+                              kTableSettings, import_table};
 
 }  // namespace lockstep::data

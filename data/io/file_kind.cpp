@@ -18,6 +18,9 @@ struct Row {
 };
 
 constexpr std::string_view kExportHint = "export its contents as JSON Lines, CSV or plain text";
+constexpr std::string_view kWorkbookHint =
+    "save the sheet as CSV, for example with: python3 -c \"import pandas; "
+    "pandas.read_excel('FILE').to_csv('table.csv', index=False)\"";
 constexpr FileKind kPickle{"a Python pickle",
                            "load it in Python, then save text as JSON Lines or tokens with numpy.save"};
 constexpr FileKind kPdf{"a PDF document", "save its text as a plain file, for example with pdftotext"};
@@ -31,7 +34,8 @@ constexpr std::array kKinds{
     Row{"%PDF-1.", kPdf},
     Row{"%PDF-2.", kPdf},
     Row{"{\\rtf", {"an RTF document", "save it as plain text"}},
-    Row{"\xd0\xcf\x11\xe0", {"a legacy Microsoft Office document", "save it as plain text"}},
+    Row{"\xd0\xcf\x11\xe0",
+        {"a legacy Microsoft Office document", "save it as plain text, or a workbook as CSV"}},
     Row{"1AY&SY", {"compressed with bzip2", "decompress it with bunzip2"}, 4},
     Row{"\x04\x22\x4d\x18", {"compressed with LZ4", "decompress it with unlz4"}},
     Row{"ustar\0"sv, {"a tar archive", "extract it with `tar xf` and import the files"}, 257},
@@ -91,7 +95,13 @@ bool is_tfrecord(std::string_view bytes) {
 
 }  // namespace
 
-FileKind kind_of(std::string_view first_bytes) { return find_signature(kKinds, first_bytes); }
+FileKind kind_of(std::string_view first_bytes) {
+  const auto has = [&](std::string_view name) { return first_bytes.find(name) != std::string_view::npos; };
+  if (first_bytes.starts_with("PK\3\4") &&
+      (has("xl/workbook.") || has("xl/worksheets/") || has("opendocument.spreadsheet")))
+    return {"a spreadsheet workbook", kWorkbookHint};
+  return find_signature(kKinds, first_bytes);
+}
 
 FileKind non_text_kind(std::string_view first_bytes) {
   // Prose can start with "PAR1", "ORC" or "BM" too, but contains no control characters below BEL.

@@ -107,8 +107,9 @@ void TextFile::detect(const std::string& encoding) {
   if (encoding == "binary") return;
   const std::string_view start = as_characters(block_);
   if (const FileKind kind = non_text_kind(start); !kind.name.empty()) {
-    throw Error(Fault::data, fmt::format("'{}' is {}, not a text file", path(), kind.name),
-                std::string(kind.hint));
+    std::string hint(kind.hint);
+    if (const std::size_t at = hint.find("'FILE'"); at != std::string::npos) hint.replace(at + 1, 4, path());
+    throw Error(Fault::data, fmt::format("'{}' is {}, not a text file", path(), kind.name), hint);
   }
   for (const auto& [bytes, name] : kMarks) {
     if (!start.starts_with(bytes)) continue;

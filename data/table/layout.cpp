@@ -158,6 +158,21 @@ std::size_t find_header(const std::string& path, const TableFormat& form, const 
   return first_row_names(path, sight, first) ? first + 1 : 0;
 }
 
+/// A record may omit any key, so all are read.
+TableLayout json_layout(const std::string& path, const TableFormat& form) {
+  TableLayout layout{.header_row = 1, .is_json = true};
+  std::set<std::string> seen;
+  JsonRows rows(path, form.encoding);
+  for (JsonRows::Fields fields; rows.next(fields);) {
+    for (const auto& field : fields)
+      if (seen.insert(field.first).second) layout.names.push_back(field.first);
+    if (seen.size() > kMostColumns)
+      throw Error(Fault::data, fmt::format("'{}' has more than {} keys", path, kMostColumns),
+                  "give all objects the same keys");
+  }
+  return layout;
+}
+
 }  // namespace
 
 std::size_t find_column(const std::vector<std::string>& names, std::string_view name) {
@@ -170,6 +185,7 @@ std::size_t find_column(const std::vector<std::string>& names, std::string_view 
 
 TableLayout find_layout(const std::string& path, const TableFormat& form,
                         const std::vector<std::string>& wanted) {
+  if (form.delimiter == "auto" && begins_as_json(path, form.encoding)) return json_layout(path, form);
   const Sight sight = find_sight(path, form, wanted);
   if (sight.width == 0)
     throw Error(Fault::data, fmt::format("'{}' has no rows", path), "check that it is the right file");
@@ -191,9 +207,24 @@ TableRows::TableRows(const std::string& path, const TableFormat& form, const Tab
     : path_(path),
       reader_(path, form.encoding, layout.delimiter),
       skipped_(layout.header_row),
-      names_(layout.names) {}
+      names_(layout.names) {
+  if (!layout.is_json) return;
+  json_.emplace(path, form.encoding);
+  for (const std::string& name : names_) column_of_key_.emplace(name, column_of_key_.size());
+}
+
+bool TableRows::next_record(std::vector<std::string>& cells) {
+  JsonRows::Fields fields;
+  if (!json_ || !json_->next(fields)) return false;
+  cells.assign(names_.size(), "");
+  for (auto& [key, text] : fields)
+    if (const auto column = column_of_key_.find(key); column != column_of_key_.end())
+      cells[column->second] = std::move(text);
+  return true;
+}
 
 bool TableRows::next(std::vector<std::string>& cells) {
+  if (json_) return next_record(cells);
   while (reader_.next(cells)) {
     if (row() <= skipped_ || is_blank(cells) || (row() == 1 && cells.front() == "sep=")) continue;
     while (cells.size() > names_.size() && cells.back().empty()) cells.pop_back();

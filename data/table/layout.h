@@ -3,26 +3,31 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
+#include <unordered_map>
 #include <vector>
 
 #include "data/table/cells.h"
+#include "data/table/json_rows.h"
 
 namespace lockstep::data {
 
 /// Format options of a table; "auto" means detect.
 struct TableFormat {
-  std::string encoding = "auto";   ///< see TextFile
-  std::string delimiter = "auto";  ///< or comma, semicolon, tab, pipe
-  std::string header = "auto";     ///< or yes, no
-  std::string decimal = "auto";    ///< or point, comma
+  std::string encoding = "auto";    ///< see TextFile
+  std::string delimiter = "auto";   ///< or comma, semicolon, tab, pipe
+  std::string header = "auto";      ///< or yes, no
+  std::string decimal = "auto";     ///< or point, comma
+  std::string last_row = "sample";  ///< or totals, auto
 };
 
 struct TableLayout {
   char delimiter = ',';
   std::int64_t header_row = 0;     ///< 0: no header, and the columns are named "1", "2", ...
   std::vector<std::string> names;  ///< unique: a second "x" becomes "x (2)", an unnamed one "column 3"
+  bool is_json = false;            ///< JSON Lines, whose keys are the names
 };
 
 /// Index of a column, ignoring invisible characters, and case if that is unambiguous; names.size() if it is
@@ -42,11 +47,15 @@ class TableRows {
   /// Like CellReader::next(), with one cell per column. Also throws Fault::data, with row and column, for a
   /// row that is too short or too long.
   [[nodiscard]] bool next(std::vector<std::string>& cells);
-  [[nodiscard]] std::int64_t row() const noexcept { return reader_.row(); }
+  [[nodiscard]] std::int64_t row() const noexcept { return json_ ? json_->row() : reader_.row(); }
 
  private:
+  [[nodiscard]] bool next_record(std::vector<std::string>& cells);
+
   std::string path_;
   CellReader reader_;
+  std::optional<JsonRows> json_;
+  std::unordered_map<std::string, std::size_t> column_of_key_;
   std::int64_t skipped_;
   std::vector<std::string> names_;
 };

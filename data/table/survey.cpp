@@ -1,6 +1,7 @@
 #include "data/table/survey.h"
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 
 #include <spdlog/fmt/fmt.h>
@@ -61,6 +62,51 @@ char proven_decimal(const std::vector<ColumnSurvey>& columns) {
   return point == comma ? '\0' : point ? '.' : ',';
 }
 
+/// Whether the cell is the sum of those above it. That is no coincidence only if several contribute. A
+/// spreadsheet adds values that it shows rounded.
+bool is_column_sum(const ColumnSurvey& column, std::string_view cell) {
+  constexpr std::int64_t kFewestTerms = 4;
+  const auto adds_up = [&](const NumberSurvey& above, char decimal) {
+    const auto number = number_in(cell, decimal);
+    return number && above.count == column.cells && above.nonzero >= kFewestTerms && above.sum != 0 &&
+           std::abs(*number - above.sum) <= (above.whole ? 0 : 1e-3 * std::abs(above.sum));
+  };
+  return adds_up(column.point, '.') || adds_up(column.comma, ',');
+}
+
+bool is_totals_label(const ColumnSurvey& column, std::string_view cell) {
+  constexpr std::array kLabels{"total", "totals", "grand total", "sum",
+                               "summe", "gesamt", "totale",      "totaal"};
+  std::string word = to_lower_ascii(std::string(cell));
+  if (word.ends_with(':')) word.pop_back();
+  return std::ranges::count(kLabels, word) > 0 && !column.texts.contains(std::string(cell));
+}
+
+/// `survey` has the rows above this one. Two signs agree on totals; a single one leaves it open.
+bool holds_totals(const TableSurvey& survey, const std::vector<std::string>& cells, std::int64_t row) {
+  constexpr std::int64_t kRowsAgainstChance = 20;  // above a sum without a label
+  if (survey.form.last_row != "auto") return survey.form.last_row == "totals";
+  std::vector<std::string> sums;
+  std::string label;
+  for (std::size_t i = 0; i < cells.size(); ++i) {
+    const std::string_view cell = unpadded_cell(cells[i]);
+    const ColumnSurvey& column = survey.columns[i];
+    // With both signs, a sum can be as small as its terms.
+    const double sum = std::max(std::abs(column.point.sum), std::abs(column.comma.sum));
+    if (is_column_sum(column, cell) && sum > 2 * std::max(column.point.largest, column.comma.largest))
+      sums.push_back(column.name);
+    if (is_totals_label(column, cell)) label = cell;
+  }
+  if (sums.size() + (label.empty() ? 0 : 1) >= 2) return true;
+  if (label.empty() && (sums.empty() || survey.rows < kRowsAgainstChance)) return false;
+  const std::string sign = label.empty()
+                               ? fmt::format("its '{}' is the sum of that column", sums.front())
+                               : fmt::format("it is labelled '{}', but holds no sums", excerpt(label));
+  throw Error(Fault::data,
+              fmt::format("'{}', row {}: the last row may hold totals: {}", survey.path, row, sign),
+              "add --last-row totals to leave it out, or --last-row sample to keep it");
+}
+
 }  // namespace
 
 void NumberSurvey::add(double number, bool measure) {
@@ -72,6 +118,9 @@ void NumberSurvey::add(double number, bool measure) {
   increasing = increasing && (count == 1 || number > last);
   decreasing = decreasing && (count == 1 || number < last);
   last = number;
+  sum += number;
+  largest = std::max(largest, std::abs(number));
+  nonzero += number != 0 ? 1 : 0;
   if (!measure) return;
   const double beyond = number - mean;
   mean += beyond / static_cast<double>(++measured);
@@ -125,13 +174,25 @@ TableSurvey survey_table(const std::string& path, const TableFormat& form,
   TableSurvey survey{.path = path, .form = form, .layout = find_layout(path, form, wanted)};
   for (const std::string& name : survey.layout.names) survey.columns.push_back({.name = name});
   const std::size_t needed = target.empty() ? survey.columns.size() : survey.column_index(target);
+  if (survey.layout.is_json && form.decimal == "auto") survey.form.decimal = "point";
+  std::vector<std::string> last;  // is added once it is known not to be the last
+  std::int64_t last_row = 0;
+  const auto add_last = [&] {
+    ++survey.rows;
+    const bool measure = !measured || measured(last_row);
+    for (std::size_t i = 0; i < last.size(); ++i) add_cell(survey.columns[i], last[i], last_row, measure);
+  };
   TableRows rows(path, form, survey.layout);
   for (std::vector<std::string> cells; rows.next(cells);) {
     if (needed < cells.size() && is_missing_cell(unpadded_cell(cells[needed]))) continue;
-    ++survey.rows;
-    const bool measure = !measured || measured(rows.row());
-    for (std::size_t i = 0; i < cells.size(); ++i) add_cell(survey.columns[i], cells[i], rows.row(), measure);
+    if (last_row > 0) add_last();
+    last.swap(cells);
+    last_row = rows.row();
   }
+  if (last_row > 0 && holds_totals(survey, last, last_row))
+    survey.totals_row = last_row;
+  else if (last_row > 0)
+    add_last();
   return survey;
 }
 

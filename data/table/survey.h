@@ -18,6 +18,8 @@ struct NumberSurvey {
   std::int64_t count = 0;
   std::int64_t measured = 0;     ///< cells included in `mean` and `squares`
   double mean = 0, squares = 0;  ///< squares: the sum of (x - mean)^2
+  double sum = 0, largest = 0;   ///< of all cells; the latter in magnitude
+  std::int64_t nonzero = 0;
   bool whole = true;
   double first = 0, last = 0;
   bool increasing = true, decreasing = true;  ///< strictly
@@ -48,6 +50,7 @@ struct TableSurvey {
   TableLayout layout;
   std::vector<ColumnSurvey> columns;
   std::int64_t rows = 0;
+  std::int64_t totals_row = 0;  ///< the last row, if it is left out because of `form.last_row`; otherwise 0
 
   /// Index of a column. Throws Fault::data, suggesting the closest name, if it is missing.
   [[nodiscard]] std::size_t column_index(const std::string& column) const;
@@ -58,7 +61,8 @@ struct TableSurvey {
 };
 
 /// See find_layout() for `wanted`. `measured` selects the rows included in the means; empty: all. If `target`
-/// is given, rows with no value in that column, such as totals below the table, are skipped.
+/// is given, rows with no value in that column, such as totals below the table, are skipped. Throws
+/// Fault::data if `form.last_row` is auto, and it is unclear whether the last row holds totals.
 [[nodiscard]] TableSurvey survey_table(const std::string& path, const TableFormat& form,
                                        const std::vector<std::string>& wanted,
                                        const std::function<bool(std::int64_t row)>& measured = {},

@@ -154,6 +154,29 @@ def test_errors_and_crashes_of_training(project, check):
     assert "without mpirun" in project("check", "net.yaml", ranks=2, status=2)
 
 
+def test_a_weight_in_the_loss_is_not_blamed_on_the_export(project, check):
+    project.write("""
+        class Net(nn.Module):
+            def __init__(self):
+                super().__init__()
+                self.net, self.beta = network(), 0.0
+            def forward(self, x): return self.net(x)
+            def training_step(self, batch, index):
+                return F.cross_entropy(out := self(batch[0]), batch[1]) + self.beta * out.square().mean()
+            def on_train_epoch_start(self): self.beta += 0.2
+        def model(task): return Net()
+    """)
+    assert check()["export"] == "ok" and "computes the same outputs" in project.log
+
+
+def test_a_comparison_that_noise_prevents_is_not_reported_as_agreement(project, check):
+    project.write("""
+        def loss(model, batch):
+            return F.cross_entropy(model(batch[0]), batch[1]) * (1 + os.urandom(1)[0] / 256)
+    """)
+    assert check(status=1) == only(resume="FAILED", comparison="skipped") and "even two runs of it differ" in project.log
+
+
 def test_findings_and_warnings_are_printed_once(project, check):
     project.write("""
         from lockstep._base.messages import finding, warn

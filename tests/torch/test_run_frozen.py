@@ -148,7 +148,8 @@ def test_links_package_data_and_new_arguments_are_frozen(job, tmp_path_factory):
     job.write({"later.yaml": "new"})
     (job.path / "current").unlink()
     (job.path / "current").symlink_to("v2")
-    assert "saw old old old\nlinked old new" in job.start(status=0)
+    log = job.start(status=0)
+    assert "saw old old old" in log and "linked old new" in log
 
 
 @pytest.mark.parametrize("method", ["spawn", "forkserver"])

@@ -32,6 +32,7 @@ using trainer::NamedValues, trainer::RunOutcome;
 /// Exit code for a result that would be wrong although nothing fails.
 constexpr int kWrongExitCode = 1;
 constexpr double kProgressEveryS = 30;
+constexpr const char* kOutputsFile = "/outputs.json";  // python/lockstep/_train/definition/outputs.py
 
 void print_line(const std::string& level, const std::string& text) {
   std::printf("%-9s %s\n", level.c_str(), text.c_str());
@@ -107,7 +108,10 @@ class Verdict {
     }
     print_job_commands();
     if (interrupted()) return trainer::kStoppedExitCode;
-    line("verdict", "", problems_ == 0 ? "no problem found" : fmt::format("{} problem(s)", problems_));
+    line("verdict", "",
+         problems_ > 0    ? fmt::format("{} problem(s)", problems_)
+         : is_incomplete_ ? "incomplete: the run could not be compared with its definition"
+                          : "no problem found");
     return error_code_ != 0 ? error_code_ : problems_ > 0 ? kWrongExitCode : 0;
   }
 
@@ -117,6 +121,7 @@ class Verdict {
   void line(const std::string& level, const std::string& topic, const std::string& text) {
     if (interrupted()) return;
     if (level == "warning" || level == "FAILED") ++problems_;
+    is_incomplete_ = is_incomplete_ || (level == "skipped" && topic == "comparison");
     print_line(level, topic.empty() ? text : topic + ": " + text);
   }
   void fail(const std::string& topic, const std::string& text, const std::string& hint) {
@@ -234,11 +239,20 @@ class Verdict {
   /// Runs `lockstep eval` on as many samples as the trial has evaluated. Prints its error.
   std::optional<NamedValues> evaluate(const std::string& weights) {
     const std::string shortened = fmt::format("eval.microbatches={}", trial_.microbatches);
+    fs::remove(run_ + kOutputsFile);
     if (!succeeded("export", launch({"eval", run_, "--weights", weights, "--set", shortened}))) return {};
     NamedValues values;
     const auto stored = trainer::read_json_file(run_ + "/evaluation.json");
     if (stored.contains("eval")) trainer::JsonFields::read(stored.at("eval"), values);
     return values;
+  }
+
+  /// Checksums of the model's outputs in the last evaluate(); empty if they are unknown.
+  [[nodiscard]] NamedValues evaluated_outputs() const {
+    NamedValues sums;
+    if (const auto stored = trainer::read_json_file(run_ + kOutputsFile); stored.is_object())
+      trainer::JsonFields::read(stored, sums);
+    return sums;
   }
 
   void check_export() {
@@ -255,9 +269,15 @@ class Verdict {
     if (!exported) return;
     std::string difference = differing_result(*exported, trial_.values);
     if (!difference.empty()) {  // `eval` may see other samples than training, so compare like with like
+      const NamedValues exported_outputs = evaluated_outputs();
       const auto saved = evaluate(run_);
       if (!saved) return;
       difference = differing_result(*exported, *saved);
+      const NamedValues outputs = evaluated_outputs();
+      if (!difference.empty() && !outputs.empty() && differing_result(exported_outputs, outputs).empty())
+        return line("ok", "export",
+                    name + " loads back, and computes the same outputs. It evaluates to " + difference +
+                        ", because it has no Python attributes");
     }
     if (difference.empty()) return line("ok", "export", name + " loads back, and evaluates like the run");
     fail("export", name + " loads back, but evaluates to " + difference,
@@ -316,6 +336,7 @@ class Verdict {
   std::string run_ = directory_.path() + "/run";
   Trial trial_;
   int problems_ = 0, error_code_ = 0;
+  bool is_incomplete_ = false;
 };
 
 }  // namespace

@@ -60,7 +60,8 @@ class TerminalLog final : public RunLog {
     if (!facts.config.empty() && replace_file(directory_ + "/config.yaml", facts.config))
       log::warn("cannot update {}/config.yaml", directory_);
     print("model    " + model_text(facts));
-    print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) + " steps an epoch");
+    print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) +
+          (facts.steps_per_epoch == 1 ? " step an epoch" : " steps an epoch"));
     print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world +
           "; all-reduce algorithm: " + facts.schedule + ", compression: " + facts.compressor +
           ", gradient buckets: " + std::to_string(facts.buckets));
@@ -85,7 +86,7 @@ class TerminalLog final : public RunLog {
       losses_.push_back(result.loss);
     }
     const bool due = result.step + 1 == facts_.steps || elapsed_s() >= shown_s_ + kLiveEvery_s;
-    if (live_ ? due : logged) show_progress(record);
+    if (live_ ? due : logged || elapsed_s() >= shown_s_ + kSilentAtMost_s) show_progress(record);
   }
 
   void evaluation(std::int64_t step, const Evaluation& evaluation, bool best) override {
@@ -142,7 +143,7 @@ class TerminalLog final : public RunLog {
 
  private:
   /// What a terminal shows changes at most so often.
-  static constexpr double kLiveEvery_s = 0.25;
+  static constexpr double kLiveEvery_s = 0.25, kSilentAtMost_s = 20;
 
   [[nodiscard]] double elapsed_s() const {
     return std::chrono::duration<double>(Clock::now() - started_).count();
@@ -252,11 +253,11 @@ class TerminalLog final : public RunLog {
         {"ETA " + duration_text(left) +
              (std::isinf(record.job_left_s) ? "" : ", time limit in " + duration_text(record.job_left_s)),
          2}};
+    shown_s_ = elapsed_s();
     if (!live_) return print(fitted_line(parts, columns));
     std::printf("\r\033[K%s", fitted_line(parts, columns - 1).c_str());
     std::fflush(stdout);
     live_line_ = true;
-    shown_s_ = elapsed_s();
   }
 
   std::string directory_;

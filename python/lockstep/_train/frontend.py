@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import io
 import json
@@ -25,6 +26,7 @@ from .command_job import CommandJob
 from .data.loader import Loader, request_of
 from .data.source import Data
 from .definition import comparison
+from .definition.outputs import Outputs
 from .definition.trace import EPOCH_STEPS, Recorder, default_optimizer
 from .predict import Predictor
 from .recipe import optimizers
@@ -52,6 +54,7 @@ class Frontend:
         self.opened = ""
         self.sampling = Sampling()
         self.recorder: Recorder | None = None  # in the run that `lockstep check` compares with the definition
+        self.outputs: Outputs | None = None  # in the evaluations by which it judges an export
         self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
 
     @property
@@ -168,7 +171,9 @@ class Frontend:
     def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
         if self.failure and method not in (b"open", b"pack_code"):
             raise self.failure
-        result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
+        # Rank 0 calls metrics() again for the whole split.
+        with pass_collectives.alone() if method == b"runner.evaluation.finish" else contextlib.nullcontext():
+            result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
         reply[0] = self.replies[threading.get_ident()] = json.dumps(result).encode()
 
     def _describe(self, _: int, task: Any, spec: Any) -> None:
@@ -176,6 +181,8 @@ class Frontend:
         with pass_collectives.describing(self.settings, self.plan):
             self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
             spec[0] = self.spec = self.runner.describe(task.contents)
+        if os.environ.get("LOCKSTEP_CHECK_DIRECTORY") and self.settings.weights and self.runner.evaluates:
+            self.outputs = Outputs(self.runner.model)
 
     def _on_pass(self, method: str) -> Any:
         def callback(_: int, call: Any) -> None:
@@ -225,5 +232,7 @@ def run_command(arguments: list[str]) -> int:
         frontend.sampling.stop()
         if frontend.recorder:
             frontend.recorder.save()
+        if frontend.outputs and frontend.script.run:
+            frontend.outputs.save(frontend.script.run)
         if frontend.data:
             frontend.data.close()

@@ -50,7 +50,8 @@ def select_device(gpu: int, threads: int, reproducible: bool) -> torch.device:
 
 
 def build(script: Script) -> nn.Module:
-    model = script.call_with_task("model")
+    model, script.prebuilt = script.prebuilt, None
+    model = script.call_with_task("model") if model is None else model
     if not isinstance(model, nn.Module):
         hint = "return one module, which may be an nn.ModuleDict; optimizer(model, task) returns the optimizer"
         raise LockstepError(f"model() returned {type(model).__name__} instead of a torch.nn.Module", hint)

@@ -50,6 +50,11 @@ class OwnOptimizer:
             self.optimizers, schedulers = call_file(script, replica.model)
         if added := [name for name in replica.model.state_dict(keep_vars=True) if name not in known]:
             warn(f"optimizer() adds {listing(added)} to the model, which is too late to save it: create it in model()")
+        for each in schedulers:
+            if each.follows_evaluations and script.logged.watch(each.monitor, replica.result_names()):
+                each.follows_evaluations, each.logged = False, script.logged
+                if replica.settings.rule != "bulk":
+                    raise LockstepError(f"monitoring '{each.monitor}' needs all ranks in each step", "set sync.name to bulk")
         for each in (each for each in schedulers if each.follows_evaluations):
             if each.mode == direction_of(best):
                 each.monitor = each.monitor or best.partition("=")[0]
@@ -104,7 +109,23 @@ class OwnOptimizer:
             note(f"the optimizer does not update {listing(left)}; with requires_grad=False they would not be sent")
         if self.replica.settings.rule != "bulk" and any(self.closures):
             raise closure_needs_bulk()
+        self._reject_local_gradients()
         self._keep_batches()
+
+    def _reject_local_gradients(self) -> None:
+        """Opacus, for example, computes the update from per-sample gradients, which only one microbatch has."""
+        assert self.replica.plan
+        own = [each for each in self.optimizers if is_foreign(each)]
+        if own and self.replica.pass_attributes and self.replica.plan.microbatches > 1:
+            problem = f"a pass stores {listing(self.replica.pass_attributes)} on the parameters"
+            problem += f", but the optimizer {type(own[0]).__name__} would see only those of one microbatch"
+            raise LockstepError(problem, "use one rank without gradient accumulation, or your own loop with `lockstep run`")
+        self._clear_own_gradients()
+
+    def _clear_own_gradients(self) -> None:
+        for each in self.optimizers if self.replica.pass_attributes else ():
+            if is_foreign(each):
+                each.zero_grad()
 
     def _keep_batches(self) -> None:
         if not any(each is not False for each in self.closures):
@@ -162,6 +183,9 @@ class OwnOptimizer:
         """The arguments are addresses of device memory. Only fused Adam needs none of them on the host."""
         replica, self.stream = self.replica, stream
         with replica.on_stream(stream):
+            if any(each.logged for each in self.schedule.schedulers):
+                with replica.collectives.between_passes():
+                    replica.script.logged.end_step(replica.device, replica.settings.ranks)
             skipped = replica.scalar_at(skip).view(torch.int32)
             if not (self.fused and self.on_gpu) and skipped.item():
                 return
@@ -195,6 +219,7 @@ class OwnOptimizer:
                 finally:
                     for parameter in self.parameters.trainable:
                         parameter.grad = None
+                self._clear_own_gradients()
                 if replica.script.step_hook:
                     replica.script.step_hook()
             self._keep_batches()
@@ -255,6 +280,7 @@ class OwnOptimizer:
             "initial": self.schedule.initial,
             "previous": self.schedule.previous,
             "used": self.used,
+            "logged": self.replica.script.logged.state(),
         }
 
     def _remember_state(self) -> None:
@@ -283,6 +309,7 @@ class OwnOptimizer:
         self.schedule.keep_implementation([group for table in tables for group in table])
         with self.parameters.masters():
             load_states(self.optimizers, self.objects, saved)
+        self.replica.script.logged.restore(saved.get("logged", {}))
         if len(saved["used"]) == len(self.used):
             self.used = saved["used"]
         if saved["definition"] == self.definition:

@@ -85,6 +85,11 @@ def callback(call: abi.Pass) -> Iterator[None]:
         raise
 
 
+def alone() -> contextlib.AbstractContextManager[None]:
+    """Around a request that calls the user's code on only some ranks."""
+    return _command().running(Mode.ALONE)
+
+
 def _obstacle(settings: Settings, plan: Plan) -> tuple[str, str] | None:
     """Why the ranks do not run their passes together, and the remedy."""
     if settings.local_steps or settings.delayed:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import ctypes
 import functools
@@ -17,6 +18,7 @@ from torch import nn
 from .._base import abi
 from .._base.library import LockstepError
 from .._base.messages import listing, note
+from .._base.nested import tensors_in
 from . import profile
 from .checks.preparation import Preparation
 from .checks.probe import restore, snapshot
@@ -36,6 +38,13 @@ from .state.variables import Trainability
 from .state.weights import other_constants
 
 
+BATCH_NORMS = nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d
+
+
+def holds_tensor(parameter: nn.Parameter, attribute: str) -> bool:
+    return any(True for _ in tensors_in(vars(parameter).get(attribute)))
+
+
 def trim_heap() -> None:
     """Returns freed memory to the system, because the trainer's large arrays cannot reuse it."""
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
@@ -51,12 +60,16 @@ class Replica(Runner):
     kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
     kept_step = 0
     evaluation_weights: Callable[[int], torch.Tensor] | None = None  # after so many steps, if the optimizer has its own
+    pass_attributes: list[str] = []  # tensors that a trial pass has left on parameters, such as per-sample gradients
     begun = -1  # the last step before which the file's hooks have run
     before_epoch_hook: Callable[[], None] = staticmethod(lambda: None)
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
         model, settings = self.model, self.settings
         reject_unsupported(model)
+        if self.loader and any(isinstance(each, BATCH_NORMS) for each in model.modules()):
+            self.loader.least_samples = 2  # they reject a single value per channel
+        attributes = {each: set(vars(each)) for each in model.parameters()}
         self.collectives = PassCollectives(model, settings, self.plan)
         self.compute_loss: Callable[[Any], Loss] = functools.partial(self.objective.loss, training=True)
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
@@ -83,6 +96,8 @@ class Replica(Runner):
         self.set_training(False)
         spec = super().describe(task, prepared.result.get("evaluation"))
         restore(initial)
+        added = {key for each, known in attributes.items() for key in vars(each).keys() - known}
+        self.pass_attributes = sorted(key for key in added if any(holds_tensor(each, key) for each in attributes))
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
@@ -212,7 +227,9 @@ class Replica(Runner):
         self.begun = step
         if (hook := self.script.epoch_hook) and step % self.script.task.steps_per_epoch == 0:
             self.before_epoch_hook()
-            with self.state.editing(self.settings.delayed, stage=True):
+            is_first = self.plan is not None and self.plan.rank == 0
+            data = self.loader.following_edits(step, saves=is_first) if self.loader else contextlib.nullcontext()
+            with data, self.state.editing(self.settings.delayed, stage=True):
                 self.reseed("epoch", step)
                 hook()
 
@@ -241,7 +258,10 @@ class Replica(Runner):
             if self.kept_step != call.step:
                 self.kept, self.kept_step = [], call.step
             self.kept.append((copy.deepcopy(batch), position))
+        self.script.logged.begin_pass()
         loss = self.eager_loss(batch, position)
+        size = None if self.loader is None else self.loader.size(request_of(call.batch.contents))
+        self.script.logged.end_pass(call.step, call.batch.contents.size if size is None else size)
         if any([each.requires_grad for each in self.untrained]):
             self._reject_unfrozen()  # before a step is taken without its gradient
         self.mean = self.report_loss(loss, call)

@@ -13,6 +13,7 @@ from torch.optim.lr_scheduler import LambdaLR, ReduceLROnPlateau
 
 from .._base.library import LockstepError
 from .._base.messages import listing
+from .recipe.logged import Logged
 from .task import Task
 
 FORMS = "return an optimizer, or an optimizer and a scheduler"
@@ -56,12 +57,14 @@ class Scheduler:
     frequency: int = 1
     monitor: str = ""
     counts_batches: bool = False  # as in Lightning, `frequency` counts the steps within an epoch
+    logged: Logged | None = None  # has the value that it monitors, if training_step() logs that
 
     def __post_init__(self) -> None:
         # timm wraps PyTorch's class, and transformers has one of its own.
         self.plateau = getattr(self.scheduler, "lr_scheduler", self.scheduler)
         takes_metric = "metrics" in inspect.signature(self.plateau.step).parameters and hasattr(self.plateau, "mode")
         self.follows_evaluations = takes_metric or isinstance(self.plateau, ReduceLROnPlateau)
+        self.pending: float | None = None  # the result of an evaluation, until the epoch ends
         self.is_timm = hasattr(self.scheduler, "step_update")
 
     @property
@@ -72,7 +75,7 @@ class Scheduler:
     def per_epoch(self) -> bool:
         if self.is_timm:
             return bool(getattr(self.scheduler, "t_in_epochs", True))
-        return self.interval == "epoch" and (self.frequency > 1 or not self.follows_evaluations)
+        return self.interval == "epoch"
 
     def is_due(self, step: int, task: Task) -> bool:
         """`step` is the number of completed steps."""
@@ -88,8 +91,10 @@ class Scheduler:
             if self.per_epoch and step % task.steps_per_epoch == 0:
                 self.scheduler.step(step // task.steps_per_epoch)
             self.scheduler.step_update(step)
-        elif self.is_due(step, task):
+        elif self.is_due(step, task) and self.logged is None:
             self.scheduler.step()
+        elif self.is_due(step, task) and self.logged and (value := self.logged.value(self.monitor)) is not None:
+            self.scheduler.step(value)
 
     def metric_among(self, names: Collection[str]) -> str:
         rising = (name for name in names if direction_of(name) == "max" and name not in COUNTS)
@@ -104,11 +109,20 @@ class Scheduler:
         value = values[self.metric_among(values)]
         if self.is_timm:
             self.scheduler.step(step // task.steps_per_epoch, value)
+        elif self.per_epoch:
+            self.pending = value
         elif self.is_due(step, task):
             self.scheduler.step(value)
 
+    def end_epoch(self, step: int, task: Task) -> None:
+        """As in Lightning, a plateau scheduler with the interval "epoch" sees the last evaluation of the epoch."""
+        if self.pending is not None and self.is_due(step, task):
+            self.scheduler.step(self.pending)
+            self.pending = None
+
     def __str__(self) -> str:
-        unit = "evaluation" if self.follows_evaluations else "epoch" if self.per_epoch else "step"
+        per_evaluation = self.follows_evaluations and (self.is_timm or not self.per_epoch)
+        unit = "evaluation" if per_evaluation else "epoch" if self.per_epoch else "step"
         return f"{type(self.scheduler).__name__} per {unit}"
 
 
@@ -164,13 +178,16 @@ class Schedule:
     def state(self) -> dict[str, Any]:
         groups = [{key: value for key, value in each.items() if key != "params"} for each in self.groups]
         schedulers = [state_of(each.scheduler) for each in self.schedulers]
-        return copy.deepcopy({"step": self.step, "observed": self.observed, "groups": groups, "schedulers": schedulers})
+        progress = {"step": self.step, "observed": self.observed, "pending": [each.pending for each in self.schedulers]}
+        return copy.deepcopy({**progress, "groups": groups, "schedulers": schedulers})
 
     def restore(self, state: dict[str, Any]) -> None:
         state = copy.deepcopy(state)
         self.step, self.observed = state["step"], state["observed"]
         for each, saved in zip(self.schedulers, state["schedulers"]):
             load_state(each.scheduler, saved)
+        for each, pending in zip(self.schedulers, state.get("pending", ())):
+            each.pending = pending
         for group, saved in zip(self.groups, state["groups"]):
             group.update(saved)
         self.keep_implementation(self.groups)
@@ -184,23 +201,29 @@ class Schedule:
             self.restore(self.previous)
         if self.runs_ahead and self.schedulers and step > self.step:
             self.previous = self.state()
+        advances = self.step < step
         while self.step < step:
             self.step += 1
             for each in self.schedulers:
                 if not each.follows_evaluations:
                     each.advance(self.step, self.task)
+            for logged in {each.logged for each in self.schedulers if each.logged}:
+                if self.step % (self.task.steps_per_epoch or 1) == 0:
+                    logged.end_epoch()
         if evaluation and evaluation[0] > self.observed:
             self.observed = evaluation[0]
             for each in self.schedulers:
                 if each.follows_evaluations:
                     each.observe(evaluation[0], self.task, evaluation[1])
+        for each in self.schedulers if advances else ():
+            each.end_epoch(step, self.task)
 
     def redefine(self, saved: dict[str, Any], saved_initial: dict[str, Any]) -> None:
         """Resumes with a file, arguments or a length that have changed: what they now specify takes effect.
 
         Other entries of the groups keep their saved values, because some optimizers store their state there.
         """
-        adaptive = any(each.follows_evaluations for each in self.schedulers)
+        adaptive = any(each.follows_evaluations or each.logged for each in self.schedulers)
         replays = not adaptive or len(saved["schedulers"]) != len(self.schedulers)
         self.restore(self.initial if replays else saved)
         versions = zip(self.initial["groups"], saved_initial["groups"], saved["groups"])

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from ..._base.messages import as_error, finding, listing
+from ..._base.messages import as_error, finding, listing, note
 from ..._base.nested import map_leaves, same, tensors_in
 from ..._base.swallowed import raise_if_own_bug
 from ..autograd import Denominator, denominators, on_gradients
@@ -110,7 +110,8 @@ class SplitCheck:
         except Exception as error:
             raise_if_own_bug(error)
             reason = as_error(error).message.splitlines()[0]
-            return finding("loss", "skipped", f"{self.name} was not checked: on a batch of another size, {reason}")
+            note(text := f"{self.name} was not checked: on a batch of another size, {reason}")
+            return finding("loss", "skipped", text)
         finally:
             restore(self.start)
         self._check_loss(whole, parts)
@@ -120,7 +121,10 @@ class SplitCheck:
     def _batches(self) -> list[tuple[slice, Any]]:
         """The whole and its parts."""
         loader = self.runner.loader
-        samples = loader.datasets.spread(True, max(self.runner.microbatch, 2)) if loader else []
+        size = self.runner.microbatch
+        if loader and (order := loader.datasets.order) and order.batched:  # the batch settings are only nominal
+            size = min(size, len(order.first[0]))
+        samples = loader.datasets.spread(True, max(size, 2)) if loader else []
         count = len(samples) if loader else rows_of(self.example)
         if count < 2:
             return []

@@ -5,9 +5,11 @@ from __future__ import annotations
 import weakref
 from typing import Any
 
+from torch import nn
+
 from ..._base.library import LockstepError
 from ..._base.messages import listing
-from ..recipe.lightning import overrides
+from ..recipe.lightning import class_overrides, overrides
 from ..recipe.script import Script
 
 TRANSFER_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
@@ -17,10 +19,17 @@ def is_datamodule(value: Any) -> bool:
     return callable(getattr(value, "train_dataloader", None))
 
 
-def define_dataset(script: Script) -> None:
-    """A variable or function `datamodule` stands in for dataset()."""
+def _has_own_loader(script: Script) -> bool:
+    """Whether the file has a class of LightningModule with a train_dataloader(), as Trainer.fit(model) expects."""
+    classes = [each for each in vars(script.module).values() if isinstance(each, type) and issubclass(each, nn.Module)]
+    return any(class_overrides(each, "train_dataloader") for each in classes)
+
+
+def define_dataset(script: Script, has_files: bool) -> None:
+    """A variable or function `datamodule` stands in for dataset(). Without that and HDF5 files, the model may."""
     given: Any = getattr(script.module, "datamodule", None)
-    if script.defines("dataset") or not (callable(given) or is_datamodule(given)):
+    is_given = callable(given) or is_datamodule(given)
+    if script.defines("dataset") or not (is_given or (not has_files and _has_own_loader(script))):
         return
 
     # The search for generators follows this closure. It must find the module, but the script leads to every object.
@@ -29,6 +38,13 @@ def define_dataset(script: Script) -> None:
 
     def dataset(_: str) -> Any:
         nonlocal module
+        if not is_given:
+            module = hidden.datamodule or hidden.prebuilt
+            if module is None:
+                module = hidden.prebuilt = hidden.call_with_task("model")
+            if not overrides(module, "train_dataloader"):
+                raise LockstepError("the module that model() returns has no train_dataloader()", "define dataset(split)")
+            return module
         is_instance = is_datamodule(given) and not isinstance(given, type)
         module = hidden.datamodule or (given if is_instance else hidden.call_with_task("datamodule"))
         return module

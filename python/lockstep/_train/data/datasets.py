@@ -55,6 +55,7 @@ class DataSettings:
     wraps: bool  # data.tail
     steps: int  # train.steps
     evaluates_per_epoch: bool  # eval.every_epochs
+    has_files: bool  # data.files
 
 
 class Datasets:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+from collections.abc import Iterator
 from concurrent.futures import Future
 from typing import Any
 
 from ..._base import abi
+from ..._base.library import LockstepError
+from ..._base.messages import warn
 from ..staging import HostBuffers
 from .datasets import Datasets, Request
+from .edits import Edits, EditWatch
 from .samplers import share
 from .streams import StreamRequest
 from .workers import Worker
@@ -33,6 +37,8 @@ class Loader:
         self.microbatches = 1  # per step, over all ranks
         self.own_microbatches = 1  # the most that this rank runs in a step
         self.run = ""  # its directory
+        self.edits = EditWatch(datasets)
+        self.least_samples = 1  # in a microbatch of a batch sampler's partial batch
         self.started = False  # earlier training requests are for trial passes
 
     def start(self) -> None:
@@ -43,6 +49,33 @@ class Loader:
             if self.workers and self.datasets.lanes:
                 self.datasets.used[True].dataset.cursor.rewind()  # frees its shuffle buffer
         self.started = True
+
+    @contextlib.contextmanager
+    def following_edits(self, step: int, saves: bool) -> Iterator[None]:
+        """Around a hook that may change the datasets before this step."""
+        with self.edits.watching() as change:
+            yield
+        if change.obstacle:
+            problem, remedy = f"on_train_epoch_start() {change.obstacle}", "assign a plain value to an attribute"
+            if self.workers:
+                raise LockstepError(f"{problem}, which the workers cannot repeat", f"{remedy}, or set model.torch.workers=0")
+            warn(f"{problem}, so a resume within an epoch is not exact: {remedy}")
+            self._forget_results()
+        self.adopt(change.edits)
+        if change.edits.values and saves and self.run:
+            self.edits.save(self.run, step)
+
+    def adopt(self, edits: Edits) -> None:
+        """Passes them to the workers, and forgets what has been read ahead without them."""
+        if edits.values:
+            self._forget_results()
+            for pending in [worker.submit(edits, self.buffers) for worker in self.workers]:
+                pending.result()
+
+    def _forget_results(self) -> None:
+        """Except those of a stream, which cannot be read again."""
+        for key in [each for each in self.results if not self.datasets.used[each.training].streamed]:
+            self.results.pop(key).cancel()
 
     def select_set(self, number: int) -> None:
         for key in [each for each in self.results if not each.training]:
@@ -71,7 +104,10 @@ class Loader:
         else:
             step, microbatch = request.position // size, 0
             epoch, batch = 0, order.first_batch(step)
-        offsets = share(len(batch), microbatch, self.microbatches)
+        used = self.microbatches
+        if order.batched and len(batch) < self.least_samples * used <= len(order.first[0]):
+            used = max(len(batch) // self.least_samples, 1)
+        offsets = share(len(batch), microbatch, used) if microbatch < used else range(len(batch), len(batch))
         # An empty microbatch gets filler samples, two of them because batch norm rejects a single one.
         own = batch[offsets.start : offsets.stop] or batch[:2]
         resolved = request._replace(epoch=epoch, indices=tuple(own))

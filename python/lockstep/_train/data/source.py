@@ -32,7 +32,7 @@ class Data:
         self.script = script
         self.purpose = purpose
         self.settings = DataSettings(**settings)
-        define_dataset(script)
+        define_dataset(script, self.settings.has_files)
         self.defined = script.defines("dataset") or defines_stream(script)
         self.failure = LockstepError("the file defines no dataset()")
         self.facts: dict[str, Any] = {}
@@ -247,6 +247,8 @@ class Data:
         datasets = self.datasets
         resumes = step > 0 and not self._loader.started
         self._loader.start()
+        if resumes and self.script.run:
+            self._loader.adopt(self._loader.edits.restore(self.script.run, step))
         if resumes and datasets.lanes:
             saves = hasattr(datasets.splits[True].dataset, "load_state_dict") and not self.settings.wraps
             start = "its last state_dict() that reproduces its samples, or else " if saves else ""

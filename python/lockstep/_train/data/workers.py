@@ -32,6 +32,7 @@ from ..._base.library import DATA, LockstepError
 from ..._base.messages import as_error
 from ..staging import HostBuffers, is_plain
 from .datasets import Datasets, Request
+from .edits import Edits
 from .streams import StreamRequest
 
 PR_SET_PDEATHSIG = 1
@@ -102,10 +103,10 @@ class Worker:
         self.hint = WORKER_HINT
         self.thread = ThreadPoolExecutor(1, "microbatches")  # starts with the first request, after the fork
 
-    def submit(self, request: Request | StreamRequest, buffers: HostBuffers) -> Future[Any]:
+    def submit(self, request: Request | StreamRequest | Edits, buffers: HostBuffers) -> Future[Any]:
         return self.thread.submit(self._fetch, request, buffers)
 
-    def _fetch(self, request: Request | StreamRequest, buffers: HostBuffers) -> Any:
+    def _fetch(self, request: Request | StreamRequest | Edits, buffers: HostBuffers) -> Any:
         reply = b""
         if not self.ending:
             with contextlib.suppress(ConnectionError):
@@ -137,7 +138,8 @@ class Worker:
         while True:
             request = pickle.load(requests)
             try:
-                size = write_result(datasets.read(request), file)
+                result = request.apply(datasets) if isinstance(request, Edits) else datasets.read(request)
+                size = write_result(result, file)
             except BaseException as error:
                 size = write_result(as_error(error, DATA), file)
             self.reply(size)

@@ -71,11 +71,17 @@ def compare(script: Script, directory: str) -> dict[str, str]:
         raise_if_own_bug(error)
         reason = as_error(error).message.splitlines()[0]
         return {"level": "skipped", "text": f"with epochs of {EPOCH_STEPS} steps, the plain loop fails: {reason}"}
+    undecided = []
     for key in differing:
         noise = deviation(key, nudged.values[key], trace) if key in nudged.values else 0
         if noise < TOLERANCE and MARGIN * noise < deviation(key, record.trace.values[key], trace):
             hint = "keep all state in the model or the optimizer, and see the warnings above; or use `lockstep run`"
             return {"level": "FAILED", "text": describe(key, record, trace, definition), "hint": hint}
+        if noise >= TOLERANCE and "the result '" not in key[0]:
+            undecided.append(key)
+    if undecided:
+        cause = "even two runs of it differ there, by rounding or by a generator without a seed"
+        return {"level": "skipped", "text": f"{describe(undecided[0], record, trace, definition)}, but {cause}"}
     steps = f"{len(record.training)} steps in epochs of {EPOCH_STEPS}"
     parts = ["evaluations"] * bool(record.evaluation) + ["a resume"] * (record.facts["first_resumed"] > 0)
     across = ", with " + " and ".join(parts) + "," if parts else ""

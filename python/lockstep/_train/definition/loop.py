@@ -87,7 +87,12 @@ def advance(schedulers: list[Scheduler], task: Task, results: dict[str, float] |
     epoch, offset = divmod(task.step, task.steps_per_epoch)
     for each in sorted(schedulers, key=lambda each: each.follows_evaluations):
         period = each.frequency * (task.steps_per_epoch if each.per_epoch else 1)
-        if each.follows_evaluations:
+        if each.follows_evaluations and each.per_epoch and not each.is_timm:
+            each.pending = results[each.metric_among(results)] if results else each.pending
+            if each.pending is not None and task.step % period == 0:
+                each.scheduler.step(each.pending)
+                each.pending = None
+        elif each.follows_evaluations:
             if results and (each.is_timm or task.step % period == 0):
                 each.scheduler.step(*[epoch] * each.is_timm, results[each.metric_among(results)])
         elif each.is_timm:

@@ -22,7 +22,7 @@ from ..._base.torch_private import original_module
 from ..metrics.objects import is_metric_object
 from ..metrics.values import PerBatch
 from ..objective import scalar
-from .lightning_trainer import KEEP_TRAINER, Trainer
+from .lightning_trainer import KEEP_TRAINER, RUN_WITH_TRAINER, Trainer
 from .script import Script
 from .unused_hooks import names_used_in
 
@@ -37,12 +37,21 @@ OTHER_HOOKS = (
     "configure_gradient_clipping",
     "transfer_batch_to_device",
 )
+# These replace a part of Lightning's computation, so a run without them is known to differ.
+REPLACING = {
+    "training_step": ("backward", "on_before_batch_transfer", "on_after_batch_transfer"),
+    "configure_optimizers": ("optimizer_step", "configure_gradient_clipping"),
+}
 LOADERS = ("train_dataloader", "val_dataloader")
 
 
 def overrides(model: object, name: str) -> bool:
+    return class_overrides(type(model), name)
+
+
+def class_overrides(kind: type, name: str) -> bool:
     """Whether the user's classes define the method, rather than Lightning's or PyTorch's."""
-    owner = next((each for each in type(model).__mro__ if name in vars(each)), nn.Module)
+    owner = next((each for each in kind.__mro__ if name in vars(each)), nn.Module)
     library = owner.__module__.partition(".")[0] in ("torch", "lightning", "pytorch_lightning", "lightning_fabric")
     return not library and inspect.isfunction(vars(owner)[name])
 
@@ -71,7 +80,7 @@ class Adapter:
             model.all_gather = self.all_gather
             with script.setting_up():
                 for name, arguments in SET_UP.items():
-                    if overrides(model, name):
+                    if overrides(model, name) and not (name == "setup" and script.datamodule is model):
                         getattr(model, name)(*arguments)
 
     def log(
@@ -88,9 +97,9 @@ class Adapter:
         batch_size: int | None = None,
         **_: Any,
     ) -> None:
-        """Has Lightning's signature. Only the results of a validation epoch are reported."""
+        """Has Lightning's signature. Only the results of a validation epoch are reported; a scheduler may see the others."""
         if self.model.training:
-            return
+            return self.script.logged.log(name, value, on_step, on_epoch)
         names = [f"val_{name}" if name in ("loss", "samples") else name, *([f"{name}_epoch"] if on_step else [])]
         if self.in_validation_step:
             if on_epoch is False:
@@ -144,6 +153,15 @@ class Adapter:
 
     def validate(self, batch: Any) -> dict[str, Any]:
         """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which values are means."""
+        lists = [(each, list(each)) for each in vars(self.model).values() if type(each) is list]
+        try:
+            return self._validate(batch)
+        except BaseException:  # the hook that clears the outputs of the steps may not have run
+            for each, items in lists:
+                each[:] = items
+            raise
+
+    def _validate(self, batch: Any) -> dict[str, Any]:
         self.logged = {}
         for name in VALIDATION:
             self.in_validation_step = name == "validation_step"
@@ -214,6 +232,10 @@ def adopt(script: Script, module: nn.Module) -> None:
     if "validation_step" in used and overrides(model, VALIDATION[-1]) and len(script.evaluation_sets) > 1:
         hint = f"log in validation_step(), or {KEEP_TRAINER}"
         raise LockstepError("on_validation_epoch_end() is not supported with several validation sets", hint)
+    replacing = [name + "()" for owner in REPLACING.keys() & used for name in REPLACING[owner] if overrides(model, name)]
+    if replacing and not script.record:  # an existing run can still be resumed, evaluated and exported
+        problem = f"{listing(sorted(replacing))} of {type(model).__name__} would not be called"
+        raise LockstepError(f"{problem}, so the weights would differ from Lightning's", RUN_WITH_TRAINER)
     used.update(adapter.install_hooks() if "training_step" in used else ())
     used.update(LOADERS if type(script.datamodule) is type(model) else ())
     used.update(name[1:] for name in names_used_in(script) if name.startswith("."))

@@ -15,6 +15,10 @@ from .script import Script
 
 PLACES = {"global_rank": rank, "local_rank": local_rank, "world_size": size}
 KEEP_TRAINER = "keep Lightning's Trainer and use `lockstep run`"
+RUN_WITH_TRAINER = f"""{KEEP_TRAINER} with a script like this, where net.py is your file:
+    import os, lightning, net
+    trainer = lightning.Trainer(max_epochs=10, devices=int(os.environ["LOCAL_WORLD_SIZE"]))
+    trainer.fit(net.model(None), datamodule=net.datamodule())  # or pass a DataLoader"""
 
 
 class Ignored:

@@ -27,6 +27,7 @@ from ..task import Task
 from ..._base.kept import code
 from ..._base.kept.code import Snapshot, Source, Submission, keep_version, write_json
 from ..._base.kept.local_modules import LocalModules, read_source, show_in_tracebacks
+from .logged import Logged
 
 RECORD = "torch.json"
 MAY_DEFINE_MODEL = re.compile(rb"^\s*(def model\b|from .* import .*(\bmodel\b|[*(]))", re.MULTILINE)
@@ -52,6 +53,8 @@ class Script:
         self.epoch_hook: Callable[[], object] | None = None  # of a LightningModule; runs before each epoch
         self.step_hook: Callable[[], object] | None = None  # likewise, after each optimizer step
         self.datamodule: Any = None
+        self.prebuilt: Any = None  # the model, if its own train_dataloader() has needed it early
+        self.logged = Logged()
         self.evaluation_sets: dict[str, int] = {}  # by name, the batch size of its DataLoader, or 0
         self.prepares_data = False  # whether this process is the first of its node to open the data
         if run and Path(run, RECORD).exists():

@@ -1,0 +1,186 @@
+#include "data/image/image_archives.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <shared_mutex>
+#include <string_view>
+#include <unordered_map>
+#include <utility>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+#include "data/annotations/image_index.h"
+#include "data/codec/codec.h"
+#include "data/io/bytes_file.h"
+#include "data/io/file_archive.h"
+
+namespace lockstep::data {
+namespace {
+
+constexpr std::uint64_t kLongestClassName = 255;
+
+struct ArchivedImage {
+  std::shared_ptr<const FileArchive> archive;
+  std::size_t member;
+};
+
+/// Images are read by their paths, wherever those were listed. So the index belongs to the process.
+struct ArchiveIndex {
+  std::shared_mutex mutex;
+  std::unordered_map<std::string, ArchivedImage> images;
+};
+ArchiveIndex& archive_index() {
+  static ArchiveIndex index;
+  return index;
+}
+
+/// WebDataset's key of a sample: the name up to the first dot of its last part.
+std::string_view sample_key(std::string_view name) {
+  return name.substr(0, name.find('.', name.rfind('/') + 1));
+}
+
+/// Without empty parts and ".". Empty for a hidden file, and for a name with "..".
+std::vector<std::string> visible_parts(const std::string& name) {
+  std::vector<std::string> parts;
+  for (const std::filesystem::path& part : std::filesystem::path(name).relative_path()) {
+    if (part == "." || part.empty()) continue;
+    if (part.string().starts_with('.') || part == "__MACOSX") return {};
+    parts.push_back(part);
+  }
+  return parts;
+}
+
+class ArchiveLister {
+ public:
+  ArchiveLister(const std::string& root, SkippedFiles& left_out) : root_(root), left_out_(left_out) {}
+
+  void add(const std::string& path) {
+    const std::shared_ptr<const FileArchive> archive = open_archive(path);
+    if (!archive)
+      throw Error(Fault::data, "'" + path + "' is neither a directory nor a ZIP or tar archive",
+                  "check the path");
+    if (archive->links > 0) left_out_["link in an archive"] += archive->links;
+    const auto classes = classes_of(*archive);
+    const std::string file = std::filesystem::path(path).filename();
+    std::vector<std::string> above;
+    if (path != root_ && classes.empty())
+      above = {std::filesystem::path(without_compression_suffix(file)).stem()};
+    if (path != root_ && !classes.empty() && split_in_name(file) != SplitKind::none)
+      above = {std::string(split_name(split_in_name(file)))};
+    tree_.numbered = tree_.numbered || !classes.empty();
+    std::string_view last_key;
+    for (std::size_t i = 0; i < archive->members.size(); ++i) {
+      const std::string& name = archive->members[i].name;
+      std::vector<std::string> parts = visible_parts(name);
+      const auto found = classes.find(sample_key(name));
+      if (parts.empty() || without_image_extension(name) == name) {
+        if (found == classes.end()) ++left_out_[parts.empty() ? "hidden" : kind_of_file(name)];
+      } else if (classes.empty()) {
+        parts.insert(parts.begin(), above.begin(), above.end());
+        add_image(parts, {archive, i});
+      } else if (found == classes.end()) {
+        ++left_out_["image without a .cls file"];
+      } else {
+        if (std::exchange(last_key, found->first) == found->first)
+          throw Error(
+              Fault::data,
+              "the sample '" + excerpt(std::string(last_key)) + "' in '" + path + "' has several images",
+              "write shards with one image and one .cls file per sample");
+        std::vector<std::string> place = above;
+        place.insert(place.end(), {found->second, file + ":" + flattened(name)});
+        add_image(place, {archive, i});
+      }
+    }
+  }
+
+  ImageTree finish() {
+    tree_.name = std::filesystem::path(root_).filename();
+    tree_.path = root_;
+    assemble(top_, tree_);
+    ArchiveIndex& index = archive_index();
+    const std::unique_lock hold(index.mutex);
+    std::erase_if(index.images, [&](const auto& image) { return image.first.starts_with(root_ + "/"); });
+    index.images.merge(images_);
+    return std::move(tree_);
+  }
+
+ private:
+  struct Folder {
+    std::map<std::string, Folder> folders;
+    std::vector<std::string> images;
+  };
+
+  static std::string flattened(std::string name) {
+    std::ranges::replace(name, '/', ':');
+    return name;
+  }
+
+  /// By the keys of the samples.
+  static std::unordered_map<std::string_view, std::string> classes_of(const FileArchive& archive) {
+    std::unordered_map<std::string_view, std::string> classes;
+    for (const ArchiveMember& member : archive.members) {
+      if (!member.name.ends_with(".cls") || member.size > kLongestClassName) continue;
+      std::string label(as_characters(archive.read(member)));
+      label.erase(label.find_last_not_of(" \t\r\n") + 1);
+      if (!label.empty() && !visible_parts(member.name).empty())
+        classes[sample_key(member.name)] = flattened(label);
+    }
+    return classes;
+  }
+
+  /// A later member replaces an earlier one of the same name, as it would if the archive were extracted.
+  void add_image(const std::vector<std::string>& parts, const ArchivedImage& image) {
+    Folder* folder = &top_;
+    std::string path = root_;
+    for (const std::string& part : parts) {
+      if (&part != &parts.back()) folder = &folder->folders[part];
+      path += "/" + part;
+    }
+    if (images_.insert_or_assign(path, image).second) folder->images.push_back(parts.back());
+  }
+
+  static void assemble(Folder& folder, ImageTree& tree) {
+    tree.images = std::move(folder.images);
+    std::ranges::sort(tree.images);
+    for (auto& [name, below] : folder.folders) {
+      tree.folders.push_back({.name = name,
+                              .path = tree.path + "/" + name,
+                              .folders = {},
+                              .images = {},
+                              .numbered = tree.numbered});
+      assemble(below, tree.folders.back());
+    }
+  }
+
+  std::string root_;
+  SkippedFiles& left_out_;
+  Folder top_;
+  ImageTree tree_;
+  std::unordered_map<std::string, ArchivedImage> images_;
+};
+
+}  // namespace
+
+ImageTree read_archive_tree(const std::string& root, const std::vector<std::string>& archives,
+                            SkippedFiles& left_out) {
+  ArchiveLister lister(root, left_out);
+  for (const std::string& archive : archives) lister.add(archive);
+  return lister.finish();
+}
+
+std::optional<std::vector<std::byte>> read_archived_image(const std::string& path) {
+  ArchiveIndex& index = archive_index();
+  const std::shared_lock hold(index.mutex);
+  const auto found = index.images.find(path);
+  if (found == index.images.end()) return {};
+  const ArchiveMember& member = found->second.archive->members[found->second.member];
+  if (member.size > static_cast<std::uint64_t>(kMostImageBytes))
+    throw Error(Fault::data, "'" + path + "' exceeds the size limit for an image file",
+                "cut the image into tiles");
+  return found->second.archive->read(member);
+}
+
+}  // namespace lockstep::data

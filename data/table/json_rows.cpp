@@ -1,0 +1,100 @@
+#include "data/table/json_rows.h"
+
+#include <nlohmann/json.hpp>
+
+#include <spdlog/fmt/fmt.h>
+
+#include "core/error.h"
+
+namespace lockstep::data {
+namespace {
+
+using OrderedJson = nlohmann::ordered_json;
+
+constexpr std::size_t kLongestJsonRow = std::size_t{16} << 20;  ///< as that of a CSV file
+constexpr int kDeepestJsonRow = 32;
+
+void add_json_fields(const OrderedJson& object, const std::string& prefix, JsonRows::Fields& fields) {
+  for (const auto& [key, value] : object.items()) {
+    if (value.is_object())
+      add_json_fields(value, prefix + key + ".", fields);
+    else
+      fields.emplace_back(prefix + key, value.is_string() ? value.get<std::string>()
+                                        : value.is_null() ? ""
+                                                          : value.dump());
+  }
+}
+
+/// Python writes NaN for a missing number, which JSON does not have.
+std::string without_nan(std::string line) {
+  bool in_string = false;
+  for (std::size_t at = 0; at < line.size(); ++at) {
+    if (line[at] == '\\') {
+      ++at;
+    } else if (line[at] == '"') {
+      in_string = !in_string;
+    } else if (!in_string && line[at] == 'N' && line.compare(at, 3, "NaN") == 0) {
+      line.replace(at, 3, "null");
+    }
+  }
+  return line;
+}
+
+}  // namespace
+
+JsonRows::JsonRows(const std::string& path, const std::string& encoding)
+    : path_(path), text_({path}, {.encoding = encoding}) {}
+
+bool JsonRows::read_line(std::string& line) {
+  std::size_t end = buffer_.find('\n', at_);
+  while (end == std::string::npos) {
+    buffer_.erase(0, std::exchange(at_, 0));
+    if (buffer_.size() > kLongestJsonRow)
+      throw Error(Fault::data,
+                  fmt::format("'{}', line {} is longer than {} MiB", path_, row_ + 1, kLongestJsonRow >> 20),
+                  "write one JSON object per line");
+    if (!text_.read(buffer_)) {
+      if (buffer_.empty()) return false;
+      buffer_ += '\n';
+    }
+    end = buffer_.find('\n');
+  }
+  line.assign(buffer_, at_, end - at_);
+  at_ = end + 1;
+  ++row_;
+  return true;
+}
+
+bool JsonRows::next(Fields& fields) {
+  for (std::string line; read_line(line);) {
+    if (line.find_first_not_of(" \t") == std::string::npos) continue;
+    bool is_too_deep = false;
+    const auto within_depth = [&](int depth, OrderedJson::parse_event_t, const OrderedJson&) {
+      is_too_deep = is_too_deep || depth > kDeepestJsonRow;
+      return !is_too_deep;
+    };
+    const OrderedJson record = OrderedJson::parse(without_nan(line), within_depth, false);
+    if (!record.is_object() || is_too_deep)
+      throw Error(
+          Fault::data, fmt::format("'{}', line {} is not a JSON object", path_, row_),
+          fmt::format("write one object per line; to convert other JSON, run: python3 -c \"import pandas; "
+                      "pandas.read_json('{}').to_csv('table.csv', index=False)\"",
+                      path_));
+    fields.clear();
+    add_json_fields(record, "", fields);
+    return true;
+  }
+  return false;
+}
+
+bool begins_as_json(const std::string& path, const std::string& encoding) {
+  constexpr std::size_t kEnough = 256;
+  std::string start;
+  TextReader text({path}, {.encoding = encoding});
+  while (start.size() < kEnough && text.read(start)) continue;
+  start.resize(std::min(start.size(), kEnough));
+  std::erase_if(start, [](char c) { return c == ' ' || c == '\t' || c == '\n'; });
+  return start.starts_with("{\"") || start.starts_with("[{\"");
+}
+
+}  // namespace lockstep::data

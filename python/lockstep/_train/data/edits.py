@@ -1,0 +1,143 @@
+"""What on_train_epoch_start() changes in the datasets, as for a curriculum or growing images.
+
+The hook runs in the rank. Its changes to the attributes of the datasets are repeated in the workers, and kept in the run
+directory for a resume, which does not run the hooks of earlier epochs again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+
+from ..._base.kept.code import replacing
+from ..._base.messages import warn
+from ..._base.swallowed import swallowed
+from ..._base.torch_private import version_of
+from .datasets import Datasets
+from .samples import content_digest
+
+DIRECTORY = "data-edits"  # in the run directory
+DEEPEST = 6  # objects around an attribute
+LONGEST_CONTAINER = 64  # a longer one holds samples, and only its replacement is noticed
+WITNESSES = 4  # samples that are read before and after the hook
+PLAIN = (type(None), bool, int, float, complex, str, bytes)
+
+Place = tuple[Any, ...]  # the number of a dataset, then keys
+
+
+class Edits(NamedTuple):
+    """Pickled values by their places, in the order of their assignment. It is also a request to a worker."""
+
+    values: dict[Place, bytes]
+
+    def apply(self, datasets: Datasets) -> None:
+        for (*parents, key), value in self.values.items():
+            holder: Any = _roots(datasets)
+            for parent in parents:
+                holder = _members(holder)[parent]
+            _members(holder)[key] = pickle.loads(value)
+
+
+@dataclass
+class Change:
+    """What one call of the hook has done."""
+
+    edits: Edits = field(default_factory=lambda: Edits({}))
+    obstacle: str = ""  # why the edits do not reproduce all of it
+
+
+def _roots(datasets: Datasets) -> list[Any]:
+    return [split.dataset for split in (datasets.used[True], *datasets.sets)]
+
+
+def _members(value: Any) -> Any:
+    """The mapping or list in which it keeps its parts, or None."""
+    if isinstance(value, (dict, list, tuple)):
+        return value if len(value) <= LONGEST_CONTAINER else None
+    is_model = hasattr(value, "training_step") or hasattr(value, "optimizers")  # a dataset may refer to it
+    is_opaque = isinstance(value, (type, torch.Tensor)) or type(value).__module__ == "builtins"
+    return None if is_model or is_opaque else getattr(value, "__dict__", None)
+
+
+def _places(value: Any, place: Place, seen: set[int]) -> Iterator[tuple[Place, Any]]:
+    if (members := _members(value)) is None or id(value) in seen or len(place) > DEEPEST:
+        return
+    seen.add(id(value))
+    for key, member in list(members.items() if isinstance(members, dict) else enumerate(members)):
+        if isinstance(key, (str, int)):
+            yield (*place, key), member
+            yield from _places(member, (*place, key), seen)
+
+
+def _version(value: Any) -> Any:
+    """Changes when the value is replaced, or is changed in a way that its members do not show."""
+    if isinstance(value, PLAIN):
+        return repr(value)
+    size = len(value) if isinstance(value, (dict, list)) else None
+    return id(value), size, version_of(value) if isinstance(value, torch.Tensor) else None
+
+
+class EditWatch:
+    """Observes the datasets around each call of the hook."""
+
+    def __init__(self, datasets: Datasets) -> None:
+        self.datasets = datasets
+        self.all = Edits({})  # since the start of the run
+
+    def _digest(self) -> str:
+        split = self.datasets.used[True]
+        with swallowed():  # the step that needs such a sample reports it
+            if self.datasets.repeatable and not split.streamed:
+                return content_digest(self.datasets.spread(True, WITNESSES))
+        return ""
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[Change]:
+        """The result is filled when the block ends."""
+        change, digest, roots = Change(), self._digest(), _roots(self.datasets)
+        before = {place: (_version(value), value) for place, value in _places(roots, (), set())}  # keeps the IDs taken
+        yield change
+        changed = {
+            place: value
+            for place, value in _places(roots, (), set())
+            if place not in before or before[place][0] != _version(value)
+        }
+        for place, value in changed.items():
+            if not any(place[:length] in changed for length in range(len(place))):
+                self._add(place, value, change)
+        if not changed and digest != self._digest():
+            change.obstacle = "changes the samples through something other than an attribute of the dataset"
+
+    def _add(self, place: Place, value: Any, change: Change) -> None:
+        split = (self.datasets.used[True], *self.datasets.sets)[place[0]]
+        if split.streamed:
+            if "epoch" not in str(place[-1]) or not hasattr(split.dataset.cursor.iterable, "set_epoch"):  # it is called
+                problem = f"on_train_epoch_start() sets '{place[-1]}' of {split.title}, which is iterable and read ahead"
+                warn(f"{problem}, so that takes effect late or never: give it a set_epoch(epoch)")
+            return
+        try:
+            change.edits.values[place] = pickle.dumps(value)
+        except (pickle.PicklingError, AttributeError, TypeError) as error:
+            change.obstacle = f"sets '{place[-1]}' of a dataset to a value that cannot be pickled ({error})"
+            return
+        self.all.values.pop(place, None)
+        self.all.values[place] = change.edits.values[place]
+
+    def save(self, run: str, step: int) -> None:
+        Path(run, DIRECTORY).mkdir(exist_ok=True)
+        with replacing(Path(run, DIRECTORY, f"{step}.pickle")) as partial:
+            partial.write_bytes(pickle.dumps(self.all.values))
+
+    def restore(self, run: str, step: int) -> Edits:
+        """As they were after the hooks of the steps before this one."""
+        steps = [int(each.stem) for each in Path(run, DIRECTORY).glob("*.pickle") if int(each.stem) < step]
+        if steps:
+            self.all = Edits(pickle.loads(Path(run, DIRECTORY, f"{max(steps)}.pickle").read_bytes()))
+            self.all.apply(self.datasets)
+        return self.all

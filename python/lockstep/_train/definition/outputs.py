@@ -1,0 +1,38 @@
+"""A checksum of what a model computes in an evaluation, by which `lockstep check` judges an export.
+
+The loss may also depend on Python attributes, such as the weight of a penalty, which an export need not have.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import nn
+
+from ..._base.kept.code import write_json
+from ..._base.nested import tensors_in
+
+FILE = "outputs.json"  # kOutputsFile in tools/check/verdict.cpp
+
+
+class Outputs:
+    """Of the model and of its direct submodules, since a training_step() may call only those."""
+
+    def __init__(self, model: nn.Module) -> None:
+        self.sums: dict[str, float] = {}
+        self.names = {each: name for name, each in (("", model), *model.named_children())}
+        for module in self.names:
+            if not isinstance(module, torch.jit.ScriptModule):
+                module.register_forward_hook(self._add)
+
+    def _add(self, module: nn.Module, _: Any, output: Any) -> None:
+        tensors = [each for each in tensors_in(output) if each.is_floating_point() and each.layout == torch.strided]
+        if tensors and module in self.names:
+            name = self.names[module]
+            total = sum(float(each.detach().float().nan_to_num(0, 0, 0).abs().sum()) for each in tensors)
+            self.sums[name] = self.sums.get(name, 0) + total
+
+    def save(self, run: str) -> None:
+        write_json(Path(run, FILE), self.sums)

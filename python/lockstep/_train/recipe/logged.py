@@ -1,0 +1,78 @@
+"""The values that a LightningModule's training_step() logs, as far as a scheduler monitors them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from typing import Any
+
+import torch
+
+from ..._base import collectives
+
+
+class Logged:
+    """Gives each monitored name the value that it has in Lightning's callback_metrics on one device."""
+
+    def __init__(self) -> None:
+        self.per_epoch: dict[str, bool] = {}  # by each name seen: whether it is the mean of the epoch
+        self.watched: list[str] = []
+        self.of_pass: dict[str, Any] = {}
+        self.step = -1
+        self.of_step: list[tuple[dict[str, Any], int]] = []  # this rank's microbatches, with their sizes
+        self.totals: dict[str, tuple[float, float]] = {}  # the sum and the samples
+
+    def log(self, name: str, value: Any, on_step: bool | None, on_epoch: bool | None) -> None:
+        """With both flags, Lightning adds two names, and the plain one holds the epoch's mean at its end."""
+        both = bool(on_epoch) and on_step is not False
+        names = {name: bool(on_epoch), **({f"{name}_step": False, f"{name}_epoch": True} if both else {})}
+        if isinstance(value, (int, float)) or (isinstance(value, torch.Tensor) and value.numel() == 1):
+            self.per_epoch.update(names)
+            for each in self.watched:
+                if each in names:
+                    self.of_pass[each] = torch.as_tensor(value).detach().clone()
+
+    def watch(self, name: str, evaluated: Collection[str] | None) -> bool:
+        """Whether training logs this name, unless evaluation reports it."""
+        if name in self.per_epoch and name not in (evaluated or ()) and name not in self.watched:
+            self.watched.append(name)
+        return name in self.watched
+
+    def begin_pass(self) -> None:
+        self.of_pass = {}
+
+    def end_pass(self, step: int, samples: int) -> None:
+        if step != self.step:
+            self.step, self.of_step = step, []
+        if self.watched and samples:
+            self.of_step.append((self.of_pass, samples))
+        self.of_pass = {}
+
+    def end_step(self, device: torch.device, ranks: int) -> None:
+        """Collective."""
+        sums = torch.zeros(len(self.watched), 2, dtype=torch.float64, device=device)
+        for values, samples in self.of_step:
+            for row, name in zip(sums, self.watched):
+                if name in values:
+                    row[0] += values[name].reshape(()).to(device) * samples
+                    row[1] += samples
+        self.of_step = []
+        if ranks > 1:
+            collectives.sum_in_place(sums)
+        for name, (total, samples) in zip(self.watched, sums.tolist()):
+            before = self.totals.get(name, (0.0, 0.0)) if self.per_epoch[name] else (0.0, 0.0)
+            if samples and math.isfinite(total):
+                self.totals[name] = before[0] + total, before[1] + samples
+
+    def value(self, name: str) -> float | None:
+        total, samples = self.totals.get(name, (0.0, 0.0))
+        return total / samples if samples else None
+
+    def end_epoch(self) -> None:
+        self.totals = {name: each for name, each in self.totals.items() if not self.per_epoch[name]}
+
+    def state(self) -> dict[str, tuple[float, float]]:
+        return dict(self.totals)
+
+    def restore(self, state: dict[str, tuple[float, float]]) -> None:
+        self.totals = {name: each for name, each in state.items() if name in self.watched}

@@ -1,0 +1,176 @@
+"""Hooks, loaders and schedulers of a LightningModule give the results of Lightning's own Trainer."""
+
+import runpy
+import textwrap
+
+import pytest
+import torch
+from harness import Project, assert_weights
+from test_lightning import lightning, quiet_trainer  # noqa: F401  (the fork server inherits the import)
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+NET = """
+import lightning, torch, torch.nn.functional as F
+from torch import nn
+from torch.utils.data import DataLoader, Subset, TensorDataset
+x = torch.randn(56, 4, generator=torch.Generator().manual_seed(1))
+y = x[:, :3].argmax(1)
+SAMPLES = 32
+
+class Noisy(torch.utils.data.Dataset):
+    level = 0.0
+    def __len__(self): return 56
+    def __getitem__(self, i): return x[i] + self.level * x[-1 - i], y[i]
+
+class Base(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.net = nn.Sequential(nn.Linear(4, 8), nn.Tanh(), nn.Linear(8, 3))
+    def setup(self, stage): self.samples = Noisy()
+    def train_dataloader(self): return DataLoader(Subset(self.samples, range(SAMPLES)), 8)
+    def val_dataloader(self): return DataLoader(TensorDataset(x[35:], y[35:]), 8)
+    def training_step(self, batch, index): return F.cross_entropy(self.net(batch[0]), batch[1])
+    def validation_step(self, batch, index): self.log("val_loss", F.cross_entropy(self.net(batch[0]), batch[1]))
+    def configure_optimizers(self): return torch.optim.SGD(self.parameters(), lr=0.3)
+
+def model(task): return Net()
+"""
+PLATEAU = """
+    def configure_optimizers(self):
+        sgd = torch.optim.SGD(self.parameters(), lr=0.3)
+        plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(sgd, factor=0.5, patience=0, threshold=THRESHOLD)
+        return {"optimizer": sgd, "lr_scheduler": {"scheduler": plateau, "monitor": MONITOR}}
+"""
+
+
+@pytest.fixture
+def project(tmp_path, warm_python):
+    project = Project(tmp_path, warm_python)
+    (tmp_path / "net.yaml").write_text(f"model: {{name: torch, torch: {{file: net.py, python: {warm_python}}}}}")
+    return project
+
+
+def write(project, *parts):
+    (project.path / "net.py").write_text("\n".join([NET, *map(textwrap.dedent, parts)]))
+
+
+def by_lightning(project):
+    trainer = quiet_trainer()
+    trainer.fit(model := runpy.run_path(str(project.path / "net.py"))["model"](None))
+    return trainer, model
+
+
+def train_with_a_resume(project, *settings):
+    """Three epochs on two ranks, which stop in the middle of the second."""
+    project.train("train.steps=6", *settings, ranks=2)
+    return project.resume("train.steps=12", ranks=2)
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+def test_a_dataset_that_the_epoch_hook_changes(project, workers):
+    hook = """
+    class Net(Base):
+        def on_train_epoch_start(self): self.samples.level += 0.5
+    """
+    write(project, hook)
+    train_with_a_resume(project, f"model.torch.workers={workers}")
+    assert not project.warnings()
+    assert_weights(project.weights(), by_lightning(project)[1])
+
+
+def test_a_change_that_workers_cannot_repeat_is_an_error(project):
+    hook = """
+    class Net(Base):
+        def on_train_epoch_start(self): Noisy.level = self.current_epoch
+    """
+    write(project, hook)
+    assert "which the workers cannot repeat" in project.train("train.steps=6", "model.torch.workers=1", status=2)
+
+
+def test_outputs_that_the_validation_hook_gathers(project):
+    hooks = """
+    class Net(Base):
+        def __init__(self):
+            super().__init__()
+            self.seen = []
+        def validation_step(self, batch, index):
+            self.seen.append(F.cross_entropy(self.net(batch[0]), batch[1], reduction="none"))
+        def on_validation_epoch_end(self):
+            losses = self.all_gather(torch.cat(self.seen)).flatten()
+            self.log_dict({"val_loss": losses.mean(), "spread": losses.std()})
+            self.seen.clear()
+    """
+    write(project, hooks)
+    results = project.train("train.steps=12", "eval.every_epochs=1", ranks=2)["eval"]
+    for name, value in by_lightning(project)[0].callback_metrics.items():
+        assert results[name] == pytest.approx(value.item(), abs=1e-5)
+
+
+@pytest.mark.parametrize("monitor", ["val_loss", "mean", "last"])
+def test_a_plateau_scheduler_steps_once_per_epoch(project, monitor):
+    """The mean of the first two epochs falls by 20 %, but a part of an epoch has another mean."""
+    step = """
+    class Net(Base):
+        def training_step(self, batch, index):
+            value = torch.tensor([[9.0, 9, 1, 1], [1, 1, 7, 7], [1, 1, 1, 1]][self.current_epoch][index])
+            self.log("mean", value, on_step=False, on_epoch=True)
+            self.log("last", value)
+            return super().training_step(batch, index)
+    """
+    constants = f"MONITOR, THRESHOLD = {monitor!r}, {0.9 if monitor == 'val_loss' else 0.1}"
+    write(project, textwrap.dedent(step) + PLATEAU, constants)
+    train_with_a_resume(project, "eval.every_steps=2")
+    trainer, model = by_lightning(project)
+    assert_weights(project.weights(), model)
+    rates = [each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"]
+    assert rates[-1] == pytest.approx(0.3 if monitor == "mean" else 0.15)
+
+
+def test_batch_norm_gets_two_samples_of_a_small_last_batch(project):
+    norm = """
+    SAMPLES = 35
+    class Net(Base):
+        def __init__(self):
+            super().__init__()
+            self.net.insert(1, nn.BatchNorm1d(8))
+    """
+    write(project, norm)
+    assert project.train("train.steps=6", ranks=2)["steps"] == 6
+
+
+def test_a_hook_that_replaces_the_update_is_rejected(project):
+    write(project, "class Net(Base):\n    def optimizer_step(self, *arguments): pass")
+    error = project.train(status=2)
+    assert "'optimizer_step()' of Net would not be called" in error and "trainer.fit(net.model(None)" in error
+
+
+def test_per_sample_gradients_need_a_single_microbatch(project):
+    clipping = """
+    def keep(layer, inputs, output):
+        if output.requires_grad:
+            output.register_hook(lambda g: setattr(layer.weight, "each", len(g) * g[:, :, None] * inputs[0][:, None]))
+    class Clipping(torch.optim.SGD):
+        used = False
+        def zero_grad(self, set_to_none=True):
+            super().zero_grad(set_to_none)
+            self.used = False
+        def step(self, closure=None):
+            closure and closure()
+            assert not self.used
+            for p in self.param_groups[0]["params"]:
+                p.grad = (p.each * (0.5 / p.each.norm(dim=(1, 2), keepdim=True)).clamp(max=1)).mean(0)
+            self.used = True
+            super().step()
+    class Net(Base):
+        def __init__(self):
+            super().__init__()
+            self.net = nn.Linear(4, 3, bias=False)
+            self.net.register_forward_hook(keep)
+        def configure_optimizers(self): return Clipping(self.parameters(), lr=0.5)
+    """
+    write(project, clipping)
+    assert "Clipping would see only those of one microbatch" in project.train(ranks=2, run="two", status=2)
+    project.train("train.steps=12")
+    torch.testing.assert_close(project.weights(), by_lightning(project)[1].state_dict())
