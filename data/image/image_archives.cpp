@@ -53,6 +53,20 @@ std::vector<std::string> visible_parts(const std::string& name) {
   return parts;
 }
 
+/// Its name would otherwise become a class.
+void reject_unlabelled_shard(const std::string& path, const FileArchive& archive) {
+  const auto pair = std::ranges::adjacent_find(archive.members, [](const auto& first, const auto& second) {
+    return sample_key(first.name) == sample_key(second.name) &&
+           (without_image_extension(first.name) == first.name) !=
+               (without_image_extension(second.name) == second.name);
+  });
+  if (pair != archive.members.end())
+    throw Error(Fault::data,
+                "'" + path + "' is a WebDataset shard without classes: '" + excerpt(pair->name) +
+                    "' has no .cls file",
+                "write each sample's class to a .cls file, or read the shards with stream() in a model file");
+}
+
 class ArchiveLister {
  public:
   ArchiveLister(const std::string& root, SkippedFiles& left_out) : root_(root), left_out_(left_out) {}
@@ -65,6 +79,7 @@ class ArchiveLister {
     if (archive->links > 0) left_out_["link in an archive"] += archive->links;
     const auto classes = classes_of(*archive);
     const std::string file = std::filesystem::path(path).filename();
+    if (path != root_ && classes.empty()) reject_unlabelled_shard(path, *archive);
     std::vector<std::string> above;
     if (path != root_ && classes.empty())
       above = {std::filesystem::path(without_compression_suffix(file)).stem()};

@@ -185,7 +185,8 @@ std::size_t find_column(const std::vector<std::string>& names, std::string_view 
 
 TableLayout find_layout(const std::string& path, const TableFormat& form,
                         const std::vector<std::string>& wanted) {
-  if (form.delimiter == "auto" && begins_as_json(path, form.encoding)) return json_layout(path, form);
+  if (form.delimiter == "auto" && form.header == "auto" && begins_as_json(path, form.encoding))
+    return json_layout(path, form);
   const Sight sight = find_sight(path, form, wanted);
   if (sight.width == 0)
     throw Error(Fault::data, fmt::format("'{}' has no rows", path), "check that it is the right file");

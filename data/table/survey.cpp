@@ -82,12 +82,13 @@ bool is_totals_label(const ColumnSurvey& column, std::string_view cell) {
   return std::ranges::count(kLabels, word) > 0 && !column.texts.contains(std::string(cell));
 }
 
-/// `survey` has the rows above this one. Two signs agree on totals; a single one leaves it open.
+/// `survey` has the rows above this one. It holds totals if it has a label and a sum, or only sums.
 bool holds_totals(const TableSurvey& survey, const std::vector<std::string>& cells, std::int64_t row) {
   constexpr std::int64_t kRowsAgainstChance = 20;  // above a sum without a label
   if (survey.form.last_row != "auto") return survey.form.last_row == "totals";
   std::vector<std::string> sums;
   std::string label;
+  std::size_t numbers = 0;
   for (std::size_t i = 0; i < cells.size(); ++i) {
     const std::string_view cell = unpadded_cell(cells[i]);
     const ColumnSurvey& column = survey.columns[i];
@@ -95,9 +96,10 @@ bool holds_totals(const TableSurvey& survey, const std::vector<std::string>& cel
     const double sum = std::max(std::abs(column.point.sum), std::abs(column.comma.sum));
     if (is_column_sum(column, cell) && sum > 2 * std::max(column.point.largest, column.comma.largest))
       sums.push_back(column.name);
+    numbers += number_in(cell, '.') || number_in(cell, ',') ? 1 : 0;
     if (is_totals_label(column, cell)) label = cell;
   }
-  if (sums.size() + (label.empty() ? 0 : 1) >= 2) return true;
+  if (label.empty() ? sums.size() >= 2 && sums.size() == numbers : !sums.empty()) return true;
   if (label.empty() && (sums.empty() || survey.rows < kRowsAgainstChance)) return false;
   const std::string sign = label.empty()
                                ? fmt::format("its '{}' is the sum of that column", sums.front())

@@ -116,7 +116,7 @@ TEST(Options, one_scalar_is_a_list_of_one) {
 
 TEST(Options, wrong_types_are_refused) {
   const Pairs wrong = {{"nesterov", "1"},  {"nesterov", "'true'"}, {"steps", "1.5"},    {"steps", "ten"},
-                       {"steps", "'12'"},  {"steps", "[12]"},      {"steps", "12x"},    {"steps", "~"},
+                       {"steps", "'1x'"},  {"steps", "[12]"},      {"steps", "12x"},    {"steps", "~"},
                        {"steps", "1e300"}, {"rate", "fast"},       {"rate", "nan"},     {"rate", ".nan"},
                        {"folder", "[a]"},  {"folder", "~"},        {"widths", "6.4"},   {"widths", "[a]"},
                        {"betas", "[[1]]"}, {"files", "~"},         {"files", "{a: b}"}, {"steps", ""},

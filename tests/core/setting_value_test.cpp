@@ -25,24 +25,25 @@ TEST(SettingValue, whole_numbers_read_in_every_spelling) {
       {"2.5E1", 25},
       {"-1e15", -1'000'000'000'000'000},
       {"9223372036854775807", std::numeric_limits<std::int64_t>::max()},
+      {"\"7\"", 7},
       {"-9223372036854775808", std::numeric_limits<std::int64_t>::min()}};
   for (const auto& [text, value] : right) EXPECT_EQ(read_integer(text), value) << text;
 }
 
 TEST(SettingValue, what_is_no_whole_number_is_none) {
   for (const char* text : {"1.0", "1.5e0", "1e-1", "9223372036854775808", "1e19", "12 13", "0x10", "1_000",
-                           "--1", "+-1", "-+1", "+", "e3", "'7'", "\"7\"", "[7]", "true", "~", "{}"}) {
+                           "--1", "+-1", "-+1", "+", "e3", "'7x'", "[7]", "true", "~", "{}"}) {
     EXPECT_FALSE(read_integer(text)) << text;
   }
 }
 
 TEST(SettingValue, numbers_read_in_every_spelling) {
   const std::vector<std::pair<const char*, double>> right = {
-      {"0", 0}, {"-0.5", -0.5}, {".5", 0.5}, {"5.", 5}, {"+1e-3", 1e-3}, {"3", 3}, {"5e-324", 5e-324}};
+      {"0", 0}, {"-0.5", -0.5}, {".5", 0.5}, {"5.", 5}, {"+1e-3", 1e-3}, {"'3'", 3}, {"5e-324", 5e-324}};
   for (const auto& [text, value] : right) EXPECT_EQ(read_real(text), value) << text;
   EXPECT_EQ(read_real(".inf"), std::numeric_limits<double>::infinity());
   EXPECT_EQ(read_real("-.inf"), -std::numeric_limits<double>::infinity());
-  for (const char* text : {".nan", "nan", "1e400", "1,5", "1.2.3", "'1'", "one", "~", "[1]", "+-1"}) {
+  for (const char* text : {".nan", "nan", "1e400", "1,5", "1.2.3", "''", "one", "~", "[1]", "+-1"}) {
     EXPECT_FALSE(read_real(text)) << text;
   }
 }

@@ -45,7 +45,7 @@ def imported(lockstep, tmp_path):
 
 
 PHOTOS = {
-    f"photos/{split}/{'c' * 90 * (i % 2)}é{i % 2}/{'n' * 20}{i}.png": png(i + 50 * len(split))
+    f"photos/{split}/{'c' * 90 * (i % 2)}é{i % 2}/{'n' * 20}{i}.png": png(i + 20 * len(split))
     for split in ("train", "test")
     for i in range(7)
 }
@@ -72,7 +72,7 @@ def test_an_archive_imports_like_its_directory(imported, tmp_path):
     assert set(tmp_path.rglob("*")) == before
 
 
-def test_webdataset_shards_keep_their_class_numbers_and_splits(imported, tmp_path):
+def test_webdataset_shards_keep_their_class_numbers_and_splits(imported, lockstep, tmp_path):
     (tmp_path / "shards").mkdir()
     for shard in "train-000", "train-001", "val-000":
         samples = {f"{i}.png": png(i) for i in range(12)} | {f"{i}.cls": b"%d\n" % i for i in range(12)}
@@ -80,6 +80,8 @@ def test_webdataset_shards_keep_their_class_numbers_and_splits(imported, tmp_pat
     arrays = imported("images", "shards", "--size", "8")[0]
     assert (len(arrays["train/label"]), len(arrays["validation/label"])) == (24, 12)
     assert [image[0][0][0] for image in arrays["train/input"]] == arrays["train/label"]
+    write_tar(tmp_path / "shards/train-002.tar", {"1.json": b"{}", "1.png": png(1)})
+    assert "has no .cls file" in lockstep("data", "import", "images", "--input", "shards", "--output", "b.h5", status=3)
 
 
 def test_a_damaged_tar_archive_is_an_error_or_whole(lockstep, tmp_path):

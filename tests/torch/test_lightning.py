@@ -213,7 +213,7 @@ class Script:
     def defines(self, name): return False
     def call_with_task(self, name): return Samples()
 
-define_dataset(script := Script())
+define_dataset(script := Script(), has_files=False)
 script.module.dataset("train")
 print([each.path for each in find_generators(Path.cwd(), function=script.module.dataset)])
 """

@@ -80,6 +80,24 @@ def test_a_dataset_that_the_epoch_hook_changes(project, workers):
     assert_weights(project.weights(), by_lightning(project)[1])
 
 
+def test_changes_in_place_reach_the_workers_and_a_resume(project):
+    hook = """
+    import numpy
+    class Ordered(TensorDataset):
+        def __getitem__(self, i): return super().__getitem__(int(self.order[i]))
+    class Net(Base):
+        def setup(self, stage):
+            self.samples = Ordered(x, y.clone())
+            self.samples.order = numpy.arange(56)
+        def on_train_epoch_start(self):
+            self.samples.tensors[1][self.current_epoch] = 0
+            self.samples.order[:] = numpy.roll(self.samples.order, 3)
+    """
+    write(project, hook)
+    train_with_a_resume(project, "model.torch.workers=1")
+    assert_weights(project.weights(), by_lightning(project)[1])
+
+
 def test_a_change_that_workers_cannot_repeat_is_an_error(project):
     hook = """
     class Net(Base):

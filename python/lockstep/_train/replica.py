@@ -17,7 +17,7 @@ from torch import nn
 
 from .._base import abi
 from .._base.library import LockstepError
-from .._base.messages import listing, note
+from .._base.messages import listing, note, warn
 from .._base.nested import tensors_in
 from . import profile
 from .checks.preparation import Preparation
@@ -97,7 +97,9 @@ class Replica(Runner):
         spec = super().describe(task, prepared.result.get("evaluation"))
         restore(initial)
         added = {key for each, known in attributes.items() for key in vars(each).keys() - known}
-        self.pass_attributes = sorted(key for key in added if any(holds_tensor(each, key) for each in attributes))
+        found = sorted(key for key in added if any(holds_tensor(each, key) for each in attributes))
+        self.pass_attributes = prepared.result.setdefault("pass_attributes", found)  # a restart may run no trial pass
+        self.script.logged.names = prepared.result.setdefault("logged", self.script.logged.names)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
@@ -228,10 +230,13 @@ class Replica(Runner):
         if (hook := self.script.epoch_hook) and step % self.script.task.steps_per_epoch == 0:
             self.before_epoch_hook()
             is_first = self.plan is not None and self.plan.rank == 0
-            data = self.loader.following_edits(step, saves=is_first) if self.loader else contextlib.nullcontext()
+            data = self.loader.following_edits(step, self.model, is_first) if self.loader else contextlib.nullcontext()
             with data, self.state.editing(self.settings.delayed, stage=True):
                 self.reseed("epoch", step)
                 hook()
+            if self.loader and self.loader.edits.all.values and self.counts and self.settings.reproducible:
+                problem = "on_train_epoch_start() changes the dataset after the labels of the epoch's first step are counted"
+                warn(f"{problem}: if it changes their number, turn off train.reproducible")
 
     @property
     def counts_in_pass(self) -> bool:

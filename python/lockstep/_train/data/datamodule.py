@@ -28,8 +28,9 @@ def _has_own_loader(script: Script) -> bool:
 def define_dataset(script: Script, has_files: bool) -> None:
     """A variable or function `datamodule` stands in for dataset(). Without that and HDF5 files, the model may."""
     given: Any = getattr(script.module, "datamodule", None)
+    has_data = has_files or script.defines("stream")
     is_given = callable(given) or is_datamodule(given)
-    if script.defines("dataset") or not (is_given or (not has_files and _has_own_loader(script))):
+    if script.defines("dataset") or not (is_given or (not has_data and _has_own_loader(script))):
         return
 
     # The search for generators follows this closure. It must find the module, but the script leads to every object.

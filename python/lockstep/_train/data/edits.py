@@ -21,10 +21,12 @@ from ..._base.swallowed import swallowed
 from ..._base.torch_private import version_of
 from .datasets import Datasets
 from .samples import content_digest
+from .split import evenly
 
 DIRECTORY = "data-edits"  # in the run directory
 DEEPEST = 6  # objects around an attribute
 LONGEST_CONTAINER = 64  # a longer one holds samples, and only its replacement is noticed
+COMPARED_ITEMS = 4096  # of a long list or an array
 WITNESSES = 4  # samples that are read before and after the hook
 PLAIN = (type(None), bool, int, float, complex, str, bytes)
 
@@ -32,16 +34,26 @@ Place = tuple[Any, ...]  # the number of a dataset, then keys
 
 
 class Edits(NamedTuple):
-    """Pickled values by their places, in the order of their assignment. It is also a request to a worker."""
+    """By their places and in their order: whether the value was changed in place, and its pickle.
 
-    values: dict[Place, bytes]
+    It is also a request to a worker.
+    """
+
+    values: dict[Place, tuple[bool, bytes]]
 
     def apply(self, datasets: Datasets) -> None:
-        for (*parents, key), value in self.values.items():
+        for (*parents, key), (in_place, pickled) in self.values.items():
             holder: Any = _roots(datasets)
             for parent in parents:
                 holder = _members(holder)[parent]
-            _members(holder)[key] = pickle.loads(value)
+            members, value = _members(holder), pickle.loads(pickled)
+            if not in_place:
+                members[key] = value
+            elif isinstance(value, dict):  # others may refer to it
+                members[key].clear()
+                members[key].update(value)
+            else:
+                members[key][slice(None) if isinstance(value, list) else ...] = value
 
 
 @dataclass
@@ -49,6 +61,7 @@ class Change:
     """What one call of the hook has done."""
 
     edits: Edits = field(default_factory=lambda: Edits({}))
+    assigned: list[Any] = field(default_factory=list)  # objects that can be changed later
     obstacle: str = ""  # why the edits do not reproduce all of it
 
 
@@ -79,8 +92,16 @@ def _version(value: Any) -> Any:
     """Changes when the value is replaced, or is changed in a way that its members do not show."""
     if isinstance(value, PLAIN):
         return repr(value)
-    size = len(value) if isinstance(value, (dict, list)) else None
-    return id(value), size, version_of(value) if isinstance(value, torch.Tensor) else None
+    if isinstance(value, torch.Tensor):
+        return id(value), version_of(value)
+    if isinstance(value, dict):
+        return id(value), len(value)
+    if isinstance(value, list):
+        is_long = len(value) > LONGEST_CONTAINER
+        return id(value), len(value), [id(value[i]) for i in evenly(len(value), COMPARED_ITEMS * is_long)]
+    if type(value).__name__ == "ndarray" and value.size:
+        return id(value), value.flat[evenly(value.size, COMPARED_ITEMS)].tobytes()
+    return (id(value),)
 
 
 class EditWatch:
@@ -110,11 +131,11 @@ class EditWatch:
         }
         for place, value in changed.items():
             if not any(place[:length] in changed for length in range(len(place))):
-                self._add(place, value, change)
+                self._add(place, value, place in before and before[place][1] is value, change)
         if not changed and digest != self._digest():
             change.obstacle = "changes the samples through something other than an attribute of the dataset"
 
-    def _add(self, place: Place, value: Any, change: Change) -> None:
+    def _add(self, place: Place, value: Any, in_place: bool, change: Change) -> None:
         split = (self.datasets.used[True], *self.datasets.sets)[place[0]]
         if split.streamed:
             if "epoch" not in str(place[-1]) or not hasattr(split.dataset.cursor.iterable, "set_epoch"):  # it is called
@@ -122,12 +143,16 @@ class EditWatch:
                 warn(f"{problem}, so that takes effect late or never: give it a set_epoch(epoch)")
             return
         try:
-            change.edits.values[place] = pickle.dumps(value)
+            change.edits.values[place] = in_place, pickle.dumps(value)
         except (pickle.PicklingError, AttributeError, TypeError) as error:
             change.obstacle = f"sets '{place[-1]}' of a dataset to a value that cannot be pickled ({error})"
             return
-        self.all.values.pop(place, None)
-        self.all.values[place] = change.edits.values[place]
+        if not in_place and _members(value) is not None and not isinstance(value, tuple):
+            change.assigned.append(value)
+        in_place &= self.all.values.get(place, (True,))[0]
+        for earlier in [each for each in self.all.values if each[: len(place)] == place]:
+            del self.all.values[earlier]
+        self.all.values[place] = in_place, change.edits.values[place][1]
 
     def save(self, run: str, step: int) -> None:
         Path(run, DIRECTORY).mkdir(exist_ok=True)

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from typing import Any
 
+from torch import nn
+
 from ..._base import abi
 from ..._base.library import LockstepError
 from ..._base.messages import warn
@@ -51,16 +53,21 @@ class Loader:
         self.started = True
 
     @contextlib.contextmanager
-    def following_edits(self, step: int, saves: bool) -> Iterator[None]:
+    def following_edits(self, step: int, model: nn.Module, saves: bool) -> Iterator[None]:
         """Around a hook that may change the datasets before this step."""
         with self.edits.watching() as change:
             yield
         if change.obstacle:
             problem, remedy = f"on_train_epoch_start() {change.obstacle}", "assign a plain value to an attribute"
             if self.workers:
-                raise LockstepError(f"{problem}, which the workers cannot repeat", f"{remedy}, or set model.torch.workers=0")
-            warn(f"{problem}, so a resume within an epoch is not exact: {remedy}")
+                problem, remedy = f"{problem}, which the workers cannot repeat", f"{remedy}, or set model.torch.workers=0"
+                if not self.datasets.script.record:  # an existing run continues as it began
+                    raise LockstepError(problem, remedy)
+            warn(f"{problem}: {remedy}" if self.workers else f"{problem}, so a resume is not exact: {remedy}")
             self._forget_results()
+        if any(each is own for each in change.assigned for own in (*vars(model).values(), *model.children())):
+            problem = "on_train_epoch_start() gives a dataset an object of the model, but after a resume it has a copy"
+            warn(f"{problem}: assign it in every epoch, or in setup()")
         self.adopt(change.edits)
         if change.edits.values and saves and self.run:
             self.edits.save(self.run, step)

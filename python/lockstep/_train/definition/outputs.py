@@ -13,15 +13,22 @@ from torch import nn
 
 from ..._base.kept.code import write_json
 from ..._base.nested import tensors_in
+from ..model import is_dense
 
 FILE = "outputs.json"  # kOutputsFile in tools/check/verdict.cpp
+
+
+def _magnitude(tensor: torch.Tensor) -> float:
+    value = tensor.detach()
+    return float((value.abs() if value.is_complex() else value.float().abs()).nan_to_num(0, 0, 0).sum())
 
 
 class Outputs:
     """Of the model and of its direct submodules, since a training_step() may call only those."""
 
     def __init__(self, model: nn.Module) -> None:
-        self.sums: dict[str, float] = {}
+        tensors = *model.named_parameters(), *model.named_buffers()  # the loss may use them outside forward()
+        self.sums = {f"'{name}'": _magnitude(each) for name, each in tensors if is_dense(each) and not each.is_quantized}
         self.names = {each: name for name, each in (("", model), *model.named_children())}
         for module in self.names:
             if not isinstance(module, torch.jit.ScriptModule):
@@ -31,8 +38,9 @@ class Outputs:
         tensors = [each for each in tensors_in(output) if each.is_floating_point() and each.layout == torch.strided]
         if tensors and module in self.names:
             name = self.names[module]
-            total = sum(float(each.detach().float().nan_to_num(0, 0, 0).abs().sum()) for each in tensors)
+            total = sum(map(_magnitude, tensors))
             self.sums[name] = self.sums.get(name, 0) + total
 
     def save(self, run: str) -> None:
-        write_json(Path(run, FILE), self.sums)
+        if any(name in self.sums for name in self.names.values()):
+            write_json(Path(run, FILE), self.sums)

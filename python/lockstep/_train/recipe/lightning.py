@@ -71,6 +71,7 @@ class Adapter:
         self.trainer = Trainer(script, model)
         self.logged: dict[str, Any] = {}
         self.in_validation_step = False
+        self.validating = False  # evaluation also calls training_step(), for the loss
         steps = [name for name in ("training_step", "validation_step") if overrides(model, name)]
         self.reading_index = {name for name in steps if reads_argument(getattr(model, name), 1)}
         if hasattr(type(model), "trainer"):
@@ -99,7 +100,9 @@ class Adapter:
     ) -> None:
         """Has Lightning's signature. Only the results of a validation epoch are reported; a scheduler may see the others."""
         if self.model.training:
-            return self.script.logged.log(name, value, on_step, on_epoch)
+            if getattr(reduce_fx, "__name__", reduce_fx) == "mean":
+                self.script.logged.log(name, value, on_step, on_epoch)
+            return
         names = [f"val_{name}" if name in ("loss", "samples") else name, *([f"{name}_epoch"] if on_step else [])]
         if self.in_validation_step:
             if on_epoch is False:
@@ -108,6 +111,8 @@ class Adapter:
             if add_dataloader_idx and len(self.script.evaluation_sets) > 1:
                 names = [f"{each}/dataloader_idx_{self.script.task.evaluation_set}" for each in names]
         self.logged.update(dict.fromkeys(names, value))
+        if self.validating:
+            self.script.logged.log_in_validation(names)
 
     def _of_batch(self, name: str, value: Any, reduce_fx: Any, batch_size: int | None) -> Any:
         """If nothing defines the batches, a mean is left to metrics/mean_check.py, as in any other file."""
@@ -154,12 +159,15 @@ class Adapter:
     def validate(self, batch: Any) -> dict[str, Any]:
         """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which values are means."""
         lists = [(each, list(each)) for each in vars(self.model).values() if type(each) is list]
+        self.validating = True
         try:
             return self._validate(batch)
         except BaseException:  # the hook that clears the outputs of the steps may not have run
             for each, items in lists:
                 each[:] = items
             raise
+        finally:
+            self.validating = False
 
     def _validate(self, batch: Any) -> dict[str, Any]:
         self.logged = {}

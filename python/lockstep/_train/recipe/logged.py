@@ -10,12 +10,14 @@ import torch
 
 from ..._base import collectives
 
+EPOCH, STEP, VALIDATION = "epoch", "step", "validation"
+
 
 class Logged:
     """Gives each monitored name the value that it has in Lightning's callback_metrics on one device."""
 
     def __init__(self) -> None:
-        self.per_epoch: dict[str, bool] = {}  # by each name seen: whether it is the mean of the epoch
+        self.names: dict[str, str] = {}  # that were seen: each is the EPOCH's mean, the last STEP's, or from VALIDATION
         self.watched: list[str] = []
         self.of_pass: dict[str, Any] = {}
         self.step = -1
@@ -25,16 +27,19 @@ class Logged:
     def log(self, name: str, value: Any, on_step: bool | None, on_epoch: bool | None) -> None:
         """With both flags, Lightning adds two names, and the plain one holds the epoch's mean at its end."""
         both = bool(on_epoch) and on_step is not False
-        names = {name: bool(on_epoch), **({f"{name}_step": False, f"{name}_epoch": True} if both else {})}
+        names = {name: EPOCH if on_epoch else STEP, **({f"{name}_step": STEP, f"{name}_epoch": EPOCH} if both else {})}
         if isinstance(value, (int, float)) or (isinstance(value, torch.Tensor) and value.numel() == 1):
-            self.per_epoch.update(names)
+            self.names.update({each: kind for each, kind in names.items() if each not in self.names})
             for each in self.watched:
                 if each in names:
                     self.of_pass[each] = torch.as_tensor(value).detach().clone()
 
+    def log_in_validation(self, names: list[str]) -> None:
+        self.names.update({each: VALIDATION for each in names if each not in self.watched})
+
     def watch(self, name: str, evaluated: Collection[str] | None) -> bool:
         """Whether training logs this name, unless evaluation reports it."""
-        if name in self.per_epoch and name not in (evaluated or ()) and name not in self.watched:
+        if self.names.get(name) in (EPOCH, STEP) and name not in (evaluated or ()) and name not in self.watched:
             self.watched.append(name)
         return name in self.watched
 
@@ -60,7 +65,7 @@ class Logged:
         if ranks > 1:
             collectives.sum_in_place(sums)
         for name, (total, samples) in zip(self.watched, sums.tolist()):
-            before = self.totals.get(name, (0.0, 0.0)) if self.per_epoch[name] else (0.0, 0.0)
+            before = self.totals.get(name, (0.0, 0.0)) if self.names[name] == EPOCH else (0.0, 0.0)
             if samples and math.isfinite(total):
                 self.totals[name] = before[0] + total, before[1] + samples
 
@@ -69,7 +74,7 @@ class Logged:
         return total / samples if samples else None
 
     def end_epoch(self) -> None:
-        self.totals = {name: each for name, each in self.totals.items() if not self.per_epoch[name]}
+        self.totals = {name: each for name, each in self.totals.items() if self.names[name] != EPOCH}
 
     def state(self) -> dict[str, tuple[float, float]]:
         return dict(self.totals)
