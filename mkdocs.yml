@@ -49,6 +49,7 @@ nav:
       - guides/install.md
       - guides/clusters.md
       - guides/experiments.md
+      - guides/containers.md
       - guides/failures.md
       - guides/resources.md
       - guides/nan.md

@@ -17,6 +17,7 @@ lockstep_library(
           generate.cpp
           installation.cpp
           predict.cpp
+          ranks/container_option.cpp
           ranks/ranks_option.cpp
           recipe.cpp
           report.cpp

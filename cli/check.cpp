@@ -11,6 +11,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks/container_option.h"
 #include "cli/scale/scale_script.h"
 #include "tools/check/trial.h"
 #include "tools/check/verdict.h"
@@ -45,6 +46,7 @@ cxxopts::Options check_usage() {
        cxxopts::value<double>()->default_value("20"))  //
       ("h,help", "show this help");
   add_script_check_options(options);
+  add_container_options(options);
   options.add_options("lockstep check (internal)")                                              //
       ("trial", "only train the first steps in this directory", cxxopts::value<std::string>())  //
       ("record", "record them for the comparison, in a run of this length",
@@ -95,6 +97,11 @@ int run_check(Context& context) {
   const auto time_limit_min = (*words)["time-limit"].as<double>();
   if (!(time_limit_min > 0))
     throw Error(Fault::config, "--time-limit must be positive", "pass a number of minutes, or omit it");
+  std::optional<ranks::RankRequest> no_ranks;
+  const std::string file = all.end() - separator > 1    ? separator[1]
+                           : words->count("config") > 0 ? (*words)["config"].as<std::string>()
+                                                        : "";
+  enter_container(context, *words, {.inputs = {file}, .python = path_word(*words, "python")}, no_ranks);
   if (separator != all.end()) {
     detach_from_launcher();
     check_script(*words, {separator + 1, all.end()});

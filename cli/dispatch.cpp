@@ -28,6 +28,7 @@
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
 #include "core/system/output.h"
+#include "slurm/container.h"
 #include "slurm/supervisor/job_supervisor.h"
 #include "tools/ranks/job_rank.h"
 #include "tools/ranks/wrapper.h"
@@ -74,9 +75,14 @@ int run_job_supervisor(Context& context) {
   return 0;
 }
 
+int run_in_container(Context& context) {
+  slurm::exec_deferred(program_path(), {context.argv() + 1, context.argv() + context.argc()});
+}
+
 /// Lockstep starts these itself, so the help does not list them.
 const Command kInternalCommands[] = {{ranks::kWrapperCommand, "", run_wrapper},
-                                     {slurm::kSupervisorCommand, "", run_job_supervisor}};
+                                     {slurm::kSupervisorCommand, "", run_job_supervisor},
+                                     {slurm::kContainerCommand, "", run_in_container}};
 
 void print_overview() {
   std::printf(

@@ -4,6 +4,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <cxxopts.hpp>
+#include <filesystem>
 #include <mutex>
 #include <thread>
 
@@ -11,6 +12,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks/container_option.h"
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/system/output.h"
@@ -54,6 +56,7 @@ cxxopts::Options doctor_usage() {
       ("time-limit", "timeout for all checks, in seconds",
        cxxopts::value<double>()->default_value("55"))  //
       ("h,help", "show this help");
+  add_container_options(options);
   options.parse_positional({"config"});
   return options;
 }
@@ -210,13 +213,24 @@ int examine(comm::World& world, const Config& config, const cxxopts::ParseResult
   }
 }
 
+std::vector<std::string> checked_paths(const cxxopts::ParseResult& words) {
+  std::vector<std::string> paths;
+  for (const char* option : {"config", "run-dir", "scratch"})
+    if (words.count(option) > 0) paths.push_back(path_word(words, option));
+  for (const char* option : {"json", "verdict"})
+    paths.push_back(std::filesystem::path(path_word(words, option)).parent_path());
+  return paths;
+}
+
 int run_doctor(Context& context) {
   let_stop_signals_end_the_check();
   const Beginning beginning;
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
-  if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
+  std::optional<ranks::RankRequest> request = requested_ranks(*words);
+  enter_container(context, *words, {.inputs = checked_paths(*words)}, request);
+  if (const auto code = start_ranks(context, request)) return *code;
   Report report(launch, path_word(*words, "json"), path_word(*words, "verdict"));
   // Where all ranks hang the first should speak before another ends the job.
   doctor::TimeLimit watchdog(limit_of(*words) + (launch.rank == 0 ? 0 : 5),

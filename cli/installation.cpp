@@ -11,6 +11,7 @@
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/subprocess.h"
+#include "slurm/container.h"
 #include "tools/ranks/launch_command.h"
 #include "trainer/external/python.h"
 #include "trainer/run/signals.h"
@@ -34,7 +35,8 @@ constexpr const char* kDefaultPython = "python3";
 /// Those that python/lockstep/_launch.py tries if `python` lacks PyTorch. A user's own mpirun may have put
 /// its prefix before the active environment in PATH, and pip's commands also work without activation.
 std::vector<std::string> other_interpreters(const std::string& python) {
-  if (python != kDefaultPython) return {};
+  // In a container, those would be the host's.
+  if (python != kDefaultPython || environment_variable(slurm::kInContainerVariable) != nullptr) return {};
   std::vector<std::string> found;
   for (const char* name : {"VIRTUAL_ENV", "CONDA_PREFIX"})
     if (const char* const prefix = environment_variable(name))

@@ -15,10 +15,12 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks/container_option.h"
 #include "cli/ranks/ranks_option.h"
 #include "comm/worlds.h"
 #include "core/system/wrapped_rank.h"
 #include "slurm/job.h"
+#include "slurm/supervisor/job_files.h"
 #include "tools/ranks/gpu_binding.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
@@ -54,6 +56,7 @@ cxxopts::Options script_run_usage() {
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
        cxxopts::value<std::string>()->default_value("lockstep"));
   add_python_option(options, "");
+  add_container_options(options);
   options.add_options()("h,help", "show this help");
   options.add_options("lockstep check (internal)")  //
       ("python-variable", "NAME=VALUE for Python, but not for the launcher",
@@ -166,20 +169,31 @@ void set_python_variables(const cxxopts::ParseResult& words) {
   }
 }
 
+ContainerNeeds container_needs(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
+  return {
+      .inputs = {command.words().front(), path_word(words, "start-from")},
+      .outputs = {path_word(words, "run-dir"), slurm::checkpoint_directory(path_word(words, "checkpoints"))},
+      .python = path_word(words, "python")};
+}
+
 int run_script(Context& context) {
-  const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
   const script::RunArguments given = script::split_run_arguments(
       with_torchrun_variables({context.argv() + 1, context.argv() + context.argc()}));
   const auto words = parse_run_options(given.options);
   if (!words) return 0;
   const script::ScriptCommand command(given.command);
-  if (environment_variable(slurm::kCodeVariable) == nullptr) command.require_file();  // else the job has it
+  std::optional<ranks::RankRequest> request = script_ranks(*words, given);
+  enter_container(context, *words, container_needs(*words, command), request);
+  const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
+  // Otherwise the job or the image may have it.
+  if (environment_variable(slurm::kCodeVariable) == nullptr && (!request || request->container.empty()))
+    command.require_file();
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
   if (given.numa_binding) {
     ranks::check_binding_mode(*given.numa_binding);
     ::setenv(ranks::kBindingVariable, given.numa_binding->c_str(), 1);
   }
-  if (const auto code = start_training(context, script_ranks(*words, given), *words,
+  if (const auto code = start_training(context, request, *words,
                                        {.is_script = true, .checkpoints = path_word(*words, "checkpoints")}))
     return *code;
   if (context.rank() == 0)

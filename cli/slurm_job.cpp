@@ -153,6 +153,7 @@ slurm::Job job_with(const Options& options, const std::function<int()>& gpu_core
                  .setup = options.texts("setup"),
                  .apptainer = job_text(options, "apptainer"),
                  .pyxis = job_text(options, "pyxis"),
+                 .container_command = options.text("container_command"),
                  .mounts = job_mounts(options),
                  .doctor = options.boolean("doctor")};
   slurm::set_nodes(job, options.text("nodes"));

@@ -184,6 +184,7 @@ class RequestReader {
     job.snapshot = snapshot_of(config) + annotation(kJobNameLabel, job.name);
     job.run_directory = run_;
     job.settings = set_;
+    job.python = trainer::workload_of(config)->needs().python.value_or("");
     job.sweep = sweep_of(config);
     return job;
   }

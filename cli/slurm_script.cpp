@@ -118,6 +118,7 @@ slurm::Job script_job(const Config& config, const std::string& run) {
     job.run_options.push_back("--start-from=" + stored.text("start_from"));
   if (stored.text("measure") != "on") job.run_options.emplace_back("--measure=off");
   if (!stored.text("python").empty()) job.run_options.push_back("--python=" + stored.text("python"));
+  job.python = stored.text("python").empty() ? "python3" : stored.text("python");
   if (stored.text("cpu_backend") != "lockstep")
     job.run_options.push_back("--cpu-backend=" + stored.text("cpu_backend"));
   // All other settings concern gradients that pass through Lockstep, and possibly through MPI.

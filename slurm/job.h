@@ -55,6 +55,8 @@ struct Job {
   std::string threads_key = {};            ///< setting that receives the cores per rank; may be empty
   std::vector<std::string> setup = {};     ///< shell commands, run first
   std::string apptainer = {}, pyxis = {};  ///< container image; at most one is set
+  std::string container_command = {};      ///< instead of an image: the command prefix of another runtime
+  std::string python = {};                 ///< the interpreter in the container; empty: none is needed
   std::vector<std::string> mounts = {};    ///< for the container: PATH or SOURCE:TARGET
   bool doctor = false;                     ///< check the nodes before training
   bool mpi_over_tcp = false;               ///< NCCL carries the gradients, and MPI only control messages
@@ -70,6 +72,7 @@ struct Job {
 
   /// Whether the job keeps its allocation when it loses a node.
   [[nodiscard]] bool elastic() const { return spare_nodes > 0 || !fewer_nodes.empty(); }
+  [[nodiscard]] bool has_container() const { return !(apptainer + pyxis + container_command).empty(); }
 };
 
 /// Generates the script. Throws Fault::config for a value that an #SBATCH line cannot represent.

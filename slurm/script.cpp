@@ -2,10 +2,10 @@
 // which are the same for all jobs. They only call Slurm; supervisor/ makes the decisions.
 #include <script_parts.h>
 
+#include "slurm/container.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/shell_text.h"
-#include "slurm/supervisor/job_files.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -143,25 +143,11 @@ std::string node_counts(const Job& job) {
 }
 
 void add_program(const Job& job, Script& script) {
-  if (job.apptainer.empty() && job.pyxis.empty())
-    return script.line("program=(" + shell_quote(job.program) + ")");
-  script.line(R"(mounts=$(realpath -ms -- "$run"))");
-  script.line("mounts=$PWD:$PWD,$mounts:$mounts");
-  std::vector<std::string> mounts = job.mounts;
-  if (const std::string saves = checkpoint_directory(job.checkpoints); !saves.empty() && saves != "/") {
-    script.line("mkdir -p -- " + shell_path(saves) + " || exit 2");
-    mounts.insert(mounts.begin(), saves);
-  }
-  for (const std::string& mount : mounts) {
-    const std::size_t colon = mount.find(':');
-    script.line("mounts+=,$(realpath -ms -- " + shell_path(mount.substr(0, colon)) +
-                ") && mounts+=:$(realpath -ms -- " +
-                shell_path(colon == std::string::npos ? mount : mount.substr(colon + 1)) + ") || exit 2");
-  }
-  script.line("image=$(printf %s " + shell_path(job.apptainer + job.pyxis) + ") || exit 2");
-  script.line(R"([ ! -f "$image" ] || image=$(realpath -s -- "$image"))");
-  script.line(job.apptainer.empty() ? "program=(lockstep)"
-                                    : R"(program=(apptainer exec --nv --bind "$mounts" "$image" lockstep))");
+  const std::string program = shell_quote(job.program);
+  script.line("supervisor=(" + program + ")", "decides what the job does");
+  script.line("wrapper=(" + program + ")", "the parent of each rank");
+  script.line("container_runtime='' relay=''");
+  script.raw((job.has_container() ? container_lines(job) : "program=(" + program + ")\n").c_str());
 }
 
 void add_srun_options(const Job& job, Script& script) {
@@ -171,15 +157,6 @@ void add_srun_options(const Job& job, Script& script) {
       R"(pyxis=(--container-image="$image" --container-mounts="$mounts" --container-workdir="$PWD"))");
   script.line(R"(srun_options+=("${pyxis[@]}" --container-name="lockstep-$SLURM_JOB_ID"))",
               "a relaunch reuses a named container");
-}
-
-/// pyxis puts the whole task into the container, so the wrapper is that of the image.
-void add_supervisor(const Job& job, Script& script) {
-  const std::string program = shell_quote(job.program);
-  script.line("supervisor=(" + program + ")", "decides what the job does");
-  script.line("wrapper=(" + (job.pyxis.empty() ? program : "lockstep") + ")", "the parent of each rank");
-  const char* const container = !job.pyxis.empty() ? "pyxis" : job.apptainer.empty() ? "''" : "apptainer";
-  script.line(std::string("container_runtime=") + container + " relay=''");
 }
 
 void add_launcher(const Job& job, Script& script) {
@@ -282,9 +259,12 @@ std::string study_script(const Job& job, Script& script) {
   std::string command = "exec " + shell_quote(job.program) +
                         (job.script.empty() ? R"( scale "$recipe")" : " scale") + R"( "${settings[@]}")" +
                         quoted_arguments(job.study);
-  if (!job.apptainer.empty() || !job.pyxis.empty()) {
+  if (job.has_container()) {
     add_program(job, script);
-    if (!job.pyxis.empty()) add_srun_options(job, script);
+    if (!job.pyxis.empty()) {
+      add_srun_options(job, script);
+      script.line(R"(program=("${wrapper[@]}"))");
+    }
     command += R"( "${srun_options[@]/#/--container=}" "${program[@]/#/--container=}")";
   }
   script.line("run+=/jobs");
@@ -347,7 +327,6 @@ std::string batch_script(const Job& job) {
   add_run(job, script);
   if (!job.script.empty()) add_pytorch_script(job, script);
   add_program(job, script);
-  add_supervisor(job, script);
   add_snapshot(job, script);
   script.raw(job.script.empty() ? kTrainCommands : kScriptCommands);
   add_launcher(job, script);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cctype>
 #include <cstdio>
 
 #include "core/error.h"
@@ -68,6 +69,28 @@ std::string sbatch_quote(const std::string& text) {
   std::string word = "\"";
   for (const char c : text) word += (c == '"' || c == '\\' ? "\\" : "") + std::string(1, c);
   return word + '"';
+}
+
+std::vector<std::string> split_at_blanks(const std::string& text, const std::string& option) {
+  std::vector<std::string> arguments;
+  bool in_argument = false;
+  char quote = 0;
+  for (const char character : text) {
+    const bool separates = quote == 0 && std::isspace(static_cast<unsigned char>(character)) != 0;
+    if (!separates && !in_argument) arguments.emplace_back();
+    in_argument = !separates;
+    if (separates) continue;
+    if (character == quote)
+      quote = 0;
+    else if (quote == 0 && (character == '\'' || character == '"'))
+      quote = character;
+    else
+      arguments.back() += character;
+  }
+  if (quote != 0)
+    throw Error(Fault::config, option + " has an unclosed quote: " + text,
+                "quote the value as a whole, as in " + option + " 'first second'");
+  return arguments;
 }
 
 }  // namespace lockstep::slurm

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <string>
+#include <vector>
 
 namespace lockstep::slurm {
 
@@ -15,5 +16,9 @@ namespace lockstep::slurm {
 /// Quotes `text` for an `#SBATCH` line, which has its own quoting rules. Throws Fault::config for line
 /// breaks, which cannot be represented.
 [[nodiscard]] std::string sbatch_quote(const std::string& text);
+
+/// Splits the value of `option` at blanks outside quotes, and removes the quotes. Throws Fault::config for an
+/// unclosed quote.
+[[nodiscard]] std::vector<std::string> split_at_blanks(const std::string& text, const std::string& option);
 
 }  // namespace lockstep::slurm

@@ -40,6 +40,7 @@ lockstep_library(
           forecast/step_model.cpp
           jobs/checks.cpp
           jobs/frozen_code.cpp
+          jobs/image.cpp
           jobs/submission.cpp
           jobs/times.cpp
           ranks/allocation.cpp

@@ -21,7 +21,7 @@ jobs:
     container:
       image: debian:12
       # The emulated hosts and Slurm nodes need namespaces. --init reaps the ranks that tests kill.
-      options: --init --shm-size=2g ${{ (inputs.release || contains(fromJSON('["", "chaos", "conda", "manual", "slurm", "wheel"]'), inputs.stage)) && '--privileged' || '' }}
+      options: --init --shm-size=2g ${{ (inputs.release || contains(fromJSON('["", "chaos", "conda", "containers", "manual", "slurm", "wheel"]'), inputs.stage)) && '--privileged' || '' }}
     env:
       STAGE: ${{ inputs.stage }}
       LOCKSTEP_CI_BASE: ${{ github.event.pull_request.base.sha }}
@@ -35,7 +35,7 @@ jobs:
         with:
           fetch-depth: 0 # the linters compare with the first release
           persist-credentials: false
-      - if: inputs.release || contains(fromJSON('["conda", "cuda", "lint", "manual", "torch", "wheel"]'), inputs.stage)
+      - if: inputs.release || contains(fromJSON('["conda", "containers", "cuda", "lint", "manual", "torch", "wheel"]'), inputs.stage)
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

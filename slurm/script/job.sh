@@ -63,7 +63,10 @@ on_this_node=(--mpi=none --nodelist="${SLURMD_NODENAME:-}" --nodes=1 --ntasks=1 
 # If the lockstep that wrote this script does not run on this node, the one in the image takes its place.
 if [ -n "$container_runtime" ] && ! "${ignoring_stops[@]}" "${supervisor[@]}" job-supervisor &>/dev/null; then
   case $container_runtime in
-    apptainer) supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') relay=1 ;; # '': the wrapper's executable
+    apptainer)
+      if [ -e /dev/kfd ]; then gpus=--rocm; else gpus=--nv; fi
+      supervisor=(apptainer exec "$gpus" --bind "$mounts" "$image" lockstep)
+      wrapper=("${supervisor[@]}") program=('') relay=1 ;; # '': the wrapper's executable
     pyxis) supervisor=(srun --job-name=supervisor "${on_this_node[@]}" "${pyxis[@]}" "${ignoring_stops[@]}" lockstep) ;;
   esac
 fi

@@ -27,8 +27,8 @@ TEST_F(SlurmScript, options_go_to_sbatch_to_run_and_to_the_script) {
   EXPECT_EQ(ran.code, 0) << ran.output;
   for (const char* text :
        {"--job-name=train\n", "#SBATCH --nodes=3\n", "#SBATCH --gpus-per-node=4\n", "#SBATCH --time=30\n",
-        "#SBATCH --exclusive\n", "$(realpath -ms -- out)", "\nsettings=(--set compress.name=powersgd)\n",
-        "train.py --nodes 9 -o 'a,b c' --)"})
+        "#SBATCH --exclusive\n", "$(printf %s out)", "directories+=(\"$saves\")",
+        "\nsettings=(--set compress.name=powersgd)\n", "train.py --nodes 9 -o 'a,b c' --)"})
     EXPECT_PRED2(holds, ran.output, text);
   for (const char* option : {"--python=py", "--cpu-backend=gloo"})
     EXPECT_PRED2(holds, after(ran.output, "\nscript=("), option);

@@ -24,7 +24,9 @@ from slurm_rows import HOME, LAB, MINE, PATIENCE_S, Job, Row, judge, prepare, ra
 SLOW = "--set debug.step_ms=500 --set checkpoint.every_minutes=10"
 # It neither replaces itself with the command nor passes signals on.
 APPTAINER = """#!/bin/bash
-shift 5
+shift
+while [[ $1 == -* ]]; do [ "$1" != --bind ] || shift; shift; done
+shift
 "$@"
 exit $?
 """

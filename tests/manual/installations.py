@@ -73,6 +73,11 @@ def prepare_lab(directory: Path) -> None:
     call("env", "-i", sys.executable, "-c", "import torch._dynamo, torch.distributed.optim, torchvision")
 
 
+def prepare_containers() -> None:
+    """Container runtimes and images, for the page that uses them."""
+    (FIXTURES / "runtimes").symlink_to(call(ROOT / "tests/containers/prepare.sh").strip())
+
+
 def copy_checkout() -> None:
     """The working tree as a repository of the user. Unchanged files keep their timestamps."""
     incoming = SCRATCH / "incoming"

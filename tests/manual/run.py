@@ -18,7 +18,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from installations import FIXTURES, HOME, SCRATCH, install, prepare_lab, require_in_guide
+from installations import FIXTURES, HOME, SCRATCH, install, prepare_containers, prepare_lab, require_in_guide
 from pages import INSTALLATIONS, Block, Page, PageError
 from reader import Reader, check_options, reason_not_to_run
 from shell import ROOT, Shell, give_to_user
@@ -110,6 +110,8 @@ def run(arguments: argparse.Namespace) -> bool:
     pages = read_pages(arguments.pages)
     build = arguments.build and arguments.build.resolve()
     prepare_lab(arguments.lab)
+    if any(page.stem == "containers" for page in pages):
+        prepare_containers()
     trial = Trial(arguments.installation, build)
     with ThreadPoolExecutor(arguments.jobs) as pool:
         results = list(pool.map(trial.passes, sorted(pages, key=lambda page: not page.uses_slurm)))

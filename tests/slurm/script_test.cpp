@@ -87,7 +87,7 @@ TEST_F(BatchScript, containers_mount_the_run_directory) {
   Job job{.name = "q", .apptainer = "a.sif", .mounts = {"/data", "/x:/y"}};
   const std::string mounts = "/work/runs/q-7,/data:/data,/x:/y ";
   EXPECT_EQ(run(job, "CODE=3", "echo \"$*\""), 3);
-  EXPECT_TRUE(has("log", mounts + "a.sif lockstep train"));
+  EXPECT_TRUE(has("log", "/work/runs/q-7 mounts=,/data:/data,/x:/y python= apptainer=a.sif -- train"));
   job.pyxis.swap(job.apptainer);
   EXPECT_EQ(run(job, "CODE=3", "echo \"$*\""), 3);
   EXPECT_TRUE(has("log", "--container-image=a.sif"));

@@ -16,6 +16,7 @@
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
+#include "tools/jobs/image.h"
 #include "trainer/builtin/generated_data.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/recipe/recipe.h"
@@ -62,7 +63,7 @@ class JobChecker {
     const std::string& file = job.script.front();
     std::error_code unknown;
     if (file != "-m" && !std::filesystem::exists(std::filesystem::path(job.folder) / file, unknown)) {
-      if (job.apptainer.empty() && job.pyxis.empty())
+      if (!job.has_container())
         reject(Fault::data, "the script '" + file + "' does not exist",
                "check the path; for an installed module, pass -m MODULE");
       else
@@ -105,11 +106,15 @@ class JobChecker {
       reject(Fault::config, "slurm.mpi: srun has no plugin '" + mpi + "'",
              "choose one from `srun --mpi=list`");
   }
-  void check_container(const slurm::Job& job) {
+  void check_container(const SlurmRequest& request) {
+    const slurm::Job& job = request.job;
+    if (!job.has_container()) {
+      if (!job.mounts.empty())
+        reject(Fault::config, "slurm.mounts needs a container",
+               "add --apptainer, --pyxis or --container-command, or remove the mounts");
+      return;
+    }
     std::string image = job.apptainer.empty() ? job.pyxis : job.apptainer;
-    if (image.empty() && !job.mounts.empty())
-      reject(Fault::config, "slurm.mounts needs a container",
-             "add --apptainer or --pyxis, or remove the mounts");
     try {
       image = expand_path(image);
     } catch (const Error& error) {
@@ -117,8 +122,9 @@ class JobChecker {
     }
     std::error_code unknown;
     if (image.starts_with('/') && !std::filesystem::exists(image, unknown))  // others are in a registry
-      reject(Fault::data, "the container image '" + image + "' does not exist",
-             "check the path of the image");
+      return reject(Fault::data, "the container image '" + image + "' does not exist",
+                    "check the path of the image");
+    check_image(request, findings_);
   }
   [[nodiscard]] const JobFindings& findings() const noexcept { return findings_; }
 
@@ -323,7 +329,7 @@ JobFindings check_job(const SlurmRequest& request) {
   for (const char* option : {"output", "error"}) checker.check_log(request.job, option);
   if (request.mpi != "auto" && request.launcher != "mpirun") checker.check_mpi_plugin(request.mpi);
   checker.check_gpu_binding(request.job);
-  checker.check_container(request.job);
+  checker.check_container(request);
   return checker.findings();
 }
 

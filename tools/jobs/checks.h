@@ -40,7 +40,8 @@ struct SlurmRequest {
 struct JobFindings {
   std::vector<Error> failures;        ///< the job would fail: missing files, a missing device
   std::vector<std::string> warnings;  ///< it would waste resources, or cannot be checked here
-  std::vector<int> fewer_nodes;       ///< those of the job on which every run keeps its global batch
+  std::vector<std::string> notes;
+  std::vector<int> fewer_nodes;  ///< those of the job on which every run keeps its global batch
 };
 
 /// Throws Fault::config for settings that training would reject on any machine.

@@ -58,7 +58,7 @@ std::string CodeFreezer::freeze(const slurm::Job& job, const std::string& earlie
                    {"arguments", arguments},
                    {"outputs", outputs},
                    {"earlier", earlier.empty() ? "" : std::filesystem::absolute(earlier).string()},
-                   {"in_container", !job.apptainer.empty() || !job.pyxis.empty()}});
+                   {"in_container", job.has_container()}});
   if (reply.is_null()) {
     print_warning(
         "the code is not frozen, which needs Python 3.9 or later on this machine: each start uses the "

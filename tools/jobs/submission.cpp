@@ -12,6 +12,7 @@
 #include "slurm/bad_nodes.h"
 #include "slurm/sbatch_options.h"
 #include "slurm/site.h"
+#include "tools/jobs/image.h"
 #include "trainer/external/python.h"
 
 namespace lockstep::jobs {
@@ -22,6 +23,7 @@ void print_warning(const std::string& text) {
 }
 
 void report_findings(const JobFindings& findings, const slurm::Job& job, bool strict) {
+  for (const std::string& note : findings.notes) std::fprintf(stderr, "note: %s\n", note.c_str());
   std::ranges::for_each(findings.warnings, print_warning);
   std::optional<Fault> fault;
   std::string what, hint;
@@ -63,9 +65,12 @@ slurm::JobLauncher launcher_of(const SlurmRequest& request) {
   if (!job.pyxis.empty() && (!job.apptainer.empty() || request.launcher == "mpirun"))
     throw Error(Fault::config, "slurm.pyxis cannot be combined with slurm.apptainer or the launcher mpirun",
                 "remove one of the two settings");
-  slurm::MpiSite site = slurm::inspect_mpi_site(comm::mpi_library());
-  if (!job.apptainer.empty()) site.library_file.clear();  // this process may be in the image; mpirun is not
-  return slurm::choose_launcher(site, job.pyxis.empty() ? request.launcher : "srun", request.mpi);
+  if (!job.container_command.empty() && !(job.apptainer + job.pyxis).empty())
+    throw Error(Fault::config,
+                "slurm.container_command cannot be combined with slurm.apptainer or slurm.pyxis",
+                "remove one of the two settings");
+  if (job.has_container()) return launcher_for_image(request);
+  return slurm::choose_launcher(slurm::inspect_mpi_site(comm::mpi_library()), request.launcher, request.mpi);
 }
 
 void write_script(const std::string& file, const std::string& script) {

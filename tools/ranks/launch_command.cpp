@@ -197,13 +197,18 @@ std::vector<std::string> command_line(const LaunchCommand& launch, const std::ve
   return words;
 }
 
-LaunchCommand plan_launch(const RankRequest& request, const std::string& library) {
+bool starts_job_steps() {
   const std::optional<Allocation> allocation = read_allocation();
   // A step with one task, such as a container or `srun --pty bash`, already holds what the ranks may use.
-  if (!allocation || allocation->step_tasks == 1 || !is_installed("srun"))
-    return plan_on_this_node(request, library, allocation);
+  return allocation && allocation->step_tasks != 1 && is_installed("srun");
+}
+
+LaunchCommand plan_launch(const RankRequest& request, const std::string& library) {
+  const std::optional<Allocation> allocation = read_allocation();
+  if (!allocation || !starts_job_steps()) return plan_on_this_node(request, library, allocation);
   const slurm::JobLauncher launcher =
-      slurm::choose_launcher(slurm::inspect_mpi_site(library), "auto", "auto");
+      request.launcher ? *request.launcher
+                       : slurm::choose_launcher(slurm::inspect_mpi_site(library), "auto", "auto");
   const bool has_srun = launcher.kind == slurm::JobLauncher::Kind::srun;
   const int nodes = request.one_node ? 1 : static_cast<int>(allocation->cpus.size());
   if (!has_srun && nodes == 1 && !allocation->node.empty())
@@ -216,6 +221,7 @@ LaunchCommand plan_launch(const RankRequest& request, const std::string& library
   if (has_srun) {
     LaunchCommand command = srun_command(ranks, request.one_node, *allocation, gpus, launcher.mpi);
     if (::isatty(STDOUT_FILENO) != 0) command.words.emplace_back("--unbuffered");  // prompts, progress bars
+    command.container = request.container;
     return command;
   }
   LaunchCommand command =

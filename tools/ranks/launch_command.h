@@ -21,6 +21,8 @@ void change_environment(const Environment& changes);
 struct RankRequest {
   std::string count;      ///< a number, "gpu", "cpu", or "auto": GPUs if there are any
   bool one_node = false;  ///< as for torchrun, even in an allocation of several nodes
+  std::optional<slurm::JobLauncher> launcher = {};  ///< in an allocation, instead of that of the library
+  std::vector<std::string> container = {};          ///< for job steps: the command that stands for `lockstep`
 };
 
 struct LaunchCommand {
@@ -29,7 +31,11 @@ struct LaunchCommand {
   Environment of_launcher = {};
   Environment of_ranks = {};  ///< applied after the launcher's own changes
   bool is_srun = false;
+  std::vector<std::string> container = {};  ///< as in RankRequest
 };
+
+/// Whether -n starts its ranks through Slurm, and perhaps on other nodes.
+[[nodiscard]] bool starts_job_steps();
 
 /// May run nvidia-smi, scontrol and `srun --mpi=list`. `library` is comm::mpi_library(). Throws Fault::config
 /// for an invalid count, and Fault::device for "gpu" without GPUs.

@@ -44,9 +44,15 @@ std::vector<int> supervised_signals() {
   return signals;
 }
 
-std::vector<std::string> wrapper_command(const RankOrder& order) {
-  std::vector<std::string> words = encode_order(order);
-  words.insert(words.begin(), {order.command.front(), std::string(kWrapperCommand)});
+/// In a container, the wrapper runs inside too, and starts its own executable.
+std::vector<std::string> wrapper_command(const LaunchCommand& launch, RankOrder order) {
+  std::vector<std::string> words = launch.container;
+  if (words.empty())
+    words.push_back(order.command.front());
+  else
+    order.command.front().clear();
+  words.emplace_back(kWrapperCommand);
+  for (const std::string& argument : encode_order(order)) words.push_back(argument);
   return words;
 }
 
@@ -57,7 +63,7 @@ class Supervisor {
         explain_(explain),
         handles_stops_(order.handles_stops),
         listener_(order.socket.empty() ? -1 : listen_for_wrappers(order.socket)),
-        launcher_(launch, wrapper_command(order)),
+        launcher_(launch, wrapper_command(launch, order)),
         status_(launch.ranks) {}
 
   ~Supervisor() {

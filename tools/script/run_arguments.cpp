@@ -11,9 +11,14 @@ namespace lockstep::script {
 
 namespace {
 
-constexpr std::string_view kOwnOptionsWithValue[] = {
-    "-n",           "--ranks", "-s",       "--set",         "--run-dir",    "--checkpoints",
-    "--on-restart", "--steps", "--python", "--cpu-backend", "--start-from", "--measure"};
+constexpr std::string_view kOwnOptionsWithValue[] = {"-n",           "--ranks",
+                                                     "-s",           "--set",
+                                                     "--run-dir",    "--checkpoints",
+                                                     "--on-restart", "--steps",
+                                                     "--python",     "--cpu-backend",
+                                                     "--start-from", "--measure",
+                                                     "--apptainer",  "--container-command",
+                                                     "--mounts"};
 
 enum class Treatment : std::uint8_t {
   ranks,

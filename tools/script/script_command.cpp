@@ -1,10 +1,10 @@
 #include "tools/script/script_command.h"
 
-#include <cctype>
 #include <filesystem>
 #include <utility>
 
 #include "core/error.h"
+#include "slurm/shell_text.h"
 
 namespace lockstep::script {
 
@@ -53,25 +53,7 @@ std::vector<std::string> restart_arguments(const std::string& text) {
 }
 
 std::vector<std::string> split_restart_text(const std::string& text) {
-  std::vector<std::string> arguments;
-  bool in_argument = false;
-  char quote = 0;
-  for (const char character : text) {
-    const bool separates = quote == 0 && std::isspace(static_cast<unsigned char>(character)) != 0;
-    if (!separates && !in_argument) arguments.emplace_back();
-    in_argument = !separates;
-    if (separates) continue;
-    if (character == quote)
-      quote = 0;
-    else if (quote == 0 && (character == '\'' || character == '"'))
-      quote = character;
-    else
-      arguments.back() += character;
-  }
-  if (quote != 0)
-    throw Error(Fault::config, "--on-restart has an unclosed quote: " + text,
-                "quote the value as a whole, as in --on-restart '--resume {checkpoint}'");
-  return arguments;
+  return slurm::split_at_blanks(text, "--on-restart");
 }
 
 void check_start_from(const std::string& start_from, const std::vector<std::string>& on_restart) {
