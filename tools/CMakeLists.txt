@@ -44,6 +44,7 @@ lockstep_library(
           jobs/submission.cpp
           jobs/times.cpp
           ranks/allocation.cpp
+          ranks/container_relay.cpp
           ranks/gpu_binding.cpp
           ranks/job_rank.cpp
           ranks/job_status.cpp

@@ -8,6 +8,7 @@
 #include "core/system/path_text.h"
 #include "slurm/container.h"
 #include "tools/jobs/image.h"
+#include "tools/ranks/container_relay.h"
 
 namespace lockstep::cli {
 namespace {
@@ -64,8 +65,10 @@ void enter_container(Context& context, const cxxopts::ParseResult& words, const 
   }
   const slurm::Container container = requested_container(words, needs);
   context.replace_arguments(without_container_options(context.arguments(), words));
-  if (!request || !ranks::starts_job_steps())
+  if (!request || !ranks::starts_job_steps()) {
+    ranks::relay_signals_from_terminal_job();
     slurm::exec_in_container(container, program_path(), context.arguments());
+  }
   request->launcher = jobs::launcher_for_mounted_mpi(program_path(), "srun", "auto");
   request->container = slurm::deferred_container_command(container, program_path());
 }

@@ -3,7 +3,11 @@
 
 # The first process in the container: DIRECTORY TMPDIR LOCKSTEP PYTHON ARGUMENT...
 # It runs the image's own lockstep if there is one, and otherwise LOCKSTEP, which is that of the host.
-unset LOCKSTEP_ENTRY
+if [ -n "${LOCKSTEP_ENTRY_REPORTS:-}" ]; then # to tools/ranks/container_relay.cpp
+  (echo $$ >&9) 2>/dev/null
+  exec 9>&-
+fi
+unset LOCKSTEP_ENTRY LOCKSTEP_ENTRY_REPORTS
 [ -z "${LOCKSTEP_STOP_FILE:-}" ] || trap '' TERM USR1 USR2 # the runtime may have reset what the wrapper ignored
 cd "$1" || exit 2
 [ ! -d "$2" ] || export TMPDIR="$2"
@@ -53,13 +57,16 @@ choose_mpi() {
   fi
 }
 
-own=$(command -v lockstep)
+own=$(command -v lockstep) origin=host
 # shellcheck disable=SC3013 # dash and BusyBox have -ef
 if [ -n "$own" ] && ! [ "$own" -ef "$program" ]; then
   program=$own origin=image
-else
-  origin=host
-  [ ! -e "$prefix/lib/lockstep/liblockstep_loader.so" ] || choose_mpi
+elif [ -e "$prefix/lib/lockstep/liblockstep_loader.so" ]; then
+  choose_mpi
+elif [ "$1" != inspect-image ] && ! "$program" --version >/dev/null 2>&1; then
+  echo "lockstep: config error: the image has no Lockstep, and '$program' does not run in it
+  hint: use the binary wheel, which is mounted into the image (docs/guides/containers.md), or install Lockstep in the image" >&2
+  exit 2
 fi
 
 if [ -n "${PMIX_RANK:-}${PMI_RANK:-}" ]; then

@@ -22,7 +22,7 @@ constexpr auto kLockstep = R"sh([ "$1" != --version ] || {
   echo "  MPI       ${LIBRARY:-Open MPI} (${LOCKSTEP_LIBMPI/#*\/mounted//.lockstep}, set)"; exit; }
 echo "$0 in $PWD with $LOCKSTEP_LIBMPI, $OPAL_PREFIX: $*")sh";
 
-constexpr auto kPython = R"sh([[ $2 != *find_spec* ]] || exec echo /torch
+constexpr auto kPython = R"sh([[ $2 != *find_spec* ]] || { echo /torch; exit; }
 [ -n "$TORCH" ] || { echo "No module named 'torch'"; exit 1; }
 printf 'python: 3.12 /usr/bin/python3\ntorch: %s\n' "$TORCH")sh";
 
@@ -113,8 +113,9 @@ TEST_F(InContainer, an_image_that_does_not_fit_is_rejected_at_submission) {
   stand_in("image/mounted/bin/lockstep", "echo \"version GLIBC_2.28 not found\"; exit 1");
   expect_refused(submit(""), 2, {"Lockstep does not start in the image: version GLIBC_2.28 not found"});
   fs::remove(file("wheel/lib/lockstep/liblockstep_loader.so"));
-  stand_in("bin/apptainer", "exec \"${@:$#-8:6}\" /missing \"${@:$#-1}\"");
+  stand_in("bin/apptainer", R"(while [ "$1" != sh ]; do shift; done; exec "${@:1:6}" /missing "${@:8}")");
   expect_refused(submit(""), 2, {"source build", "binary wheel"});
+  expect_refused(attempt("$W run --apptainer a.sif train.py"), 2, {"does not run in it", "binary wheel"});
   EXPECT_FALSE(fs::exists(file("job.sh")));
   EXPECT_EQ(submit("", "--force").code, 0);
 }

@@ -89,8 +89,10 @@ def prints(command: str, expected: str, container: str) -> str:
 def stops(container: str) -> str:
     name = container.replace(" ", "-") + "-stopped"
     command = f"lockstep run -n 2 {options_of(container)} --run-dir runs/{name} --checkpoints ../out/{name} {script(name, 10**7)}"
+    (HOME / "project/foreground.sh").write_text(f"echo $$ >pid && exec {command}")
     wait = f"until [ -e ../out/{name}/last.pt ] || ! kill -0 $!; do sleep 0.1; done"
-    printed = in_project(f"{{ {command} & {wait}; kill -USR1 $!; wait $!; echo code $?; }}")
+    in_terminal = "script -qec 'exec sh foreground.sh' /dev/null"
+    printed = in_project(f"{{ {in_terminal} & {wait}; kill -USR1 $(cat pid); wait $!; echo code $?; }}")
     assert "code 75" in printed, printed
     return "saved, and exited with code 75"
 
@@ -142,7 +144,7 @@ def rows() -> list[Row]:
         Row("submission", "not an image", partial(rejected, "the container does not start"), ("apptainer recipe",)),
         Row("commands", "run -n 4", partial(equals_native, ""), (*both, "apptainer linked")),
         Row("commands", "run -n 4 on two nodes", partial(equals_native, "salloc -Q -N 2 -n 4"), both),
-        Row("commands", "a stop signal to run", stops, both),
+        Row("commands", "a stop signal to run, in a terminal", stops, both),
         Row("commands", "a job with MPICH and the doctor", with_mpich, ("apptainer foreign",)),
         Row("commands", "doctor on two nodes", doctor, both),
         Row("commands", "check", check, both),

@@ -5,7 +5,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 wheel=$(realpath "${1:?give the wheel}")
 images=$("$here/prepare.sh")
-work=$(mktemp -d -p /var/lib) # the runtimes mount /tmp and /var/tmp anyway, which would hide a missing mount
+work=$(mktemp -d -p /srv) # the runtimes mount /tmp and /var/tmp anyway, which would hide a missing mount
 trap 'rm -rf --one-file-system "$work"' EXIT
 chmod 755 "$work"
 
