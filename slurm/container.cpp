@@ -8,10 +8,15 @@
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
+#include <fstream>
+#include <iterator>
 #include <memory>
+#include <regex>
 #include <sstream>
 
 #include "core/error.h"
+#include "core/system/host_name.h"
+#include "core/system/input_file.h"
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/subprocess.h"
@@ -61,10 +66,42 @@ std::vector<fs::path> covering_directories(const std::vector<std::string>& wante
   return fewest;
 }
 
+/// Appends the directories that a configuration file of Slurm, or one that it includes, sets for PMIx.
+void add_pmix_directories(const fs::path& file, int includes_left, std::vector<std::string>& directories) {
+  static const std::regex kSetting(R"re(\s*(TmpFS\s*=|PMIxCliTmpDirBase\s*=|(Include)\s)\s*"?([^\s"#]+).*)re",
+                                   std::regex::icase);
+  constexpr std::size_t kLongestLine = 1000;  // std::regex recurses, and lists of nodes can be long
+  std::ifstream lines = open_if_regular(file);
+  for (std::string line; read_line(lines, line);) {
+    std::smatch found;
+    if (line.size() > kLongestLine || !std::regex_match(line, found, kSetting)) continue;
+    std::string path =
+        std::regex_replace(found.str(3), std::regex("%n"), variable_or_empty("SLURMD_NODENAME"));
+    path = std::regex_replace(path, std::regex("%h"), this_host().substr(0, this_host().find('.')));
+    if (!found[2].matched)
+      directories.push_back(path);
+    else if (includes_left > 0)
+      add_pmix_directories(file.parent_path() / path, includes_left - 1, directories);
+  }
+}
+
+/// Open MPI crashes if it cannot write to the session directory that Slurm assigns. No variable names that
+/// directory, and `scontrol` would query the controller once per rank.
+std::vector<std::string> pmix_directories() {
+  if (!is_under_slurm_pmix()) return {};
+  std::vector<std::string> directories{variable_or_empty("SLURM_PMIX_TMPDIR")};
+  const std::string given = variable_or_empty("SLURM_CONF");
+  const fs::path file = given.empty() ? "/etc/slurm/slurm.conf" : given;
+  for (const fs::path& each : {file, file.parent_path() / "mpi.conf"})
+    add_pmix_directories(each, 2, directories);
+  return directories;
+}
+
 /// Each is SOURCE:TARGET.
 std::vector<std::string> mounts_of(const Container& container, const std::string& wheel) {
   std::vector<std::string> wanted = container.paths, mounts, moved;
   wanted.insert(wanted.end(), {".", "/tmp", variable_or_empty("TMPDIR"), variable_or_empty("SLURM_TMPDIR")});
+  std::ranges::copy(pmix_directories(), std::back_inserter(wanted));
   if (!wheel.empty()) moved.push_back(wheel + ":" + kMountedPrefix);
   for (const std::string& mount : container.mounts) {
     const std::string source = mount.substr(0, mount.find(':'));

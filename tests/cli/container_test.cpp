@@ -77,6 +77,16 @@ TEST_F(InContainer, commands_run_with_the_mounted_wheel_and_its_mpi) {
   expect_refused(attempt("$W run --container-command missing train.py"), 2, {"cannot run 'missing'"});
 }
 
+TEST_F(InContainer, the_session_directory_of_slurms_pmix_is_mounted) {
+  write_text(file("slurm.conf"), "#TmpFS=/etc\ninclude site.conf\n");
+  write_text(file("site.conf"), "tmpfs=/usr/%n # on each node\n");
+  const Ran ran = attempt("PMIX_NAMESPACE=slurm.pmix.7.0 SLURMD_NODENAME=share SLURM_CONF=../slurm.conf " +
+                          ("$W run --apptainer " + file("image")) + " train.py");
+  EXPECT_EQ(ran.code, 0) << ran.output;
+  EXPECT_PRED2(holds, text_of(file("options")), "--bind=/usr/share:/usr/share\n");
+  EXPECT_FALSE(holds(text_of(file("options")), "/etc"));
+}
+
 TEST_F(InContainer, the_library_follows_pytorch_and_then_the_launcher) {
   add_to_wheel("libmpi.so.12");
   const std::string command = " $W run --apptainer " + file("image") + " train.py";
