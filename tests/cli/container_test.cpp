@@ -52,7 +52,8 @@ class InContainer : public ProgramTest {
   }
   /// $W is the wheel's executable.
   [[nodiscard]] Ran attempt(const std::string& command) const {
-    return shell("cd " + file("project") + "; export XDG_STATE_HOME=$PWD TORCH=2.10.0 PATH=" + file("bin") +
+    return shell("unset SLURM_JOB_ID LOCKSTEP_LIBMPI OPAL_PREFIX; cd " + file("project") +
+                 "; export XDG_STATE_HOME=$PWD TORCH=2.10.0 PATH=" + file("bin") +
                  ":$PATH; W=" + file("wheel/bin/lockstep") + "; " + command);
   }
   [[nodiscard]] Ran submit(const std::string& variables, const std::string& options = "") const {

@@ -190,7 +190,7 @@ TEST_F(Submission, the_mpi_plugin_and_the_container_are_checked) {
 
 TEST_F(Submission, resubmitting_elsewhere_keeps_container_paths_and_prints_the_typed_size) {
   write_text(file("project/a.sif"), "");
-  succeed("$L slurm q.yaml -N1-2 --spare-nodes 1 --apptainer a.sif --mounts d:/d --submit");
+  succeed("$L slurm q.yaml -N1-2 --spare-nodes 1 --apptainer a.sif --mounts d:/d --submit --force");
   const std::string output = succeed("$L slurm --run-dir ../project/runs/q-7", "other");
   for (const char* text :
        {"with --nodes=1-2 --spare-nodes=1 --ntasks-per-node=1 ", "/project/a.sif)", "/project/d)"})
