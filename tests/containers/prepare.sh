@@ -25,7 +25,9 @@ install_apptainer() {
 make_empty() {
   rm -rf --one-file-system empty
   unshare --mount --pid --fork debootstrap --variant=minbase --include=python3 bookworm empty "$mirror"
+  chown 65534 empty empty/srv # Charliecloud creates its mount points in the image
   mkdir -p empty/.singularity.d/env empty/ch
+  set_variables empty LANG=C.UTF-8
 }
 
 # set_variables IMAGE NAME=VALUE...: for both runtimes.
@@ -40,12 +42,10 @@ add_pytorch() {
   link_tree "$packages/." "$1/$installed"
   rm -rf "${1:?}/$installed"/mpi4py*
   chroot "$1" env -i /usr/bin/python3 -c 'import torch._dynamo, torch.distributed.optim' # writes the bytecode
-  chown 65534 "$1" "$1/srv" # Charliecloud creates its mount points in the image
 }
 
 make_plain() {
   cp -a empty plain
-  set_variables plain LANG=C.UTF-8
   add_pytorch plain
 }
 
