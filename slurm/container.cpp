@@ -149,6 +149,7 @@ mkdir -p -- "$saves" && saves=$(realpath -ms -- "$saves") || exit 2
 /// Sets the job's own `directories` and the user's `mounts`. The job expands `~` and variables.
 std::string mount_lines(const Job& job) {
   std::string lines = "directories=(\"$(realpath -ms -- \"$run\")\") mounts=''\n";
+  if (!job.sweep.empty()) lines += "directories=(\"${directories[0]%/*}\") # that of the whole sweep\n";
   if (!job.checkpoints.empty()) lines += kSavesLines;
   for (const std::string& mount : job.mounts) {
     const std::size_t colon = mount.find(':');

@@ -100,7 +100,7 @@ watch::RunView follow(WatchedRun& run, watch::RunView view, double interval_s) {
 }
 
 /// The directory of the sweep that `word` names, as a directory or as the ID of its job array; or empty.
-std::string sweep_of(const std::string& word) {
+std::string named_sweep(const std::string& word) {
   if (!slurm::sweep_members(word).empty()) return word;
   if (word.find('_') != std::string::npos || !watch::is_job_id(word)) return "";
   std::error_code none;
@@ -150,7 +150,7 @@ int run_watch(Context& context) {
 
   const std::string word = path_word(*words, "run");
   const bool follows = words->count("once") == 0 && watch::is_interactive();
-  if (const std::string sweep = sweep_of(word); !sweep.empty()) {
+  if (const std::string sweep = named_sweep(word); !sweep.empty()) {
     watch_sweep(sweep, total_steps, interval_s, follows);
     return 0;
   }

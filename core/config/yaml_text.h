@@ -8,7 +8,7 @@
 
 namespace lockstep {
 
-/// A scalar as written. Quoted ones are text, whatever they look like.
+/// A scalar as written. Quoted ones are text, unless a setting takes a number.
 struct YamlScalar {
   std::string text;
   bool quoted = false;

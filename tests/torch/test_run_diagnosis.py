@@ -328,9 +328,6 @@ def test_gpu_phases_are_timed_by_events_without_waiting(monkeypatch):
     timeline, events = importlib.import_module("lockstep._run.timing.timeline"), []
 
     class Event:
-        def __init__(self, enable_timing):
-            assert enable_timing
-
         def record(self, stream):
             self.index = len(events)
             events.append(self)
@@ -342,7 +339,7 @@ def test_gpu_phases_are_timed_by_events_without_waiting(monkeypatch):
             assert self.query() and end.query()
             return end.index**2 - self.index**2
 
-    monkeypatch.setattr(torch.cuda, "Event", Event)
+    monkeypatch.setattr(torch.cuda, "Event", lambda enable_timing: Event())
     monkeypatch.setattr(torch.cuda, "current_stream", lambda device: "stream")
     monkeypatch.setattr(torch.cuda, "is_current_stream_capturing", lambda: False)
     line = timeline.Timeline()

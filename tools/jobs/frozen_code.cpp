@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "core/system/command_output.h"
+#include "core/system/input_file.h"
 #include "slurm/supervisor/job_files.h"
 #include "tools/jobs/submission.h"
 
@@ -31,7 +32,7 @@ nlohmann::json ask_freezer(const std::string& script, const std::vector<std::str
   for (const std::string& python : interpreters) {
     std::ofstream(file) << request.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
     if (!command_output({python, script, file}, kFreezeWithin_s)) continue;
-    reply = nlohmann::json::parse(std::ifstream(file), nullptr, false);
+    reply = nlohmann::json::parse(open_if_regular(file), nullptr, false);
     if (reply.contains("done")) break;
   }
   ::unlink(file.c_str());
