@@ -56,6 +56,7 @@ nav:
       - guides/troubleshooting.md
   - Performance:
       - guides/performance.md
+      - guides/fast-starts.md
       - guides/scaling.md
   - Reference:
       - reference/glossary.md
@@ -83,6 +84,7 @@ nav:
       - benchmarks/training.md
       - benchmarks/communication.md
       - benchmarks/large-jobs.md
+      - benchmarks/starts.md
   - Development:
       - architecture.md
       - source/CONTRIBUTING.md

@@ -55,6 +55,8 @@ cxxopts::Options script_run_usage() {
        cxxopts::value<std::int64_t>())  //
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
        cxxopts::value<std::string>()->default_value("lockstep"));
+  options.add_options()("stage", script::kStageHelp, cxxopts::value<std::string>()->default_value(""))  //
+      ("stage-python", script::kStagePythonHelp);
   add_python_option(options, "");
   add_container_options(options);
   options.add_options()("h,help", "show this help");
@@ -140,6 +142,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
   const auto measure = words["measure"].as<std::string>();
   if (measure != "on" && measure != "off")
     throw Error(Fault::config, "--measure cannot be '" + measure + "'", "use on or off");
+  script::check_stage(path_word(words, "stage"), command.words());
   const script::RestartAdvice advice(command, ".");
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
@@ -154,6 +157,8 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
           {"checkpoints", path_word(words, "checkpoints")},
           {"on_restart", advice.adapted(on_restart)},
           {"start_from", path_word(words, "start-from")},
+          {"stage", path_word(words, "stage")},
+          {"stage_python", words["stage-python"].as<bool>()},
           {"measures", measure == "on"},
           {"suggestion", advice.suggestion()},
           {"tensorboard", !config.section("run").texts("sinks").empty()},

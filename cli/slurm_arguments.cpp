@@ -62,6 +62,9 @@ cxxopts::Options slurm_usage() {
   add("measure", std::string("for a script: ") + script::kMeasureHelp, cxxopts::value<std::string>());
   add("freeze", "for a script: on (default) to run the code as it was submitted, or off",
       cxxopts::value<std::string>());
+  add("stage", std::string("for a script: ") + script::kStageHelp, cxxopts::value<std::string>());
+  add("stage-python", std::string("for a script: ") + script::kStagePythonHelp,
+      cxxopts::value<std::string>()->implicit_value("true"), "true|false");
   add("python", "for a script: the interpreter (default: python3)", cxxopts::value<std::string>());
   add("cpu-backend", "for a script: what serves its Gloo process groups, lockstep (default) or gloo",
       cxxopts::value<std::string>());
@@ -96,6 +99,7 @@ Known look_up(const std::string& word) {
   const std::string name = word.substr(2, word.find('=') - 2);
   if (name == "submit" || name == "help" || name == "force" || name == "reload-recipe") return {true, false};
   const bool separate = word.find('=') == std::string::npos;
+  if (name == "stage" || name == "stage-python") return {true, separate && name == "stage"};
   for (const Setting& setting : slurm_settings())
     if (is_option(setting) && slurm_option(setting) == name)
       return {true, separate && setting.type != SettingType::boolean};

@@ -33,10 +33,12 @@ constexpr std::array kScriptSection{
     Setting{"start_from", SettingType::text, "", "where the first launch begins"},
     Setting{"measure", SettingType::text, "on", "whether the script is measured", "on|off"},
     Setting{"freeze", SettingType::text, "on", "whether the job runs the code as it was submitted", "on|off"},
+    Setting{"stage", SettingType::text, "", "the data to copy to each node"},
+    Setting{"stage_python", SettingType::text, "false", "whether modules are bundled", "true|false"},
     Setting{"directory", SettingType::text, "", "the working directory"},
     Setting{"command", SettingType::texts, "[]", "the script and its arguments"},
     Setting{"settings", SettingType::texts, "[]", "for `lockstep run --set`"}};
-constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(7);
+constexpr std::span<const Setting> kScriptOptions = std::span(kScriptSection).first(9);
 
 std::string script_override(std::string_view key, const std::string& text) {
   return "script." + std::string(key) + "=" + to_text(YamlScalar{text, true});
@@ -117,6 +119,9 @@ slurm::Job script_job(const Config& config, const std::string& run) {
   if (!stored.text("start_from").empty())
     job.run_options.push_back("--start-from=" + stored.text("start_from"));
   if (stored.text("measure") != "on") job.run_options.emplace_back("--measure=off");
+  script::check_stage(stored.text("stage"), job.script);
+  if (!stored.text("stage").empty()) job.run_options.push_back("--stage=" + stored.text("stage"));
+  if (stored.text("stage_python") == "true") job.run_options.emplace_back("--stage-python");
   if (!stored.text("python").empty()) job.run_options.push_back("--python=" + stored.text("python"));
   job.python = stored.text("python").empty() ? "python3" : stored.text("python");
   if (stored.text("cpu_backend") != "lockstep")

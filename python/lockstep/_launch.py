@@ -57,16 +57,19 @@ def try_other_interpreters(interpreters: str) -> None:
             os.execv(python, [python] + sys.argv)
 
 
-def require_torch(setting: str) -> None:
+def require_python(setting: str) -> None:
     others = os.environ.pop("LOCKSTEP_OTHER_PYTHONS", "")
     is_old = sys.hexversion < 0x03090000
     if is_old or not importlib.util.find_spec("torch"):
         try_other_interpreters(others)
-    other = "set %s to an interpreter that has it" % setting
     if is_old:
-        reject("'%s' is older than Python 3.9" % sys.executable, "install a newer Python with PyTorch, or " + other)
-    import lockstep  # noqa: F401  (preloads the C++ runtime of a conda build)
+        hint = "install a newer Python with PyTorch, or set %s to an interpreter that has it" % setting
+        reject("'%s' is older than Python 3.9" % sys.executable, hint)
 
+
+def require_torch(setting: str) -> None:
+    """Before liblockstep is loaded, so that PyTorch gets its own NCCL, cuDNN and OpenMP."""
+    other = "set %s to an interpreter that has it" % setting
     hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (shlex.quote(sys.executable), other)
     try:
         import torch
@@ -115,20 +118,27 @@ def main() -> None:
         os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     package = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
-    # First, so that PyTorch gets its own NCCL, cuDNN and OpenMP.
-    require_torch("--python" if runs_script or checks_script else "model.torch.python")
+    setting = "--python" if runs_script or checks_script else "model.torch.python"
+    require_python(setting)
 
-    from lockstep._base.library import LockstepError
+    from lockstep._base.library import LockstepError  # preloads the C++ runtime of a conda build
 
     try:
+        if runs_script:
+            from lockstep._run.options import Options
+            from lockstep._run.startup.early import Early
+
+            early = Early(Options.parse(sys.argv[3], sys.argv[4:]))
+        require_torch(setting)
         if check_directory:
             from lockstep._run.check.confinement import confine
 
             confine(check_directory)
         if runs_script:
+            early.end_import()
             from lockstep._run.launcher import run_script
 
-            sys.exit(run_script(sys.argv[3], sys.argv[4:]))
+            sys.exit(run_script(early))
         if checks_script:
             from lockstep._run.check.verdict import check_script
 

@@ -24,7 +24,7 @@ start_probes() { # SECONDS COUNT:NODES...
 }
 
 request_launch() { # RELAUNCH RANKS COUNT NODES ARGUMENT...; a count of 0 means the whole allocation
-  export LOCKSTEP_RELAUNCH=$1
+  export LOCKSTEP_RELAUNCH=$1 LOCKSTEP_LAUNCH_TIME=${EPOCHREALTIME:-}
   ranks=$2 count=$3 nodes=$4
   prepare_launch
   # setsid: `scancel --full` signals the process group of this script, and srun kills the ranks on SIGTERM.

@@ -16,6 +16,7 @@
 #include "tests/support/refusal.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/stage_in.h"
+#include "trainer/files/file_broadcast.h"
 
 namespace lockstep::trainer::stage_in_test {
 namespace {
@@ -109,6 +110,28 @@ INSTANTIATE_TEST_SUITE_P(Topologies, StageInNodes,
                                   std::to_string(each.index);
                          });
 
+TEST_F(StageInTest, node_without_copies_forwards_many_small_files) {
+  std::vector<SourceFile> sources;
+  std::vector<ScratchFiles::File> files;
+  for (std::int64_t i = 0; i < 1100; ++i) {  // three parts
+    sources.push_back({data() + "/" + std::to_string(i), i});
+    files.push_back({"class" + std::to_string(i % 3) + "/" + std::to_string(i), i});
+    std::ofstream(sources.back().path) << std::string(static_cast<std::size_t>(i), static_cast<char>(i));
+  }
+  comm::run_ranks_as_threads(comm::Topology(std::vector{0, 1, 2}), [&](comm::World& world) {
+    if (world.rank() == 1) {
+      EXPECT_GT(broadcast_files(sources, nullptr, world, 60).bytes_read, 0);
+      return;
+    }
+    ScratchFiles copies(scratch(), files, ScratchFiles::Names::tree);
+    EXPECT_EQ(broadcast_files(sources, &copies, world, 60).failure, "");
+    const std::string folder = copies.link_files();
+    for (std::size_t i = 0; i < files.size(); ++i)
+      EXPECT_EQ(content(folder + "/" + files[i].name), content(sources[i].path));
+  });
+  EXPECT_TRUE(fs::is_empty(scratch()));
+}
+
 /// Passes everything on, but turns one bit of large messages that come in.
 class FaultyTransport final : public comm::Transport {
  public:
@@ -157,6 +180,18 @@ TEST_F(StageInTest, turned_bit_is_found_and_nothing_stays) {
     });
   });
   EXPECT_TRUE(fs::is_empty(scratch()));
+}
+
+TEST_F(StageInTest, bad_copy_can_be_reported_without_ending_the_broadcast) {
+  const std::vector<SourceFile> sources{
+      {data() + "/a.h5", static_cast<std::int64_t>(fs::file_size(data() + "/a.h5"))}};
+  comm::run_ranks_as_threads(comm::Topology(std::vector{0, 1}), [&](comm::World& world) {
+    FaultyWorld faulty(world);
+    const ScratchFiles copies(scratch(), {{"a.h5", sources[0].bytes}}, ScratchFiles::Names::tree);
+    const std::string failure =
+        broadcast_files(sources, &copies, world.rank() == 1 ? faulty : world, 60, OnBadCopy::report).failure;
+    EXPECT_EQ(failure.find("differs") != std::string::npos, world.rank() == 1) << failure;
+  });
 }
 
 TEST_F(StageInTest, place_without_room_or_that_is_missing_is_refused) {

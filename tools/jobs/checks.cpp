@@ -69,6 +69,11 @@ class JobChecker {
       else
         warn("the script '" + file + "' does not exist on this machine, so it must be in the container");
     }
+    for (const std::string& option : job.run_options)
+      if (const std::string data = option.substr(option.find('=') + 1);
+          option.starts_with("--stage=") && data.find('$') == std::string::npos &&
+          !std::filesystem::exists(std::filesystem::path(job.folder) / expand_path(data), unknown))
+        warn("--stage: '" + data + "' does not exist on this machine");
     check_idle_gpus();
     if (allocation_.gpus_per_node > 0 && allocation_.ranks_per_node > allocation_.gpus_per_node)
       warn(std::to_string(allocation_.ranks_per_node) + " ranks per node would share " +

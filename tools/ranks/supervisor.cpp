@@ -258,7 +258,10 @@ LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>&
   std::random_device random;
   const std::string socket = launch.is_srun ? "" : fmt::format("lockstep-{:08x}{:08x}", random(), random());
   trainer::hand_over_signals();
-  return Supervisor(launch, {socket, handles_stops, launch.of_ranks, command}, explain).run();
+  Environment of_ranks = launch.of_ranks;
+  const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
+  of_ranks["LOCKSTEP_LAUNCH_TIME"] = fmt::format("{:.3f}", now.count());  // for the log of a script's start
+  return Supervisor(launch, {socket, handles_stops, of_ranks, command}, explain).run();
 }
 
 }  // namespace lockstep::ranks

@@ -18,7 +18,7 @@ constexpr std::string_view kOwnOptionsWithValue[] = {"-n",           "--ranks",
                                                      "--python",     "--cpu-backend",
                                                      "--start-from", "--measure",
                                                      "--apptainer",  "--container-command",
-                                                     "--mounts"};
+                                                     "--mounts",     "--stage"};
 
 enum class Treatment : std::uint8_t {
   ranks,

@@ -1,5 +1,6 @@
 #include "tools/script/script_command.h"
 
+#include <algorithm>
 #include <filesystem>
 #include <utility>
 
@@ -54,6 +55,17 @@ std::vector<std::string> restart_arguments(const std::string& text) {
 
 std::vector<std::string> split_restart_text(const std::string& text) {
   return slurm::split_at_blanks(text, "--on-restart");
+}
+
+void check_stage(const std::string& stage, const std::vector<std::string>& command) {
+  const auto has_placeholder = [](const std::string& word) {
+    for (std::size_t at = word.find("{stage}"); at != std::string::npos; at = word.find("{stage}", at + 1))
+      if (at == 0 || word[at - 1] != '$') return true;
+    return false;
+  };
+  if (!stage.empty() && std::none_of(command.begin() + 1, command.end(), has_placeholder))
+    throw Error(Fault::config, "--stage needs {stage} in the script's arguments",
+                "pass the path of the copy to the script, as in train.py --data {stage}");
 }
 
 void check_start_from(const std::string& start_from, const std::vector<std::string>& on_restart) {

@@ -31,6 +31,14 @@ inline constexpr const char* kMeasureHelp =
 inline constexpr const char* kOnRestartHelp =
     "arguments to add to the script's if a complete checkpoint exists, e.g. '--resume {checkpoint}'";
 
+inline constexpr const char* kStageHelp =
+    "copy this directory or file to each node; its path there replaces {stage} in the script's arguments";
+inline constexpr const char* kStagePythonHelp =
+    "keep the imported modules in one bundle, which later starts read once and broadcast";
+
+/// Throws Fault::config if --stage is given, but no argument of the script would receive the copy's path.
+void check_stage(const std::string& stage, const std::vector<std::string>& command);
+
 /// Splits the value of --on-restart at blanks outside quotes, and removes the quotes. Throws Fault::config
 /// for an unclosed quote.
 [[nodiscard]] std::vector<std::string> split_restart_text(const std::string& text);

@@ -3,13 +3,9 @@
 #include <chrono>
 #include <filesystem>
 #include <map>
-#include <sstream>
 #include <utility>
 #include <vector>
 
-#include <spdlog/fmt/fmt.h>
-
-#include "core/device/memory.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/self_contained.h"
 #include "data/schema/open_samples.h"
@@ -22,7 +18,7 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// What rank 0 found, as text for the others.
+/// What rank 0 found, for read_sources().
 std::string find_sources(const Options& section, data::GlobOrder order) {
   std::string found;
   for (const std::string& path : data::expand_globs(section.texts("files"), order)) {
@@ -35,32 +31,11 @@ std::string find_sources(const Options& section, data::GlobOrder order) {
   return found;
 }
 
-std::vector<SourceFile> read_sources(const std::string& text) {
-  std::vector<SourceFile> sources;
-  std::istringstream in(text);
-  for (std::string line; std::getline(in, line, '\0');) {
-    const std::size_t space = line.find(' ');
-    sources.push_back({line.substr(space + 1), std::stoll(line.substr(0, space))});
-  }
-  return sources;
-}
-
 std::vector<ScratchFiles::File> copies_of(const std::vector<SourceFile>& sources) {
   std::vector<ScratchFiles::File> files;
   for (const SourceFile& source : sources)
     files.push_back({fs::path(source.path).filename().string(), source.bytes});
   return files;
-}
-
-/// "copied 2 files (1.5 GiB) to /scratch on each of 4 nodes in 3.1 s, reading them once".
-std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place, int nodes,
-                          double seconds) {
-  std::size_t bytes = 0;
-  for (const SourceFile& source : sources) bytes += static_cast<std::size_t>(source.bytes);
-  return fmt::format("copied {} file{} ({}) to {} on {} in {:.1f} s, reading {} once", sources.size(),
-                     sources.size() == 1 ? "" : "s", bytes_text(bytes), place,
-                     nodes == 1 ? "this node" : fmt::format("each of {} nodes", nodes), seconds,
-                     sources.size() == 1 ? "it" : "them");
 }
 
 /// The distinct files to copy, and for each setting the positions of its files among them.
@@ -105,7 +80,7 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
       comm::schedules().create("recursive_doubling", Options());
   auto transport = world.transport(deadline_s);
   const comm::Topology topology = transport->topology();
-  auto all_ranks = comm::make_collectives(world.transport(deadline_s), schedule);
+  auto all_ranks = comm::make_collectives(std::move(transport), schedule);
   comm::Control node(all_ranks->among(topology.ranks_of(topology.node_of(world.rank()))));
   control_.emplace(std::move(all_ranks));
   const StagedFiles staged = list_staged_files(config, *control_);
@@ -116,8 +91,7 @@ StageIn::StageIn(const Config& config, comm::World& world) : config_(config) {
   if (world.local_rank() == 0)
     copies_ = std::make_unique<ScratchFiles>(
         place, files, keeps_names_ ? ScratchFiles::Names::kept : ScratchFiles::Names::lent);
-  bytes_read_ = broadcast_files(sources, copies_.get(),
-                                comm::make_collectives(std::move(transport), schedule), topology);
+  bytes_read_ = broadcast_files(sources, copies_.get(), world, deadline_s).bytes_read;
   const std::string folder = node.broadcast(copies_ ? copies_->link_files() : "");
   control_->barrier();
   for (const auto& [key, positions] : staged.by_setting) {

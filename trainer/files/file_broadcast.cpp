@@ -1,6 +1,7 @@
 #include "trainer/files/file_broadcast.h"
 
 #include <fcntl.h>
+#include <spdlog/fmt/fmt.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -10,6 +11,7 @@
 #include <span>
 #include <utility>
 
+#include "comm/collectives.h"
 #include "core/device/memory.h"
 #include "core/hash.h"
 
@@ -20,32 +22,48 @@ namespace {
 /// Large enough for a disk and a network, small enough that all nodes read parts of one file.
 constexpr std::int64_t kPartBytes = 8 << 20;
 
-/// A part of a file: read by one node, passed on to the others.
-struct FilePart {
+/// Opening a small file costs a round trip to the server, so a node reads several at once.
+constexpr std::size_t kPartPieces = 512, kPieceReaders = 16;
+
+/// Consecutive bytes of one file.
+struct FilePiece {
   std::size_t file = 0;
   std::int64_t offset = 0;
+  std::int64_t bytes = 0;
+  std::int64_t in_part = 0;  ///< its offset there
+};
+
+/// Read by one node, and passed on to the others.
+struct FilePart {
+  std::vector<FilePiece> pieces;
   std::int64_t bytes = 0;
 };
 
 std::vector<FilePart> file_parts_of(const std::vector<SourceFile>& sources) {
   std::vector<FilePart> parts;
   for (std::size_t file = 0; file < sources.size(); ++file)
-    for (std::int64_t at = 0; at < sources[file].bytes; at += kPartBytes)
-      parts.push_back({file, at, std::min(kPartBytes, sources[file].bytes - at)});
+    for (std::int64_t at = 0; at < sources[file].bytes; at += kPartBytes) {
+      const std::int64_t bytes = std::min(kPartBytes, sources[file].bytes - at);
+      if (parts.empty() || parts.back().bytes + bytes > kPartBytes ||
+          parts.back().pieces.size() == kPartPieces)
+        parts.emplace_back();
+      parts.back().pieces.push_back({file, at, bytes, parts.back().bytes});
+      parts.back().bytes += bytes;
+    }
   return parts;
 }
 
 Error uncopied(const std::string& path, const std::string& why) {
-  return {Fault::data, "cannot copy '" + path + "': " + why, "check the file, or remove data.stage_in"};
+  return {Fault::data, "cannot copy '" + path + "': " + why, "check the file, or do not stage the data"};
 }
 
-void read_file_part(const SourceFile& source, const FilePart& part, std::byte* into) {
+void read_piece(const SourceFile& source, const FilePiece& piece, std::byte* into) {
   const int descriptor = ::open(source.path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
   if (descriptor < 0) throw uncopied(source.path, std::strerror(errno));
   std::int64_t done = 0;
   ssize_t got = 1;
-  while (done < part.bytes && got > 0) {
-    got = ::pread(descriptor, into + done, static_cast<std::size_t>(part.bytes - done), part.offset + done);
+  while (done < piece.bytes && got > 0) {
+    got = ::pread(descriptor, into + done, static_cast<std::size_t>(piece.bytes - done), piece.offset + done);
     if (got < 0 && errno == EINTR)
       got = 1;
     else
@@ -53,15 +71,23 @@ void read_file_part(const SourceFile& source, const FilePart& part, std::byte* i
   }
   const std::string why = got < 0 ? std::strerror(errno) : "the file was truncated during the copy";
   ::close(descriptor);
-  if (done < part.bytes) throw uncopied(source.path, why);
+  if (done < piece.bytes) throw uncopied(source.path, why);
 }
 
 /// A part on its way: its bytes, filled up to whole words with zeros, and then their hash.
 class Parcel {
  public:
-  void pack(const SourceFile& source, const FilePart& part) {
+  void pack(const std::vector<SourceFile>& sources, const FilePart& part) {
     zero_tail(part);
-    read_file_part(source, part, bytes());
+    const auto read_from = [&](std::size_t first) {
+      for (std::size_t i = first; i < part.pieces.size(); i += kPieceReaders)
+        read_piece(sources[part.pieces[i].file], part.pieces[i], bytes_of(part.pieces[i]).data());
+    };
+    std::vector<std::future<void>> readers;
+    for (std::size_t first = 1; first < std::min(kPieceReaders, part.pieces.size()); ++first)
+      readers.push_back(std::async(std::launch::async, read_from, first));
+    read_from(0);
+    for (std::future<void>& reader : readers) reader.get();
     const std::uint64_t hash = hash_of(part);
     std::memcpy(bytes() + padded(part), &hash, sizeof hash);
   }
@@ -70,23 +96,29 @@ class Parcel {
     const std::int64_t length = part == nullptr ? 0 : padded(*part) + std::int64_t{sizeof(std::uint64_t)};
     return {memory_.data(), length, Dtype::u8, Device{}};
   }
-  /// Puts the part into its file and looks whether the file now holds what was read from the source.
+  /// Writes the part into its files, and checks that they now hold what was read from the sources.
   void unpack(const FilePart& part, const ScratchFiles& copies, Parcel& scratch) const {
-    copies.write(part.file, part.offset, {bytes(), static_cast<std::size_t>(part.bytes)});
     scratch.zero_tail(part);
-    copies.read(part.file, part.offset, {scratch.bytes(), static_cast<std::size_t>(part.bytes)});
+    for (const FilePiece& piece : part.pieces) {
+      copies.write(piece.file, piece.offset, bytes_of(piece));
+      copies.read(piece.file, piece.offset, scratch.bytes_of(piece));
+    }
     std::uint64_t sent = 0;
     std::memcpy(&sent, bytes() + padded(part), sizeof sent);
     if (scratch.hash_of(part) == sent) return;
+    const FilePiece& first = part.pieces.front();
     throw Error(Fault::data,
-                "the copy of '" + copies.name(part.file) + "' differs from the original at byte " +
-                    std::to_string(part.offset),
-                "check this node's disk, memory and network, or remove data.stage_in");
+                "the copy of '" + copies.name(first.file) + "'" +
+                    (part.pieces.size() > 1 ? " or of a later file" : "") + " differs from the original",
+                "check this node's disk, memory and network, or do not stage the data");
   }
 
  private:
   static std::int64_t padded(const FilePart& part) { return (part.bytes + 7) / 8 * 8; }
   [[nodiscard]] std::byte* bytes() const { return static_cast<std::byte*>(memory_.data()); }
+  [[nodiscard]] std::span<std::byte> bytes_of(const FilePiece& piece) const {
+    return {bytes() + piece.in_part, static_cast<std::size_t>(piece.bytes)};
+  }
   void zero_tail(const FilePart& part) { std::memset(bytes() + padded(part) - 8, 0, 8); }
   [[nodiscard]] std::uint64_t hash_of(const FilePart& part) const {
     return hash_floats(memory_.view(Dtype::f32, padded(part) / 4).as<float>());
@@ -98,22 +130,22 @@ class Parcel {
 /// Passes parts around a ring of one rank a node: in each round every node reads one part and gets all.
 class Relay {
  public:
-  Relay(std::unique_ptr<comm::Collectives> collectives, const comm::Topology& topology, int rank)
-      : collectives_(std::move(collectives)), stream_(make_stream(Device{}, {.name = "stage-in"})) {
+  Relay(std::unique_ptr<comm::Transport> transport, OnBadCopy on_bad_copy)
+      : on_bad_copy_(on_bad_copy), stream_(make_stream(Device{}, {.name = "stage-in"})) {
+    const comm::Topology topology = transport->topology();
     for (int node = 0; node < topology.nodes(); ++node) ring_.push_back(topology.ranks_of(node).front());
-    const auto place = std::ranges::find(ring_, rank);
-    if (place != ring_.end()) place_ = static_cast<std::size_t>(place - ring_.begin());
+    place_ = static_cast<std::size_t>(std::ranges::find(ring_, transport->rank()) - ring_.begin());
+    collectives_ = comm::make_collectives(std::move(transport),
+                                          comm::schedules().create("recursive_doubling", Options()));
   }
 
-  /// `copies` is null on ranks that are not in the ring: they keep pace. Returns the bytes read here.
-  std::int64_t run(const std::vector<SourceFile>& sources, const ScratchFiles* copies) {
+  /// Ranks that are not in the ring only keep pace.
+  FileBroadcast run(const std::vector<SourceFile>& sources, const ScratchFiles* copies) {
     const std::vector<FilePart> parts = file_parts_of(sources);
-    std::int64_t read = 0;
     const auto load = [&](std::size_t first) {
-      if (copies == nullptr || first + place_ >= parts.size()) return;
-      const FilePart& part = parts[first + place_];
-      ahead_.pack(sources[part.file], part);
-      read += part.bytes;
+      if (!is_in_ring() || first + place_ >= parts.size()) return;
+      ahead_.pack(sources, parts[first + place_]);
+      result_.bytes_read += parts[first + place_].bytes;
     };
     std::future<void> loading = std::async(std::launch::async, load, 0);
     for (std::size_t first = 0; first < parts.size(); first += ring_.size()) {
@@ -127,10 +159,21 @@ class Relay {
       stream_->synchronize();
     }
     loading.get();
-    return read;
+    return result_;
   }
 
  private:
+  [[nodiscard]] bool is_in_ring() const { return place_ < ring_.size(); }
+
+  void keep(const FilePart& part, const ScratchFiles& copies) {
+    try {
+      if (result_.failure.empty()) current_.unpack(part, copies, read_back_);
+    } catch (const Error& error) {
+      if (on_bad_copy_ == OnBadCopy::fail) throw;
+      result_.failure = error.what();
+    }
+  }
+
   /// Keeps the part that came in the step before, while it travels on.
   void pass(std::span<const FilePart> round, std::size_t step, const ScratchFiles* copies) {
     const auto part_at = [&](std::size_t behind) {
@@ -139,18 +182,19 @@ class Relay {
     };
     std::vector<comm::Send> sends;
     std::vector<comm::Recv> receives;
-    if (copies != nullptr && step + 1 < ring_.size()) {
+    if (is_in_ring() && step + 1 < ring_.size()) {
       sends.push_back({ring_[(place_ + 1) % ring_.size()], current_.message(part_at(step))});
       receives.push_back(
           {ring_[(place_ + ring_.size() - 1) % ring_.size()], next_.message(part_at(step + 1))});
     }
     collectives_->exchange(sends, receives, *stream_);
-    if (const FilePart* part = part_at(step); copies != nullptr && part != nullptr)
-      current_.unpack(*part, *copies, read_back_);
+    if (const FilePart* part = part_at(step); copies != nullptr && part != nullptr) keep(*part, *copies);
     stream_->synchronize();
     std::swap(current_, next_);
   }
 
+  OnBadCopy on_bad_copy_;
+  FileBroadcast result_;
   std::vector<int> ring_;
   std::size_t place_ = 0;
   std::unique_ptr<comm::Collectives> collectives_;
@@ -160,10 +204,30 @@ class Relay {
 
 }  // namespace
 
-std::int64_t broadcast_files(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
-                             std::unique_ptr<comm::Collectives> collectives, const comm::Topology& topology) {
-  const int rank = collectives->rank();
-  return Relay(std::move(collectives), topology, rank).run(sources, copies);
+std::vector<SourceFile> read_sources(std::string_view listing) {
+  std::vector<SourceFile> sources;
+  for (std::size_t at = 0; at < listing.size();) {
+    const std::size_t space = listing.find(' ', at), end = listing.find('\0', at);
+    sources.push_back({std::string(listing.substr(space + 1, end - space - 1)),
+                       std::stoll(std::string(listing.substr(at, space - at)))});
+    at = end + 1;
+  }
+  return sources;
+}
+
+FileBroadcast broadcast_files(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
+                              comm::World& world, double deadline_s, OnBadCopy on_bad_copy) {
+  return Relay(world.transport(deadline_s), on_bad_copy).run(sources, copies);
+}
+
+std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place, int nodes,
+                          double seconds) {
+  std::size_t bytes = 0;
+  for (const SourceFile& source : sources) bytes += static_cast<std::size_t>(source.bytes);
+  return fmt::format("copied {} file{} ({}) to {} on {} in {:.1f} s, reading {} once", sources.size(),
+                     sources.size() == 1 ? "" : "s", bytes_text(bytes), place,
+                     nodes == 1 ? "this node" : fmt::format("each of {} nodes", nodes), seconds,
+                     sources.size() == 1 ? "it" : "them");
 }
 
 }  // namespace lockstep::trainer

@@ -3,12 +3,11 @@
 #pragma once
 
 #include <cstdint>
-#include <memory>
 #include <string>
+#include <string_view>
 #include <vector>
 
-#include "comm/collectives.h"
-#include "comm/topology.h"
+#include "comm/transport.h"
 #include "trainer/files/scratch_files.h"
 
 namespace lockstep::trainer {
@@ -18,11 +17,25 @@ struct SourceFile {
   std::int64_t bytes = 0;
 };
 
-/// Collective. The first rank of each node passes `copies`; the others pass null and only synchronise.
-/// Returns the bytes that this rank read from the sources. Each copy is read back and verified by hash.
-/// Throws Fault::data for an unreadable source, a failed write or a corrupt copy.
-[[nodiscard]] std::int64_t broadcast_files(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
-                                           std::unique_ptr<comm::Collectives> collectives,
-                                           const comm::Topology& topology);
+/// `listing` has "BYTES PATH" and a null character for each file.
+[[nodiscard]] std::vector<SourceFile> read_sources(std::string_view listing);
+
+/// What a node does if it cannot write its copy, or finds it corrupt.
+enum class OnBadCopy : std::uint8_t { fail, report };
+
+struct FileBroadcast {
+  std::int64_t bytes_read = 0;  ///< from the sources, by this rank
+  std::string failure = {};     ///< with OnBadCopy::report: why the copies of this rank are incomplete
+};
+
+/// Collective. The first rank of each node passes `copies`, or null if it only forwards the files; the other
+/// ranks pass null. Each copy is read back and verified by hash. Throws Fault::data for an unreadable source.
+[[nodiscard]] FileBroadcast broadcast_files(const std::vector<SourceFile>& sources,
+                                            const ScratchFiles* copies, comm::World& world, double deadline_s,
+                                            OnBadCopy on_bad_copy = OnBadCopy::fail);
+
+/// "copied 2 files (1.5 GiB) to /scratch on each of 4 nodes in 3.1 s, reading them once".
+[[nodiscard]] std::string stage_in_text(const std::vector<SourceFile>& sources, const std::string& place,
+                                        int nodes, double seconds);
 
 }  // namespace lockstep::trainer

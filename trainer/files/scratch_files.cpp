@@ -54,7 +54,10 @@ void sweep(const std::string& place) {
 }  // namespace
 
 ScratchFiles::ScratchFiles(std::string place, std::vector<File> files, Names names)
-    : place_(std::move(place)), files_(std::move(files)), named_(names == Names::kept) {
+    : place_(std::move(place)),
+      files_(std::move(files)),
+      named_(names != Names::lent),
+      is_tree_(names == Names::tree) {
   sweep(place_);
   check_space();
   try {
@@ -120,9 +123,14 @@ void ScratchFiles::make_folder() {
   if (::mkdtemp(folder.data()) == nullptr) throw failure("create a directory");
   folder_ = folder;
   lock_ = lock_folder(folder_);
-  for (std::size_t file = 0; file < files_.size(); ++file)
-    if (::mkdir((folder_ + "/" + std::to_string(file)).c_str(), 0700) != 0)
-      throw failure("create a directory");
+  fs::path made;
+  for (std::size_t file = 0; file < files_.size(); ++file) {
+    const fs::path parent = fs::path(path_of(file)).parent_path();
+    std::error_code error;
+    if (parent != std::exchange(made, parent)) fs::create_directories(parent, error);
+    errno = error.value();
+    if (error) throw failure("create a directory");
+  }
 }
 
 void ScratchFiles::write(std::size_t file, std::int64_t offset, std::span<const std::byte> bytes) const {

@@ -21,7 +21,8 @@ class ScratchFiles {
     std::int64_t bytes = 0;
   };
   /// `kept`: the files have names from the start and hold no descriptors, so there can be any number of them.
-  enum class Names : std::uint8_t { lent, kept };
+  /// `tree`: the same, but each name is a path relative to the directory.
+  enum class Names : std::uint8_t { lent, kept, tree };
   /// Reserves the space. Throws Fault::data if `place` is not a writable directory or has too little space.
   ScratchFiles(std::string place, std::vector<File> files, Names names = Names::lent);
   ScratchFiles(const ScratchFiles&) = delete;
@@ -45,7 +46,7 @@ class ScratchFiles {
 
  private:
   [[nodiscard]] std::string path_of(std::size_t file) const {
-    return path_in(folder_, file, files_[file].name);
+    return is_tree_ ? folder_ + "/" + files_[file].name : path_in(folder_, file, files_[file].name);
   }
   void make_folder();
   void check_space() const;
@@ -61,6 +62,7 @@ class ScratchFiles {
   mutable std::size_t current_ = 0;
   int lock_ = -1;       ///< marks the directory as in use
   bool named_ = false;  ///< by request, or because the file system has no anonymous files
+  bool is_tree_ = false;
 };
 
 }  // namespace lockstep::trainer

@@ -152,12 +152,15 @@ class Group:
         """Sums an array of type "i" in place."""
         self.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag.encode())
 
+    def broadcast_into(self, data: ctypes.Array[c_char], root: int, tag: str) -> None:
+        self.call("broadcast", _bytes_of(data), root, tag.encode())
+
     def broadcast_object(self, obj: T, root: int = 0) -> T:
         is_root = self.visible_place().rank == root
         pickled = pickle.dumps(obj) if is_root else b""
         data = (c_char * max(self.gather_integers(len(pickled), "broadcast_object")))()
         data.raw = pickled
-        self.call("broadcast", _bytes_of(data), root, b"broadcast_object")
+        self.broadcast_into(data, root, "broadcast_object")
         return obj if is_root else cast(T, pickle.loads(memoryview(data)))
 
     def allgather_object(self, obj: T) -> list[T]:

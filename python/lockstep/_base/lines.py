@@ -120,12 +120,12 @@ class LineSampler:
                 return
             now = perf_counter()
             with swallowed(OSError):  # the script may have removed its working directory
-                for stack in self._stacks(thread):
+                for stack in self.stacks(thread):
                     self.receive(self._sample(stack, now - last, home), stack)
             last = now
 
     @staticmethod
-    def _stacks(thread: int | None) -> list[Stack]:
+    def stacks(thread: int | None) -> list[Stack]:
         with _without_collections():
             frames = sys._current_frames()
             del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all

@@ -26,12 +26,13 @@ from .distributed.groups import Groups
 from .frozen import use as frozen
 from .isolation import Observer
 from .nonfinite.watch import Watch
-from .options import Options
 from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
 from .restart.restart import Restart
 from .run_directory import STOPPED, RunDirectory
+from .startup.early import Early
+from .startup.startup import Startup
 from .supervision import workers
 from .supervision.drift import Drift
 from .supervision.hangs import Hangs
@@ -44,19 +45,20 @@ T = TypeVar("T")
 INTERVAL_S = 0.25  # between two rounds of a supervising thread
 
 
-def run_script(options: str, command: list[str]) -> int:
+def run_script(early: Early) -> int:
     """Returns the exit code. A failure ends the whole job instead."""
-    return Launcher(Options.parse(options, command)).run()
+    return Launcher(early).run()
 
 
 class Launcher:
     """Connects the components of `lockstep run`, and decides how the job ends."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, early: Early) -> None:
         """Collective. Connects the ranks and prepares the script's environment."""
-        self.options = options
+        self.options = options = early.options
+        self.startup = Startup(early)
         self.probe = Probe.if_checked()
-        self.groups = Groups(options)
+        self.groups = Groups(early.connect())
         self.ranks = self.groups.world.place.size
         self.directory = RunDirectory(options, self.groups)
         self.ended = threading.Event()  # the script, on this rank
@@ -123,6 +125,7 @@ class Launcher:
         self.directory.note(
             f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory {self.directory.path}"
         )
+        self.command = self.startup.prepare(self.groups.world, self.directory, self.restart.command)
 
     def before_step(self, completed: int, optimizer: Optimizer) -> None:
         self.drift.before_step(completed, optimizer)
@@ -138,6 +141,8 @@ class Launcher:
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.directory.step = step
+        if step == 1:
+            self.startup.after_first_step()
         self.monitor.after_step(step, optimizer)
         if self.probe is not None:
             self.probe.after_step()
@@ -160,7 +165,8 @@ class Launcher:
         with patches.temporarily("os._exit", self.exit_at_once):
             raised = None
             try:
-                script.execute(self.restart.command)
+                self.startup.before_script()
+                script.execute(self.command)
             except BaseException as error:
                 raised = error
             if os.getpid() != self.groups.world.process:
@@ -232,7 +238,8 @@ class Launcher:
         code = divergence.status if divergence else STOPPED if reason else 0
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
-        fields = self.restart.end(stopped=bool(reason))
+        fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
+        self.startup.finish(is_done=not reason)
         self.log.close(status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)})
         self.usage.finish("a divergence" if divergence else reason, has_failed=bool(divergence))
         if divergence:

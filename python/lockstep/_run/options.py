@@ -24,6 +24,8 @@ class Options:
     checkpoints: str  # a directory or a pattern; empty: the run directory
     on_restart: list[str]  # arguments to add if there is a checkpoint
     start_from: str  # a checkpoint, "scratch", or empty
+    stage: str  # the data to copy to each node; may be empty
+    stage_python: bool
     measures: bool  # the patches that only measure are installed
     suggestion: str  # a value for --on-restart, if the script is recognised
     tensorboard: bool

@@ -19,6 +19,10 @@ WORKER_LOOP = "torch.utils.data._utils.worker._worker_loop"
 COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 GROUP = "torch.distributed.ProcessGroup"
 DDP = "torch.nn.parallel.DistributedDataParallel"
+FILE_FUNCTIONS = (
+    *(f"{module}.{name}" for name in ("stat", "lstat", "listdir", "scandir") for module in ("os", "posix")),
+    *("builtins.open", "io.open", "_io.open", "io.open_code", "_io.open_code"),
+)
 COLLECTIVES = ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")
 SHARDING_COLLECTIVES = (
     *("all_gather_single", "reduce_scatter_single", "all_to_all_single"),
@@ -92,6 +96,7 @@ SUPERVISING = (
         ("torch._dynamo.eval_frame.TorchPatcher.patch",),
         "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would remove.",
     ),
+    Patch(FILE_FUNCTIONS, "Only with `--stage-python`, until step 1: reads installed packages from the bundle."),
 )
 MEASURING = (
     Patch(("torch.autograd.backward",), "Reads the loss and one gradient, and times the backward pass."),

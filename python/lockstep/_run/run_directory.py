@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 
 import torch
 
-from .._base.library import COMMUNICATION, CONFIG, DEVICE, DIVERGED, UNFIT, LockstepError, check, library
+from .._base.library import COMMUNICATION, CONFIG, DATA, DEVICE, DIVERGED, UNFIT, LockstepError, check, library
 from . import patches
 from .distributed.groups import Groups
 from .exits import flush_streams
@@ -27,7 +27,7 @@ from .options import Options
 from .script import OWN_EXIT
 
 STOPPED = 75
-FAULTS = {COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device", DIVERGED: "diverged"}
+FAULTS = {DATA: "data", COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device", DIVERGED: "diverged"}
 CLEAN_UP_S = 5
 LET_OTHERS_CLEAN_UP_S = 0.5
 LET_REPORTER_ABORT_S = 10

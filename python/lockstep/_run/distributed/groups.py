@@ -9,7 +9,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from ctypes import byref, c_char_p, c_double, c_void_p
+from ctypes import c_char_p
 from typing import Any, NamedTuple, NoReturn
 
 import torch.distributed as dist
@@ -17,12 +17,11 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base.group import Group
 from ..._base.job import current
-from ..._base.library import LockstepError, check, library
+from ..._base.library import LockstepError, library
 from .. import patches
 from ..exits import flush_files
-from ..options import Options
+from ..startup.early import NO_DEADLINE as NO_DEADLINE
 
-NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
 LAST_COLLECTIVES_S = 5  # for those that the script has not waited for
 
 
@@ -37,14 +36,9 @@ class Count(NamedTuple):
 class Groups:
     """Owns MPI and every connection that `lockstep run` opens."""
 
-    def __init__(self, options: Options) -> None:
-        """Collective. Starts MPI."""
-        context = c_void_p()
-        directory = os.fsencode(options.run_directory)
-        check(library().lockstep_private_init_world(c_double(options.deadline_s), directory, byref(context)))
-        if options.hides_cuda:
-            os.environ.pop("UCX_MODULES", None)
-        self.world = Group.connect(context, NO_DEADLINE)  # for the main thread
+    def __init__(self, world: Group) -> None:
+        """Collective. Takes ownership of `world`, which is for the main thread."""
+        self.world = world
         self.everyone = range(self.world.place.size)
         self.hosts = self.world.allgather_object(socket.gethostname())
         self.connected: list[Group] = []

@@ -1,0 +1,56 @@
+"""Tells node-local disks from shared file systems, and hides the latency of the latter with threads."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+T = TypeVar("T")
+R = TypeVar("R")
+THREADS = 32  # requests that one client keeps in flight
+SHARED = re.compile(r"nfs|lustre|gpfs|beegfs|ceph|cifs|smb|panfs|wekafs|dvs|afs|9p|virtiofs|fuse(?!blk|.*overlay)")
+
+
+def mount_of(path: str) -> tuple[str, str]:
+    """The mount point and the type of its file system."""
+    found = "/", "unknown"
+    path = os.path.join(os.path.realpath(path), "")
+    with contextlib.suppress(OSError), open("/proc/self/mounts", errors="surrogateescape") as mounts:
+        for _, point, kind, *_ in map(str.split, mounts):
+            point = point.replace("\\040", " ")
+            if path.startswith(os.path.join(point, "")) and len(point) >= len(found[0]):
+                found = point, kind
+    return found
+
+
+def local_directory() -> str:
+    """For temporary files on this node. Empty if there is none."""
+    for path in filter(None, (os.environ.get("SLURM_TMPDIR"), os.environ.get("TMPDIR"), "/tmp")):
+        if os.path.isdir(path) and os.access(path, os.W_OK | os.X_OK) and not SHARED.match(mount_of(path)[1]):
+            return os.path.abspath(path)
+    return ""
+
+
+def lookup_latency_s(directory: str) -> float:
+    """No client has cached a new name. The minimum is not affected by a busy CPU."""
+    times = []
+    for _ in range(5):
+        path = f"{directory}/{os.urandom(8).hex()}"
+        began = time.perf_counter()
+        os.access(path, os.F_OK)
+        times.append(time.perf_counter() - began)
+    return min(times)
+
+
+def in_parallel(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
+    """Each thread takes consecutive items, because a client may serialise the requests for one directory."""
+    from concurrent.futures import ThreadPoolExecutor  # only one rank needs it, before the bundle is there
+
+    size = len(items) // (4 * THREADS) + 1
+    with ThreadPoolExecutor(THREADS) as pool:
+        blocks = pool.map(lambda first: list(map(function, items[first : first + size])), range(0, len(items), size))
+        return [result for block in blocks for result in block]

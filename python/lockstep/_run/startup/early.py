@@ -1,0 +1,80 @@
+"""What a rank of `lockstep run` does before it has imported PyTorch."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.machinery
+import os
+import sys
+import time
+from ctypes import byref, c_double, c_void_p
+
+from ..._base.group import Group
+from ..._base.library import check, library
+from ..options import Options
+
+NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
+
+
+def _is_loaded(path: str) -> bool:
+    """Unlike sys.modules, this shows an extension module while it initialises itself, and imports NumPy."""
+    with contextlib.suppress(OSError), open("/proc/self/maps", "rb") as maps:
+        return os.fsencode(path) in maps.read()
+    return False
+
+
+class Early:
+    """Starts MPI. With --stage-python, it does so in the middle of `import torch`, as a finder in sys.meta_path.
+
+    PyTorch's extension module must be loaded first, so that PyTorch gets its own NCCL, cuDNN and OpenMP, and not those
+    of liblockstep. Nearly all of its Python modules follow that one.
+    """
+
+    def __init__(self, options: Options) -> None:
+        self.options = options
+        self.began = time.time()
+        self.connecting_s = 0.0
+        self.world: Group | None = None
+        self.python = None
+        self.extension = ""
+        self.variables = set(os.environ)  # PyTorch adds its defaults
+        if options.stage_python:
+            from .python_stage import PythonStage
+
+            self.python = PythonStage(options.name)
+            sys.meta_path.insert(0, self)
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        """Finds nothing. The first import after the extension module has been loaded starts MPI."""
+        if self.world is not None:
+            return
+        if self.extension and _is_loaded(self.extension):
+            self.connect()
+        elif name.startswith("torch.") and name.count(".") == 1:
+            spec = importlib.machinery.PathFinder.find_spec(name, path)  # type: ignore[arg-type]
+            if spec is not None and isinstance(spec.loader, importlib.machinery.ExtensionFileLoader):
+                self.extension = os.path.realpath(spec.loader.path)  # PyTorch may only be looking for it
+
+    def connect(self) -> Group:
+        """Collective. Returns all ranks, for the main thread."""
+        self.extension = ""
+        if self.world is not None:
+            return self.world
+        began = time.time()
+        with contextlib.suppress(ImportError):
+            importlib.import_module("_ssl")  # with Python's OpenSSL, which may be newer than that of liblockstep
+        context, directory = c_void_p(), os.fsencode(self.options.run_directory)
+        check(library().lockstep_private_init_world(c_double(self.options.deadline_s), directory, byref(context)))
+        if self.options.hides_cuda:
+            os.environ.pop("UCX_MODULES", None)
+        self.world = Group.connect(context, NO_DEADLINE)
+        self.connecting_s = time.time() - began
+        if self.python is not None:
+            self.python.start(self.world)
+        return self.world
+
+    def end_import(self) -> None:
+        """After `import torch`."""
+        if self in sys.meta_path:
+            sys.meta_path.remove(self)
+            self.connect()

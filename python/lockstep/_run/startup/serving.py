@@ -1,0 +1,223 @@
+"""Answers Python's calls to the file system from a bundle, and notes which calls a start makes.
+
+It replaces the functions below the import system, so finders, loaders and the modules' attributes are the usual ones.
+That also serves libraries that scan their own files, as Transformers does. Each method of Server returns UNKNOWN for
+what the bundle does not have, and the real function is then called.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import importlib.util
+import io
+import os
+import pickle
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .. import patches
+from .bundle import BYTECODE, CONTENTS, DIRECTORY, FILE, LISTING, OTHER, STATUS, Bundle, Use, current_signature
+
+UNKNOWN = object()
+READ_MODES = ("r", "rb", "rt", "br", "tr")
+_open = open
+
+
+class Replacement:
+    """Not a function, which would become a method if a class stored it. Modules that keep it get the real results."""
+
+    def __init__(self, name: str, answer: Callable[..., Any]) -> None:
+        self.name = name
+        self.real = patches.attribute(name)
+        self.answer: Callable[..., Any] | None = answer
+        functools.update_wrapper(self, self.real)
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        try:
+            if arguments and (answer := self.answer) and (result := answer(*arguments, **keywords)) is not UNKNOWN:
+                if type(result) is not FileNotFoundError:
+                    return result
+                raise result
+            return self.real(*arguments, **keywords)
+        except BaseException as error:
+            if error.__traceback__ is not None:  # from Python 3.11 on, this removes the frame from the traceback
+                error.__traceback__ = error.__traceback__.tb_next
+            result = None
+            raise
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        module, _, name = self.name.rpartition(".")
+        return pickle.loads, (f"c{module}\n{name}\n.".encode(),)  # a reference to that global
+
+
+class Entry:
+    """An os.DirEntry."""
+
+    def __init__(self, directory: str, name: str, kind: int) -> None:
+        self.name = name
+        self.path = os.path.join(directory, name)
+        self.kind = kind
+
+    def is_dir(self, *, follow_symlinks: bool = True) -> bool:
+        return self.kind == DIRECTORY or (self.kind == OTHER and follow_symlinks and os.path.isdir(self.path))
+
+    def is_file(self, *, follow_symlinks: bool = True) -> bool:
+        return self.kind == FILE or (self.kind == OTHER and follow_symlinks and os.path.isfile(self.path))
+
+    def is_symlink(self) -> bool:
+        return self.kind == OTHER and os.path.islink(self.path)
+
+    def is_junction(self) -> bool:
+        return False
+
+    def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
+        return os.stat(self.path) if follow_symlinks else os.lstat(self.path)
+
+    def inode(self) -> int:
+        return os.lstat(self.path).st_ino
+
+    def __fspath__(self) -> str:
+        return self.path
+
+
+class Entries(contextlib.AbstractContextManager["Entries"]):
+    """The result of os.scandir()."""
+
+    def __init__(self, directory: str, listing: dict[str, int]) -> None:
+        self.rest = (Entry(directory, name, kind) for name, kind in listing.items())
+        self.close = self.rest.close
+
+    def __iter__(self) -> Iterator[Entry]:
+        return self
+
+    def __next__(self) -> Entry:
+        return next(self.rest)
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Server:
+    """Serves one rank, on any thread."""
+
+    def __init__(self, roots: list[str], bundle: Bundle | None) -> None:
+        self.prefixes = tuple(root + "/" for root in roots)
+        self.uses: set[Use] = set()
+        self.bundle = bundle
+        # A node may have its own installation at the same path, as it often has of Python's standard library.
+        shared = [root for root in roots if bundle is not None and current_signature(root) == bundle.signature(root)]
+        self.devices = {root + "/": os.stat(root).st_dev for root in shared}
+        self.foreign = tuple(prefix for prefix in self.prefixes if prefix not in self.devices)
+        self.replacements: list[Replacement] = []
+
+    def install(self) -> None:
+        answers: dict[str, Callable[..., Any]] = dict(stat=self.stat, lstat=self.lstat, listdir=self.listdir)
+        answers.update(scandir=self.scandir, open=self.open, open_code=self.open_code)
+        made: dict[str, Replacement] = {}
+        for name in patches.FILE_FUNCTIONS:
+            real, key = patches.attribute(name), name.rpartition(".")[2]
+            if key in made and made[key].real is real:  # the names of one function stay identical
+                patches.assign(name, made[key])
+                continue
+            made[key] = replacement = Replacement(name, answers[key])
+            self.replacements.append(replacement)
+            patches.assign(name, replacement)
+            for supported in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks:
+                if real in supported:
+                    supported.add(replacement)
+
+    def uninstall(self) -> None:
+        """Leaves a function alone that the script has replaced again."""
+        self.bundle = None
+        for replacement in self.replacements:
+            replacement.answer = None
+            for name in patches.FILE_FUNCTIONS:
+                if patches.attribute(name) is replacement:
+                    patches.assign(name, replacement.real)
+        self.replacements.clear()
+
+    def _bundle_for(self, path: str, kind: int) -> Bundle | None:
+        """Notes the use. Libraries keep files of their own in __pycache__."""
+        if not (path + "/").startswith(self.prefixes) or "/.." in path or "/__pycache__" in path:
+            return None
+        self.uses.add((path, kind))
+        return None if self.foreign and self._root_of(path) in self.foreign else self.bundle
+
+    def _root_of(self, path: str) -> str:
+        return max(filter((path + "/").startswith, self.prefixes), key=len)
+
+    def stat(self, given: object, *others: object, **options: object) -> object:
+        path = _text_of(given)
+        if others or options not in ({}, {"follow_symlinks": True}):
+            return UNKNOWN
+        if (bundle := self.bundle) is not None and path + "/" in self.devices:
+            # The import system asks before each top-level import. The script may have installed a package.
+            if current_signature(path) != bundle.signature(path):
+                self.bundle = None
+            return UNKNOWN
+        if (bundle := self._bundle_for(path, STATUS)) is None or (fields := bundle.index.statuses.get(path)) is None:
+            return UNKNOWN
+        if not fields:
+            return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        return os.stat_result((*fields[:2], self.devices[self._root_of(path)], *fields[3:]))
+
+    def lstat(self, given: object, *others: object, **options: object) -> object:
+        is_link = (bundle := self.bundle) is not None and _text_of(given) in bundle.index.links
+        return UNKNOWN if is_link or others or options else self.stat(given)
+
+    def _listing(self, path: str) -> dict[str, int] | None:
+        bundle = self._bundle_for(path, LISTING)
+        return None if bundle is None else bundle.index.listings.get(path)
+
+    def listdir(self, given: object, *others: object, **options: object) -> object:
+        listing = None if others or options else self._listing(_text_of(given))
+        return UNKNOWN if listing is None else list(listing)
+
+    def scandir(self, given: object, *others: object, **options: object) -> object:
+        listing = None if others or options else self._listing(path := _text_of(given))
+        return UNKNOWN if listing is None else Entries(path, listing)
+
+    def open_code(self, path: object, *others: object, **options: object) -> object:
+        """How the import system reads a module. Its bytecode may be outside the roots, in PYTHONPYCACHEPREFIX."""
+        if type(path) is not str or others or options:
+            return UNKNOWN
+        source = path
+        if path.endswith(".pyc"):
+            with contextlib.suppress(ValueError):  # a module without a source
+                source = importlib.util.source_from_cache(path)
+        elif not path.endswith(".py"):  # zipimport needs a real file
+            return UNKNOWN
+        bundle = self._bundle_for(source, CONTENTS if source is path else STATUS)
+        if source is not path and (source, STATUS) in self.uses:
+            self.uses.add((path, BYTECODE))
+        if bundle is None or not bundle.index.statuses.get(source) or (span := bundle.index.contents.get(path)) is None:
+            return UNKNOWN
+        return io.BytesIO(bundle.memory[span[0] : span[1]])
+
+    def open(self, given: object, *others: Any, **options: Any) -> object:
+        """Returns an ordinary file object, whose descriptor refers to a copy in memory."""
+        path = _text_of(given)
+        if not path.startswith(self.prefixes) or len(others) > 5 or "opener" in options:
+            return UNKNOWN
+        if (others[0] if others else options.get("mode", "r")) not in READ_MODES:
+            if "/__pycache__/" not in path:  # the script is changing a library
+                self.bundle = None
+            return UNKNOWN
+        if (bundle := self._bundle_for(path, CONTENTS)) is None or (span := bundle.index.contents.get(path)) is None:
+            return UNKNOWN
+        try:
+            copy = os.memfd_create("lockstep bundle")
+        except (AttributeError, OSError):  # some builds of Python lack it
+            return UNKNOWN
+        os.pwrite(copy, memoryview(bundle.memory)[span[0] : span[1]], 0)
+        return _open(path, *others, **options, opener=lambda *_: copy)
+
+
+def _text_of(path: object) -> str:
+    """Empty for descriptors and bytes."""
+    if type(path) is str:
+        return path
+    text = path.__fspath__() if isinstance(path, os.PathLike) else None
+    return text if type(text) is str else ""

@@ -1,0 +1,83 @@
+"""Prepares a node for the script, and reports the time that it takes to reach step 1."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from ..._base.group import Group
+from ..run_directory import RunDirectory
+from .clock import DATA, FIRST_STEP, IMPORTS, LAUNCH, LAUNCH_TIME, Clock
+from .compiler_caches import CacheArchive, use_local_caches
+from .data_stage import DataStage
+from .early import Early
+
+
+class Startup:
+    """The launcher calls these methods in this order, on the main thread."""
+
+    def __init__(self, early: Early) -> None:
+        self.options = early.options
+        self.python = early.python
+        self.clock = Clock(early)
+        os.environ.pop(LAUNCH_TIME, None)
+        self.caches = use_local_caches(early.variables)
+        self.data: DataStage | None = None
+        self.archive: CacheArchive | None = None
+        self.summary: dict[str, object] = {}  # fields of summary.json
+
+    def prepare(self, world: Group, directory: RunDirectory, command: list[str]) -> list[str]:
+        """Collective. Returns the script's command."""
+        self.directory = directory
+        self.is_measured = self.options.measures and directory.rank == 0
+        if self.python is not None:
+            directory.note(self.python.note)
+        if "SLURM_JOB_ID" in os.environ:
+            self._restore_caches(world)
+        if self.options.stage:
+            self.clock.add(LAUNCH)
+            self.data = DataStage(self.options.stage, world, directory)
+            command = self.data.fill_in(command)
+            self.clock.add(DATA)
+        return command
+
+    def _restore_caches(self, world: Group) -> None:
+        if self.caches and world.place.local_rank == 0:
+            archive = CacheArchive(self.caches, self.directory.path, self.clock.began, self.directory.print)
+            if files := archive.restore():
+                self.directory.note(f"restored {files} files of the compiler caches to {self.caches}")
+            self.archive = archive if world.place.rank == 0 else None
+        world.gather_integers(0, "the compiler caches")
+
+    def before_script(self) -> None:
+        if self.is_measured:
+            self.clock.start_script()
+
+    def after_first_step(self) -> None:
+        note = self.directory.note
+        self.clock.stop()
+        self.clock.add(FIRST_STEP)
+        if self.python is not None:
+            self.python.stop_serving(note)
+            self.clock.add(IMPORTS)
+        if self.is_measured:
+            self.summary = {"startup_s": {part: round(seconds, 3) for part, seconds in self.clock.seconds.items()}}
+            note(self.clock.text())
+            if slow := self.clock.slow_file_system():
+                note(slow if self.python is not None else f"{slow}; --stage-python shortens later starts")
+        if self.python is not None:
+            self.python.end(note)
+        if self.archive is not None:
+            with contextlib.suppress(RuntimeError):  # the limit on threads has been reached
+                self.archive.thread.start()
+
+    def finish(self, is_done: bool) -> None:
+        """After the script has ended on all ranks, with or without a step."""
+        self.clock.stop()
+        if self.python is not None:
+            self.python.stop_serving(self.directory.note)
+            self.python.end(self.directory.note)
+        if self.archive is not None:
+            self.archive.end(is_done)
+        if self.data is not None:
+            self.data.remove()
