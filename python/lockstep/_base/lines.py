@@ -16,7 +16,7 @@ import os
 import random
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from time import perf_counter
 from types import CodeType, FrameType
 from typing import NamedTuple
@@ -40,6 +40,8 @@ GIL_FUNCTIONS = (ctypes.c_void_p * 3)(
         for name in ("Py_AddPendingCall", "PyEval_SaveThread", "PyEval_RestoreThread")
     )
 )
+
+_FRAMES_LOCK = threading.RLock()
 
 Stack = list[tuple[CodeType, int]]  # with line numbers, the innermost frame first
 
@@ -68,17 +70,20 @@ def _shown_name(file: str, home: str) -> str:
     return name.encode(errors="replace")[-LONGEST_FILE:].decode(errors="ignore")
 
 
-@contextlib.contextmanager
-def _without_collections() -> Iterator[None]:
-    """Before Python 3.12, a collection can start inside sys._current_frames() and deadlock (CPython's gh-106883)."""
-    pauses = sys.version_info < (3, 12) and gc.isenabled()
-    if pauses:
-        gc.disable()
-    try:
-        yield
-    finally:
+def other_frames() -> dict[int, FrameType]:
+    """sys._current_frames(), without the calling thread. Before Python 3.12, a collection can start inside that call
+    and deadlock with the next one (CPython's gh-106883)."""
+    with _FRAMES_LOCK:  # or one caller could enable the collector for another
+        pauses = sys.version_info < (3, 12) and gc.isenabled()
         if pauses:
-            gc.enable()
+            gc.disable()
+        try:
+            frames = sys._current_frames()
+        finally:
+            if pauses:
+                gc.enable()
+    del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all
+    return frames
 
 
 def _stack_of(frame: FrameType | None) -> Stack:
@@ -126,10 +131,7 @@ class LineSampler:
 
     @staticmethod
     def stacks(thread: int | None) -> list[Stack]:
-        with _without_collections():
-            frames = sys._current_frames()
-            del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all
-            return [_stack_of(frame) for each, frame in frames.items() if thread in (None, each)]
+        return [_stack_of(frame) for each, frame in other_frames().items() if thread in (None, each)]
 
     @staticmethod
     def _sample(stack: Stack, seconds: float, home: str) -> Sample:

@@ -19,6 +19,7 @@ from typing import Any
 
 from ..._base import torch_private
 from ..._base.library import COMMUNICATION, LockstepError
+from ..._base.lines import other_frames
 from ..._base.messages import OWN_FILES
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Rendezvous, Store, peek
@@ -70,7 +71,8 @@ class Hangs:
         self.answered = 0  # the number of the last inquiry
 
     def _frame(self) -> Any:
-        return sys._current_frames()[threading.main_thread().ident or 0]
+        main = threading.main_thread()
+        return sys._getframe(1) if threading.current_thread() is main else other_frames()[main.ident or 0]
 
     def poll(self, store: Store, ended: bool, timer: StackTimer) -> None:
         now = time.monotonic()
