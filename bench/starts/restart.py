@@ -88,7 +88,7 @@ def report(title: str, starts: dict[str, list[Start]]) -> None:
     print(f"\n| {title} | step 1 (range) | CPU | other CPU | weights | calls | {' | '.join(KINDS)} |")
     print("|---" * (6 + len(KINDS)) + "|")
     for name, runs in starts.items():
-        seconds, cpu_s, others_s = ([run[field] for run in runs] for field in range(3))
+        seconds, cpu_s, others_s = zip(*((run.seconds, run.cpu_s, run.others_cpu_s) for run in runs))
         kinds = [statistics.median_low(each) for each in zip(*(run.calls for run in runs))]
         cells = [name, f"{statistics.median(seconds):.1f} s ({min(seconds):.1f}-{max(seconds):.1f})"]
         cells += [f"{statistics.median(each):.0f} s" for each in (cpu_s, others_s)]

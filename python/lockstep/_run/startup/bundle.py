@@ -152,8 +152,9 @@ def _fetch(use: Use) -> dict[str, int] | bytes | None:
 
 
 def _fields_of(status: os.stat_result) -> tuple[Any, ...]:
-    shown, others = status.__reduce__()[1]
-    return (*shown, *others.values())  # type: ignore[union-attr]
+    reduced: Any = status.__reduce__()
+    shown, others = reduced[1]
+    return (*shown, *others.values())
 
 
 def _statuses(paths: list[str], began_ns: int) -> tuple[dict[str, tuple[Any, ...]], set[str]]:

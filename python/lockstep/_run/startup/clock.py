@@ -21,7 +21,7 @@ LAUNCH, IMPORTS, DATA, FIRST_STEP = "launch", "imports", "data", "first_step"
 LAUNCH_TIME = "LOCKSTEP_LAUNCH_TIME"  # set by tools/ranks/supervisor.cpp and slurm/script/job.sh
 LOADER_FILES = lines.TORCH_FILES + "utils/data/"
 PASS_FUNCTIONS = {
-    (lines.MODULE_FILE, "_call_impl"),
+    (lines.MODULE_FILE, torch.nn.Module.__call__.__code__.co_name),
     (torch.autograd.__file__, "backward"),
     (lines.TORCH_FILES + "optim/optimizer.py", "wrapper"),
     (lines.TORCH_FILES + "_dynamo/eval_frame.py", "compile_wrapper"),

@@ -62,7 +62,7 @@ class Early:
             return self.world
         began = time.time()
         with contextlib.suppress(ImportError):
-            importlib.import_module("_ssl")  # with Python's OpenSSL, which may be newer than that of liblockstep
+            importlib.import_module("ssl")  # with Python's OpenSSL, which may be newer than that of liblockstep
         context, directory = c_void_p(), os.fsencode(self.options.run_directory)
         check(library().lockstep_private_init_world(c_double(self.options.deadline_s), directory, byref(context)))
         if self.options.hides_cuda:

@@ -22,7 +22,7 @@ from .bundle import BYTECODE, CONTENTS, DIRECTORY, FILE, LISTING, OTHER, STATUS,
 
 UNKNOWN = object()
 READ_MODES = ("r", "rb", "rt", "br", "tr")
-_open = open
+_open: Callable[..., Any] = open
 
 
 class Replacement:
