@@ -176,7 +176,7 @@ void set_python_variables(const cxxopts::ParseResult& words) {
 
 ContainerNeeds container_needs(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
   return {
-      .inputs = {command.words().front(), path_word(words, "start-from")},
+      .inputs = {command.words().front(), path_word(words, "start-from"), path_word(words, "stage")},
       .outputs = {path_word(words, "run-dir"), slurm::checkpoint_directory(path_word(words, "checkpoints"))},
       .python = path_word(words, "python")};
 }

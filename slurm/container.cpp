@@ -151,6 +151,10 @@ std::string mount_lines(const Job& job) {
   std::string lines = "directories=(\"$(realpath -ms -- \"$run\")\") mounts=''\n";
   if (!job.sweep.empty()) lines += "directories=(\"${directories[0]%/*}\") # that of the whole sweep\n";
   if (!job.checkpoints.empty()) lines += kSavesLines;
+  constexpr std::string_view kStage = "--stage=";
+  for (const std::string& option : job.sweep.empty() ? job.run_options : job.sweep.front().run_options)
+    if (option.starts_with(kStage))
+      lines += "directories+=(\"$(realpath -ms -- " + shell_path(option.substr(kStage.size())) + ")\")\n";
   for (const std::string& mount : job.mounts) {
     const std::size_t colon = mount.find(':');
     lines += "mounts+=,$(realpath -ms -- " + shell_path(mount.substr(0, colon)) +

@@ -66,7 +66,7 @@ def survives(lockstep: Path, launcher: str) -> str:
             del pending[task]
 
     def start_at_once() -> bool:  # Slurm delays a requeued job by two minutes
-        as_root(f"for task in $(squeue -hr -t PD -o %i); do scontrol update jobid=$task starttime=now || true; done")
+        as_root("for task in $(squeue -hr -t PD -o %i); do scontrol update jobid=$task starttime=now || true; done")
         return not as_root("sleep 1; squeue -h")
 
     until("the end", start_at_once, 3 * PATIENCE_S)

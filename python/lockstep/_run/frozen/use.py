@@ -12,7 +12,6 @@ import hashlib
 import multiprocessing.spawn  # noqa: F401  (it is patched)
 import os
 import pathlib
-import sys
 import tempfile
 import types
 from collections.abc import Callable
