@@ -12,8 +12,8 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "data/annotations/image_index.h"
 #include "data/codec/codec.h"
+#include "data/image/split_folders.h"
 #include "data/io/bytes_file.h"
 #include "data/io/file_archive.h"
 
@@ -83,8 +83,7 @@ class ArchiveLister {
     std::vector<std::string> above;
     if (path != root_ && classes.empty())
       above = {std::filesystem::path(without_compression_suffix(file)).stem()};
-    if (path != root_ && !classes.empty() && split_in_name(file) != SplitKind::none)
-      above = {std::string(split_name(split_in_name(file)))};
+    if (path != root_ && !classes.empty() && !split_word_in(file).empty()) above = {split_word_in(file)};
     tree_.numbered = tree_.numbered || !classes.empty();
     std::string_view last_key;
     for (std::size_t i = 0; i < archive->members.size(); ++i) {

@@ -137,6 +137,8 @@ void note_others(SplitFolders& found) {
 
 }  // namespace
 
+std::string split_word_in(const std::string& name) { return meaning_of(name).split; }
+
 bool names_a_kind_of_file(const std::string& folder) {
   const auto words = words_of(folder);
   return words.size() == 1 && std::ranges::find(kKindsOfFile, words[0]) != kKindsOfFile.end();
