@@ -12,6 +12,7 @@
 #include <iterator>
 #include <memory>
 #include <regex>
+#include <set>
 #include <sstream>
 
 #include "core/error.h"
@@ -152,7 +153,10 @@ std::string mount_lines(const Job& job) {
   if (!job.sweep.empty()) lines += "directories=(\"${directories[0]%/*}\") # that of the whole sweep\n";
   if (!job.checkpoints.empty()) lines += kSavesLines;
   constexpr std::string_view kStage = "--stage=";
-  for (const std::string& option : job.sweep.empty() ? job.run_options : job.sweep.front().run_options)
+  std::set<std::string> options(job.run_options.begin(), job.run_options.end());
+  if (!job.sweep.empty()) options.clear();
+  for (const SweepTask& task : job.sweep) options.insert(task.run_options.begin(), task.run_options.end());
+  for (const std::string& option : options)
     if (option.starts_with(kStage))
       lines += "directories+=(\"$(realpath -ms -- " + shell_path(option.substr(kStage.size())) + ")\")\n";
   for (const std::string& mount : job.mounts) {

@@ -29,6 +29,7 @@ NOT_PYTORCH = {
     "Lightning": "_trainer",
     "NumPy": "_bit_generator _frombuffer _rand _reconstruct",
     "torchmetrics": "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions _update_count",
+    "pathlib": "_normal_accessor",
     "pickles": "_load_from_bytes",
     "webdataset": "_shuffle",
 }

@@ -95,7 +95,7 @@ class Frozen:
             patches.install(f"os.{name}", functools.partial(BuiltIn, "os", call=call))
         if accessor := vars(pathlib).get("_normal_accessor"):  # before Python 3.11, it has its own references
             vars(accessor).update(rename=os.rename, replace=os.replace, unlink=os.unlink)
-            if accessor.open is _open:
+            if accessor.open is not os.open:
                 accessor.open = builtins.open
         patches.install("importlib.machinery.SourceFileLoader.get_data", self._reading_data)
         patches.install("multiprocessing.spawn.get_preparation_data", self._preparing)

@@ -25,12 +25,13 @@ INDUCTOR, TRITON = "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR"
 SKIPPED = ("locks", "precompiled_headers")  # the latter are large, and a cached kernel does not need them
 SETTLED_S = 2  # a compiler may still be writing a newer file
 INTERVAL_S = 600
+MOST_BYTES = 1 << 30  # the archive competes with checkpoints for the quota, and for the time before a kill
 
 
 def use_local_caches(given: set[str]) -> str:
     """Sets the variables that are not among the user's. Returns the directory, or nothing if it has set none."""
     wanted = [INDUCTOR] * (INDUCTOR not in given) + [TRITON] * given.isdisjoint([TRITON, "TRITON_HOME", INDUCTOR])
-    if not wanted or not (place := local_directory()):
+    if not wanted or not (place := local_directory()) or os.statvfs(place).f_flag & os.ST_NOEXEC:  # they load libraries
         return ""
     user = f"uid_{os.getuid()}"
     with contextlib.suppress(KeyError, OSError):
@@ -93,7 +94,7 @@ class CacheArchive:
 
     def save(self) -> None:
         found = self._new_files()
-        if found.keys() <= self.names:
+        if found.keys() <= self.names or sum(size for size, _ in found.values()) > MOST_BYTES:
             return
         time.sleep(min(max(SETTLED_S + max(each for _, each in found.values()) - time.time(), 0), SETTLED_S))
         settled = {name for name, state in self._new_files().items() if found.get(name) == state}

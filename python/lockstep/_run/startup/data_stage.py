@@ -74,6 +74,9 @@ class DataStage:
         if is_owner:
             self._reserve(listing)
         text = self._copy(listing, tree)
+        if world.broadcast_object(world.place.rank == 0 and self._list() != tree):
+            self.problem = "its files have changed while they were copied"
+            library().lockstep_private_remove_copies()
         path = self._make_link() if is_owner else ""
         nodes = [each for each in world.allgather_object(is_owner and (socket.gethostname(), path, self.problem)) if each]
         failed = [(host, problem) for host, _, problem in nodes if problem]

@@ -32,8 +32,7 @@ class Startup:
         self.is_measured = self.options.measures and directory.rank == 0
         if self.python is not None:
             directory.note(self.python.note)
-        if "SLURM_JOB_ID" in os.environ:
-            self._restore_caches(world)
+        self._restore_caches(world)
         if self.options.stage:
             self.clock.add(LAUNCH)
             self.data = DataStage(self.options.stage, world, directory)
@@ -42,7 +41,8 @@ class Startup:
         return command
 
     def _restore_caches(self, world: Group) -> None:
-        if self.caches and world.place.local_rank == 0:
+        """Collective, although a launcher need not pass Slurm's variables to all ranks."""
+        if self.caches and world.place.local_rank == 0 and "SLURM_JOB_ID" in os.environ:
             archive = CacheArchive(self.caches, self.directory.path, self.clock.began, self.directory.print)
             if files := archive.restore():
                 self.directory.note(f"restored {files} files of the compiler caches to {self.caches}")
