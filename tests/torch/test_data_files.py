@@ -79,7 +79,7 @@ def test_webdataset_shards_keep_their_class_numbers_and_splits(imported, lockste
         write_tar(tmp_path / f"shards/{shard}.tar", dict(sorted(samples.items())))
     arrays = imported("images", "shards", "--size", "8")[0]
     assert (len(arrays["train/label"]), len(arrays["validation/label"])) == (24, 12)
-    assert [image[0][0][0] for image in arrays["train/input"]] == arrays["train/label"]
+    assert [image[0][0][0] for image in arrays["train/image"]] == arrays["train/label"]
     write_tar(tmp_path / "shards/train-002.tar", {"1.json": b"{}", "1.png": png(1)})
     assert "has no .cls file" in lockstep("data", "import", "images", "--input", "shards", "--output", "b.h5", status=3)
 
@@ -139,7 +139,7 @@ def test_a_workbook_is_named_with_the_command_that_converts_it(lockstep, tmp_pat
 def test_capitals_and_quoted_numbers_in_a_config_mean_what_they_say(lockstep, tmp_path):
     plans = []
     for name, peak, tail in ("adamw", "0.003", "wrap"), ("ADAMW", '"0.003"', "Wrap"):
-        lines = f"model: cnn\noptimizer: {name}\nrate: {{peak: {peak}}}\ntrain: {{steps: '2'}}\n"
+        lines = f"model: cnn\noptimizer: {name}\nrate: {{peak: {peak}}}\ntrain: {{steps: '2'}}\nbatch: {{global: 4}}\n"
         (tmp_path / "a.yaml").write_text(lines + f"data: {{files: [a.h5], tail: {tail}}}")
         if not plans:
             lockstep("data", "generate", "weather", "--train", "40", "--test", "8", "--output", "a.h5")

@@ -48,7 +48,7 @@ PLATEAU = """
 @pytest.fixture
 def project(tmp_path, warm_python):
     project = Project(tmp_path, warm_python)
-    (tmp_path / "net.yaml").write_text(f"model: {{name: torch, torch: {{file: net.py, python: {warm_python}}}}}")
+    (tmp_path / "net.yaml").write_text(f"model: {{name: torch, torch: {{file: net.py, python: {warm_python}}}}}\nbatch: {{per_rank: 4}}")
     return project
 
 
@@ -160,7 +160,7 @@ def test_batch_norm_gets_two_samples_of_a_small_last_batch(project):
 
 def test_a_hook_that_replaces_the_update_is_rejected(project):
     write(project, "class Net(Base):\n    def optimizer_step(self, *arguments): pass")
-    error = project.train(status=2)
+    error = project.train("train.steps=1", status=2)
     assert "'optimizer_step()' of Net would not be called" in error and "trainer.fit(net.model(None)" in error
 
 
@@ -189,6 +189,6 @@ def test_per_sample_gradients_need_a_single_microbatch(project):
         def configure_optimizers(self): return Clipping(self.parameters(), lr=0.5)
     """
     write(project, clipping)
-    assert "Clipping would see only those of one microbatch" in project.train(ranks=2, run="two", status=2)
+    assert "Clipping would see only those of one microbatch" in project.train("train.steps=1", ranks=2, run="two", status=2)
     project.train("train.steps=12")
     torch.testing.assert_close(project.weights(), by_lightning(project)[1].state_dict())

@@ -135,3 +135,31 @@ def test_the_sampler_keeps_no_tensor_alive_and_can_be_turned_off(scripts, measur
         """,
     )
     scripts.run("--measure", measure)
+
+
+def test_no_collection_starts_while_the_frames_of_another_thread_are_walked(scripts):
+    """In Python 3.11, its finalizers can let that thread leave the frame that is being created."""
+    scripts.write("""
+        import gc, sys, threading, time, torch
+        weight = torch.nn.Parameter(torch.zeros(1))
+        optimizer = torch.optim.SGD([weight], 0.1)
+        walkers = set()
+
+        def notice(phase, info):
+            if (caller := sys._getframe().f_back) and caller.f_code.co_name in ("_stack_of", "walk_stack"):
+                walkers.add(threading.current_thread().name)
+
+        def step(depth):
+            if depth:
+                return step(depth - 1)
+            optimizer.step()
+            time.sleep(0.02)
+
+        gc.freeze()
+        gc.callbacks.append(notice)
+        gc.set_threshold(10)
+        for _ in range(100):
+            step(50)
+        print("collected in", walkers if sys.version_info < (3, 12) else set())
+    """)
+    assert "collected in set()" in scripts.run()

@@ -111,8 +111,9 @@ def test_the_watchdog_of_the_script_fires(scripts):
         faulthandler.dump_traceback_later(1.5, file=(file := open(f"dump.{rank}", "w")))
         hangs.armed_at = -1e9  # Lockstep sets its own timer again, as it does every 40 s
         for _ in range(600):
-            if not os.path.getsize(file.name):
+            if not os.stat(file.name).st_size:
                 time.sleep(0.1)
+        faulthandler.cancel_dump_traceback_later()  # waits for the dump, which reads this thread's frames without the GIL
         """,
     )
     scripts.run(ranks=2)

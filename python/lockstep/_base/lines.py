@@ -16,7 +16,7 @@ import os
 import random
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from time import perf_counter
 from types import CodeType, FrameType
 from typing import NamedTuple
@@ -70,20 +70,24 @@ def _shown_name(file: str, home: str) -> str:
     return name.encode(errors="replace")[-LONGEST_FILE:].decode(errors="ignore")
 
 
-def other_frames() -> dict[int, FrameType]:
-    """sys._current_frames(), without the calling thread. Before Python 3.12, a collection can start inside that call
-    and deadlock with the next one (CPython's gh-106883)."""
+@contextlib.contextmanager
+def other_frames() -> Iterator[dict[int, FrameType]]:
+    """sys._current_frames(), without the calling thread. Walk the frames only inside the block.
+
+    Before Python 3.12, creating a frame object can start a collection, which lets other threads run. Inside that call,
+    this deadlocks (CPython's gh-106883). Inside f_back, the frame can end meanwhile, and the process crashes.
+    """
     with _FRAMES_LOCK:  # or one caller could enable the collector for another
         pauses = sys.version_info < (3, 12) and gc.isenabled()
         if pauses:
             gc.disable()
         try:
             frames = sys._current_frames()
+            del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all
+            yield frames
         finally:
             if pauses:
                 gc.enable()
-    del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all
-    return frames
 
 
 def _stack_of(frame: FrameType | None) -> Stack:
@@ -131,7 +135,8 @@ class LineSampler:
 
     @staticmethod
     def stacks(thread: int | None) -> list[Stack]:
-        return [_stack_of(frame) for each, frame in other_frames().items() if thread in (None, each)]
+        with other_frames() as frames:
+            return [_stack_of(frame) for each, frame in frames.items() if thread in (None, each)]
 
     @staticmethod
     def _sample(stack: Stack, seconds: float, home: str) -> Sample:

@@ -15,7 +15,7 @@ import threading
 import time
 import traceback
 import zlib
-from typing import Any
+from types import FrameType
 
 from ..._base import torch_private
 from ..._base.library import COMMUNICATION, LockstepError
@@ -70,9 +70,13 @@ class Hangs:
         self.records = f"{directory.path}/flight-records"
         self.answered = 0  # the number of the last inquiry
 
-    def _frame(self) -> Any:
+    def _frames(self) -> list[tuple[FrameType, int]]:
+        """Of the main thread, with their line numbers, the innermost first."""
         main = threading.main_thread()
-        return sys._getframe(1) if threading.current_thread() is main else other_frames()[main.ident or 0]
+        if threading.current_thread() is main:
+            return list(traceback.walk_stack(sys._getframe(1)))
+        with other_frames() as frames:
+            return list(traceback.walk_stack(frames[main.ident or 0]))
 
     def poll(self, store: Store, ended: bool, timer: StackTimer) -> None:
         now = time.monotonic()
@@ -104,14 +108,14 @@ class Hangs:
     def _stack(self) -> list[tuple[int, int]]:
         """Stays the same while the main thread is in one call, or waits for one batch from the workers of a loader."""
         stack: list[tuple[int, int]] = []
-        for frame, _ in traceback.walk_stack(self._frame()):
+        for frame, _ in self._frames():
             awaited = torch_private.awaited_batch(frame)  # that function polls, so the calls inside it change
             stack = [awaited] if awaited else [*stack, (id(frame), frame.f_lasti)]
         return stack
 
     def _answer(self, store: Store, inquiry: int) -> None:
         self.answered = inquiry
-        stack = self.failed_at or traceback.extract_stack(self._frame())
+        stack = self.failed_at or traceback.StackSummary.from_list(traceback.StackSummary.extract(self._frames())[::-1])
         counts = {name: count.collectives for name, count in self.groups.counts().items()}
         gpu = self.gpu.read()
         counts.update({f"process group {name}": count for name, count in (gpu.counts or {}).items()})
