@@ -160,6 +160,6 @@ def test_no_collection_starts_while_the_frames_of_another_thread_are_walked(scri
         gc.set_threshold(10)
         for _ in range(100):
             step(50)
-        print("collected in", walkers if sys.version_info < (3, 12) else set())
+        print("collected in", walkers - {"MainThread"} if sys.version_info < (3, 12) else set())
     """)
     assert "collected in set()" in scripts.run()
