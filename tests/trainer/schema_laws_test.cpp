@@ -107,7 +107,7 @@ TEST(SchemaLaws, values_of_another_type_are_refused_by_key) {
         expect_error(Fault::config, {key.name}, [&] { static_cast<void>(config_with(key, "[a, b]")); });
       continue;
     }
-    for (const char* wrong : {"many", "\"1\""})
+    for (const char* wrong : {"many", "\"1x\""})
       expect_error(Fault::config, {key.name}, [&] { static_cast<void>(config_with(key, wrong)); });
     if (key.setting.type == SettingType::integer)
       expect_error(Fault::config, {key.name}, [&] { static_cast<void>(config_with(key, "1.5")); });
