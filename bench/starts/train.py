@@ -12,7 +12,7 @@ from transformers import GPT2Config, GPT2LMHeadModel, Trainer, TrainerCallback, 
 step_times: list[float] = []
 
 
-class Timer(TrainerCallback):
+class Timer(TrainerCallback):  # type: ignore[misc]
     def on_step_end(self, *_: Any, **__: Any) -> None:
         step_times.append(time.time())
 

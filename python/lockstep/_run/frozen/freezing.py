@@ -66,7 +66,7 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
         return {}
     project.collect(request["arguments"])
     environment = "" if request["in_container"] else sys.prefix
-    facts = dict(project.history(), environment=environment, packages=packages, submitted_s=time.time())
+    facts: dict[str, Any] = dict(project.history(), environment=environment, packages=packages, submitted_s=time.time())
     facts["started"] = project.main or request["command"][1]
     if len(facts["patch"]) > PACKED_LIMIT_BYTES // 4:
         facts["patch"] = "The uncommitted changes were too large to keep as a patch.\n"

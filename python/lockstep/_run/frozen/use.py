@@ -90,7 +90,9 @@ class Frozen:
         self.modules.install()
         patches.assign("io.open", patches.install("builtins.open", lambda old: BuiltIn("builtins", old, self._open)))
         patches.install("io.open_code", lambda old: BuiltIn("io", old, self._open_code))
-        changes = {"rename": self._rename, "replace": self._rename, "remove": self._remove, "unlink": self._remove}
+        changes: dict[str, Callable[..., None]] = dict(
+            rename=self._rename, replace=self._rename, remove=self._remove, unlink=self._remove
+        )
         for name, call in changes.items():
             patches.install(f"os.{name}", functools.partial(BuiltIn, "os", call=call))
         if accessor := vars(pathlib).get("_normal_accessor"):  # before Python 3.11, it has its own references
