@@ -99,10 +99,9 @@ class ArchiveLister {
         ++left_out_["image without a .cls file"];
       } else {
         if (std::exchange(last_key, found->first) == found->first)
-          throw Error(
-              Fault::data,
-              "the sample '" + excerpt(std::string(last_key)) + "' in '" + path + "' has several images",
-              "write shards with one image and one .cls file per sample");
+          throw Error(Fault::data,
+                      "the sample '" + excerpt(last_key) + "' in '" + path + "' has several images",
+                      "write shards with one image and one .cls file per sample");
         std::vector<std::string> place = above;
         place.insert(place.end(), {found->second, file + ":" + flattened(name)});
         add_image(place, {archive, i});

@@ -77,7 +77,7 @@ bool is_column_sum(const ColumnSurvey& column, std::string_view cell) {
 bool is_totals_label(const ColumnSurvey& column, std::string_view cell) {
   constexpr std::array kLabels{"total", "totals", "grand total", "sum",
                                "summe", "gesamt", "totale",      "totaal"};
-  std::string word = to_lower_ascii(std::string(cell));
+  std::string word = to_lower_ascii(cell);
   if (word.ends_with(':')) word.pop_back();
   return std::ranges::count(kLabels, word) > 0 && !column.texts.contains(std::string(cell));
 }

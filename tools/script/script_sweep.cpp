@@ -81,7 +81,7 @@ std::string restart_text(const std::vector<std::string>& arguments) {
   for (const std::string& argument : arguments) {
     text += text.empty() ? "'" : " '";
     for (const char c : argument) text += c == '\'' ? std::string(R"('"'"')") : std::string(1, c);
-    text += "'";
+    text += '\'';
   }
   return text;
 }
