@@ -117,6 +117,16 @@ def test_a_killed_worker_counts_as_a_killed_rank(scripts):
     assert re.search("hint: .*memory.* The last sample on", log)
 
 
+def test_a_broken_connection_before_the_signal_still_counts_as_a_killed_worker(scripts):
+    scripts.write("""
+        import os, signal, threading, torch
+        batches = iter(torch.utils.data.DataLoader(range(99), num_workers=1))
+        threading.Timer(0.2, os.kill, (batches._workers[0].pid, signal.SIGKILL)).start()
+        raise ConnectionResetError
+    """)
+    assert "is killed by signal" in scripts.run(status=137)
+
+
 def test_a_killed_worker_of_a_model_file_causes_a_restart(project):
     project.write("""
         import signal

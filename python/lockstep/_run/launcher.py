@@ -166,7 +166,8 @@ class Launcher:
             raised = None
             try:
                 self.startup.before_script()
-                script.execute(self.command)
+                with workers.noticing_deaths():
+                    script.execute(self.command)
             except BaseException as error:
                 raised = error
             if os.getpid() != self.groups.world.process:

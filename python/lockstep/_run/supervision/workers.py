@@ -13,12 +13,13 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ..._base.library import LockstepError, library
 from .. import patches
 
+DEATH_POLLS, DEATH_POLL_S = 60, 0.05  # the kernel first has to free the memory of the worker
 _loop: Callable[..., None] | None = None  # PyTorch's own, once install() has replaced it
 
 
@@ -30,6 +31,24 @@ def install(preloads_script: bool = True) -> None:
     patches.assign(patches.WORKER_LOOP, _run_worker)
     # The workers of a fork server end when it does. "__main__" is the default.
     multiprocessing.set_forkserver_preload(["__main__" if preloads_script else "torch", f"{__package__}.fork_server"])
+
+
+@contextlib.contextmanager
+def noticing_deaths() -> Iterator[None]:
+    """Around the script. A worker that is killed while it hands over a batch breaks its connection first.
+
+    PyTorch's handler of SIGCHLD raises the real cause a moment later, which must not interrupt the report of the error.
+    """
+    try:
+        yield
+    except Exception as error:
+        try:
+            if isinstance(error, (ConnectionError, EOFError)) and callable(signal.getsignal(signal.SIGCHLD)):
+                for _ in range(DEATH_POLLS):  # another thread may receive the signal, which then ends no sleep
+                    time.sleep(DEATH_POLL_S)
+        finally:
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        raise
 
 
 def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
