@@ -27,3 +27,4 @@ if arguments.process_index == 0:
     weights = hashlib.sha256(b"".join(each.detach().numpy().tobytes() for each in model.parameters())).hexdigest()
     with open(sys.argv[1], "w") as file:
         json.dump({"step_1": step_times[0], "weights": weights[:8]}, file)
+torch.distributed.destroy_process_group()  # without it, Gloo may abort at exit
