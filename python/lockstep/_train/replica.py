@@ -265,8 +265,9 @@ class Replica(Runner):
             self.kept.append((copy.deepcopy(batch), position))
         self.script.logged.begin_pass()
         loss = self.eager_loss(batch, position)
-        size = None if self.loader is None else self.loader.size(request_of(call.batch.contents))
-        self.script.logged.end_pass(call.step, call.batch.contents.size if size is None else size)
+        if self.script.logged.watched:
+            size = None if self.loader is None else self.loader.size(request_of(call.batch.contents))
+            self.script.logged.end_pass(call.step, call.batch.contents.size if size is None else size)
         if any([each.requires_grad for each in self.untrained]):
             self._reject_unfrozen()  # before a step is taken without its gradient
         self.mean = self.report_loss(loss, call)

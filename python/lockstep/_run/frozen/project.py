@@ -8,6 +8,7 @@ source text does not show.
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import os
 import re
@@ -34,6 +35,8 @@ FOREIGN = re.compile(r"pyvenv\.cfg|conda-meta|outcome\.json|\.submission\.yaml|\
 OUTPUT = re.compile(r".*\.(pt|pth|pth\.tar|ckpt|safetensors|distcp|bin|npz)|events\.out\.tfevents\..*")
 GIT_TIMEOUT_S = 60
 
+_real_directory = functools.cache(os.path.realpath)
+
 
 def git(directory: str, *arguments: str) -> str | None:
     """None outside a repository, or without Git."""
@@ -46,8 +49,8 @@ def git(directory: str, *arguments: str) -> str | None:
 
 def key_of(path: str) -> str:
     """The same for all paths to a directory's file. A link to a file is a file of its own."""
-    directory, name = os.path.split(path)
-    return os.path.join(os.path.realpath(directory), name)
+    directory, name = os.path.split(path if os.path.isabs(path) else os.path.join(os.getcwd(), path))
+    return os.path.join(_real_directory(directory), name)
 
 
 def _is_readable(path: str, most_bytes: int) -> bool:

@@ -25,27 +25,20 @@ from ..._base.kept.local_modules import LocalModules, read_source, show_in_trace
 from ..._base.user_code import LIBRARIES, SITE_DIRECTORIES, is_below, is_installed
 from .. import patches
 from . import record
-from .project import CONFIG_SUFFIXES
+from .project import CONFIG_SUFFIXES, key_of
 
 SUBMISSION = ".submission.yaml"  # kSubmissionFile in slurm/job.h
 WRITTEN = ".written"  # next to it: an empty file for each frozen file that the run or its sweep has changed
 NOT_FROZEN = "warning: {} has changed since the submission, and is not frozen: using the new file"
 
-_real_directory = functools.cache(os.path.realpath)
 _open = builtins.open
-
-
-def _key(path: str) -> str:
-    """As key_of() in project.py, with fewer system calls."""
-    directory, name = os.path.split(path if os.path.isabs(path) else os.path.join(os.getcwd(), path))
-    return os.path.join(_real_directory(directory), name)
 
 
 class FrozenModules(LocalModules):
     """Python finds each module as usual, unless its file has been removed."""
 
     def _absolute(self, path: str) -> str:
-        return _key(path)
+        return key_of(path)
 
     def _code_of(self, loader: SourceFileLoader, name: str) -> types.CodeType | None:
         file = os.fspath(loader.path)
@@ -153,7 +146,7 @@ class Frozen:
         if not path or not (os.path.basename(path) in self.names or path.endswith(CONFIG_SUFFIXES)):
             return ""
         with contextlib.suppress(OSError, ValueError):  # the call itself reports that
-            return _key(path if directory is None else os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path))
+            return key_of(path if directory is None else os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path))
         return ""
 
     def _marker(self, path: str) -> Path:
@@ -237,7 +230,7 @@ def install(command: list[str], run: str, rank: int, report: Callable[[str], Non
     home = os.path.realpath(entry["home"]) if os.path.isdir(entry["home"]) else os.getcwd()
     frozen = Frozen(entry, home, shared, report)
     (started,) = Snapshot(entry["home"], {entry["started"]: Source("", "", None)}).moved_to(home).modules
-    if command[0] != "-m" and not os.path.isdir(command[0]) and _key(command[0]) != started:
+    if command[0] != "-m" and not os.path.isdir(command[0]) and key_of(command[0]) != started:
         command[0] = started
     frozen.install()
     return True

@@ -49,7 +49,7 @@ class Logged:
     def end_pass(self, step: int, samples: int) -> None:
         if step != self.step:
             self.step, self.of_step = step, []
-        if self.watched and samples:
+        if samples:
             self.of_step.append((self.of_pass, samples))
         self.of_pass = {}
 
