@@ -112,7 +112,7 @@ class Loader:
             step, microbatch = request.position // size, 0
             epoch, batch = 0, order.first_batch(step)
         used = self.microbatches
-        if order.batched and len(batch) < self.least_samples * used <= len(order.first[0]):
+        if order.batched and self.least_samples > 1 and len(batch) < self.least_samples * used <= len(order.first[0]):
             used = max(len(batch) // self.least_samples, 1)
         offsets = share(len(batch), microbatch, used) if microbatch < used else range(len(batch), len(batch))
         # An empty microbatch gets filler samples, two of them because batch norm rejects a single one.
