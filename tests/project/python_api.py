@@ -25,6 +25,7 @@ SIGNATURE_COLUMNS = 80  # a longer signature gets a line per parameter
 # Users receive a Task but do not import it, and only Lockstep uses some of its members.
 NOT_EXPORTED = {"Task": "_train/task.py"}
 INTERNAL = {"Task.epoch_steps", "Task.count_epoch", "Task.epoch_unknown", "Task.require_epochs", "Task.given_to"}
+INTERNAL |= {"Task.stream_end_unseen"}
 
 OPENING = """\
 # Python API

@@ -165,8 +165,8 @@ class Schedule:
         self.runs_ahead = runs_ahead
         for each in schedulers:
             is_plateau = each.follows_evaluations and each.frequency == 1 and not each.is_timm
-            if each.per_epoch and is_plateau and task.steps_per_epoch and task.epoch_unknown:
-                each.interval = "step"  # a stream that is too long to count has only evaluations
+            if each.per_epoch and is_plateau and task.steps_per_epoch and task.stream_end_unseen:
+                each.interval = "step"  # the stream outlasts the run or is too long to count, so no epoch ends
             if each.per_epoch:
                 task.require_epochs(str(each))
         self.step = 0  # the groups have the hyperparameters of this step

@@ -65,6 +65,7 @@ class Task:
     # For a stream without a length, which is counted only if the recipe depends on epochs. None: it is too long.
     count_epoch: Callable[[], int | None] | None = None
     epoch_unknown: bool = False
+    stream_end_unseen: bool = False
 
     @property
     def steps_per_epoch(self) -> int:

@@ -184,6 +184,7 @@ class Data:
         with preserving(global_generators()), self.script.setting_up():
             length: int = datasets.used[True].twin(own_reader=True).dataset.count(limit + 1)
         if length > limit:
+            self.script.task.stream_end_unseen = True
             return self.settings.steps if limit == needed else None
         return max(-(-length // block) if self.settings.wraps else length // block, 1) * turns
 
