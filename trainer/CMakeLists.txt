@@ -86,6 +86,7 @@ lockstep_library(
           report/sinks.cpp
           report/step_statistics.cpp
           report/tensorboard.cpp
+          report/terminal.cpp
           run/async_steps.cpp
           run/checkpointer.cpp
           run/last_exchange.cpp

@@ -126,6 +126,30 @@ def test_outputs_that_the_validation_hook_gathers(project):
         assert results[name] == pytest.approx(value.item(), abs=1e-5)
 
 
+def test_a_step_that_takes_its_arguments_as_a_tuple_gets_the_batch_index(project):
+    steps = """
+    class Net(Base):
+        def training_step(self, *args): return (1 + args[1]) * super().training_step(args[0], 0)
+        def validation_step(self, *args): self.log("val_loss", (1 + args[1]) * F.cross_entropy(self.net(args[0][0]), args[0][1]))
+    """
+    write(project, steps)
+    results = project.train("train.steps=12", ranks=2)["eval"]
+    assert results["val_loss"] == pytest.approx(by_lightning(project)[0].callback_metrics["val_loss"].item(), rel=1e-4)
+
+
+def test_a_slow_evaluation_is_not_silent(project):
+    slow = """
+    import time
+    class Net(Base):
+        def validation_step(self, batch, index):
+            if self.global_step and not index: time.sleep(35)
+            super().validation_step(batch, index)
+    """
+    write(project, slow)
+    project.train("train.steps=2")
+    assert "waiting  2 of 2 steps are done, and none in the last 0m" in project.log
+
+
 @pytest.mark.parametrize("monitor", ["val_loss", "mean", "last"])
 def test_a_plateau_scheduler_steps_once_per_epoch(project, monitor):
     """The mean of the first two epochs falls by 20 %, but a part of an epoch has another mean."""

@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <cstdio>
 #include <numeric>
 #include <optional>
 #include <utility>
@@ -23,6 +22,7 @@
 #include "trainer/report/progress_line.h"
 #include "trainer/report/sinks.h"
 #include "trainer/report/step_statistics.h"
+#include "trainer/report/terminal.h"
 
 namespace lockstep::trainer {
 
@@ -46,8 +46,9 @@ class TerminalLog final : public RunLog {
   TerminalLog(const std::string& directory, std::int64_t log_every, bool quiet)
       : directory_(directory),
         log_every_(log_every),
-        quiet_(quiet),
-        live_(!quiet && isatty(STDOUT_FILENO) != 0 && isatty(STDERR_FILENO) != 0) {}
+        live_(!quiet && isatty(STDOUT_FILENO) != 0 && isatty(STDERR_FILENO) != 0) {
+    if (!quiet) terminal_.emplace();
+  }
 
   void start(const RunFacts& facts) override {
     facts_ = facts;
@@ -71,6 +72,7 @@ class TerminalLog final : public RunLog {
     if (!facts.evaluation.empty()) print("evaluate " + facts.evaluation);
     print("steps    " + std::to_string(facts.first_step) + " to " + std::to_string(facts.steps) +
           "; run directory " + directory_);
+    if (terminal_) terminal_->set_progress(facts.first_step, facts.steps);
   }
 
   void step(const StepRecord& record) override {
@@ -79,6 +81,7 @@ class TerminalLog final : public RunLog {
     facts_.more_samples += record.more_samples;
     more_samples_ += record.more_samples;
     ++steps_;
+    if (terminal_) terminal_->set_progress(result.step + 1, facts_.steps);
     summary_.final_train_loss = result.loss;
     if (launches_) launches_->add(result.step + 1, record.seconds);
     const bool logged = has_line(result.step, log_every_, facts_);
@@ -212,10 +215,7 @@ class TerminalLog final : public RunLog {
       print("note     cannot write " + directory_ + "/summary.json");
   }
   void print(const std::string& line) {
-    if (quiet_) return;
-    std::printf("%s%s\n", live_line_ ? "\r\033[K" : "", line.c_str());
-    std::fflush(stdout);
-    live_line_ = false;
+    if (terminal_) terminal_->print(line);
   }
 
   /// Also replays the lines up to the checkpoint, so that a resumed run has a summary of the whole run.
@@ -256,17 +256,14 @@ class TerminalLog final : public RunLog {
          2}};
     shown_s_ = elapsed_s();
     if (!live_) return print(fitted_line(parts, columns));
-    std::printf("\r\033[K%s", fitted_line(parts, columns - 1).c_str());
-    std::fflush(stdout);
-    live_line_ = true;
+    if (terminal_) terminal_->overwrite(fitted_line(parts, columns - 1));
   }
 
   std::string directory_;
   std::int64_t log_every_;
-  bool quiet_;
-  bool live_;  ///< a terminal; mpirun gives ranks a pseudo-terminal for stdout alone
+  std::optional<Terminal> terminal_;  ///< none if the log is quiet
+  bool live_;                         ///< a terminal; mpirun gives ranks a pseudo-terminal for stdout alone
   bool blocks_ = terminal_knows_blocks();
-  bool live_line_ = false;
   RunFacts facts_;
   double started_s_ = 0;
   LineFile metrics_;
