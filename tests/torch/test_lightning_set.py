@@ -207,6 +207,12 @@ def test_an_unknown_hook_that_only_prints_is_not_rejected(project):  # noqa: F81
     assert "does not call 'on_warm_up()' of Net" in warning
 
 
+def test_a_hook_may_mention_in_a_string_what_it_may_not_use(project):  # noqa: F811
+    write(project, net("def on_train_end(self): print('now call trainer.test(), or set trainer.should_stop = True')"))
+    project.train("train.steps=1")
+    assert "now call trainer.test()" in project.log
+
+
 def test_the_hooks_of_the_update_need_the_optimizer_of_the_file(project):  # noqa: F811
     write(project, net("def on_after_backward(self): nn.utils.clip_grad_norm_(self.parameters(), 1)"))
     assert "would not be called, but it changes the gradients" in project.train("train.steps=1", "optimizer=sgd", status=2)

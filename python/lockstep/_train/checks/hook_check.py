@@ -5,12 +5,12 @@ A hook that only prints or logs passes. These calls show only step 0; hook_runne
 
 from __future__ import annotations
 
+import ast
 import collections
 import contextlib
 import copy
 import inspect
 import math
-import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -22,7 +22,7 @@ from ..._base.messages import as_error, finding, listing, note
 from ..._base.nested import tensors_in
 from ..._base.swallowed import raise_if_own_bug, swallowed
 from ..metrics.objects import is_metric_object
-from ..recipe.lightning_hooks import CHECKPOINTING, END, VALIDATION, Hooks, overrides
+from ..recipe.lightning_hooks import CHECKPOINTING, END, VALIDATION, Hooks, overrides, syntax_of
 from ..recipe.lightning_script import KEEP_TRAINER
 from ..recipe.lightning_trainer import Ignored
 from ..runner import Runner
@@ -60,6 +60,11 @@ def rehearsal(hooks: Hooks) -> Iterator[None]:
 
 def calls(names: list[str]) -> str:
     return listing(name + "()" for name in names)
+
+
+def is_trainer(node: ast.AST) -> bool:
+    """Matches the attribute of a module, and the argument of a callback."""
+    return ast.unparse(node).rpartition(".")[2] == "trainer"
 
 
 class HookCheck:
@@ -131,13 +136,11 @@ class HookCheck:
         """A real call of these hooks would come only after an epoch, or after the whole run."""
         read_metrics = self.adapter.trainer.read_metrics
         for method in (each for name in END for each in self.hooks.called.get(name, ())):
-            source = ""
-            with swallowed():  # it may have no source
-                source = re.sub(r"#.*", "", inspect.getsource(getattr(method, "func", method)))
-            for name in re.findall(r"\btrainer\.(\w+)", source):
-                getattr(self.adapter.trainer, name)
-            if assigned := re.search(r"\btrainer\.(\w+) *[-+*/]?=(?!=)", source):
-                raise self.hooks.rejection(f"setting self.trainer.{assigned[1]} is not supported")
+            for node in syntax_of(method) or ():
+                if isinstance(node, ast.Attribute) and is_trainer(node.value):
+                    getattr(self.adapter.trainer, node.attr)
+                    if isinstance(node.ctx, ast.Store):
+                        raise self.hooks.rejection(f"setting self.trainer.{node.attr} is not supported")
         self.adapter.trainer.set(read_metrics=read_metrics)
 
     def _validate(self) -> dict[str, Any]:

@@ -5,6 +5,7 @@ The set of all hooks is read from Lightning's classes, so a hook of a newer rele
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import inspect
 import io
@@ -81,12 +82,23 @@ def overridden_hooks(owner: object) -> list[str]:
     return [name for name in names if overrides(owner, name)]
 
 
+def syntax_of(method: Any) -> list[ast.AST] | None:
+    """All nodes of a method's definition, or None if it has no source."""
+    with swallowed():
+        source = inspect.getsource(getattr(method, "func", method))
+        # Dedenting would fail for a string with less indentation than the method.
+        return list(ast.walk(ast.parse("if True:\n" * source[0].isspace() + source)))
+    return None
+
+
 def reads_argument(method: Any, position: int) -> bool:
     """True if in doubt. The answer may only save work."""
-    names = list(inspect.signature(method).parameters)[position : position + 1]
-    with swallowed():  # it may have no source
-        return any(len(re.findall(rf"\b{name}\b", inspect.getsource(method))) > 1 for name in names)
-    return True
+    parameters = list(inspect.signature(method).parameters.values())
+    receiving = [each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL] or parameters[position : position + 1]
+    if not receiving:
+        return False
+    nodes = syntax_of(method)
+    return nodes is None or any(isinstance(each, ast.Name) and each.id in (receiving[0].name, "locals") for each in nodes)
 
 
 class Hooks:
