@@ -133,10 +133,16 @@ std::string scope_of(const KindSchema& kind, std::string_view name) {
 }  // namespace
 
 std::string read_config_text(const std::string& file) {
-  std::string text = read_file(file, kConfigFile);
+  InputKind kind = kConfigFile;
+  if (file.ends_with(".py")) {
+    kind.what = "the model file";
+    kind.hint = "check the path";
+  }
+  std::string text = read_file(file, kind);
   if (text.find('\0') == std::string::npos) return with_line_feeds(std::move(text));
-  throw Error(Fault::config, "cannot read the config '" + file + "': it is not a text file",
-              std::string(kConfigFile.hint));
+  throw Error(Fault::config,
+              "cannot read " + std::string(kind.what) + " '" + file + "': it is not a text file",
+              std::string(kind.hint));
 }
 
 Config Config::load(const std::string& file, const std::vector<std::string>& overrides, Schema schema) {

@@ -68,6 +68,7 @@ TEST(ReadyRecipes, unknown_name_lists_the_nearest) {
   expect_refused(shell("$L train quikstart"), 2,
                  {"'quikstart'", "did you mean 'quickstart'?", "cifar_resnet20"});
   expect_refused(shell("$L train quickstart.yml"), 2, {"cannot read the config 'quickstart.yml'"});
+  expect_refused(shell("$L check missing.py"), 2, {"cannot read the model file 'missing.py'"});
 }
 
 TEST(ReadyRecipes, moved_program_finds_its_own) {
