@@ -1,7 +1,5 @@
 // lockstep check MODEL.py | CONFIG.yaml [--set key=value]... [-n N]
 // lockstep check [OPTION...] -- train.py [ARGUMENT...]
-#include <unistd.h>
-
 #include <algorithm>
 #include <cstdlib>
 #include <cxxopts.hpp>
@@ -32,7 +30,8 @@ cxxopts::Options check_usage() {
       "A PyTorch model is also run on two ranks, and compared with a plain loop or with Lightning's "
       "Trainer.\n"
       "With a script after `--`, tests whether it saves on a stop signal and resumes exactly.\n"
-      "Your Python code changes neither your files nor your jobs. See docs/guides/checking-scripts.md.\n"
+      "Your Python code changes neither your files nor your jobs.\n"
+      "See docs/guides/checking-model-files.md and docs/guides/checking-scripts.md.\n"
       "Exit code: 0 if nothing is found, 1 for a warning or a wrong result, otherwise that of the first "
       "error.\n");
   options.positional_help("MODEL.py | CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
@@ -67,13 +66,8 @@ void detach_from_launcher() {
     throw Error(
         Fault::config, "`lockstep check` starts its own processes",
         "run it without mpirun, or with `srun -n 1`, and pass the ranks of the real run with --ranks");
-  std::vector<std::string> names;
-  for (char** each = environ; *each != nullptr; ++each) {
-    const std::string_view entry = *each;
-    if (entry.starts_with("PMI") || entry.starts_with("SLURM_STEP"))
-      names.emplace_back(entry.substr(0, entry.find('=')));
-  }
-  for (const std::string& name : names) ::unsetenv(name.c_str());
+  unset_variables("PMI");
+  unset_variables("SLURM_STEP");
 }
 
 /// `own` are the words before `--`.
@@ -86,13 +80,6 @@ std::optional<cxxopts::ParseResult> parse_check_options(const Context& context,
     if (has_script || std::ranges::none_of(own, is_python)) throw;
     throw Error(error.fault(), error.what(), "a script and its arguments go after `--`; " + error.hint());
   }
-}
-
-[[noreturn]] void start_reference(const Config& config, const std::string& directory) {
-  ::setenv("PYTHONHASHSEED", "0", 0);  // as in the compared run
-  exec_python({.python = expand_path(trainer::workload_of(config)->needs().python.value_or("")),
-               .setting = "model.torch.python",
-               .arguments = {"check-reference", directory}});
 }
 
 int run_check(Context& context) {
@@ -122,7 +109,7 @@ int run_check(Context& context) {
   const Config config = load_config(*words);
   if (words->count("trial") > 0) {
     const auto directory = (*words)["trial"].as<std::string>();
-    if (words->count("compare") > 0) start_reference(config, directory);
+    if (words->count("compare") > 0) exec_model_python(config, {"check-reference", directory});
     ::setenv("LOCKSTEP_CHECK_RANKS", std::to_string(ranks).c_str(), 1);
     load_python_model(context, config, {.run = directory});
     comm::World& world = context.world(config);

@@ -99,16 +99,18 @@ void exec_python(const PythonCommand& command) {
                   " to an interpreter that has PyTorch");
 }
 
+void exec_model_python(const Config& config, std::vector<std::string> arguments) {
+  ::setenv("PYTHONHASHSEED", "0", 0);  // a vocabulary built from a set must be the same on all ranks
+  exec_python({.python = expand_path(trainer::workload_of(config)->needs().python.value_or("")),
+               .setting = "model.torch.python",
+               .arguments = std::move(arguments),
+               .on_cpu = !trainer::wants_gpu(config)});
+}
+
 void load_python_model(const Context& context, const Config& config, const trainer::ModelUse& use) {
   const auto workload = trainer::workload_of(config);
-  const std::optional<std::string> python = workload->needs().python;
-  if (python && trainer::python_frontend() == nullptr) {
-    ::setenv("PYTHONHASHSEED", "0", 0);  // a vocabulary built from a set must be the same on all ranks
-    exec_python({.python = expand_path(*python),
-                 .setting = "model.torch.python",
-                 .arguments = {context.argv(), context.argv() + context.argc()},
-                 .on_cpu = !trainer::wants_gpu(config)});
-  }
+  if (workload->needs().python && trainer::python_frontend() == nullptr)
+    exec_model_python(config, {context.argv(), context.argv() + context.argc()});
   workload->load(use);
 }
 

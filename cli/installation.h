@@ -37,6 +37,8 @@ struct PythonCommand {
 /// Python in this way. The default interpreter is the python3 on PATH. If that one lacks PyTorch, it is that
 /// of the active virtual or conda environment, or of the one that holds Lockstep. Throws Fault::config.
 [[noreturn]] void exec_python(const PythonCommand& command);
+/// exec_python() with the interpreter and the environment of the config's model file.
+[[noreturn]] void exec_model_python(const Config& config, std::vector<std::string> arguments);
 
 /// Does nothing for built-in models. Otherwise replaces the process with Python, which runs the command again
 /// from the start; there, this call opens the model's file. Call it before MPI starts and before any output.

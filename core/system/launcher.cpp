@@ -1,11 +1,14 @@
 #include "core/system/launcher.h"
 
+#include <unistd.h>
+
 #include <algorithm>
 #include <charconv>
 #include <cstdlib>
 #include <limits>
 #include <span>
 #include <string_view>
+#include <vector>
 
 #include "core/error.h"
 #include "core/system/log.h"
@@ -73,6 +76,14 @@ std::optional<Launch> find_launch(const Variables& variable, std::span<const Lau
 }  // namespace
 
 const char* environment_variable(const char* name) { return std::getenv(name); }
+
+void unset_variables(std::string_view prefix) {
+  std::vector<std::string> names;
+  for (char** each = environ; *each != nullptr; ++each)
+    if (const std::string_view entry = *each; entry.starts_with(prefix))
+      names.emplace_back(entry.substr(0, entry.find('=')));
+  for (const std::string& name : names) ::unsetenv(name.c_str());
+}
 
 Launch read_launch(const Variables& variable) {
   if (const auto launch = find_launch(variable, kLaunchers)) return *launch;

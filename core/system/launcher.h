@@ -6,6 +6,7 @@
 #include <functional>
 #include <optional>
 #include <string>
+#include <string_view>
 
 namespace lockstep {
 
@@ -13,6 +14,8 @@ namespace lockstep {
 using Variables = std::function<const char*(const char*)>;
 /// Looks it up in this process's environment.
 [[nodiscard]] const char* environment_variable(const char* name);
+/// Removes the variables whose names start with `prefix` from this process's environment.
+void unset_variables(std::string_view prefix);
 
 /// `mpirun` covers every launcher other than srun. A plain command in a Slurm allocation has none.
 enum class Launcher : std::uint8_t { none, mpirun, srun };

@@ -1,16 +1,15 @@
 #include "tools/check/comparison.h"
 
 #include <spdlog/fmt/fmt.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <cstdint>
 #include <cstdlib>
 #include <nlohmann/json.hpp>
-#include <string_view>
 #include <vector>
 
 #include "core/config/config_text.h"
+#include "core/system/launcher.h"
 #include "trainer/external/torch_optimizer.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/evaluation_settings.h"
@@ -83,11 +82,7 @@ ComparedRun plan_compared_run(const Config& config, int ranks, const Trial& tria
 }
 
 void leave_allocation() {
-  std::vector<std::string> names;
-  for (char** each = environ; *each != nullptr; ++each)
-    if (const std::string_view entry = *each; entry.starts_with("SLURM_"))
-      names.emplace_back(entry.substr(0, entry.find('=')));
-  for (const std::string& name : names) ::unsetenv(name.c_str());
+  unset_variables("SLURM_");
   ::unsetenv("LOCKSTEP_STOP_FILE");
 }
 
