@@ -1,4 +1,4 @@
-"""Distinguishes the user's code from Python, installed libraries and Lockstep.
+"""Distinguishes the user's code from Python, installed libraries and Lockstep, and calls it.
 
 `home` is the directory of the user's script. It counts as the user's wherever it is, even inside an environment.
 """
@@ -8,8 +8,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
+import inspect
 import os
 import sysconfig
+from collections.abc import Callable
+from typing import Any
 
 _TORCH = getattr(importlib.util.find_spec("torch"), "origin", None) or ""  # a login node need not have it
 LIBRARIES = (sysconfig.get_path("stdlib"), os.path.dirname(_TORCH), os.path.dirname(os.path.dirname(__file__)))
@@ -39,3 +42,10 @@ def is_users_code(file: str, home: str) -> bool:
     if not file or file.startswith("<"):
         return False
     return not is_installed(os.path.dirname(os.path.abspath(file)), os.path.abspath(home))
+
+
+def call_with_leading(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Passes as many of the arguments as the function accepts by position."""
+    kinds = [each.kind for each in inspect.signature(function).parameters.values()]
+    rest = inspect.Parameter.VAR_POSITIONAL
+    return function(*arguments[: None if rest in kinds else sum(each < rest for each in kinds)])

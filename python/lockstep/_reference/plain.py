@@ -14,6 +14,7 @@ from torch import nn
 
 from .._base.nested import cloned
 from .._base.torch_private import original_module
+from .._base.user_code import call_with_leading
 from . import loop, noise
 from .conditions import Conditions
 from .data import Source
@@ -96,11 +97,9 @@ class Run:
         return self.task.step % self.task.steps_per_epoch
 
     def _hook(self, name: str, *arguments: Any) -> Any:
-        """Passes as many arguments as it has parameters."""
         if not (self.has_step and overrides(self.module, name)):
             return None
-        method = getattr(self.module, name)
-        return method(*arguments[: len(inspect.signature(method).parameters)])
+        return call_with_leading(getattr(self.module, name), *arguments)
 
     def _batches(self) -> Iterator[Any]:
         self._hook("on_fit_start")

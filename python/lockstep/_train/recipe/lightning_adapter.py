@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import inspect
 import io
 from collections.abc import Mapping
 from typing import Any
@@ -16,6 +15,7 @@ from ..._base.job import job, size
 from ..._base.library import LockstepError
 from ..._base.messages import finding, listing
 from ..._base.nested import cloned, moved
+from ..._base.user_code import call_with_leading
 from ..metrics.objects import is_metric_object
 from ..metrics.values import PerBatch
 from ..objective import scalar
@@ -107,8 +107,7 @@ class Adapter:
         return task.step % ((task.steps_per_epoch if needed else task.epoch_steps) or 1)
 
     def step(self, name: str, *arguments: Any) -> Any:
-        method = getattr(self.model, name)
-        return method(*arguments[: len(inspect.signature(method).parameters)])
+        return call_with_leading(getattr(self.model, name), *arguments)
 
     def transferred(self, batch: Any) -> Any:
         """The batch is on the device already."""
