@@ -151,6 +151,7 @@ lockstep_library(
       table/cells.cpp
       table/encoder.cpp
       table/layout.cpp
+      table/summary_rows.cpp
       table/survey.cpp
       text/bpe.cpp
       text/bpe_pieces.cpp

@@ -79,7 +79,7 @@ class TableWriter {
     TableRows rows(survey.path, survey.form, survey.layout);
     std::int64_t untold = 0, first_untold = 0;
     for (std::vector<std::string> cells; rows.next(cells);) {
-      if (rows.row() == survey.totals_row || !takes(rows.row())) continue;
+      if (std::ranges::count(survey.summary_rows, rows.row()) > 0 || !takes(rows.row())) continue;
       const auto target = encoder.target(cells, rows.row());
       if (!target && untold++ == 0) first_untold = rows.row();
       if (!target) continue;
@@ -129,9 +129,13 @@ void write_facts(SetWriter& writer, const TableSchema& schema) {
 }
 
 void note_totals(SetWriter& writer, const TableSurvey& survey) {
-  if (survey.totals_row > 0)
+  const std::vector<std::int64_t>& rows = survey.summary_rows;
+  if (rows.size() == 1)
     writer.note(fmt::format("'{}', row {} holds totals, and is left out; --last-row sample keeps it",
-                            survey.path, survey.totals_row));
+                            survey.path, rows.front()));
+  else if (!rows.empty())
+    writer.note(fmt::format("'{}', rows {} to {} hold totals, and are left out; --last-row sample keeps them",
+                            survey.path, rows.front(), rows.back()));
 }
 
 Written import_table(const Options& settings) {

@@ -1,14 +1,16 @@
 #include "data/table/survey.h"
 
 #include <algorithm>
-#include <array>
 #include <cmath>
+#include <deque>
+#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/numbers.h"
+#include "data/table/summary_rows.h"
 
 namespace lockstep::data {
 namespace {
@@ -60,53 +62,6 @@ char proven_decimal(const std::vector<ColumnSurvey>& columns) {
     comma = comma || (with_comma && !with_point);
   }
   return point == comma ? '\0' : point ? '.' : ',';
-}
-
-/// Whether the cell is the sum of those above it. That is no coincidence only if several contribute. A
-/// spreadsheet adds values that it shows rounded.
-bool is_column_sum(const ColumnSurvey& column, std::string_view cell) {
-  constexpr std::int64_t kFewestTerms = 4;
-  const auto adds_up = [&](const NumberSurvey& above, char decimal) {
-    const auto number = number_in(cell, decimal);
-    return number && above.count == column.cells && above.nonzero >= kFewestTerms && above.sum != 0 &&
-           std::abs(*number - above.sum) <= (above.whole ? 0 : 1e-3 * std::abs(above.sum));
-  };
-  return adds_up(column.point, '.') || adds_up(column.comma, ',');
-}
-
-bool is_totals_label(const ColumnSurvey& column, std::string_view cell) {
-  constexpr std::array kLabels{"total", "totals", "grand total", "sum",
-                               "summe", "gesamt", "totale",      "totaal"};
-  std::string word = to_lower_ascii(cell);
-  if (word.ends_with(':')) word.pop_back();
-  return std::ranges::count(kLabels, word) > 0 && !column.texts.contains(std::string(cell));
-}
-
-/// `survey` has the rows above this one. It holds totals if it has a label and a sum, or only sums.
-bool holds_totals(const TableSurvey& survey, const std::vector<std::string>& cells, std::int64_t row) {
-  constexpr std::int64_t kRowsAgainstChance = 20;  // above a sum without a label
-  if (survey.form.last_row != "auto") return survey.form.last_row == "totals";
-  std::vector<std::string> sums;
-  std::string label;
-  std::size_t numbers = 0;
-  for (std::size_t i = 0; i < cells.size(); ++i) {
-    const std::string_view cell = unpadded_cell(cells[i]);
-    const ColumnSurvey& column = survey.columns[i];
-    // With both signs, a sum can be as small as its terms.
-    const double sum = std::max(std::abs(column.point.sum), std::abs(column.comma.sum));
-    if (is_column_sum(column, cell) && sum > 2 * std::max(column.point.largest, column.comma.largest))
-      sums.push_back(column.name);
-    numbers += number_in(cell, '.') || number_in(cell, ',') ? 1 : 0;
-    if (is_totals_label(column, cell)) label = cell;
-  }
-  if (label.empty() ? sums.size() >= 2 && sums.size() == numbers : !sums.empty()) return true;
-  if (label.empty() && (sums.empty() || survey.rows < kRowsAgainstChance)) return false;
-  const std::string sign = label.empty()
-                               ? fmt::format("its '{}' is the sum of that column", sums.front())
-                               : fmt::format("it is labelled '{}', but holds no sums", excerpt(label));
-  throw Error(Fault::data,
-              fmt::format("'{}', row {}: the last row may hold totals: {}", survey.path, row, sign),
-              "add --last-row totals to leave it out, or --last-row sample to keep it");
 }
 
 }  // namespace
@@ -177,24 +132,22 @@ TableSurvey survey_table(const std::string& path, const TableFormat& form,
   for (const std::string& name : survey.layout.names) survey.columns.push_back({.name = name});
   const std::size_t needed = target.empty() ? survey.columns.size() : survey.column_index(target);
   if (survey.layout.is_json && form.decimal == "auto") survey.form.decimal = "point";
-  std::vector<std::string> last;  // is added once it is known not to be the last
-  std::int64_t last_row = 0;
-  const auto add_last = [&] {
+  std::deque<NumberedRow> last;  // these may be the summary
+  const auto add_first = [&] {
+    const auto& [row, cells] = last.front();
     ++survey.rows;
-    const bool measure = !measured || measured(last_row);
-    for (std::size_t i = 0; i < last.size(); ++i) add_cell(survey.columns[i], last[i], last_row, measure);
+    const bool measure = !measured || measured(row);
+    for (std::size_t i = 0; i < cells.size(); ++i) add_cell(survey.columns[i], cells[i], row, measure);
+    last.pop_front();
   };
   TableRows rows(path, form, survey.layout);
   for (std::vector<std::string> cells; rows.next(cells);) {
     if (needed < cells.size() && is_missing_cell(unpadded_cell(cells[needed]))) continue;
-    if (last_row > 0) add_last();
-    last.swap(cells);
-    last_row = rows.row();
+    if (last.size() == kMostSummaryRows) add_first();
+    last.push_back({.number = rows.row(), .cells = std::exchange(cells, {})});
   }
-  if (last_row > 0 && holds_totals(survey, last, last_row))
-    survey.totals_row = last_row;
-  else if (last_row > 0)
-    add_last();
+  while (!last.empty() && !is_summary(survey, last)) add_first();
+  for (const NumberedRow& row : last) survey.summary_rows.push_back(row.number);
   return survey;
 }
 

@@ -50,7 +50,7 @@ struct TableSurvey {
   TableLayout layout;
   std::vector<ColumnSurvey> columns;
   std::int64_t rows = 0;
-  std::int64_t totals_row = 0;  ///< the last row, if it is left out because of `form.last_row`; otherwise 0
+  std::vector<std::int64_t> summary_rows = {};  ///< the last rows, if they are left out as totals
 
   /// Index of a column. Throws Fault::data, suggesting the closest name, if it is missing.
   [[nodiscard]] std::size_t column_index(const std::string& column) const;
@@ -62,7 +62,7 @@ struct TableSurvey {
 
 /// See find_layout() for `wanted`. `measured` selects the rows included in the means; empty: all. If `target`
 /// is given, rows with no value in that column, such as totals below the table, are skipped. Throws
-/// Fault::data if `form.last_row` is auto, and it is unclear whether the last row holds totals.
+/// Fault::data if `form.last_row` is auto, and it is unclear whether the last rows hold totals.
 [[nodiscard]] TableSurvey survey_table(const std::string& path, const TableFormat& form,
                                        const std::vector<std::string>& wanted,
                                        const std::function<bool(std::int64_t row)>& measured = {},

@@ -1,0 +1,27 @@
+// Recognises the summary of a spreadsheet: its last rows, which hold the totals or other statistics of the
+// columns, and are no samples.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <string>
+#include <vector>
+
+#include "data/table/survey.h"
+
+namespace lockstep::data {
+
+/// One row for each statistic that people put below a table.
+inline constexpr std::size_t kMostSummaryRows = 8;
+
+struct NumberedRow {
+  std::int64_t number = 0;
+  std::vector<std::string> cells;
+};
+
+/// Whether all of `rows`, which end the table, are its summary. `survey` has the rows above them. Throws
+/// Fault::data if that is unclear, and `survey.form.last_row` does not decide it.
+[[nodiscard]] bool is_summary(const TableSurvey& survey, const std::deque<NumberedRow>& rows);
+
+}  // namespace lockstep::data
