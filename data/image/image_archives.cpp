@@ -53,6 +53,10 @@ std::vector<std::string> visible_parts(const std::string& name) {
   return parts;
 }
 
+std::string why_invisible(const std::string& name) {
+  return ("/" + name).find("/../") == std::string::npos ? "hidden" : "name with '..'";
+}
+
 /// Its name would otherwise become a class.
 void reject_unlabelled_shard(const std::string& path, const FileArchive& archive) {
   const auto pair = std::ranges::adjacent_find(archive.members, [](const auto& first, const auto& second) {
@@ -91,7 +95,7 @@ class ArchiveLister {
       std::vector<std::string> parts = visible_parts(name);
       const auto found = classes.find(sample_key(name));
       if (parts.empty() || without_image_extension(name) == name) {
-        if (found == classes.end()) ++left_out_[parts.empty() ? "hidden" : kind_of_file(name)];
+        if (found == classes.end()) ++left_out_[parts.empty() ? why_invisible(name) : kind_of_file(name)];
       } else if (classes.empty()) {
         parts.insert(parts.begin(), above.begin(), above.end());
         add_image(parts, {archive, i});

@@ -55,7 +55,9 @@ class Reader {
     auto entries = fs::directory_iterator(path, failure);
     if (failure) {
       throw Error(Fault::data, fmt::format("cannot list '{}': {}", path.string(), failure.message()),
-                  "check the path");
+                  path.string().find_first_of("*{") == std::string::npos
+                      ? "check the path"
+                      : "pass the directory that holds the images or the shards, instead of a pattern");
     }
     came_through_.push_back(real);
     for (const auto& entry : entries) take(entry, tree);

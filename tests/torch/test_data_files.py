@@ -68,7 +68,7 @@ def test_an_archive_imports_like_its_directory(imported, tmp_path):
     before = set(tmp_path.rglob("*"))
     for name in "a.zip", "pax.tar", "gnu.tar", "ustar.tar", "a.tar.gz":
         arrays, log = imported("images", name, "--size", "8")
-        assert arrays == expected and "2 x hidden" in log, name
+        assert arrays == expected and "1 x hidden" in log and "1 x name with '..'" in log, name
     assert set(tmp_path.rglob("*")) == before
 
 
@@ -126,6 +126,24 @@ def test_a_row_of_totals_is_no_sample(imported, lockstep, tmp_path):
         assert with_last(row, "--last-row", "totals")[0] == expected != with_last(row, "--last-row", "sample")[0]
         log = lockstep("data", "import", "table", "--input", "a.csv", *OPTIONS, "--output", "b.h5", status=3)
         assert "row 62: the last row may hold totals" in log and "--last-row" in log
+
+
+def test_a_summary_of_several_rows_is_no_sample(imported, lockstep, tmp_path):
+    def with_last(*rows, options=()):
+        (tmp_path / "a.csv").write_text(TABLE + "\n".join(rows))
+        return imported("table", "a.csv", *OPTIONS, *options)
+
+    expected = with_last()[0]
+    total, mean, most = f"Total,{LENGTH},{MASS}", f"Average,{LENGTH / len(ROWS):.1f},{MASS / len(ROWS):.0f}", "Max,60,6000"
+    assert with_last(mean)[0] == expected != with_last(most)[0]
+    for rows in (total, mean), (mean, total), (most, total, mean), (f",{LENGTH},{MASS}", most):
+        arrays, log = with_last(*rows)
+        assert arrays == expected and f"rows 62 to {61 + len(rows)} hold totals" in log, rows
+        assert with_last(*rows, options=["--last-row", "sample"])[0] != expected
+    assert "totals" not in with_last("total,38,3400", "total,39,3500")[1]
+    assert with_last("Total,38,3400", most, options=["--last-row", "totals"])[0] == expected
+    log = lockstep("data", "import", "table", "--input", "a.csv", *OPTIONS, "--output", "b.h5", status=3)
+    assert "row 62: the last 2 rows may hold totals" in log
 
 
 def test_a_workbook_is_named_with_the_command_that_converts_it(lockstep, tmp_path):
