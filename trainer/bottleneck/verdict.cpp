@@ -197,8 +197,8 @@ class Diagnosis {
     const double excess_s = removable_s(Activity::optimizer) - ordinary_s * totals_.steps - turns_s();
     if (facts_.parameters == 0 || !exceeds(excess_s, kOrdinaryShare)) return {};
     if (ranks_in(Activity::optimizer).size() < ranks_.size()) return {};  // see slow_ranks()
-    Verdict verdict = spent_on(Activity::optimizer, "optimizer",
-                               "runs an optimizer that is slower than AdamW", excess_s + turns_s());
+    Verdict verdict = spent_on(Activity::optimizer, "optimizer", "spends a long time in the optimizer",
+                               excess_s + turns_s());
     verdict.remedy = "use a fused optimizer, or accumulate gradients so that it runs less often";
     return verdict;
   }
