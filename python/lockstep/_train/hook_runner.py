@@ -176,6 +176,8 @@ class HookRunner:
             if replica.training:
                 replica.state.load()
         replica.set_training(True)
+        if self.optimizer:
+            self.optimizer.advance(step)  # as Lightning does after the last step
         before = self._checksums()
         for name in END:
             self._call_after(step, name, *["fit"] * (name == "teardown"))

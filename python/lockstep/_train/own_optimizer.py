@@ -162,13 +162,17 @@ class OwnOptimizer:
                     each.train()
         return scratch.copy_(weights)
 
-    def begin_step(self, step: int, scheduled: float) -> float:
-        """Returns the learning rate of the first parameter group."""
+    def advance(self, step: int) -> None:
+        """Steps the schedulers until `step` steps are complete."""
         with self.lock:
             if self.on_gpu and self.schedule.schedulers:
                 self._advance_on_gpu(step)
             else:
                 self.schedule.advance(step, self.evaluation)
+
+    def begin_step(self, step: int, scheduled: float) -> float:
+        """Returns the learning rate of the first parameter group."""
+        self.advance(step)
         self.factor = scheduled / self.unit
         rate = self.optimizers[0].param_groups[0].get("lr")
         return self.factor * (1.0 if rate is None else float(rate))
