@@ -1,8 +1,8 @@
 """The closed set of Lightning's features: a hook gives the results of its Trainer, or the run is rejected."""
 
 import re
+import shlex
 import sys
-import textwrap
 
 import pytest
 import torch
@@ -51,6 +51,12 @@ SUPPORTED = {
             self.net[2].weight.data.mul_(0.9)
             self.optimizers().param_groups[0]["lr"] *= 0.5
         def on_train_end(self): self.net[2].bias.data.add_(self.current_epoch + self.global_step)
+    """,
+    "last rate": """
+    class Net(Base):
+        def configure_optimizers(self):
+            return [sgd := super().configure_optimizers()], [torch.optim.lr_scheduler.StepLR(sgd, 1, 0.5)]
+        def on_train_epoch_end(self): self.net[2].bias.data.add_(self.lr_schedulers().get_last_lr()[0])
     """,
     "batches": """
     class Data(lightning.LightningDataModule):
@@ -257,10 +263,12 @@ def test_the_printed_script_trains_with_the_trainer(project):  # noqa: F811
     def dataset(split): return TensorDataset(x, y) if split == "train" else None
     """
     write(project, manual)
-    log = project.train("train.epochs=2", "model.torch.args.size.width=5", status=2)
-    script, command = re.search(r"save this as fit.py.*?\n(.*)\n +then start it with `lockstep (.*?)`", log, re.DOTALL).groups()
-    (project.path / "fit.py").write_text(textwrap.dedent(script))
-    launch([PROGRAM, *command.split()], project.path)
+    (project.path / "my model").mkdir()
+    (project.path / "net.py").rename(project.path / "my model/net.py")
+    log = project.train("train.epochs=2", "model.torch.args.size.width=5", "model.torch.file=my model/net.py", status=2)
+    path, script, command = re.search(r"save this as (.*?):\n(.*)\n *then start it with `lockstep (.*?)`", log, re.DOTALL).groups()
+    (project.path / path).write_text(script)
+    launch([PROGRAM, *shlex.split(command)], project.path)
     (steps, first), (_, second) = (torch.load(project.path / f"rank{rank}.pt") for rank in (0, 1))
     assert steps == 2 and first["net.1.weight"].shape == (3, 5)
     torch.testing.assert_close(first, second)

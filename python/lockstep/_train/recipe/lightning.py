@@ -89,7 +89,8 @@ def _callbacks(script: Script, model: Any) -> list[Any]:
         if bases.intersection(REPORTING_CALLBACKS):
             note(f"the callback {name} is not run: Lockstep writes its own log and checkpoints")
         elif bases:
-            raise script.hooks.rejection(f"the callback {name} of configure_callbacks() is not supported")
+            instead = "; Lockstep's own early stopping is train.patience" * ("EarlyStopping" in bases)
+            raise script.hooks.rejection(f"the callback {name} of configure_callbacks() is not supported{instead}")
         else:
             own.append(callback)
     return own

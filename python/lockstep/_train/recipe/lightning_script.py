@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import os
+import shlex
 from typing import Any
 
 from .lightning_hooks import is_lightnings
@@ -61,6 +63,6 @@ def run_with_trainer(script: Script, model: Any) -> str:
     ]
     if "task)" not in fit:
         del lines[3:5]
-    text = "".join(f"    {line}\n" for line in lines)
-    opening = f"to keep Lightning's Trainer, save this as fit.py in the directory of {script.path.name}:"
-    return f"{opening}\n{text}  then start it with `lockstep run -n 2 fit.py`"
+    path = os.path.relpath(script.path.with_name("fit.py"))
+    closing = f"then start it with `lockstep run -n 2 {shlex.quote(path)}`; each rank takes whole batches of the DataLoader"
+    return "\n".join([f"to keep Lightning's Trainer, save this as {path}:", "", *lines, "", closing])
