@@ -131,6 +131,8 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
             schedulers.append(Scheduler(item, **{key: options[key] for key in keys if options.get(key)}))
         elif callable(item):  # a factor as a function of the step
             pending[:0] = [(torch.optim.lr_scheduler.LambdaLR(each, item), options) for each in optimizers]
+    if not optimizers:
+        raise ValueError("optimizer() returned nothing that has param_groups")
     return optimizers, schedulers
 
 
