@@ -37,6 +37,7 @@ WITHOUT_CROSS_MEMORY_ATTACH = {
     "OMPI_MCA_smsc": "^cma",  # Open MPI 5
     "FI_SHM_DISABLE_CMA": "1",
     "UCX_TLS": "^cma",
+    "UCX_POSIX_USE_PROC_LINK": "n",  # it would open the other rank's shared memory through /proc
 }
 
 libc = ctypes.CDLL(None, use_errno=True)
