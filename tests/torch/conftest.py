@@ -25,7 +25,7 @@ pytest.register_assert_rewrite("checked", "harness")
 @pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(config, items):
     """Marks the cases of tests/slow.txt."""
-    whole_files = not any("::" in argument for argument in config.args)
+    whole_files = not any("::" in argument for argument in config.args) and "LOCKSTEP_DRAWS" not in os.environ
     for line in (ROOT / "tests/slow.txt").read_text().splitlines():
         if not line.startswith("test_"):
             continue

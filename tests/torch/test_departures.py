@@ -182,6 +182,11 @@ def test_a_drawn_recipe_agrees_with_the_plain_loop(project, seed):
     compare_drawn(project, seed)
 
 
+def test_a_stream_whose_epoch_ends_with_the_run_does_not_outlast_it(project):
+    assert {"data": "stream", "scheduler": "plateau", "interval": "epoch", "steps": 3, "samples": 41}.items() <= draw(518).items()
+    compare_drawn(project, 518)
+
+
 @pytest.mark.parametrize("seed", [each for each in range(FIRST, LAST + 1) if each % 6 == 0])
 def test_a_drawn_lightning_module_agrees_with_the_trainer(project, seed):
     compare_drawn(project, seed)

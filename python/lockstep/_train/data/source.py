@@ -183,15 +183,16 @@ class Data:
         return len(self.datasets.used[False].dataset)
 
     def _count_epoch(self, batch: int) -> int | None:
-        """The steps after which a stream without a length starts again. Reads at most as far as the run does."""
+        """The steps after which a stream without a length starts again. Reads at most one batch beyond the run."""
         datasets = self.datasets
         lanes, turns = datasets.grid
         block = -(-batch // lanes)
         needed = -(-self.settings.steps // turns) * block
         limit = min(needed or LONGEST_STREAM, LONGEST_STREAM)
+        dropped = 0 if self.settings.wraps else block - 1  # a last partial batch makes no further step
         with preserving(global_generators()), self.script.setting_up():
-            length: int = datasets.used[True].twin(own_reader=True).dataset.count(limit + 1)
-        if length > limit:
+            length: int = datasets.used[True].twin(own_reader=True).dataset.count(limit + dropped + 1)
+        if length > limit + dropped:
             self.script.task.stream_end_unseen = True
             return self.settings.steps if limit == needed else None
         return max(-(-length // block) if self.settings.wraps else length // block, 1) * turns
