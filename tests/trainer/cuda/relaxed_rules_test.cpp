@@ -29,7 +29,7 @@ TEST_P(GpuRules, train_as_on_the_host) {
   const Outcome gpu = run_part(scratch.path(), scratch.file("gpu"), settings, 0, false, 4);
   EXPECT_EQ(host.evaluation.values.back().first, "loss");
   EXPECT_NEAR(gpu.evaluation.values.back().second, host.evaluation.values.back().second, 2e-3);
-  EXPECT_NEAR(gpu.end.loss, host.end.loss, 2e-3);
+  EXPECT_NEAR(gpu.last_loss, host.last_loss, 2e-3);
 }
 
 INSTANTIATE_TEST_SUITE_P(
