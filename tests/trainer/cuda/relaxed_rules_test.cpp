@@ -29,6 +29,8 @@ TEST_P(GpuRules, train_as_on_the_host) {
   const Outcome gpu = run_part(scratch.path(), scratch.file("gpu"), settings, 0, false, 4);
   EXPECT_EQ(host.evaluation.values.back().first, "loss");
   EXPECT_NEAR(gpu.evaluation.values.back().second, host.evaluation.values.back().second, 2e-3);
+  // A replay repeats the updates, but not the order of the reports, over which the logged loss is averaged.
+  if (!host.end.staleness.empty()) return;
   EXPECT_NEAR(gpu.last_loss, host.last_loss, 2e-3);
 }
 
