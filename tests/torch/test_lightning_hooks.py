@@ -137,6 +137,21 @@ def test_a_step_that_takes_its_arguments_as_a_tuple_gets_the_batch_index(project
     assert results["val_loss"] == pytest.approx(by_lightning(project)[0].callback_metrics["val_loss"].item(), rel=1e-4)
 
 
+def test_a_decorator_of_a_step_gets_the_batch_index_of_a_stream(project):
+    decorated = """
+    import functools
+    class Stream(torch.utils.data.IterableDataset):
+        def __iter__(self): return zip(x[:32], y[:32])
+    def weighted(step): return functools.wraps(step)(lambda self, batch, index: (1 + index) * step(self, batch, index))
+    class Net(Base):
+        def train_dataloader(self): return DataLoader(Stream(), 8)
+        training_step = weighted(Base.training_step)
+    """
+    write(project, decorated)
+    project.train("train.steps=12", "batch.per_rank=8", "checkpoint.best=false")
+    assert_weights(project.weights(), by_lightning(project)[1])
+
+
 def test_a_slow_evaluation_is_not_silent(project):
     slow = """
     import time

@@ -93,6 +93,8 @@ def syntax_of(method: Any) -> list[ast.AST] | None:
 
 def reads_argument(method: Any, position: int) -> bool:
     """True if in doubt. The answer may only save work."""
+    if hasattr(method, "__wrapped__"):  # the signature and the source would be those without the decorator
+        return True
     parameters = list(inspect.signature(method).parameters.values())
     receiving = [each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL] or parameters[position : position + 1]
     if not receiving:
