@@ -139,7 +139,7 @@ CORRECT = {
     "plateau": PLATEAU,
     "sum": LOADER + "    def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], reduction='sum')",
     "initialisation": LOADER + CENTRED,
-    "skipped step": LIGHTNING + SKIPS,
+    "skipped step": LIGHTNING + SKIPS + "    Net.on_train_end = lambda self: None",
     "mean and count": "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1]), len(batch[1])",
     "shards": """
         import random
@@ -191,6 +191,7 @@ def test_a_correct_file_agrees(project, name):
     line = comparison(project, "eval.every_steps=2", f"model.torch.workers={int(name in ('lightning', 'shards'))}")
     assert re.match(r"ok \d+ steps on 2 ranks in epochs of 4, with \d evaluation\(s\) and a resume", line), project.log
     assert ("skipped   statistics: batch norm sees" in project.log) == (name in ("noise", "last batch"))
+    assert ("skipped   hooks: the comparison ends before the run does" in project.log) == (name == "skipped step")
     assert "with gradient accumulation" not in project.log
     assert ("Lightning's Trainer" in line) == (name in ("lightning", "skipped step"))
 

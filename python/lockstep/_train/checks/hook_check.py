@@ -22,7 +22,7 @@ from ..._base.messages import as_error, finding, listing, note
 from ..._base.nested import tensors_in
 from ..._base.swallowed import raise_if_own_bug, swallowed
 from ..metrics.objects import is_metric_object
-from ..recipe.lightning_hooks import CHECKPOINTING, END, VALIDATION, Hooks, overrides, syntax_of
+from ..recipe.lightning_hooks import CHECKPOINTING, END, EPOCH, VALIDATION, Hooks, overrides, syntax_of
 from ..recipe.lightning_script import KEEP_TRAINER
 from ..recipe.lightning_trainer import Ignored
 from ..runner import Runner
@@ -85,6 +85,8 @@ class HookCheck:
         if self.applies:
             self._check_attributes()
             self._check_validation()
+        if late := [name for name in END if name not in EPOCH and self.hooks.has(name)]:
+            finding("hooks", "skipped", f"the comparison ends before the run does, so it does not cover {calls(late)}")
         self.check_uncalled(self.hooks.uncalled)
 
     def loss(self) -> float:
