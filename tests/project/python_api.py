@@ -24,8 +24,7 @@ PAGE = "docs/reference/python-api.md"
 SIGNATURE_COLUMNS = 80  # a longer signature gets a line per parameter
 # Users receive a Task but do not import it, and only Lockstep uses some of its members.
 NOT_EXPORTED = {"Task": "_train/task.py"}
-INTERNAL = {"Task.epoch_steps", "Task.count_epoch", "Task.epoch_unknown", "Task.require_epochs", "Task.given_to"}
-INTERNAL |= {"Task.stream_end_unseen"}
+INTERNAL = {"Task.epoch_steps", "Task.count_epoch", "Task.epoch_unknown", "Task.stream_end_unseen", "Task.given_to"}
 
 OPENING = """\
 # Python API

@@ -185,6 +185,32 @@ def test_a_plateau_scheduler_steps_once_per_epoch(project, monitor):
     assert rates[-1] == pytest.approx(0.3 if monitor == "mean" else 0.15)
 
 
+ENDLESS = """
+class Endless(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        while True: yield from zip(x[:32], y)
+class Net(Base):
+    def train_dataloader(self): return DataLoader(Endless(), 8)
+"""
+
+
+@pytest.mark.parametrize("interval, last_rate", [("epoch", 0.3), ("step", 0.075)])
+def test_a_plateau_scheduler_on_a_stream_that_outlasts_the_run(project, interval, last_rate):
+    options = '"monitor": MONITOR' + ', "interval": "step", "frequency": 2' * (interval == "step")
+    write(project, ENDLESS + PLATEAU.replace('"monitor": MONITOR', options), 'MONITOR, THRESHOLD = "val_loss", 0.9')
+    project.train("train.steps=8", "eval.every_steps=2", "run.log_every=1", ranks=2)
+    assert any("per epoch never steps" in each for each in project.warnings()) == (interval == "epoch")
+    assert_weights(project.weights(), by_lightning(project, max_steps=8, val_check_interval=2)[1])
+    rates = [each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"]
+    assert rates[-1] == pytest.approx(last_rate)
+
+
+def test_a_plateau_scheduler_per_epoch_is_rejected_for_a_stream_that_is_too_long_to_count(project):
+    write(project, ENDLESS + PLATEAU, 'MONITOR, THRESHOLD = "val_loss", 0.9')
+    log = project.train("train.steps=100000", "eval.every_steps=2", status=2)
+    assert "ReduceLROnPlateau per epoch needs epochs" in log and 'set its "interval" to "step"' in log
+
+
 def test_batch_norm_gets_two_samples_of_a_small_last_batch(project):
     norm = """
     SAMPLES = 35

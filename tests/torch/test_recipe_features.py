@@ -299,22 +299,6 @@ def test_a_schedule_per_epoch_is_rejected_for_a_stream_that_is_too_long_to_count
     assert "StepLR per epoch needs epochs" in log and "__len__" in log
 
 
-def test_a_plateau_scheduler_follows_the_evaluations_of_an_endless_stream(project):
-    project.write("""
-        import itertools
-        def dataset(split): return itertools.repeat((torch.ones(6), 1)) if split == "train" else [(torch.ones(6), 1)] * 4
-        def model(task): return torch.nn.Linear(6, 2)
-        def metrics(model, batch): return {"score": 1}
-        def optimizer(model):
-            made = torch.optim.SGD(model.parameters(), 0.1)
-            halving = torch.optim.lr_scheduler.ReduceLROnPlateau(made, "max", 0.5, patience=0)
-            return dict(optimizer=made, lr_scheduler=dict(scheduler=halving, interval="epoch", monitor="score"))
-    """)
-    project.train("train.steps=4", "eval.every_steps=1", "run.log_every=1")
-    rates = [line["rate"] for line in project.read("run/metrics.jsonl") if line["event"] == "step"]
-    assert rates == pytest.approx([0.1, 0.1, 0.05, 0.025])
-
-
 def test_a_plateau_scheduler_does_not_maximise_an_error(project):
     project.write("""
         def metrics(model, batch, task): return {"mse": task.step, "errors": task.step, "wer": task.step, "score": 1}

@@ -12,9 +12,9 @@ from typing import Any
 from torch.optim.lr_scheduler import LambdaLR, ReduceLROnPlateau
 
 from .._base.library import LockstepError
-from .._base.messages import listing
+from .._base.messages import listing, warn
 from .recipe.logged import Logged
-from .task import Task
+from .task import UNCOUNTED, Task
 
 FORMS = "return an optimizer, or an optimizer and a scheduler"
 COUNTS = ("samples", "tokens", "elements")
@@ -77,6 +77,14 @@ class Scheduler:
         if self.is_timm:
             return bool(getattr(self.scheduler, "t_in_epochs", True))
         return self.interval == "epoch"
+
+    def check_epochs(self, task: Task) -> None:
+        """A stream without a length may have no epoch boundary that the run reaches, or that Lockstep can find."""
+        remedy = "count in steps" if self.is_timm else 'set its "interval" to "step"'
+        if task.steps_per_epoch and task.epoch_unknown:
+            raise LockstepError(f"{self} needs epochs, but {UNCOUNTED}", f"give the data a __len__, or {remedy}")
+        if task.stream_end_unseen and self.follows_evaluations and not self.is_timm:
+            warn(f"{self} never steps, because the first epoch of the stream is longer than the run: {remedy}")
 
     def is_due(self, step: int, task: Task) -> bool:
         """`step` is the number of completed steps."""
@@ -171,11 +179,8 @@ class Schedule:
         self.task = task
         self.runs_ahead = runs_ahead
         for each in schedulers:
-            is_plateau = each.follows_evaluations and each.frequency == 1 and not each.is_timm
-            if each.per_epoch and is_plateau and task.steps_per_epoch and task.stream_end_unseen:
-                each.interval = "step"  # the stream outlasts the run or is too long to count, so no epoch ends
             if each.per_epoch:
-                task.require_epochs(str(each))
+                each.check_epochs(task)
         self.step = 0  # the groups have the hyperparameters of this step
         self.observed = -1  # the step of the last evaluation that the schedulers have seen
         self.initial = self.state()

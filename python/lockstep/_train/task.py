@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from .._base.library import LockstepError
 from .._base.messages import warn
 
 UNCOUNTED = "the training data has no length and is too long to count"
@@ -87,10 +86,6 @@ class Task:
         if self.epoch_unknown:
             warn(f"the epoch stays 0, because {UNCOUNTED}: give it a __len__")
         return epoch
-
-    def require_epochs(self, what: str) -> None:
-        if self.steps_per_epoch and self.epoch_unknown:
-            raise LockstepError(f"{what} needs epochs, but {UNCOUNTED}", "give the data a __len__, or count in steps")
 
     @property
     def epochs(self) -> int:
