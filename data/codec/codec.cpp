@@ -67,13 +67,15 @@ struct Collector final : RowReceiver {
 
 Error foreign(std::span<const std::byte> bytes, const std::string& path) {
   const std::string_view format = image_format(bytes);
-  const std::string text(reinterpret_cast<const char*>(bytes.data()), std::min<std::size_t>(bytes.size(), 1));
+  const std::string text(reinterpret_cast<const char*>(bytes.data()), std::min<std::size_t>(bytes.size(), 4));
   if (!format.empty()) {
     return {Fault::data,
             fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image: its format is {}", path, format),
             kConvertImageHint};
   }
-  const char* what = bytes.empty() ? ": it is empty" : text == "<" ? ": it is a web page or XML" : "";
+  if (text == "PK\3\4")
+    return {Fault::data, fmt::format("'{}' is a ZIP archive, not an image", path), "unpack it first"};
+  const char* what = bytes.empty() ? ": it is empty" : text.starts_with('<') ? ": it is a web page or XML" : "";
   return {Fault::data, fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image{}", path, what),
           "download it again, or remove it from the directory"};
 }

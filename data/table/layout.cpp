@@ -185,7 +185,7 @@ std::size_t find_column(const std::vector<std::string>& names, std::string_view 
 
 TableLayout find_layout(const std::string& path, const TableFormat& form,
                         const std::vector<std::string>& wanted) {
-  if (form.delimiter == "auto" && form.header == "auto" && begins_as_json(path, form.encoding))
+  if (form.delimiter == "auto" && form.header != "no" && begins_as_json(path, form.encoding))
     return json_layout(path, form);
   const Sight sight = find_sight(path, form, wanted);
   if (sight.width == 0)

@@ -60,6 +60,15 @@ TEST_F(Flats, numbers_are_predicted_in_their_own_units) {
   // Cheap flats of Oslo have 20 to 50 m2, dear ones of Bergen 90 to 120.
   EXPECT_NEAR(std::stod(rows[1][2]), 35, 5);
   EXPECT_NEAR(std::stod(rows[2][2]), 105, 5);
+
+  const std::string first = R"({"city": "Oslo", "dear": "no", "rooms": 2})";
+  write_text(file("two.jsonl"), first + "\n" + R"({"rooms": 2, "city": "Bergen", "dear": "yes"})");
+  const auto records = rows_of(answers(file("two.jsonl")));
+  ASSERT_EQ(records.size(), 3U);
+  EXPECT_EQ(records[1][2], rows[1][2]);
+  EXPECT_EQ(records[2][2], rows[2][2]);
+  write_text(file("few.jsonl"), R"({"rooms": 2, "dear": "no"})");
+  expect_refused(shell("$L predict " + file("run") + " " + file("few.jsonl")), 3, {"few.jsonl", "city"});
 }
 
 TEST_F(Flats, a_table_imported_anew_counts_only_with_the_same_encoding) {

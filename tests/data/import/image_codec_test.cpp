@@ -192,6 +192,7 @@ TEST(ImageCodec, other_formats_are_named) {
   }
   EXPECT_TRUE(mentions(refusal(std::string("II*\0", 4)), "TIFF"));
   EXPECT_TRUE(mentions(refusal("<!DOCTYPE html>"), "web page"));
+  EXPECT_TRUE(mentions(refusal("PK\3\4 and its members"), "ZIP archive"));
 }
 
 }  // namespace
