@@ -207,6 +207,8 @@ class Probe:
         assert self.state is not None
         gradients, norm = self.state.gradients()
         result = combined(sorted(self.state.weights().items()))
+        if self.in_forward:  # as with Lightning's manual optimization under DDP
+            self._end_pass()
         self.record.update(passes=list(self.passes), gradients=gradients, norm=norm, result=result)
         self.record.update(random_after=random_state(), time=time.monotonic())
         self.passes.clear()
