@@ -81,6 +81,7 @@ class Scheduler:
     def check_epochs(self, task: Task) -> None:
         """A stream without a length may have no epoch boundary that the run reaches, or that Lockstep can find."""
         remedy = "count in steps" if self.is_timm else 'set its "interval" to "step"'
+        remedy += ' and its "frequency" to the value of eval.every_steps' * (self.follows_evaluations and not self.is_timm)
         if task.steps_per_epoch and task.epoch_unknown:
             raise LockstepError(f"{self} needs epochs, but {UNCOUNTED}", f"give the data a __len__, or {remedy}")
         if task.stream_end_unseen and self.follows_evaluations and not self.is_timm:

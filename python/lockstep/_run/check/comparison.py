@@ -33,7 +33,10 @@ OWN_COPIES = (
     "this is harmless if only rank 0's are used; otherwise create moving averages and other copies "
     "after DistributedDataParallel has made the ranks' weights equal, or save them on every rank"
 )
-SHARDED = "let every rank save and load its shard, for example with torch.distributed.checkpoint"
+SHARDED = (
+    "let every rank save and load its shard, for example with torch.distributed.checkpoint; if nothing is sharded, the "
+    "replicas have diverged, as they do when a parameter is unfrozen after DDP has wrapped the model"
+)
 DATA = (
     "save the epoch and the position in it, call sampler.set_epoch(), and skip the finished batches; "
     "or use torchdata's StatefulDataLoader"

@@ -228,11 +228,14 @@ class Data:
             message = f"each step reads from {datasets.grid[0]} streams, but the global batch has only {batch} samples"
             raise LockstepError(message, "raise the batch size, or lower `streams` in a new run")
         if datasets.lanes and (own := datasets.used[True].loader) is not None and own.batch_size != batch:
-            warn(f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch is {batch} samples")
+            problem = f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch is {batch} samples"
+            warn(f"{problem}; for a stream, the setting batch.global determines it")
         length = self._epoch_length()
         needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
         if length is None and datasets.lanes:
             if needs_epochs and (steps := self._count_epoch(batch)):
+                if self.script.task.stream_end_unseen:
+                    warn("eval.every_epochs evaluates only at the end, because the stream outlasts the run: set eval.every_steps")
                 return steps
             self.script.task.count_epoch = functools.partial(self._count_epoch, batch)
         if length is None and self.settings.evaluates_per_epoch:

@@ -70,6 +70,7 @@ def final_changes(path: Path) -> dict[str, torch.Tensor]:
         if (run / FINAL_CHANGES).is_file() and (checkpoint / "manifest.json").is_file():
             saved = torch.load(run / FINAL_CHANGES, map_location="cpu", weights_only=True)
             if saved["step"] == json.loads((checkpoint / "manifest.json").read_text())["step"]:
+                note(f"applying {run / FINAL_CHANGES}, which has what hooks have changed after the last checkpoint")
                 return dict(saved["tensors"])
     return {}
 
