@@ -5,12 +5,14 @@ from __future__ import annotations
 import inspect
 import os
 import shlex
+import sys
 from typing import Any
 
 from .lightning_hooks import is_lightnings
 from .script import Script
 
 KEEP_TRAINER = "keep Lightning's Trainer and use `lockstep run`"
+CHECKPOINTS = "fit-checkpoints"  # a common name could hold those of another run
 
 
 def _source_of(value: Any) -> str:
@@ -42,27 +44,38 @@ def _data(script: Script, model: Any) -> list[str]:
     return arguments
 
 
+def _saver(package: str) -> str:
+    """Since release 2.5.3, Lightning can save when it is stopped."""
+    name = package + ".pytorch" * (package == "lightning") + ".callbacks"
+    kind = getattr(sys.modules.get(name), "ModelCheckpoint", None)
+    at_stop = kind is None or "save_on_exception" in inspect.signature(kind).parameters
+    return f'{name}.ModelCheckpoint("{CHECKPOINTS}"{", save_on_exception=True" * at_stop})'
+
+
 def run_with_trainer(script: Script, model: Any) -> str:
     """The hint of an error."""
     classes = filter(is_lightnings, type(model).__mro__)
     package = next((each.__module__.partition(".")[0] for each in classes), "lightning")
     task, data = script.task, _data(script, model)
-    fit = f"trainer.fit({', '.join([_call(script, 'model'), *data])})" + "  # pass your DataLoaders" * (data == ["..."])
+    fit = f"trainer.fit({', '.join([_call(script, 'model'), *data])}, ckpt_path=checkpoint)" + "  # pass your DataLoaders" * (data == ["..."])
     fields = {name: getattr(task, name) for name in ("args", "seed", "input", "target", "classes")}
     stem = script.path.stem
     lines = [
-        f"import os, torch, {package}",
+        f"import os, sys, torch, {package}",
         f"{package}.seed_everything({task.seed})",
         "import net" if stem == "net" else f"net = __import__({stem!r})",
         f"from {'lightning.fabric' if package == 'lightning' else 'lightning_fabric'}.utilities.data import AttributeDict",
         f"task = {_source_of(fields)}",
         'ranks, devices = int(os.environ["WORLD_SIZE"]), int(os.environ["LOCAL_WORLD_SIZE"])',
+        f"saver = {_saver(package)}",
         f"trainer = {package}.Trainer(max_epochs={task.epochs or 10}, devices=devices, num_nodes=ranks // devices,",
-        '                  strategy="ddp_find_unused_parameters_true")',
+        '                  strategy="ddp_find_unused_parameters_true", callbacks=[saver])',
+        "checkpoint = sys.argv[1] if len(sys.argv) > 1 else None",
         fit,
     ]
     if "task)" not in fit:
         del lines[3:5]
     path = os.path.relpath(script.path.with_name("fit.py"))
-    closing = f"then start it with `lockstep run -n 2 {shlex.quote(path)}`; each rank takes whole batches of the DataLoader"
+    command = f"lockstep run -n 2 --checkpoints {CHECKPOINTS} --on-restart '{{checkpoint}}' {shlex.quote(path)}"
+    closing = f"then start it with `{command}`; each rank takes whole batches of the DataLoader"
     return "\n".join([f"to keep Lightning's Trainer, save this as {path}:", "", *lines, "", closing])
