@@ -272,6 +272,45 @@ def test_the_printed_script_trains_with_the_trainer(project):  # noqa: F811
     (steps, first), (_, second) = (torch.load(project.path / f"rank{rank}.pt") for rank in (0, 1))
     assert steps == 2 and first["net.1.weight"].shape == (3, 5)
     torch.testing.assert_close(first, second)
+    checked = launch([PROGRAM, "check", "--steps=1", *shlex.split(command)[1:-1], "--", path], project.path, status=None)
+    assert re.search("^ok +resume", checked, re.MULTILINE) and "\nverdict" in checked, checked
+
+
+AVERAGES = {
+    "self.average": """
+    class Net(Base):
+        def on_train_start(self): self.average = {name: each.clone() for name, each in self.state_dict().items()}
+        def on_train_batch_end(self, *_):
+            for name, each in self.state_dict().items(): self.average[name].data.lerp_(each, 0.1)
+    """,
+    "Average.copy.0": """
+    import copy
+    class Average(lightning.Callback):
+        def on_train_start(self, trainer, module): self.copy = copy.deepcopy(module.net).requires_grad_(False)
+        def on_train_batch_end(self, trainer, module, *_):
+            for own, each in zip(self.copy.parameters(), module.parameters()): own.lerp_(each.detach(), 0.1)
+    class Net(Base):
+        def configure_callbacks(self): return [Average()]
+    """,
+    "": """
+    class Net(Base):
+        def __init__(self):
+            super().__init__()
+            nn.utils.spectral_norm(self.net[0])
+            self.anchor = [self.net[2].weight.detach().clone()]
+        def on_train_batch_end(self, outputs, batch, index): self.last = [batch[0].repeat(2, 1)[:8]]
+    """,
+}
+
+
+@pytest.mark.parametrize("name", AVERAGES)
+def test_an_average_that_checkpoints_lack_is_reported(project, name):  # noqa: F811
+    write(project, AVERAGES[name])
+    project.train("train.steps=4", "eval.every_steps=2", ranks=2)
+    assert project.log.count(f"a resume will lose the copy of the weights in '{name}") == bool(name), project.log
+    project("check", "net.yaml", "-n2", "--set=train.epochs=3", status=int(bool(name)))
+    if name:
+        assert re.search(f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*checkpoints may lack", project.log, re.MULTILINE)
 
 
 def test_the_manual_lists_the_hooks_and_attributes(tmp_path):

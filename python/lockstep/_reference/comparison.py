@@ -30,7 +30,9 @@ MARGIN = 20  # a difference must be this much larger than what rounding causes i
 FINDING = "comparison.json"  # kFindingFile in tools/check/comparison.h
 PLAIN = Variant()
 FIRST_LOSS = "the loss of step", 0
-HINT = "see the warnings above; otherwise look for code that depends on the batch or the rank, or for state outside the model"
+RESULT_HINT = "training agrees; Lockstep computes a metric from the whole split, and a mean over batches may differ from that"
+RESUME_HINT = "checkpoints may lack some state: keep it in the parameters, buffers or submodules of the model"
+HINT = "see any warnings above; otherwise look for code that depends on the batch or the rank, or for state outside the model"
 
 
 class Outcome(NamedTuple):
@@ -124,6 +126,11 @@ class Comparison:
         *earlier, same = (math.isclose(*each, rel_tol=1e-5) for each in checksums)
         return text + ", whose batch has other values" * (what.startswith("the loss") and all(earlier) and not same)
 
+    def _hint(self, key: Key) -> str:
+        if all("the result '" in each[0] for each in self.differing):
+            return RESULT_HINT
+        return RESUME_HINT if key[1] == self.record.first.first_resumed > 0 else HINT
+
     def finding(self, repeat: Callable[..., Trace]) -> dict[str, str]:
         """`repeat` runs the reference with the changes of a Variant."""
         undecided = None
@@ -133,7 +140,7 @@ class Comparison:
             if difference <= MARGIN * rounding < math.inf and (key[0].startswith("'") or rounding < TOLERANCE):
                 continue  # such as a bias before a normalisation, whose gradient is only a rounding error
             if max(rounding, deviation(key, repeat(salt=1).values.get(key), self.expected)) < difference / MARGIN:
-                return {"level": "FAILED", "text": self.describe(key), "hint": HINT}
+                return {"level": "FAILED", "text": self.describe(key), "hint": self._hint(key)}
             undecided = undecided or key
             if "the result '" not in key[0]:
                 break  # it may cause all later differences

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
+import os
 from dataclasses import dataclass, field
 from typing import Any
 
 import torch
 from torch import nn
 
+from .._base.held_tensors import weight_copies
 from .._base.nested import tensors_in
 from .._base.torch_private import COMPILED_PREFIX
 
@@ -42,6 +44,8 @@ class Trace:
 
     def before_step(self, step: int, model: nn.Module, optimizers: list[Any], schedulers: list[Any]) -> None:
         self._add_weights("'{}' before step", step, model)
+        for name, sample in weight_copies(os.getcwd(), model, {}).items():
+            self.add(f"'{name}' before step", step, sample)
         groups = (group for each in optimizers for group in each.param_groups)
         if rates := [float(each["lr"]) for each in groups if each.get("lr") is not None]:
             self.add("the learning rate of step", step, rates)

@@ -34,6 +34,7 @@ from .recipe.trials import Trials
 from .runner import Batch, Runner, c_array
 from .state import constants
 from .state.buffers import State
+from .state.copies import Copies
 from .state.unsaved import Unsaved
 from .state.variables import Switches, Trainability
 from .state.weights import other_constants
@@ -111,6 +112,7 @@ class Replica(Runner):
         self.script.logged.names = prepared.result.setdefault("logged", self.script.logged.names)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
+        self.copies: Copies | None = None
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
         self.parameters = Parameters(model, stored, trained, prepared.fired)
         self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
@@ -207,6 +209,10 @@ class Replica(Runner):
 
     def _check_constants(self) -> None:
         self.unsaved.check_all()
+        if self.copies:
+            self.copies.check()
+        elif self.plan and self.plan.rank == 0:  # the first pass, when the weights are loaded and the optimizer exists
+            self.copies = Copies(self.script, self.model)
         self._reject_unfrozen()
         if self.unsaved_flags and not torch.equal(self.unsaved_flags[0].get(), self.unsaved_flags[1]):
             self.unsaved_flags = None

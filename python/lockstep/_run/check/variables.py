@@ -7,36 +7,25 @@ a parameter, as every kind of moving average of the weights is when it starts.
 from __future__ import annotations
 
 import collections
-import itertools
 import os
-import re
 import sys
 import traceback
-from collections.abc import Iterator
 from typing import Any
 
 import torch
-from torch import nn
 
+from ..._base.held_tensors import MOST_ENTRIES, held_tensors, name_of
 from ..._base.messages import OWN_FILES
-from ..._base.search import CONTAINERS, LONG, Search
 from ..._base.swallowed import swallowed
 from .. import script
 from .journal import Record
 from .state import State, digest, local
 
-CLOSED_PACKAGES = ("torch", "lockstep", "logging")  # State has the tensors of PyTorch's objects
-MOST_ENTRIES = 4096  # of a container; more are samples
 MOST_ELEMENTS = 1 << 24  # of a tensor that is larger than the model; more are a dataset
 SAMPLED_ELEMENTS = 256
 FEWEST_ELEMENTS = 4  # fewer are too often proportional by chance
 LEAST_SPREAD = 0.1  # the scales of a normalisation layer would be proportional to any balanced counts
 LEAST_COSINE = 0.9999  # allows for a copy in bfloat16
-REGISTRY = re.compile(r"\._(modules|buffers)\b")  # the dictionaries of an nn.Module
-
-
-def _is_searched(kind: type) -> bool:
-    return issubclass(kind, nn.Module) or str(kind.__module__).partition(".")[0] not in CLOSED_PACKAGES
 
 
 def _roots() -> dict[str, Any]:
@@ -54,30 +43,6 @@ def _roots() -> dict[str, Any]:
             if roots.setdefault(name, value) is not value:
                 roots[f"{frame.f_code.co_name}().{name}"] = value
     return {name: value for name, value in roots.items() if not name.startswith("__")}
-
-
-def _entries(value: Any) -> list[Any]:
-    """Returns the first entries of a container, without running any code of its class."""
-    for kind in CONTAINERS:
-        if issubclass(type(value), kind):
-            entries = dict.values(value) if kind is dict else vars(kind)["__iter__"](value)
-            return list(itertools.islice(entries, MOST_ENTRIES + 1))
-    return []
-
-
-def _variables() -> Iterator[tuple[str, list[torch.Tensor]]]:
-    """The search skips the tensors of long containers, so this takes those of all containers itself."""
-    home = os.path.dirname(os.path.abspath(getattr(sys.modules["__main__"], "__file__", None) or "."))
-    for find in Search(home, opens=_is_searched).find((torch.Tensor, *CONTAINERS), _roots()):
-        if issubclass(type(find.value), torch.Tensor):
-            is_entry = find.parent is not None and issubclass(type(find.parent.value), CONTAINERS)
-            values = [] if is_entry else [find.value]
-        else:
-            values = _entries(find.value)
-            if len(values) > LONG or issubclass(type(find.value), collections.deque):
-                values += [field for each in values for field in _entries(each)[:LONG]]
-        if tensors := [each for each in values if issubclass(type(each), torch.Tensor)]:
-            yield REGISTRY.sub("", find.path), tensors
 
 
 def _address(tensor: torch.Tensor) -> int:
@@ -125,7 +90,9 @@ def observe(state: State) -> Record:
     digests = {}
     averages = set()
     unread = set()
-    for name, found in _variables():
+    home = os.path.dirname(os.path.abspath(getattr(sys.modules["__main__"], "__file__", None) or "."))
+    for find, found in held_tensors(home, _roots()):
+        name = name_of(find)
         tensors = [each for each in found if _address(each) not in known and _address(each) != 0]
         if not tensors:
             continue

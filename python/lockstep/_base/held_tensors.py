@@ -1,0 +1,91 @@
+"""Finds the tensors that the user's code holds in its own variables, where no state_dict() has them."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import torch
+from torch import nn
+
+from .search import CONTAINERS, LONG, Find, Search
+from .swallowed import swallowed
+
+CLOSED_PACKAGES = ("torch", "lockstep", "logging")
+MOST_ENTRIES = 4096  # of a container; more are samples
+REGISTRY = re.compile(r"\._(modules|buffers)\b")  # the dictionaries of an nn.Module
+SAMPLED_ELEMENTS = 64  # of each tensor of a copy
+# Two random vectors with this many elements reach this cosine with a probability of about 1e-4.
+FEWEST_ELEMENTS, LEAST_COSINE = 16, 0.8
+
+
+def _is_searched(kind: type) -> bool:
+    return issubclass(kind, nn.Module) or str(kind.__module__).partition(".")[0] not in CLOSED_PACKAGES
+
+
+def _entries(value: Any) -> list[Any]:
+    """Returns the first entries of a container, without running any code of its class."""
+    for kind in CONTAINERS:
+        if issubclass(type(value), kind):
+            entries = dict.values(value) if kind is dict else vars(kind)["__iter__"](value)
+            return list(itertools.islice(entries, MOST_ENTRIES + 1))
+    return []
+
+
+def held_tensors(home: str, roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> Iterator[tuple[Find, list[torch.Tensor]]]:
+    """Yields each single tensor, and each container with its tensors, which the search skips in a long one."""
+    for find in Search(home, opens=_is_searched).find((torch.Tensor, *CONTAINERS), roots, skip):
+        if issubclass(type(find.value), torch.Tensor):
+            is_entry = find.parent is not None and issubclass(type(find.parent.value), CONTAINERS)
+            values = [] if is_entry else [find.value]
+        else:
+            values = _entries(find.value)
+            if len(values) > LONG or issubclass(type(find.value), collections.deque):
+                values += [field for each in values for field in _entries(each)[:LONG]]
+        if tensors := [each for each in values if issubclass(type(each), torch.Tensor)]:
+            yield find, tensors
+
+
+def name_of(find: Find) -> str:
+    return REGISTRY.sub("", find.path)
+
+
+def _sample(tensor: torch.Tensor) -> torch.Tensor:
+    return tensor.detach().reshape(-1)[:: tensor.numel() // SAMPLED_ELEMENTS | 1].to("cpu", torch.float64, copy=True)
+
+
+def _resembles(one: torch.Tensor, other: torch.Tensor) -> bool:
+    return bool(torch.cosine_similarity(_sample(one), _sample(other), dim=0) > LEAST_COSINE)
+
+
+def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict[str, torch.Tensor]:
+    """By name, a sample of each unregistered copy of trainable weights, such as a moving average in a dict.
+
+    It searches `roots`, the model and its Lightning callbacks. It leaves out optimizers, which save their own state, and
+    the attributes of layers, in which weight normalisation and pruning keep weights that each pass computes again.
+    """
+    weights = collections.defaultdict(list)
+    for each in model.parameters():
+        if each.requires_grad and each.ndim > 1 and each.numel() >= FEWEST_ELEMENTS:
+            weights[each.shape].append(each)
+    registered = set()
+    for tensor in itertools.chain(model.parameters(), model.buffers()):
+        with swallowed(RuntimeError, ValueError):  # a sparse or lazy tensor has no address
+            registered.add(tensor.data_ptr())
+    trainer = vars(model).get("_trainer")
+    callbacks = {type(each).__name__: each for each in getattr(trainer, "callbacks", ())}
+    skip = [*list(model.modules())[1:], trainer]
+    copies = {}
+    for find, tensors in held_tensors(home, {"self": model, **callbacks, **roots}, skip):
+        in_optimizer = any(issubclass(type(each.value), torch.optim.Optimizer) for each in find.route())
+        if in_optimizer or (find.holder is vars(model) and isinstance(find.value, torch.Tensor)):
+            continue
+        with swallowed(RuntimeError, ValueError):
+            shaped = [each for each in tensors if each.shape in weights and each.is_floating_point()]
+            shaped = [each for each in shaped if each.grad_fn is None and each.data_ptr() not in registered]
+            if shaped and any(_resembles(shaped[0], weight) for weight in weights[shaped[0].shape]):
+                copies[name_of(find).removesuffix("._parameters")] = torch.cat(list(map(_sample, shaped)))
+    return copies

@@ -1,0 +1,34 @@
+"""Warns of a copy of the weights that changes in training although no checkpoint holds it, such as a moving average."""
+
+from __future__ import annotations
+
+import torch
+from torch import nn
+
+from ..._base.held_tensors import weight_copies
+from ..._base.messages import listing, warn_at_once
+from ..._base.nested import same
+from ..recipe.script import Script
+
+REMEDY = "keep it in a submodule or in buffers of the model, for example in torch.optim.swa_utils.AveragedModel"
+
+
+class Copies:
+    """A copy may be created late, so this searches again in ever rarer calls of check()."""
+
+    def __init__(self, script: Script, model: nn.Module) -> None:
+        self.script, self.model = script, model
+        self.calls, self.warned = 0, False
+        self.initial = self._search()
+
+    def _search(self) -> dict[str, torch.Tensor]:
+        files = {each.__name__ * (each is not self.script.module): each for each in self.script.local_modules()}
+        return weight_copies(self.script.local.home, self.model, files)
+
+    def check(self) -> None:
+        self.calls += 1
+        if self.warned or self.calls & (self.calls - 1):
+            return
+        if changed := [name for name, each in self._search().items() if not same(each, self.initial.get(name))]:
+            self.warned = True
+            warn_at_once(f"a resume will lose the copy of the weights in {listing(changed)}, which changes in training: {REMEDY}")
