@@ -75,7 +75,9 @@ Error foreign(std::span<const std::byte> bytes, const std::string& path) {
   }
   if (text == "PK\3\4")
     return {Fault::data, fmt::format("'{}' is a ZIP archive, not an image", path), "unpack it first"};
-  const char* what = bytes.empty() ? ": it is empty" : text.starts_with('<') ? ": it is a web page or XML" : "";
+  const char* what = bytes.empty()           ? ": it is empty"
+                     : text.starts_with('<') ? ": it is a web page or XML"
+                                             : "";
   return {Fault::data, fmt::format("'{}' is not a JPEG, PNG, TIFF, WebP or BMP image{}", path, what),
           "download it again, or remove it from the directory"};
 }
