@@ -313,6 +313,21 @@ def test_an_average_that_checkpoints_lack_is_reported(project, name):  # noqa: F
         assert re.search(f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*checkpoints may lack", project.log, re.MULTILINE)
 
 
+def test_an_average_in_the_extra_state_survives_a_resume(project):  # noqa: F811
+    saved = """
+    class Net(Base):
+        def on_train_start(self): self.average = [each.detach().clone() for each in self.parameters()]
+        def on_train_batch_end(self, *_):
+            for own, each in zip(self.average, self.parameters()): own.lerp_(each.detach(), 0.1)
+        def get_extra_state(self): return self.average
+        def set_extra_state(self, state): self.average = state
+    """
+    write(project, saved)
+    project("check", "net.yaml", "-n2", "--set=train.epochs=3")
+    project.train("train.steps=4", "eval.every_steps=2")
+    assert not project.warnings()
+
+
 def test_the_manual_lists_the_hooks_and_attributes(tmp_path):
     source = (ROOT / "python/lockstep/_train/recipe/lightning_trainer.py").read_text()
     attributes = re.findall(r'"(\w+)"', source[source.index("values: dict[str, Callable") :])

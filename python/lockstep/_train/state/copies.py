@@ -18,8 +18,9 @@ class Copies:
 
     def __init__(self, script: Script, model: nn.Module) -> None:
         self.script, self.model = script, model
-        self.calls, self.warned = 0, False
-        self.initial = self._search()
+        self.calls = 0
+        self.watching = type(model).get_extra_state is nn.Module.get_extra_state  # which may save a copy
+        self.initial = self._search() if self.watching else {}
 
     def _search(self) -> dict[str, torch.Tensor]:
         files = {each.__name__ * (each is not self.script.module): each for each in self.script.local_modules()}
@@ -27,8 +28,8 @@ class Copies:
 
     def check(self) -> None:
         self.calls += 1
-        if self.warned or self.calls & (self.calls - 1):
+        if not self.watching or self.calls & (self.calls - 1):
             return
         if changed := [name for name, each in self._search().items() if not same(each, self.initial.get(name))]:
-            self.warned = True
+            self.watching = False
             warn_at_once(f"a resume will lose the copy of the weights in {listing(changed)}, which changes in training: {REMEDY}")
