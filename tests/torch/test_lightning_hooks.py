@@ -226,7 +226,7 @@ def test_batch_norm_gets_two_samples_of_a_small_last_batch(project):
 def test_a_hook_that_leaves_out_the_update_is_rejected(project):
     write(project, "class Net(Base):\n    def optimizer_step(self, *arguments): pass")
     error = project.train("train.steps=1", status=2)
-    assert "optimizer_step() does not call its closure" in error and "trainer.fit(net.model(task))" in error
+    assert "optimizer_step() does not call its closure" in error and "trainer.fit(net.model(task), ckpt_path=checkpoint)" in error
 
 
 def test_per_sample_gradients_need_a_single_microbatch(project):

@@ -188,7 +188,7 @@ REJECTED = {
 def test_what_would_change_the_result_is_rejected_before_step_1(project, problem):  # noqa: F811
     write(project, REJECTED[problem])
     log = project.train("train.steps=5", status=2)
-    assert problem in log and "trainer.fit(net.model(task))" in log and "\nsteps " not in log
+    assert problem in log and "trainer.fit(net.model(task), ckpt_path=checkpoint)" in log and "\nsteps " not in log
 
 
 STOPPED = {
