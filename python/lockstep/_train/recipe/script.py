@@ -196,6 +196,10 @@ class Script:
         """The model's file, then those of its local modules that this process has imported."""
         return [self.module, *(sys.modules[name] for name in dict.fromkeys(self.local.imported) if name in sys.modules)]
 
+    def search_roots(self) -> dict[str, types.ModuleType]:
+        """The local modules, by the prefix of their variables' paths. That of the model's file is empty."""
+        return {"" if each is self.module else each.__name__: each for each in self.local_modules()}
+
     @property
     def digest(self) -> str:
         """Changes with the user's code, including the local modules, but not with its location."""

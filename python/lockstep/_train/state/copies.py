@@ -23,8 +23,7 @@ class Copies:
         self.initial = self._search() if self.watching else {}
 
     def _search(self) -> dict[str, torch.Tensor]:
-        files = {each.__name__ * (each is not self.script.module): each for each in self.script.local_modules()}
-        return weight_copies(self.script.local.home, self.model, files)
+        return weight_copies(self.script.local.home, self.model, self.script.search_roots())
 
     def check(self) -> None:
         self.calls += 1

@@ -37,15 +37,12 @@ class UserObjects:
         self.paths: set[str] = set()  # a pass may replace a container, which gives a path another place
         self.found: list[Global] = []
 
-    def _files(self) -> dict[str, ModuleType]:
-        return {"" if each is self.script.module else each.__name__: each for each in self.script.local_modules()}
-
     def is_users(self, layer: nn.Module) -> bool:
-        return any(type(layer).__module__ == each.__name__ for each in self._files().values())
+        return any(type(layer).__module__ == each.__name__ for each in self.script.search_roots().values())
 
     def new_numbers(self, created: bool = False) -> list[Global]:
         """Those that no earlier call has found. `created`: by a pass, as the entries of a defaultdict are."""
-        files = self._files()
+        files = self.script.search_roots()
         modules = {each.__name__ for each in files.values()}
         count = len(self.found)
         for find in self.search.numbers(files, skip=self.layers.values()) + self.search.numbers(self.layers):
@@ -62,7 +59,7 @@ class UserObjects:
         registered = [own(each) for each in self.layers.values() for own in (own_parameters, own_buffers)]
         places: dict[object, Find] = {}
         with swallowed():  # unlike the search, a stamp may run code of the object's class
-            for find in self.search.find((object,), {**self._files(), **self.layers}, skip=registered):
+            for find in self.search.find((object,), {**self.script.search_roots(), **self.layers}, skip=registered):
                 places.setdefault(find.path if find.holder is None else (id(find.holder), find.key), find)
             return {each.path: stamp_of(each.value) for each in places.values()}
         return {}
