@@ -292,6 +292,18 @@ AVERAGES = {
     class Net(Base):
         def configure_callbacks(self): return [Average()]
     """,
+    "self.average.shadow": """
+    class Average(nn.Module):
+        def __init__(self, net):
+            super().__init__()
+            self.shadow = [each.detach().clone() for each in net.parameters()]
+    class Net(Base):
+        def __init__(self):
+            super().__init__()
+            self.average = Average(self.net)
+        def on_train_batch_end(self, *_):
+            for own, each in zip(self.average.shadow, self.parameters()): own.lerp_(each.detach(), 0.1)
+    """,
     "": """
     class Net(Base):
         def __init__(self):

@@ -65,7 +65,8 @@ def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict
     """By name, a sample of each unregistered copy of trainable weights, such as a moving average in a dict.
 
     It searches `roots`, the model and its Lightning callbacks. It leaves out optimizers, which save their own state, and
-    the attributes of layers, in which weight normalisation and pruning keep weights that each pass computes again.
+    the places in which weight normalisation and pruning keep weights that each pass computes again: a tensor that is
+    itself an attribute of a layer, and the list of a recurrent layer.
     """
     weights = collections.defaultdict(list)
     for each in model.parameters():
@@ -77,11 +78,12 @@ def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict
             registered.add(tensor.data_ptr())
     trainer = vars(model).get("_trainer")
     callbacks = {type(each).__name__: each for each in getattr(trainer, "callbacks", ())}
-    skip = [*list(model.modules())[1:], trainer]
+    layers = {id(vars(each)): each for each in model.modules()}
     copies = {}
-    for find, tensors in held_tensors(home, {"self": model, **callbacks, **roots}, skip):
+    for find, tensors in held_tensors(home, {"self": model, **callbacks, **roots}, [trainer]):
         in_optimizer = any(issubclass(type(each.value), torch.optim.Optimizer) for each in find.route())
-        if in_optimizer or (find.holder is vars(model) and isinstance(find.value, torch.Tensor)):
+        layer = layers.get(id(find.holder))
+        if in_optimizer or isinstance(layer, nn.RNNBase) or (layer is not None and isinstance(find.value, torch.Tensor)):
             continue
         with swallowed(RuntimeError, ValueError):
             shaped = [each for each in tensors if each.shape in weights and each.is_floating_point()]
