@@ -122,6 +122,7 @@ def test_outputs_that_the_validation_hook_gathers(project):
     """
     write(project, hooks)
     results = project.train("train.steps=12", "eval.every_epochs=1", ranks=2)["eval"]
+    assert "sees the whole split as one batch" in project.log
     for name, value in by_lightning(project)[0].callback_metrics.items():
         assert results[name] == pytest.approx(value.item(), abs=1e-5)
 
@@ -199,6 +200,7 @@ def test_a_plateau_scheduler_on_a_stream_that_outlasts_the_run(project, interval
     options = '"monitor": MONITOR' + ', "interval": "step", "frequency": 2' * (interval == "step")
     write(project, ENDLESS + PLATEAU.replace('"monitor": MONITOR', options), 'MONITOR, THRESHOLD = "val_loss", 0.9')
     project.train("train.steps=8", "eval.every_steps=2", "run.log_every=1", ranks=2)
+    assert "the log shows the whole run as one epoch" in project.log
     assert any("per epoch never steps" in each for each in project.warnings()) == (interval == "epoch")
     assert_weights(project.weights(), by_lightning(project, max_steps=8, val_check_interval=2)[1])
     rates = [each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"]

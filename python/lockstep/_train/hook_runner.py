@@ -45,6 +45,8 @@ class HookRunner:
         with replica.collectives.job.running(Mode.ALONE):
             self.check.check_uncalled([(each, name) for each in owners for name in uncalled if overrides(each, name)])
         self._watch_logged_values()
+        if hooks.has("on_validation_epoch_end"):
+            note("on_validation_epoch_end() sees the whole split as one batch, so a mean over batches may differ from the Trainer's")
         self.guarded: dict[str, int] = {}  # the last step in which each hook was
         self.compares: bool | None = None  # whether the ranks agreed on the loss before any hook had run
         self.training_metrics = contextlib.ExitStack()  # restores them after an evaluation

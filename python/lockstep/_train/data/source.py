@@ -238,6 +238,7 @@ class Data:
                     warn("eval.every_epochs evaluates only at the end, because the stream outlasts the run: set eval.every_steps")
                 return steps
             self.script.task.count_epoch = functools.partial(self._count_epoch, batch)
+            note("the stream has no length, so the log shows the whole run as one epoch")
         if length is None and self.settings.evaluates_per_epoch:
             warn("eval.every_epochs evaluates only at the end, because epochs have no known length: set eval.every_steps")
         if length is None and not self.settings.steps:
