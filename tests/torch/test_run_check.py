@@ -123,6 +123,32 @@ def test_script_that_has_a_handler_and_one_process(check, tmp_path, every, total
     assert "on 1 rank\n" in log and expected in log
 
 
+def test_wrong_batch_is_named_if_the_optimizer_steps_within_the_forward_pass(check, tmp_path):
+    script = """
+    import itertools, os, signal, torch
+    stop, step = [], 0
+    signal.signal(signal.SIGTERM, lambda *_: stop.append(True))
+    class Net(torch.nn.Linear):
+        def forward(self, x):
+            optimizer.zero_grad()
+            super().forward(x).square().sum().backward()
+            optimizer.step()
+    torch.manual_seed(0)
+    model = Net(4, 4)
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    if os.path.exists("model.pt"):
+        weights, step = torch.load("model.pt")
+        model.load_state_dict(weights)
+    batches = itertools.count()
+    while step < 30 and not stop:
+        model(torch.full((4,), next(batches) / 100))
+        step += 1
+    torch.save((model.state_dict(), step), "model.pt")
+    """
+    (tmp_path / "train.py").write_text(textwrap.dedent(script))
+    assert check("--", "train.py", status=1)["FAILED"] == [FAULTS["data"]]
+
+
 def test_no_trial_lets_cudnn_choose_its_kernels_by_timing(check, tmp_path):
     tuned = "import torch\ntorch.backends.cudnn.benchmark = True\nassert not torch.backends.cudnn.benchmark\n"
     (tmp_path / "handler.py").write_text(tuned + textwrap.dedent(HANDLER))
