@@ -325,6 +325,18 @@ def test_an_average_that_checkpoints_lack_is_reported(project, name):  # noqa: F
         assert re.search(f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*checkpoints may lack", project.log, re.MULTILINE)
 
 
+def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path):
+    probe = f"""if True:
+    import torch, torch.nn.utils.prune
+    from lockstep._base.held_tensors import weight_copies
+    model = torch.nn.Sequential(torch.nn.LSTM(8, 8))
+    torch.nn.utils.prune.l1_unstructured(model[0], "weight_hh_l0", 0.1)
+    with torch.no_grad(): model(torch.ones(2, 8))
+    print("copies:", list(weight_copies({str(tmp_path)!r}, model, {{}})))
+    """
+    assert "copies: []" in launch([sys.executable, "-c", probe], tmp_path)
+
+
 def test_an_average_in_the_extra_state_survives_a_resume(project):  # noqa: F811
     saved = """
     class Net(Base):
