@@ -49,8 +49,12 @@ TableEncoder::TableEncoder(const TableSchema& schema, const TableSurvey& survey)
     : schema_(schema), survey_(survey), target_(find(schema.target)), unseen_(schema.inputs.size()) {
   for (const TableColumn& column : schema.inputs) {
     const auto place = find(column);
-    if (!place) (void)survey.column_index(column.name);  // says which is missing
-    places_.push_back(place.value());
+    if (!place) {
+      throw Error(Fault::data, fmt::format("'{}' has no column '{}'", survey.path, excerpt(column.name)),
+                  "the training table has this input, so add or rename the column; " +
+                      did_you_mean(column.name, survey.layout.names));
+    }
+    places_.push_back(*place);
   }
 }
 

@@ -89,7 +89,8 @@ TEST_F(Flats, what_does_not_fit_the_first_table_is_refused_or_told) {
   write_text(file("odd.csv"), "area,rooms,city\n50,2,Paris\n");
   EXPECT_PRED2(holds, run("$L predict " + file("run") + " " + file("odd.csv")), "'Paris' in row 2");
   write_text(file("lacks.csv"), "area,city\n50,Oslo\n");
-  expect_refused(shell("$L predict " + file("run") + " " + file("lacks.csv")), 3, {"lacks.csv", "'rooms'"});
+  expect_refused(shell("$L predict " + file("run") + " " + file("lacks.csv")), 3,
+                 {"lacks.csv", "'rooms'", "add or rename"});
   write_text(file("none.csv"), "area,rooms,city\n");
   expect_refused(shell("$L predict " + file("run") + " " + file("none.csv")), 3, {"none.csv", "no samples"});
   write_text(file("word.csv"), "area,rooms,city\nlarge,2,Oslo\n");

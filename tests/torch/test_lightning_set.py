@@ -322,7 +322,7 @@ def test_an_average_that_checkpoints_lack_is_reported(project, name):  # noqa: F
     assert project.log.count(f"a resume will lose the copy of the weights in '{name}") == bool(name), project.log
     project("check", "net.yaml", "-n2", "--set=train.epochs=3", status=int(bool(name)))
     if name:
-        assert re.search(f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*checkpoints may lack", project.log, re.MULTILINE)
+        assert re.search(f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*may lack.*AveragedModel", project.log, re.MULTILINE)
 
 
 def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path):

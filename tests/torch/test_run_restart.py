@@ -273,6 +273,15 @@ def test_a_start_that_makes_progress_is_not_reported(scripts, script):
     assert not start(scripts) and not start(scripts)
 
 
+@pytest.mark.parametrize("path", ["out/last.pt", ""])
+def test_a_stop_says_to_repeat_the_command_only_if_that_resumes(scripts, path):
+    scripts.write(STOPPED_SCRIPT, f"build(0); sys.argv[1:] and load(sys.argv[1]); train('{path}')")
+    command = ["--checkpoints", "out", "--on-restart", "{checkpoint}"]
+    assert ("out/last.pt, repeat the command" in scripts.run(*command, status=75)) == bool(path)
+    assert ("out/last.pt to the script's arguments" in scripts.run(*command, status=75)) == bool(path)
+    assert "repeat the command" not in scripts.run("--checkpoints", "out", status=75)
+
+
 def test_crashing_starts_that_repeat_each_other_are_reported_in_the_fourth(scripts):
     scripts.write(STOPPED_SCRIPT, "build(0); train('out/last.pt', end=0); sys.exit(9)")
     assert [bool(start(scripts, status=9)) for _ in range(4)] == [False, False, False, True]

@@ -31,7 +31,10 @@ FINDING = "comparison.json"  # kFindingFile in tools/check/comparison.h
 PLAIN = Variant()
 FIRST_LOSS = "the loss of step", 0
 RESULT_HINT = "training agrees; Lockstep computes a metric from the whole split, and a mean over batches may differ from that"
-RESUME_HINT = "checkpoints may lack some state: keep it in the parameters, buffers or submodules of the model"
+RESUME_HINT = (
+    "checkpoints may lack some state: keep it in the parameters, buffers or submodules of the model, "
+    "and a moving average in a submodule such as torch.optim.swa_utils.AveragedModel"
+)
 HINT = "see any warnings above; otherwise look for code that depends on the batch or the rank, or for state outside the model"
 
 

@@ -68,7 +68,7 @@ class Restart:
                 return error
             if path is not None:
                 added = [each.replace("{checkpoint}", str(path)) for each in options.on_restart]
-                lines.append(f"found the checkpoint {path}; adding {shlex.join(added)}")
+                lines.append(f"found the checkpoint {path}; adding {shlex.join(added)} to the script's arguments")
             for line in lines:
                 self.directory.note(line)
         self.recorder = Recorder(finder, self.saves, run)
@@ -143,9 +143,16 @@ class Restart:
             self.directory.note(f"warning: {verdict}")
         elif suggests and self.repeats.previous is None:
             self.directory.note(f"this command probably does not resume; {self._how_to_resume()}")
+        elif self.recorder.status and self._resumes_when_repeated():
+            self.directory.note(f"to resume from {self.recorder.status['path']}, repeat the command")
         if suggests:
             fields["suggested_on_restart"] = self.options.suggestion
         return fields
+
+    def _resumes_when_repeated(self) -> bool:
+        """Whether that is certain even in a new run directory. A Slurm job requeues itself instead."""
+        options = self.options
+        return bool(options.on_restart and options.checkpoints) and not options.start_from and "SLURM_JOB_ID" not in os.environ
 
     def _after_abrupt_stop(self) -> None:
         if self.recorder is not None:
