@@ -127,6 +127,29 @@ def test_a_broken_connection_before_the_signal_still_counts_as_a_killed_worker(s
     assert "is killed by signal" in scripts.run(status=137)
 
 
+@pytest.mark.parametrize("order", ["kill()", "threading.Timer(0.2, kill).start(); batches._data_queue.get = broken"])
+def test_a_killed_worker_is_noticed_without_the_signal_handler_of_pytorch(scripts, order):
+    scripts.write(f"""
+        import os, signal, threading, torch
+        batches = iter(torch.utils.data.DataLoader(range(99), num_workers=1))
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        def kill(): os.kill(batches._workers[0].pid, signal.SIGKILL)
+        def broken(timeout): raise EOFError
+        {order}
+        list(batches)
+    """)
+    assert re.search("hint: .*memory", scripts.run(status=137))
+
+
+def test_a_broken_connection_of_a_living_worker_is_an_error_of_the_script(scripts):
+    scripts.write("""
+        import torch
+        def broken(batch): raise EOFError
+        list(torch.utils.data.DataLoader(range(99), num_workers=1, collate_fn=broken))
+    """)
+    assert "is killed by signal" not in scripts.run(status=2)
+
+
 def test_a_killed_worker_of_a_model_file_causes_a_restart(project):
     project.write("""
         import signal

@@ -13,9 +13,12 @@ import os
 import signal
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
+from multiprocessing.process import BaseProcess
 from typing import Any
 
+from ..._base.exhaustion import KILLED_WORKER
 from ..._base.library import LockstepError, library
 from .. import patches
 
@@ -37,18 +40,37 @@ def install(preloads_script: bool = True) -> None:
 def noticing_deaths() -> Iterator[None]:
     """Around the script. A worker that is killed while it hands over a batch breaks its connection first.
 
-    PyTorch's handler of SIGCHLD raises the real cause a moment later, which must not interrupt the report of the error.
+    PyTorch's handler of SIGCHLD usually raises the real cause a moment later, which must not interrupt the report of
+    the error. The handler can also miss the death, so the workers' exit codes are checked too.
     """
     try:
         yield
     except Exception as error:
         try:
-            if isinstance(error, (ConnectionError, EOFError)) and callable(signal.getsignal(signal.SIGCHLD)):
+            workers = _workers_of(error)
+            if isinstance(error, (ConnectionError, EOFError)) and (workers or callable(signal.getsignal(signal.SIGCHLD))):
                 for _ in range(DEATH_POLLS):  # another thread may receive the signal, which then ends no sleep
+                    _raise_if_killed(workers, error)
                     time.sleep(DEATH_POLL_S)
+            _raise_if_killed(workers, error)
         finally:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         raise
+
+
+def _workers_of(error: Exception) -> set[BaseProcess]:
+    """The workers of the DataLoader iterators that the error has passed through."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    owners = (each.f_locals.get("self") for each in frames if each.f_globals.get("__name__") == "torch.utils.data.dataloader")
+    return {worker for each in owners for worker in getattr(each, "_workers", ()) if isinstance(worker, BaseProcess)}
+
+
+def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
+    """With the message of PyTorch's handler, unless the error already has it."""
+    for worker in workers:
+        with contextlib.suppress(ValueError):  # its process object is closed
+            if worker.exitcode == -signal.SIGKILL and not KILLED_WORKER.search(str(error)):
+                raise RuntimeError(f"DataLoader worker (pid {worker.pid}) is killed by signal: Killed.") from error
 
 
 def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
