@@ -134,6 +134,7 @@ lockstep_library(
           step/microbatches.cpp
           step/model_update.cpp
           step/moving_average.cpp
+          step/overlapped_traffic.cpp
           step/receipt.cpp
           step/replica.cpp
           step/shard_plan.cpp

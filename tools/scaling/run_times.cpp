@@ -34,7 +34,8 @@ std::vector<Span> traced_spans(const std::string& file) {
 std::vector<bool> exchanges_in(std::span<const RunEvent> steps) {
   const bool told = std::ranges::find(steps, false, &RunEvent::agreed) != steps.end();
   std::vector<bool> exchanges;
-  for (const RunEvent& step : steps) exchanges.push_back(told ? step.agreed : step.wire_bytes > 0);
+  for (const RunEvent& step : steps)
+    exchanges.push_back(told ? step.agreed : step.wire_bytes > 0 || step.bytes_pending);
   return exchanges;
 }
 
@@ -65,8 +66,9 @@ Launch launch_of_steps(const std::vector<RunEvent>& steps) {
                 .p95_ms = report::quantile(times, 0.95),
                 .steps = static_cast<std::int64_t>(warm.size()),
                 .left_out = static_cast<std::int64_t>(cold)};
+  const auto counted = std::max<std::ptrdiff_t>(1, std::ranges::count(warm, false, &RunEvent::bytes_pending));
   for (const RunEvent& step : warm) {
-    launch.wire_bytes += static_cast<double>(step.wire_bytes) / count;
+    launch.wire_bytes += static_cast<double>(step.wire_bytes) / static_cast<double>(counted);
     for (const auto& bucket : step.compression)
       launch.phases.encoding += (bucket.encode_ms + bucket.decode_ms) / count;
   }

@@ -50,7 +50,8 @@ RunEvent step_line(const StepRecord& record, const RunFacts& facts) {
                 .staleness = result.staleness,
                 .asynchronous = result.uneven,
                 .sent = result.sent,
-                .agreed = result.agreed};
+                .agreed = result.agreed,
+                .bytes_pending = result.bytes_pending};
   for (const auto& bucket : result.compressed) line.compression.push_back(logged_bucket(bucket, facts.ranks));
   return line;
 }

@@ -87,6 +87,7 @@ void list_fields(JsonFields& field, RunEvent& self) {
     field.when(self.asynchronous, "asynchronous", self.asynchronous);
     field.when(!self.sent, "sent", self.sent);
     field.when(!self.agreed, "agreed", self.agreed);
+    field.when(self.bytes_pending, "bytes_pending", self.bytes_pending);
     field.when(!self.compression.empty(), "compression", self.compression);
   } else if (self.event == "evaluation") {
     LOCKSTEP_FIELDS(eval, best);

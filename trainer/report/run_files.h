@@ -87,7 +87,7 @@ struct RunEvent {
   double epoch = kNotRecorded, rate = 0, step_ms = kNotRecorded, exposed_comm_ms = 0, data_wait_ms = 0;
   std::optional<double> loss, gradient_norm;
   std::int64_t samples = -1, wire_bytes = 0, staleness = 0;
-  bool asynchronous = false, sent = true, agreed = true;
+  bool asynchronous = false, sent = true, agreed = true, bytes_pending = false;
   std::vector<Bucket> compression;
   // "evaluation" and "checkpoint"
   NamedValues eval;

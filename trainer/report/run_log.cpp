@@ -194,7 +194,7 @@ class TerminalLog final : public RunLog {
     summary.phases_ms = end.diagnosis.phases_ms;
     summary.verdict = end.diagnosis.verdict;
     summary.stragglers = end.diagnosis.stragglers;
-    summary.wire_bytes_per_step = static_cast<std::int64_t>(figures_.wire_bytes());
+    summary.wire_bytes_per_step = static_cast<std::int64_t>(figures_.wire_bytes(end.unreported_bytes));
     summary.wire_bytes_total = end.wire_bytes;
     summary.seconds = seconds;
     summary.restarts = goodput.restarts;

@@ -81,6 +81,7 @@ struct RunEnd {
   std::vector<std::int64_t> staleness = {};  ///< on rank 0: asynchronous updates by their staleness
   std::vector<std::int64_t> split = {};      ///< Progress::split
   std::optional<double> noise_scale = {};    ///< in samples
+  std::int64_t unreported_bytes = 0;         ///< see StepEngine::unreported_bytes()
 };
 
 class RunLog {

@@ -27,17 +27,22 @@ void StepStatistics::note(const StepResult& result, double seconds, bool first) 
   if (!result.sent) return;
   const bool sampled = std::ranges::any_of(
       result.compressed, [](const comm::BucketReport& bucket) { return bucket.sample != nullptr; });
-  wire_bytes_.add(static_cast<double>(result.wire_bytes));
-  if (!sampled) unsampled_wire_bytes_.add(static_cast<double>(result.wire_bytes));
+  ++steps_;
+  if (!result.bytes_pending) {
+    wire_bytes_.add(static_cast<double>(result.wire_bytes));
+    if (!sampled) unsampled_wire_bytes_.add(static_cast<double>(result.wire_bytes));
+  }
   if (first) return;
   milliseconds_.add(1e3 * seconds);
   exposed_.add(1e3 * result.exposed_comm_s);
   if (result.agreed && !result.uneven) ++meetings_;
 }
 
-double StepStatistics::wire_bytes() const {
-  const bool all = unsampled_wire_bytes_.count() == 0 || !meet_always();
-  return usual_of(all ? wire_bytes_ : unsampled_wire_bytes_);
+double StepStatistics::wire_bytes(std::int64_t unreported) const {
+  if (steps_ == 0) return 0;
+  if (!meet_always() || wire_bytes_.count() == 0)
+    return (wire_bytes_.sum() + static_cast<double>(unreported)) / static_cast<double>(steps_);
+  return (unsampled_wire_bytes_.count() == 0 ? wire_bytes_ : unsampled_wire_bytes_).quantile(0.5);
 }
 
 double StepStatistics::usual_of(const SeriesSummary& steps) const {

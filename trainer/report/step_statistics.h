@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <vector>
 
 #include "trainer/step/options.h"
@@ -17,6 +18,7 @@ class SeriesSummary {
 
   void add(double value);
   [[nodiscard]] std::size_t count() const { return count_; }
+  [[nodiscard]] double sum() const { return sum_; }
   /// These two are 0 for an empty series.
   [[nodiscard]] double mean() const;
   [[nodiscard]] double quantile(double part) const;
@@ -42,7 +44,8 @@ class StepStatistics {
   [[nodiscard]] double exposed_ms() const { return usual_of(exposed_); }
   /// Typical bytes sent per step by this rank. Steps that sample the compression error send extra bytes, so
   /// the median excludes them. The mean includes them, because they may be the only steps that synchronise.
-  [[nodiscard]] double wire_bytes() const;
+  /// `unreported`: the bytes of the last steps, whose exchanges no later step has awaited.
+  [[nodiscard]] double wire_bytes(std::int64_t unreported) const;
 
  private:
   [[nodiscard]] bool meet_always() const { return meetings_ == milliseconds_.count(); }
@@ -50,6 +53,7 @@ class StepStatistics {
 
   SeriesSummary milliseconds_, exposed_, wire_bytes_, unsampled_wire_bytes_;
   std::size_t meetings_ = 0;  ///< steps in which ranks synchronised
+  std::size_t steps_ = 0;     ///< including the first
 };
 
 }  // namespace lockstep::trainer

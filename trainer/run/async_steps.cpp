@@ -40,7 +40,7 @@ StepResult AsyncSteps::local_step(std::int64_t step, std::int64_t first_microbat
   StepResult result = engine.collect();
   const double seconds = now_s() - began_s;
   last_rate_ = result.rate;
-  wire_bytes_ += result.wire_bytes;
+  wire_bytes_ += result.new_bytes;
   exposed_comm_s_ += result.exposed_comm_s;
   if (result.skipped) {  // by this group alone, which continues until the barrier
     engine.acknowledge();

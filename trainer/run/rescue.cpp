@@ -43,7 +43,7 @@ void Rescue::count_applied_steps() noexcept {
   try {
     while (run_.engine->in_flight() > 0) {
       const StepResult result = run_.engine->collect();
-      run_.progress.wire_bytes += result.wire_bytes;
+      run_.progress.wire_bytes += result.new_bytes;
       if (!result.skipped) run_.progress.done = result.step + 1;
     }
   } catch (const std::exception&) {  // the failed step and those after it changed nothing

@@ -22,6 +22,7 @@ struct StepEngine::Record {
   StepResult result;
   Memory scalars;  ///< where the device's StepScalars are copied to, followed by what LocalNorm measured
   [[nodiscard]] void* own_norm() const { return static_cast<std::byte*>(scalars.data()) + kBeforeNorm; }
+  std::int64_t overlap = 0;  ///< see Synchroniser::overlap_in()
   bool finished = false;
 };
 
@@ -60,7 +61,8 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
                                            : nullptr),
       own_norm_(options.own_norm ? std::make_unique<LocalNorm>(context_) : nullptr),
       microbatches_(context_, reduction_, own_norm_.get(), labels_.get(), options_),
-      graphs_(context_) {
+      graphs_(context_),
+      overlapped_(collectives, exchange_.stream()) {
   choose_graph_mode();  // before anything is enqueued: it may throw
   std::vector<int> bucket_ends;
   for (const comm::Bucket& bucket : buckets()) bucket_ends.push_back(bucket.last_slot);
@@ -100,6 +102,8 @@ std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& o
   record->result.rate = opening.rate;
   record->result.agreed = synchroniser_->agrees_in(opening.step);
   record->result.sent = exchange_.sends();
+  record->overlap = synchroniser_->overlap_in(opening.step);
+  if (record->overlap > 0) overlapped_.begin_step();
   if (staging_.empty())
     staging_.push_back(
         allocate_staging(context_.replica.device(), kBeforeNorm + (own_norm_ ? own_norm_->bytes() : 0)));
@@ -110,6 +114,7 @@ std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& o
 }
 
 void StepEngine::close_record(const std::shared_ptr<Record>& record) {
+  if (record->overlap > 0) overlapped_.end_step();
   record->result.reported = record->result.step - synchroniser_->reports_age();
   record->result.staleness = synchroniser_->staleness();
   reduction_.read(static_cast<StepScalars*>(record->scalars.data()));
@@ -117,7 +122,7 @@ void StepEngine::close_record(const std::shared_ptr<Record>& record) {
   context_.kernels.note(context_.compute, [this, record, delayed = synchroniser_->delayed_reports()] {
     StepResult& result = record->result;
     const std::int64_t sent = sent_bytes();
-    result.wire_bytes = sent - std::exchange(counted_bytes_, sent);
+    result.wire_bytes = result.new_bytes = sent - std::exchange(counted_bytes_, sent);
     if (result.agreed) result.compressed = delayed ? *delayed : exchange_.report().compressed;
     record->finished = true;
   });
@@ -190,6 +195,11 @@ StepResult StepEngine::collect() {
     context_.compute.synchronize();
     throw Error(Fault::communication, "step " + std::to_string(result.step) + " failed on another rank",
                 "check the other ranks' logs for a failed rank or network link");
+  }
+  if (flight.record->overlap > 0) {
+    const auto bytes = overlapped_.collect(flight.record->overlap);
+    result.wire_bytes = bytes.value_or(0);
+    result.bytes_pending = !bytes;
   }
   result.loss = scalars.loss;
   if (own_norm_) {

@@ -22,6 +22,7 @@
 #include "trainer/step/label_counts.h"
 #include "trainer/step/load_balancer.h"
 #include "trainer/step/microbatches.h"
+#include "trainer/step/overlapped_traffic.h"
 
 namespace lockstep::trainer {
 
@@ -82,8 +83,10 @@ class StepEngine {
   /// The EMA weights. Unless empty, evaluation and export use them instead of the model.
   [[nodiscard]] const MovingAverage& ema() const noexcept { return model_.ema(); }
   /// Blocking, while no step is in flight. Waits for exchanges that outlast their steps, and returns the
-  /// bytes that no step has reported yet.
+  /// bytes that no StepResult::new_bytes has included yet.
   [[nodiscard]] std::int64_t drain();
+  /// Blocking. The bytes of the last steps that no StepResult::wire_bytes has reported yet.
+  [[nodiscard]] std::int64_t unreported_bytes() const { return overlapped_.unreported(); }
 
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
@@ -144,6 +147,7 @@ class StepEngine {
   std::unique_ptr<LocalNorm> own_norm_;
   Microbatches microbatches_;
   CudaGraphs graphs_;
+  OverlappedTraffic overlapped_;
   bool uses_graphs_ = false;
   std::string why_not_recorded_;
   StateMap own_model_;              ///< the local replica, for restore_local(); may be empty

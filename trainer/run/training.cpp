@@ -100,7 +100,7 @@ class TrainingLoop {
   }
 
   void finish_step(const StepResult& result) {
-    progress_.wire_bytes += result.wire_bytes;
+    progress_.wire_bytes += result.new_bytes;
     // Count the step before anything can throw, because a rescue saves the weights under this number.
     if (!result.skipped || !result.agreed) progress_.done = result.step + 1;
     // Under a delayed rule, a request can arrive after the save that it asked for, and is then ignored.
@@ -192,6 +192,7 @@ class TrainingLoop {
                .wire_bytes = progress_.wire_bytes,
                .target = early_stopping_.target(progress_),
                .split = progress_.split};
+    end.unreported_bytes = engine_.unreported_bytes();
     if (const AsynchronousRule* rule = engine_.asynchronous()) end.staleness = rule->staleness_histogram();
     for (const auto& observer : observers_) observer->finish(end);
     run_.log->finish(end);
@@ -216,7 +217,7 @@ class TrainingLoop {
   /// Called on all ranks after `step`. A rank that saw NaN or Inf has skipped every update since, so it still
   /// has its last valid weights. Finds the cause, then skips the steps or throws Fault::diverged.
   void recover_from_nonfinite(std::int64_t step) {
-    while (engine_.in_flight() > 0) progress_.wire_bytes += engine_.collect().wire_bytes;
+    while (engine_.in_flight() > 0) progress_.wire_bytes += engine_.collect().new_bytes;
     throw_if_module_failed(step);
     const std::int64_t first = first_nonfinite_.value_or(step);
     const std::int64_t suspects = balancer_.rewind(std::max<std::int64_t>(0, first - engine_.delay()), first);

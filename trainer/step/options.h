@@ -67,13 +67,16 @@ struct StepResult {
   bool agreed = true;       ///< flags were all-reduced; otherwise the fields below are local
   bool uneven = false;      ///< step times vary by design, so throughput must use their mean
   bool skipped = false;
-  bool overflowed = false;      ///< nothing was updated because the loss scale was too large; it was halved
-  float loss_scale = 1;         ///< of the next step
-  bool stop = false;            ///< some rank was asked to stop: all ranks see it in the same step
-  bool save = false;            ///< rank 0 asks for a checkpoint: likewise
-  double ended_s = 0;           ///< device time at which its all-reduces completed
-  std::int64_t wire_bytes = 0;  ///< training bytes sent by this rank since the previous step
-  double exposed_comm_s = 0;    ///< the compute stream's wait for communication
+  bool overflowed = false;  ///< nothing was updated because the loss scale was too large; it was halved
+  float loss_scale = 1;     ///< of the next step
+  bool stop = false;        ///< some rank was asked to stop: all ranks see it in the same step
+  bool save = false;        ///< rank 0 asks for a checkpoint: likewise
+  double ended_s = 0;       ///< device time at which its all-reduces completed
+  /// Training bytes that this rank sent for one step: this one, or the earlier one whose exchange it awaits.
+  std::int64_t wire_bytes = 0;
+  bool bytes_pending = false;  ///< there is no such earlier step yet, so `wire_bytes` is 0
+  std::int64_t new_bytes = 0;  ///< sent since the previous step or StepEngine::drain(); for the run's total
+  double exposed_comm_s = 0;   ///< the compute stream's wait for communication
   double forward_s = 0, backward_s = 0, update_s = 0;  ///< on the compute stream, without that wait
   std::vector<comm::BucketReport> compressed;          ///< buckets that contain compressed tensors
 };

@@ -30,6 +30,9 @@ class DelayedGradients : public Synchroniser {
     return site_.options.global_microbatches;
   }
   [[nodiscard]] std::int64_t delay() const noexcept final { return delay_; }
+  [[nodiscard]] std::int64_t overlap_in(std::int64_t step) const noexcept final {
+    return step < warmup_ ? 0 : delay_;
+  }
   [[nodiscard]] std::int64_t staleness() const noexcept final { return staleness_; }
   [[nodiscard]] BucketReports delayed_reports() const final { return applied_reports_; }
 

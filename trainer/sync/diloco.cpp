@@ -83,6 +83,7 @@ class Diloco final : public LocalSteps {
     return LocalSteps::recordable_in(step) && !(arriving_ && arriving_->due == step);
   }
   [[nodiscard]] bool blocks_on_exchange() const noexcept override { return fragments_ == 1 && delay_ == 0; }
+  [[nodiscard]] std::int64_t overlap_in(std::int64_t /*step*/) const noexcept override { return delay_; }
   [[nodiscard]] std::string text() const override;
   void average_replicas() override;
   void save(StateWriter& writer) const override;

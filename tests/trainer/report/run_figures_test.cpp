@@ -15,6 +15,7 @@
 #include "comm/worlds.h"
 #include "core/error.h"
 #include "tests/support/tiny_run.h"
+#include "tests/trainer/saved_runs.h"
 #include "trainer/report/progress.h"
 #include "trainer/report/run_log.h"
 #include "trainer/report/step_statistics.h"
@@ -104,9 +105,7 @@ TEST(UsualBytes, are_those_of_samples_when_every_step_took_one) {
   EXPECT_EQ(summary_of({sent(0, 300, true), sent(1, 300, true)}).at("wire_bytes_per_step"), 300);
 }
 
-/// The summary of a small run of two ranks.
-Json summary_of_run(const Overrides& overrides) {
-  const ScratchDirectory scratch;
+void run_two_ranks(const ScratchDirectory& scratch, const Overrides& overrides) {
   write_tiny_images(scratch.path() + "/images.h5");
   const Config config = tiny_config(scratch.path(), "images", overrides);
   testing::internal::CaptureStdout();
@@ -115,6 +114,12 @@ Json summary_of_run(const Overrides& overrides) {
     static_cast<void>(train(config, world, *log, {.run_directory = scratch.path()}));
   });
   testing::internal::GetCapturedStdout();
+}
+
+/// The summary of a small run of two ranks.
+Json summary_of_run(const Overrides& overrides) {
+  const ScratchDirectory scratch;
+  run_two_ranks(scratch, overrides);
   std::ifstream file(scratch.path() + "/summary.json");
   return Json::parse(file);
 }
@@ -132,14 +137,74 @@ TEST(UsualBytes, of_a_run_do_not_depend_on_how_often_it_samples) {
   EXPECT_GT(usual["1"], usual["0"]) << "negative control: a step that samples sends more";
 }
 
+/// A straggler or an evaluation changes when an overlapped exchange runs, but not what it sends.
+const std::vector<Overrides> kTimings{
+    {},
+    {"debug.step_ms=10"},
+    {"debug.step_ms=2", "debug.straggler_rank=1", "debug.straggler_factor=10"},
+    {"eval.every_steps=1"},
+    {"eval.every_steps=4"}};
+
 TEST(UsualBytes, count_sums_that_travel_between_steps) {
-  const Overrides slow{"train.steps=9", "debug.step_ms=10", "allreduce.name=ring"};
-  const auto bytes = static_cast<double>(usual_bytes(slow));
+  const Overrides bulk{"train.steps=9", "allreduce.name=ring"};
+  const std::int64_t bytes = usual_bytes(bulk);
+  ASSERT_GT(bytes, 0);
   for (const std::string rule : {"delayed", "bounded_staleness"}) {
-    Overrides late = slow;
-    late.insert(late.end(), {"sync.name=" + rule, "sync." + rule + ".warmup_steps=0"});
-    EXPECT_NEAR(static_cast<double>(usual_bytes(late)), bytes, 0.05 * bytes) << rule;
+    const Overrides late = bulk + Overrides{"sync.name=" + rule, "sync." + rule + ".warmup_steps=0"};
+    for (const Overrides& timing : kTimings)
+      EXPECT_EQ(usual_bytes(late + timing), bytes) << rule << testing::PrintToString(timing);
   }
+}
+
+TEST(UsualBytes, are_right_whatever_part_of_the_run_is_delayed) {
+  const Overrides bulk{"train.steps=9", "allreduce.name=ring"};
+  const std::int64_t bytes = usual_bytes(bulk);
+  for (const std::string delay : {"1", "6", "9", "16"}) {
+    for (const std::string warmup : {"0", "3"}) {
+      const Json summary = summary_of_run(bulk + Overrides{"sync.name=delayed", "sync.delayed.steps=" + delay,
+                                                           "sync.delayed.warmup_steps=" + warmup});
+      EXPECT_EQ(summary.at("wire_bytes_per_step"), bytes) << delay << " after " << warmup;
+      EXPECT_EQ(summary.at("wire_bytes_total"), 9 * bytes) << delay << " after " << warmup;
+    }
+  }
+}
+
+TEST(LoggedBytes, of_a_delayed_run_are_pending_and_then_those_of_whole_steps) {
+  const Overrides bulk{"train.steps=9", "allreduce.name=ring"};
+  const std::int64_t bytes = usual_bytes(bulk);
+  const ScratchDirectory scratch;
+  run_two_ranks(scratch, bulk + Overrides{"sync.name=bounded_staleness", "sync.bounded_staleness.bound=3",
+                                          "sync.bounded_staleness.warmup_steps=2", "eval.every_steps=4"});
+  std::ifstream lines(scratch.path() + "/metrics.jsonl");
+  int step = 0;
+  for (std::string line; std::getline(lines, line);) {
+    const Json json = Json::parse(line);
+    if (json.at("event") != "step") continue;
+    const bool pending = step >= 2 && step < 5;
+    EXPECT_EQ(json.value("bytes_pending", false), pending) << step;
+    EXPECT_EQ(json.at("wire_bytes"), pending ? 0 : bytes) << step;
+    ++step;
+  }
+  EXPECT_EQ(step, 9);
+}
+
+TEST(UsualBytes, of_delayed_steps_leave_out_those_that_took_a_sample) {
+  const Overrides late{"train.steps=12",     "sync.name=delayed",        "sync.delayed.warmup_steps=0",
+                       "compress.name=int8", "compress.min_elements=16", "allreduce.name=ring"};
+  const auto bytes = [&](const std::string& every) {
+    return usual_bytes(late + Overrides{"compress.sample_every=" + every});
+  };
+  EXPECT_EQ(bytes("2"), bytes("0"));
+  EXPECT_GT(bytes("1"), bytes("0")) << "negative control: a step that samples sends more";
+}
+
+TEST(UsualBytes, count_fragments_that_travel_between_steps) {
+  const Overrides blocking{"train.steps=12", "sync.name=diloco", "sync.period=4", "allreduce.name=ring"};
+  const std::int64_t bytes = usual_bytes(blocking);
+  ASSERT_GT(bytes, 0);
+  for (const Overrides& timing : kTimings)
+    EXPECT_EQ(usual_bytes(blocking + Overrides{"sync.diloco.delay=2"} + timing), bytes)
+        << testing::PrintToString(timing);
 }
 
 TEST(UsualBytes, are_without_what_evaluations_send) {

@@ -75,7 +75,7 @@ class DiagnosisObserver final : public StepObserver {
     status_.loss = result.loss;
     losses_.add(result.step + 1, static_cast<double>(result.loss));
     wire_bytes_ += static_cast<double>(result.wire_bytes);
-    ++written_steps_;
+    if (!result.bytes_pending) ++written_steps_;
     if (synchronous_) record(result, seconds);
     if (writes_ && now_s() - written_s_ >= kUpdateEvery_s) write();
   }
