@@ -1,5 +1,6 @@
 """The private names of the DataLoader; see test_torch_private.py."""
 
+import os
 import sys
 
 import pytest
@@ -29,6 +30,14 @@ def test_the_wait_for_a_batch_is_recognised(monkeypatch):
     spy = lambda **options: awaited.append(private.awaited_batch(sys._getframe(1))) or get(**options)  # noqa: E731
     monkeypatch.setattr(iterator._data_queue, "get", spy)
     assert len(list(iterator)) == len(set(awaited) - {None}) == 2 and private.awaited_batch(sys._getframe()) is None
+
+
+def test_the_workers_are_found_from_a_call_of_the_iterator(monkeypatch):
+    iterator, found = iter(torch.utils.data.DataLoader(range(1), num_workers=1, collate_fn=lambda _: os.getpid())), []
+    get = iterator._data_queue.get
+    spy = lambda **options: found.extend(private.worker_processes(sys._getframe(1))) or get(**options)  # noqa: E731
+    monkeypatch.setattr(iterator._data_queue, "get", spy)
+    assert {next(iterator)} == {each.pid for each in found} and private.worker_processes(sys._getframe()) == []
 
 
 def test_a_loader_says_whether_it_delivers_in_order():

@@ -10,6 +10,7 @@ import operator
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from multiprocessing.process import BaseProcess
 from types import FrameType
 from typing import Any, TypeVar
 
@@ -158,6 +159,12 @@ def awaited_batch(frame: FrameType) -> tuple[int, int] | None:
     """Identifies the batch, if this is the call in which a DataLoader waits for its workers."""
     iterator = frame.f_locals.get("self") if frame.f_code.co_name == "_try_get_data" else None
     return (id(iterator), iterator._num_yielded) if isinstance(iterator, LoaderIterator) else None
+
+
+def worker_processes(frame: FrameType) -> list[BaseProcess]:
+    """Those of a DataLoader's iterator, if this is a call of one of its methods."""
+    iterator = frame.f_locals.get("self") if frame.f_globals.get("__name__") == LoaderIterator.__module__ else None
+    return [each for each in getattr(iterator, "_workers", ()) if isinstance(each, BaseProcess)]
 
 
 # torch.compile

@@ -20,6 +20,7 @@ from typing import Any
 
 from ..._base.exhaustion import KILLED_WORKER
 from ..._base.library import LockstepError, library
+from ..._base.torch_private import worker_processes
 from .. import patches
 
 DEATH_POLLS, DEATH_POLL_S = 60, 0.05  # the kernel first has to free the memory of the worker
@@ -60,9 +61,7 @@ def noticing_deaths() -> Iterator[None]:
 
 def _workers_of(error: Exception) -> set[BaseProcess]:
     """The workers of the DataLoader iterators that the error has passed through."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    owners = (each.f_locals.get("self") for each in frames if each.f_globals.get("__name__") == "torch.utils.data.dataloader")
-    return {worker for each in owners for worker in getattr(each, "_workers", ()) if isinstance(worker, BaseProcess)}
+    return {worker for frame, _ in traceback.walk_tb(error.__traceback__) for worker in worker_processes(frame)}
 
 
 def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
