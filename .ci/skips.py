@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""skips.py STAGE LOG...: fails if the logs show a skip that .ci/expected-skips does not allow in that stage.
+"""skips.py STAGE LOG...: fails if the logs show a skip that .ci/expected-skips does not allow in
+that stage.
 
-STAGE is `tests` for ./test.sh. A log is a JUnit report of CTest, the output of pytest or of a script, or CTest's
-LastTest.log together with the tests.log that shows which of its tests were skipped as a whole.
+STAGE is `tests` for ./test.sh. A log is a JUnit report of CTest, the output of pytest or of a
+script, or CTest's LastTest.log together with the tests.log that shows which of its tests were
+skipped as a whole.
 """
 
 from __future__ import annotations
@@ -20,9 +22,12 @@ TEST = re.compile(r'\d+/\d+ Test: (\S+)|\s*<testcase name="(.*?)"')
 SKIPPED_TEST = re.compile(
     r'#\d+: (\S+) .*\*\*\*(?:Skipped|Not Run)|<testcase name="(.*?)".*status="(?:notrun|disabled)'
 )
-# GoogleTest prints the reason on the next line. The others are pytest's summary, our scripts and unittest.
+# GoogleTest prints the reason on the next line. The others are pytest's summary, our scripts and
+# unittest.
 GOOGLE_TEST = re.compile(r":\d+: Skipped$")
-REASON = re.compile(r"(?:^|<system-out>)(?:SKIPPED \[\d+\] \S+|skipped:) (.*)|(?:\bSKIPPED:|\.\.\. skipped) (.*)")
+REASON = re.compile(
+    r"(?:^|<system-out>)(?:SKIPPED \[\d+\] \S+|skipped:) (.*)|(?:\bSKIPPED:|\.\.\. skipped) (.*)"
+)
 
 
 def skips(lines: list[str]) -> Iterator[str]:
@@ -47,7 +52,10 @@ def expected(stage: str) -> list[str]:
         if line and not line.startswith("#"):
             stages, pattern, *condition = re.split(" {2,}", line)
             if any(fnmatch(stage, each) for each in stages.split(",")):
-                if not condition or subprocess.run(["bash", "-c", *condition], cwd=here.parent).returncode == 0:
+                if (
+                    not condition
+                    or subprocess.run(["bash", "-c", *condition], cwd=here.parent).returncode == 0
+                ):
                     patterns.append(pattern)
     return patterns
 
@@ -58,10 +66,17 @@ def main(stage: str, *logs: str) -> int:
         sys.exit(f"an empty log shows nothing: {' '.join(logs)}")
     found = Counter(skips(html.unescape("\n".join(texts)).splitlines()))
     patterns = expected(stage)
-    unexpected = {skip: n for skip, n in found.items() if not any(re.search(pattern, skip) for pattern in patterns)}
+    unexpected = {
+        skip: n
+        for skip, n in found.items()
+        if not any(re.search(pattern, skip) for pattern in patterns)
+    }
     for skip, count in unexpected.items():
         print(f"unexpected skip ({count} x) in {skip}")
-    print(f"{stage}: {sum(found.values())} skips, of which {sum(unexpected.values())} are not in .ci/expected-skips")
+    print(
+        f"{stage}: {sum(found.values())} skips, of which {sum(unexpected.values())} are not in "
+        ".ci/expected-skips"
+    )
     return 1 if unexpected else 0
 
 

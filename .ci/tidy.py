@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Runs clang-tidy on the lines that were added to C++ and CUDA files since a commit.
 
-Each line is checked in the first build that compiles it, through as few translation units as possible. The builds need
-only be configured. clang-tidy reads .cu and .cuh files as the emulated build translates them into C++. Lines that no
-build compiles are printed as skips, for .ci/skips.py.
+Each line is checked in the first build that compiles it, through as few translation units as
+possible. The builds need only be configured. clang-tidy reads .cu and .cuh files as the emulated
+build translates them into C++. Lines that no build compiles are printed as skips, for .ci/skips.py.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ def text_of(path: str) -> str:
 
 @cache
 def includes(path: str) -> list[str]:
-    """The files of the source tree that a file includes directly. Unity sources use absolute paths."""
+    """The files of the source tree that a file includes directly. Unity sources use absolute
+    paths."""
     names = re.findall(r'# *include ["<](.+?)[">]', text_of(path))
     bases = os.path.dirname(path), ".", "include"
     candidates = {os.path.relpath(os.path.join(base, name)) for name in names for base in bases}
@@ -65,10 +66,13 @@ def added_lines(commit: str) -> Lines:
     """Added lines that contain code. A moved file keeps its old lines."""
     added: Lines = {}
     name, number = "", 0
-    paths = "*.cpp", "*.h", "*.hpp", "*.cu", "*.cuh", ":!include/*.h"  # those are C, which needs typedef and (void)
+    # those are C, which needs typedef and (void)
+    paths = "*.cpp", "*.h", "*.hpp", "*.cu", "*.cuh", ":!include/*.h"
     options = "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix"
     diff = output_of("git", "diff", *options, commit, "--", *paths)
-    for untracked in output_of("git", "ls-files", "--others", "--exclude-standard", "--", *paths).splitlines():
+    for untracked in output_of(
+        "git", "ls-files", "--others", "--exclude-standard", "--", *paths
+    ).splitlines():
         diff += f"\n+++ {untracked}\n@@ -0 +1\n+" + text_of(untracked).replace("\n", "\n+")
     for line in diff.split("\n"):
         if line.startswith("+++ "):
@@ -86,7 +90,9 @@ def units_of(build: str) -> Iterator[Unit]:
     for row in json.loads(Path(build, "compile_commands.json").read_text()):
         if not row["file"].endswith(".cu"):
             # Clang cannot read the precompiled headers of g++.
-            command = re.sub(r" -include \S+/cmake_pch\.hxx| -fpch-preprocess| -o \S+ -c .*", "", row["command"])
+            command = re.sub(
+                r" -include \S+/cmake_pch\.hxx| -fpch-preprocess| -o \S+ -c .*", "", row["command"]
+            )
             yield Unit(build, row["file"], row["directory"], shlex.split(command))
 
 
@@ -97,28 +103,38 @@ def file_read(unit: Unit, name: str) -> str:
 
 
 def fewest_units(build: str, wanted: set[str]) -> Iterator[tuple[Unit, set[str]]]:
-    """Assigns files to units that include them, always choosing the unit that includes most of the rest."""
+    """Assigns files to units that include them, always choosing the unit that includes most of the
+    rest."""
     reads = {}
     for unit in units_of(build):
         source = re.sub(r".*/translated/(.*)\.cpp", r"\1", os.path.relpath(unit.source))
         reads[unit.source] = unit, with_includes(source) & wanted
-    while reads := {source: (unit, names & wanted) for source, (unit, names) in reads.items() if names & wanted}:
+    while reads := {
+        source: (unit, names & wanted) for source, (unit, names) in reads.items() if names & wanted
+    }:
         unit, names = max(reads.values(), key=lambda pair: len(pair[1]))
         wanted = wanted - names
         yield unit, names
 
 
 def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
-    """Those that the preprocessor keeps. A translation has other line numbers, so it counts as a whole."""
+    """Those that the preprocessor keeps. A translation has other line numbers, so it counts as a
+    whole."""
     if not any(re.search(r"^\s*#\s*if", text_of(name), re.MULTILINE) for name in wanted):
         return wanted
-    options = "-E", "-fdirectives-only", "-dI", "-fno-openmp"  # OpenMP's pragmas would shift the line numbers
+    # OpenMP's pragmas would shift the line numbers
+    options = "-E", "-fdirectives-only", "-dI", "-fno-openmp"
     text = output_of(*unit.command, *options, unit.source, cwd=unit.directory)
     pieces = re.split(r'^# (\d+) "(.*)".*\n', text, flags=re.MULTILINE)
-    kept = {name: set() if file_read(unit, name) == os.path.abspath(name) else set(wanted[name]) for name in wanted}
+    kept = {
+        name: set() if file_read(unit, name) == os.path.abspath(name) else set(wanted[name])
+        for name in wanted
+    }
     for first, path, code in zip(pieces[1::3], pieces[2::3], pieces[3::3]):
         if (name := os.path.relpath(os.path.join(unit.directory, path))) in wanted:
-            kept[name] |= {number for number, line in enumerate(code.split("\n"), int(first)) if line.strip()}
+            kept[name] |= {
+                number for number, line in enumerate(code.split("\n"), int(first)) if line.strip()
+            }
     # A continued #define is printed on one line.
     for name in wanted:
         for number, line in enumerate(text_of(name).split("\n"), 1):
@@ -130,18 +146,38 @@ def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
 def line_filter(unit: Unit, name: str, lines: set[int]) -> dict[str, object]:
     path = file_read(unit, name)
     if path != os.path.abspath(name):
-        matcher = difflib.SequenceMatcher(None, text_of(name).split("\n"), text_of(path).split("\n"), False)
+        matcher = difflib.SequenceMatcher(
+            None, text_of(name).split("\n"), text_of(path).split("\n"), False
+        )
         # Findings in the code that the translation generates are not the author's.
-        lines = {b + i for a, b, size in matcher.get_matching_blocks() for i in range(1, size + 1) if a + i in lines}
+        lines = {
+            b + i
+            for a, b, size in matcher.get_matching_blocks()
+            for i in range(1, size + 1)
+            if a + i in lines
+        }
     return {"name": path, "lines": [[number, number] for number in sorted(lines)] or [[1, 1]]}
 
 
 def check(unit: Unit, lines: Lines) -> bool:
     """Prints the findings, and returns whether there were none."""
     ranges = [line_filter(unit, name, numbers) for name, numbers in lines.items()]
-    gcc_headers = output_of(unit.command[0], "-print-file-name=include").strip()  # OpenMP's is part of each compiler
-    options = ["--quiet", "--config-file=.clang-tidy", "--header-filter=.*", f"--line-filter={compact(ranges)}"]
-    command = ["clang-tidy", *options, unit.source, "--", *unit.command[1:], f"-idirafter{gcc_headers}"]
+    # OpenMP's is part of each compiler
+    gcc_headers = output_of(unit.command[0], "-print-file-name=include").strip()
+    options = [
+        "--quiet",
+        "--config-file=.clang-tidy",
+        "--header-filter=.*",
+        f"--line-filter={compact(ranges)}",
+    ]
+    command = [
+        "clang-tidy",
+        *options,
+        unit.source,
+        "--",
+        *unit.command[1:],
+        f"-idirafter{gcc_headers}",
+    ]
     result = subprocess.run(command, capture_output=True, text=True)
     print(result.stdout + (result.stderr if result.returncode else ""), end="", flush=True)
     return result.returncode == 0 and not result.stdout.strip()
@@ -150,7 +186,11 @@ def check(unit: Unit, lines: Lines) -> bool:
 def compact(ranges: object) -> str:
     """Joins consecutive ranges, because the length of an argument is limited."""
     text = json.dumps(ranges, separators=(",", ":"))
-    return re.sub(r"(\d+)\],\[(\d+),", lambda found: "" if int(found[2]) == int(found[1]) + 1 else found[0], text)
+    return re.sub(
+        r"(\d+)\],\[(\d+),",
+        lambda found: "" if int(found[2]) == int(found[1]) + 1 else found[0],
+        text,
+    )
 
 
 def plan(builds: list[str], left: Lines) -> list[tuple[Unit, Lines]]:
@@ -158,7 +198,9 @@ def plan(builds: list[str], left: Lines) -> list[tuple[Unit, Lines]]:
     jobs = []
     kernels = {name for name in left if name.endswith((".cu", ".cuh"))}
     for build in builds:
-        wanted = {name for name in left if left[name]} - (set() if Path(build, "translated").exists() else kernels)
+        wanted = {name for name in left if left[name]} - (
+            set() if Path(build, "translated").exists() else kernels
+        )
         for unit, names in fewest_units(build, wanted):
             compiled = compiled_lines(unit, {name: left[name] for name in names})
             left.update({name: left[name] - compiled[name] for name in names})
@@ -170,7 +212,9 @@ def plan(builds: list[str], left: Lines) -> list[tuple[Unit, Lines]]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--base", required=True, help="lines that this commit has are not new")
-    parser.add_argument("--since", help="check only the files that have gained code since this commit")
+    parser.add_argument(
+        "--since", help="check only the files that have gained code since this commit"
+    )
     parser.add_argument("builds", nargs="+", help="directories with a compile_commands.json")
     arguments = parser.parse_args()
     left = added_lines(arguments.base)
@@ -180,7 +224,10 @@ def main() -> int:
     files = {name for _, lines in jobs for name in lines}
     print(f"clang-tidy: {len(files)} files in {len(jobs)} translation units", flush=True)
     for name in sorted(name for name in left if left[name]):
-        print(f"skipped: no linted build compiles {name}:{min(left[name])} (new lines: {len(left[name])})")
+        print(
+            f"skipped: no linted build compiles {name}:{min(left[name])} (new lines: "
+            f"{len(left[name])})"
+        )
 
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         passed = list(pool.map(lambda job: check(*job), jobs))

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""import_archives.py LOCKSTEP [IMAGES]: the time and the memory of importing small images from a directory and from archives.
+"""import_archives.py LOCKSTEP [IMAGES]: the time and the memory of importing small images from a
+directory and from archives.
 
 All inputs are in the page cache. The rounds alternate between them, and the table has the medians.
 """
@@ -25,7 +26,9 @@ INPUTS = "images", "images.zip", "images.tar"
 
 def png() -> bytes:
     def chunk(kind: bytes, body: bytes) -> bytes:
-        return struct.pack(">I", len(body)) + kind + body + struct.pack(">I", zlib.crc32(kind + body))
+        return (
+            struct.pack(">I", len(body)) + kind + body + struct.pack(">I", zlib.crc32(kind + body))
+        )
 
     header = chunk(b"IHDR", struct.pack(">IIBBBBB", SIZE, SIZE, 8, 2, 0, 0, 0))
     rows = b"".join(b"\0" + os.urandom(3 * SIZE) for _ in range(SIZE))
@@ -35,7 +38,10 @@ def png() -> bytes:
 def write_inputs(directory: Path, count: int) -> None:
     for number in range(CLASSES):
         (directory / f"images/{number}").mkdir(parents=True)
-    with zipfile.ZipFile(directory / "images.zip", "w") as zipped, tarfile.open(directory / "images.tar", "w") as tar:
+    with (
+        zipfile.ZipFile(directory / "images.zip", "w") as zipped,
+        tarfile.open(directory / "images.tar", "w") as tar,
+    ):
         for number in range(count):
             entry, content = tarfile.TarInfo(f"{number % CLASSES}/{number}.png"), png()
             entry.size = len(content)
@@ -45,14 +51,28 @@ def write_inputs(directory: Path, count: int) -> None:
 
 
 def measure(lockstep: str, source: Path) -> tuple[float, float]:
-    """Seconds, and the peak in MiB. A forked process would inherit the peak of this one, so /proc is polled."""
+    """Seconds, and the peak in MiB. A forked process would inherit the peak of this one, so /proc
+    is polled."""
     (output := source.with_name("out.h5")).unlink(missing_ok=True)
-    command = [lockstep, "data", "import", "images", "--input", source, "--size", str(SIZE), "--output", output]
+    command = [
+        lockstep,
+        "data",
+        "import",
+        "images",
+        "--input",
+        source,
+        "--size",
+        str(SIZE),
+        "--output",
+        output,
+    ]
     began, peak_kib = time.perf_counter(), 0
     with subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL) as process:
         while process.poll() is None:
             lines = Path(f"/proc/{process.pid}/status").read_text().splitlines()
-            peak_kib = next((int(line.split()[1]) for line in lines if line.startswith("VmHWM")), peak_kib)
+            peak_kib = next(
+                (int(line.split()[1]) for line in lines if line.startswith("VmHWM")), peak_kib
+            )
             time.sleep(0.02)
     if process.returncode:
         sys.exit(f"importing {source} has failed")
@@ -62,7 +82,9 @@ def measure(lockstep: str, source: Path) -> tuple[float, float]:
 def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         write_inputs(Path(directory), int(sys.argv[2]) if len(sys.argv) > 2 else 100_000)
-        rounds = [[measure(sys.argv[1], Path(directory, name)) for name in INPUTS] for _ in range(ROUNDS)]
+        rounds = [
+            [measure(sys.argv[1], Path(directory, name)) for name in INPUTS] for _ in range(ROUNDS)
+        ]
     for name, results in zip(INPUTS, zip(*rounds)):
         seconds, mebibytes = map(statistics.median, zip(*results))
         print(f"{name:12} {seconds:6.2f} s {mebibytes:6.0f} MiB")

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""What importing costs: time and peak memory of `lockstep data import` for each importer, on made-up inputs of one
-size and of ten times as much, as a Markdown table. Memory that grows with the input shows at once.
+"""What importing costs: time and peak memory of `lockstep data import` for each importer, on
+made-up inputs of one size and of ten times as much, as a Markdown table. Memory that grows with the
+input shows at once.
 
   bench/import_costs.py build/release/lockstep
   bench/import_costs.py build/release/lockstep --scale 6 --only idx     # MNIST's size, and tenfold
@@ -15,7 +16,22 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 
-WORDS = ["the", "of", "and", "to", "in", "that", "was", "his", "with", "for", "which", "have", "from", "there"]
+WORDS = [
+    "the",
+    "of",
+    "and",
+    "to",
+    "in",
+    "that",
+    "was",
+    "his",
+    "with",
+    "for",
+    "which",
+    "have",
+    "from",
+    "there",
+]
 BLOCK = 1 << 20
 
 
@@ -53,7 +69,11 @@ def make_idx(folder: pathlib.Path, factor: float) -> None:
     for name, count in (("train", int(10_000 * factor)), ("t10k", 1000)):
         sizes = b"".join(size.to_bytes(4, "big") for size in (count, 28, 28))
         write(folder / f"{name}-images-idx3-ubyte", b"\0\0\x08\x03" + sizes, noise(count * 784))
-        write(folder / f"{name}-labels-idx1-ubyte", b"\0\0\x08\x01" + sizes[:4], bytes(i % 10 for i in range(count)))
+        write(
+            folder / f"{name}-labels-idx1-ubyte",
+            b"\0\0\x08\x01" + sizes[:4],
+            bytes(i % 10 for i in range(count)),
+        )
 
 
 def make_cifar(folder: pathlib.Path, factor: float) -> None:
@@ -61,7 +81,10 @@ def make_cifar(folder: pathlib.Path, factor: float) -> None:
 
     random = np.random.default_rng(0)
     for name, count in (("train", int(4000 * factor)), ("test", 1000)):
-        blocks = (random.integers(0, 10, (min(1000, count - i), 3073), dtype=np.uint8) for i in range(0, count, 1000))
+        blocks = (
+            random.integers(0, 10, (min(1000, count - i), 3073), dtype=np.uint8)
+            for i in range(0, count, 1000)
+        )
         write(folder / f"{name}.bin", (block.tobytes() for block in blocks))
 
 
@@ -82,7 +105,8 @@ def make_text(folder: pathlib.Path, factor: float) -> None:
 
 
 def make_gpt2(folder: pathlib.Path, factor: float) -> None:
-    """A text, and a small vocabulary in GPT-2's form: all bytes, then each word letter by letter."""
+    """A text, and a small vocabulary in GPT-2's form: all bytes, then each word letter by
+    letter."""
     import json
 
     make_text(folder, factor)
@@ -96,14 +120,19 @@ def make_gpt2(folder: pathlib.Path, factor: float) -> None:
                 tokens.append(word[:end])
                 merges.append(f"{word[: end - 1]} {word[end - 1]}")
     (folder / "encoder.json").write_text(json.dumps({token: i for i, token in enumerate(tokens)}))
-    (folder / "vocab.bpe").write_text("#version: 0.2\n" + "\n".join(merges) + "\n", encoding="utf-8")
+    (folder / "vocab.bpe").write_text(
+        "#version: 0.2\n" + "\n".join(merges) + "\n", encoding="utf-8"
+    )
 
 
 def make_tokens(folder: pathlib.Path, factor: float) -> None:
     import numpy as np
 
     random = np.random.default_rng(0)
-    blocks = (random.zipf(1.3, BLOCK).clip(0, 50256).astype("<u2").tobytes() for _ in range(int(10 * factor)))
+    blocks = (
+        random.zipf(1.3, BLOCK).clip(0, 50256).astype("<u2").tobytes()
+        for _ in range(int(10 * factor))
+    )
     write(folder / "train.bin", blocks)
 
 
@@ -138,9 +167,14 @@ IMPORTS: dict[str, tuple[str, Maker]] = {
 def measure(program: pathlib.Path, name: str, factor: float) -> tuple[float, float, float]:
     """MB of input, seconds, and peak MB of memory of one import."""
     with tempfile.TemporaryDirectory() as folder:
-        # Inputs are made by another process: Linux counts the memory of the process that starts a program as its own.
-        subprocess.run([sys.executable, __file__, folder, "--make", name, "--scale", str(factor)], check=True)
-        size = sum(path.stat().st_size for path in pathlib.Path(folder).rglob("*") if path.is_file())
+        # Inputs are made by another process: Linux counts the memory of the process that starts a
+        # program as its own.
+        subprocess.run(
+            [sys.executable, __file__, folder, "--make", name, "--scale", str(factor)], check=True
+        )
+        size = sum(
+            path.stat().st_size for path in pathlib.Path(folder).rglob("*") if path.is_file()
+        )
         command = [str(program), "data", "import", *IMPORTS[name][0].split(), "--output", "out.h5"]
         began = time.perf_counter()
         process = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL)
@@ -153,10 +187,14 @@ def measure(program: pathlib.Path, name: str, factor: float) -> tuple[float, flo
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("program", type=pathlib.Path, help="the lockstep program")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
-    parser.add_argument("--only", nargs="+", choices=IMPORTS, default=list(IMPORTS), help="run only these imports")
+    parser.add_argument(
+        "--only", nargs="+", choices=IMPORTS, default=list(IMPORTS), help="run only these imports"
+    )
     parser.add_argument("--make", choices=IMPORTS, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.make:

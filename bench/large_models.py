@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """Times f32 training steps of four large networks on the CPU, in Lockstep and in PyTorch.
 
-Lockstep's time is the median step of `lockstep train`, including its data loader. PyTorch trains on one batch that is already in memory,
-in channels-last order, with a fused optimizer. Programs and thread counts alternate for --rounds rounds.
+Lockstep's time is the median step of `lockstep train`, including its data loader. PyTorch trains on
+one batch that is already in memory, in channels-last order, with a fused optimizer. Programs and
+thread counts alternate for --rounds rounds.
 
     bench/large_models.py LOCKSTEP [detector unet cosmoflow resnet50] [--threads 1,2] [--compile | --no-pytorch] [--rounds 3] [--keep DIR]
 """
+
 import argparse
 import json
 import pathlib
@@ -30,11 +32,14 @@ from torch import Tensor, nn
 
 
 class Detector(nn.Module):
-    """The published size of Racah et al. The box loss is replaced by a cheaper one, which favours PyTorch."""
+    """The published size of Racah et al. The box loss is replaced by a cheaper one, which favours
+    PyTorch."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.encoder = nn.ModuleList(nn.Conv2d(a, b, 5, 2, 2) for a, b in pairwise([16, 128, 256, 512, 768, 1024, 1280]))
+        self.encoder = nn.ModuleList(
+            nn.Conv2d(a, b, 5, 2, 2) for a, b in pairwise([16, 128, 256, 512, 768, 1024, 1280])
+        )
         self.head = nn.Sequential(nn.BatchNorm2d(1280), nn.Conv2d(1280, 10, 3, padding=1))
 
     def forward(self, x: Tensor, _: Tensor) -> Tensor:
@@ -49,8 +54,14 @@ class Detector(nn.Module):
 
 
 def unet_stage(inputs: int, width: int) -> nn.Module:
-    return nn.Sequential(nn.Conv2d(inputs, width, 3, padding=1, bias=False), nn.BatchNorm2d(width), nn.ReLU(inplace=True),
-                         nn.Conv2d(width, width, 3, padding=1, bias=False), nn.BatchNorm2d(width), nn.ReLU(inplace=True))
+    return nn.Sequential(
+        nn.Conv2d(inputs, width, 3, padding=1, bias=False),
+        nn.BatchNorm2d(width),
+        nn.ReLU(inplace=True),
+        nn.Conv2d(width, width, 3, padding=1, bias=False),
+        nn.BatchNorm2d(width),
+        nn.ReLU(inplace=True),
+    )
 
 
 class UNet(nn.Module):
@@ -60,7 +71,9 @@ class UNet(nn.Module):
         super().__init__()
         self.down = nn.ModuleList(unet_stage(a, b) for a, b in pairwise([16, 32, 64, 128, 256]))
         self.bottom = unet_stage(256, 512)
-        self.enlarge = nn.ModuleList(nn.ConvTranspose2d(2 * width, width, 2, 2) for width in (256, 128, 64, 32))
+        self.enlarge = nn.ModuleList(
+            nn.ConvTranspose2d(2 * width, width, 2, 2) for width in (256, 128, 64, 32)
+        )
         self.up = nn.ModuleList(unet_stage(2 * width, width) for width in (256, 128, 64, 32))
         self.head = nn.Conv2d(32, 3, 1)
 
@@ -112,19 +125,53 @@ class Network:
     steps: int  # per round, including warm-up
 
 
-COSMOFLOW_LAYERS = (", ".join(f"conv {width}, leaky_relu, max_pool" for width in (32, 64, 128, 256, 512))
-                    + ", flatten, linear 128, leaky_relu, dropout 0.5, linear 64, leaky_relu, dropout 0.5, linear, soft_cap 1.2")
+COSMOFLOW_LAYERS = ", ".join(
+    f"conv {width}, leaky_relu, max_pool" for width in (32, 64, 128, 256, 512)
+) + (
+    ", flatten, linear 128, leaky_relu, dropout 0.5, linear 64, leaky_relu, dropout 0.5, "
+    "linear, soft_cap 1.2"
+)
 RANDOM = np.random.default_rng(1)
 NETWORKS = {
-    "detector": Network(Detector, "model: {name: detector, detector: {preset: racah}}\ndata: {files: [data.h5], classes: 4}\n"
-                        "loss: {name: detection, detection: {form: racah, reconstruction: 10}}", 1,
-                        (16, 768, 768), ("images", "boxes"), lambda n: np.tile(np.array([100, 100, 190, 170, 1], "i4"), (n, 1, 1)), 3),
-    "unet": Network(UNet, "model: {name: unet, unet: {channels: 32, levels: 4}}\ndata: {files: [data.h5], classes: 3}", 1,
-                    (16, 768, 768), ("input", "label"), lambda n: RANDOM.integers(0, 3, (n, 768, 768), "i4"), 4),
-    "cosmoflow": Network(CosmoFlow, f"model: {{name: layers, layers: {{list: [{COSMOFLOW_LAYERS}]}}}}\nloss: mse\ndata: {{files: [data.h5]}}",
-                         1, (4, 128, 128, 128), ("input", "target"), lambda n: RANDOM.random((n, 4), "f4"), 4),
-    "resnet50": Network(ResNet50, "model: {name: resnet, resnet: {depth: 50}}\ndata: {files: [data.h5], classes: 200}", 4,
-                        (3, 224, 224), ("input", "label"), lambda n: np.arange(n, dtype="i4") % 200, 6),
+    "detector": Network(
+        Detector,
+        "model: {name: detector, detector: {preset: racah}}\ndata: {files: [data.h5], classes: 4}\n"
+        "loss: {name: detection, detection: {form: racah, reconstruction: 10}}",
+        1,
+        (16, 768, 768),
+        ("images", "boxes"),
+        lambda n: np.tile(np.array([100, 100, 190, 170, 1], "i4"), (n, 1, 1)),
+        3,
+    ),
+    "unet": Network(
+        UNet,
+        "model: {name: unet, unet: {channels: 32, levels: 4}}\ndata: {files: [data.h5], classes: "
+        "3}",
+        1,
+        (16, 768, 768),
+        ("input", "label"),
+        lambda n: RANDOM.integers(0, 3, (n, 768, 768), "i4"),
+        4,
+    ),
+    "cosmoflow": Network(
+        CosmoFlow,
+        f"model: {{name: layers, layers: {{list: [{COSMOFLOW_LAYERS}]}}}}\nloss: mse\ndata: "
+        "{files: [data.h5]}",
+        1,
+        (4, 128, 128, 128),
+        ("input", "target"),
+        lambda n: RANDOM.random((n, 4), "f4"),
+        4,
+    ),
+    "resnet50": Network(
+        ResNet50,
+        "model: {name: resnet, resnet: {depth: 50}}\ndata: {files: [data.h5], classes: 200}",
+        4,
+        (3, 224, 224),
+        ("input", "label"),
+        lambda n: np.arange(n, dtype="i4") % 200,
+        6,
+    ),
 }
 
 
@@ -132,17 +179,33 @@ def prepare(network: Network, folder: pathlib.Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     with h5py.File(folder / "data.h5", "w") as file:
         for split, count in (("train", 2 * network.batch), ("test", 1)):
-            file[f"{split}/{network.tensors[0]}"] = RANDOM.standard_normal((count, *network.sample), "f4")
+            file[f"{split}/{network.tensors[0]}"] = RANDOM.standard_normal(
+                (count, *network.sample), "f4"
+            )
             file[f"{split}/{network.tensors[1]}"] = network.targets(count)
-    (folder / "recipe.yaml").write_text(f"{network.recipe}\nbatch: {{global: {network.batch}}}\ntrain: {{steps: {network.steps}}}\n"
-                                        "optimizer: {name: sgd, sgd: {momentum: 0.9}}\nrate: {peak: 1e-6}\n")
+    (folder / "recipe.yaml").write_text(
+        f"{network.recipe}\nbatch: {{global: {network.batch}}}\ntrain: {{steps: {network.steps}}}\n"
+        "optimizer: {name: sgd, sgd: {momentum: 0.9}}\nrate: {peak: 1e-6}\n"
+    )
 
 
 def lockstep_step_s(lockstep: str, folder: pathlib.Path, threads: int) -> float:
     shutil.rmtree(folder / "run", ignore_errors=True)
-    command = [lockstep, "train", "recipe.yaml", "--run-dir", "run", "--set", "device=cpu", "--set", f"device.cpu.threads={threads}"]
+    command = [
+        lockstep,
+        "train",
+        "recipe.yaml",
+        "--run-dir",
+        "run",
+        "--set",
+        "device=cpu",
+        "--set",
+        f"device.cpu.threads={threads}",
+    ]
     subprocess.run(command, cwd=folder, check=True, stdout=subprocess.DEVNULL)
-    return float(json.loads((folder / "run" / "summary.json").read_text())["step_ms"]["median"]) / 1e3
+    return (
+        float(json.loads((folder / "run" / "summary.json").read_text())["step_ms"]["median"]) / 1e3
+    )
 
 
 def pytorch_timer(network: Network, compiled: bool, threads: int) -> Callable[[], float]:
@@ -171,12 +234,20 @@ def pytorch_timer(network: Network, compiled: bool, threads: int) -> Callable[[]
 def compare(name: str, folder: pathlib.Path, options: argparse.Namespace) -> None:
     peers = [] if options.no_pytorch else ["eager", "compiled"] if options.compile else ["eager"]
     timers: dict[tuple[str, int], Callable[[], float]] = {
-        ("Lockstep", threads): partial(lockstep_step_s, options.lockstep, folder, threads) for threads in options.threads}
-    timers |= {(peer, threads): pytorch_timer(NETWORKS[name], peer == "compiled", threads) for peer in peers for threads in options.threads}
+        ("Lockstep", threads): partial(lockstep_step_s, options.lockstep, folder, threads)
+        for threads in options.threads
+    }
+    timers |= {
+        (peer, threads): pytorch_timer(NETWORKS[name], peer == "compiled", threads)
+        for peer in peers
+        for threads in options.threads
+    }
     rounds = [{key: timer() for key, timer in timers.items()} for _ in range(options.rounds)]
     fewest = min(options.threads)
     for threads in options.threads:
-        times = {program: [each[program, threads] for each in rounds] for program in ("Lockstep", *peers)}
+        times = {
+            program: [each[program, threads] for each in rounds] for program in ("Lockstep", *peers)
+        }
         cells = [f"{program} {spread(each, 3)} s" for program, each in times.items()]
         ours, *theirs = (statistics.median(each) for each in times.values())
         if theirs:
@@ -191,11 +262,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("lockstep", type=lambda path: str(pathlib.Path(path).resolve()))
     parser.add_argument("networks", nargs="*", default=list(NETWORKS), help=", ".join(NETWORKS))
-    parser.add_argument("--threads", default=[1, 2], type=lambda text: [int(count) for count in text.split(",")])
+    parser.add_argument(
+        "--threads", default=[1, 2], type=lambda text: [int(count) for count in text.split(",")]
+    )
     parser.add_argument("--compile", action="store_true", help="also time torch.compile")
     parser.add_argument("--no-pytorch", action="store_true", help="only compare thread counts")
     parser.add_argument("--rounds", type=int, default=3, help="0 only writes the files")
-    parser.add_argument("--keep", type=pathlib.Path, help="keep data and recipes here, for `lockstep bench step`")
+    parser.add_argument(
+        "--keep", type=pathlib.Path, help="keep data and recipes here, for `lockstep bench step`"
+    )
     options = parser.parse_args()
     print(f"PyTorch {torch.__version__}")
     with tempfile.TemporaryDirectory() as temporary:

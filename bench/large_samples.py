@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""What large scientific datasets cost, on made-up data: start-up with 100,000 sample files, loading samples of 57 MB,
-and importing chunks that span 46 samples. Prints the median and range of each measurement. Needs h5py and numpy.
+"""What large scientific datasets cost, on made-up data: start-up with 100,000 sample files, loading
+samples of 57 MB, and importing chunks that span 46 samples. Prints the median and range of each
+measurement. Needs h5py and numpy.
 
   bench/large_samples.py build/release/lockstep [--only files|samples|chunks] [--repeats 3]
 """
@@ -21,7 +22,10 @@ import h5py
 import numpy as np
 
 GRID = (768, 1152)
-DATA = "files: [data-*.h5], sample_axes: 0, target: labels_0, layout: channels_last, classes: 3, mean: [1]"
+DATA = (
+    "files: [data-*.h5], sample_axes: 0, target: labels_0, layout: channels_last, classes: 3, "
+    "mean: [1]"
+)
 POINTWISE = "model: {name: layers, layers: {list: [conv kernel=1]}}"
 UNET = "model: {name: unet, unet: {channels: 8, levels: 2}}"
 Figures = dict[str, float]
@@ -33,7 +37,9 @@ def run(folder: pathlib.Path, *command: str) -> Figures:
     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
     process = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment)
     while (ended := os.wait4(process.pid, os.WNOHANG))[0] == 0:
-        if found := re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{process.pid}/status").read_text()):
+        if found := re.search(
+            r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{process.pid}/status").read_text()
+        ):
             peak_kib = int(found[1])
         time.sleep(0.01)
     _, status, usage = ended
@@ -50,7 +56,11 @@ def report(name: str, repeats: int, measure: Callable[[], Figures]) -> None:
     runs = [measure() for _ in range(repeats)]
     for key in runs[0]:
         values = [each[key] for each in runs]
-        print(f"{name}, {key}: {statistics.median(values):.4g} ({min(values):.4g} to {max(values):.4g})", flush=True)
+        print(
+            f"{name}, {key}: {statistics.median(values):.4g} ({min(values):.4g} to "
+            f"{max(values):.4g})",
+            flush=True,
+        )
 
 
 def write_sample(path: pathlib.Path, grid: tuple[int, int], compression: str | None = None) -> None:
@@ -58,17 +68,26 @@ def write_sample(path: pathlib.Path, grid: tuple[int, int], compression: str | N
     with h5py.File(path, "w") as file:
         fields = random.integers(0, 256, (*grid, 16), dtype="u1").astype("f4") / 128
         file.create_dataset("climate/data", data=fields, compression=compression)
-        file.create_dataset("climate/labels_0", data=random.integers(0, 3, grid), compression=compression)
+        file.create_dataset(
+            "climate/labels_0", data=random.integers(0, 3, grid), compression=compression
+        )
 
 
 def train(program: str, folder: pathlib.Path, config: str) -> Figures:
     """Evaluates on one file. Step times are means without the first two steps."""
-    (folder / "r.yaml").write_text(config + "\ndevice: cpu\nrun: {log_every: 1}\neval: {files: [data-0.h5]}\n")
+    (folder / "r.yaml").write_text(
+        config + "\ndevice: cpu\nrun: {log_every: 1}\neval: {files: [data-0.h5]}\n"
+    )
     with tempfile.TemporaryDirectory(dir=folder) as parent:
         figures = run(folder, program, "train", "r.yaml", "--run-dir", f"{parent}/run")
         events = map(json.loads, pathlib.Path(parent, "run/metrics.jsonl").read_text().splitlines())
         steps = [each for each in events if each["event"] == "step"][2:]
-    return {**figures, **{key: statistics.mean(each[key] for each in steps) for key in ("step_ms", "data_wait_ms")}}
+    return {
+        **figures,
+        **{
+            key: statistics.mean(each[key] for each in steps) for key in ("step_ms", "data_wait_ms")
+        },
+    }
 
 
 def many_files(program: str, folder: pathlib.Path, repeats: int) -> None:
@@ -95,19 +114,33 @@ def large_samples(program: str, folder: pathlib.Path, repeats: int) -> None:
 def deep_chunks(program: str, folder: pathlib.Path, repeats: int) -> None:
     channel = np.random.default_rng(0).integers(1, 5, (46, *GRID), dtype="u1")
     with h5py.File(folder / "in.h5", "w") as file:
-        images = file.create_dataset("images", (46, 8, *GRID), "f4", chunks=(46, 1, 48, 72), compression=1)
+        images = file.create_dataset(
+            "images", (46, 8, *GRID), "f4", chunks=(46, 1, 48, 72), compression=1
+        )
         for row in range(0, GRID[0], 48):
             band = channel[:, row : row + 48].astype("f4")
             for i in range(8):
                 images[:, i, row : row + 48] = band
     del channel
-    words = ["data", "import", "hdf5", "--input", "in.h5", "--tensors", "[field=/images]", "--compression", "0"]
+    words = [
+        "data",
+        "import",
+        "hdf5",
+        "--input",
+        "in.h5",
+        "--tensors",
+        "[field=/images]",
+        "--compression",
+        "0",
+    ]
     report("import of 1.3 GB", repeats, lambda: run(folder, program, *words, "--output", "out.h5"))
 
 
 def main() -> None:
     cases = {"files": many_files, "samples": large_samples, "chunks": deep_chunks}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("program")
     parser.add_argument("--only", choices=list(cases))
     parser.add_argument("--repeats", type=int, default=3)

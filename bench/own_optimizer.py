@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""The step time of `lockstep train` with fused AdamW from optimizer(), relative to that with Lockstep's AdamW.
+"""The step time of `lockstep train` with fused AdamW from optimizer(), relative to that with
+Lockstep's AdamW.
 
 Both train a model of gpu/workloads.py on one rank, in alternating runs.
 """
@@ -26,7 +27,11 @@ def optimizer(model):
 def step_ms(program: str, net: Path, settings: list[str]) -> float:
     with tempfile.TemporaryDirectory() as run:
         overrides = [word for each in settings for word in ("--set", each)]
-        subprocess.run([program, "train", net, "--run-dir", run, *overrides], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [program, "train", net, "--run-dir", run, *overrides],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         return float(json.loads(Path(run, "summary.json").read_text())["step_ms"]["median"])
 
 
@@ -37,7 +42,11 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--set", action="append", default=[], help="a setting of both runs")
     args = parser.parse_args()
-    settings = [f"model.torch.args={{name: {args.model}, tiny: false}}", "train.steps=20", "batch.per_rank=16"]
+    settings = [
+        f"model.torch.args={{name: {args.model}, tiny: false}}",
+        "train.steps=20",
+        "batch.per_rank=16",
+    ]
     settings += ["eval.split=none", "model.torch.check=false", *args.set]
     with tempfile.TemporaryDirectory() as directory:
         net = Path(directory, "net.py")

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""One DDP script under `lockstep run` and under torchrun with Gloo, on two CPU ranks, in alternating runs.
+"""One DDP script under `lockstep run` and under torchrun with Gloo, on two CPU ranks, in
+alternating runs.
 
     step      the step time of ResNet-18 on one host
     link      the time to a target loss on two emulated hosts with a slow link (needs root); torchrun also
@@ -53,10 +54,13 @@ def wrap(net: Any, hook: str | None) -> Any:
         model = DistributedDataParallel(net)
         model.register_comm_hook(None, default_hooks.fp16_compress_hook)
         return model
-    # One bucket: with several, the ranks issue this hook's collectives in different orders, and Gloo aborts.
+    # One bucket: with several, the ranks issue this hook's collectives in different orders, and
+    # Gloo aborts.
     model = DistributedDataParallel(net, bucket_cap_mb=100)
     # Step 2 is the earliest start that it allows with error feedback.
-    state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=POWERSGD_RANK, start_powerSGD_iter=2)
+    state = powerSGD_hook.PowerSGDState(
+        None, matrix_approximation_rank=POWERSGD_RANK, start_powerSGD_iter=2
+    )
     model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
     return model
 
@@ -68,13 +72,15 @@ def train(kind: str) -> None:
 
     dist.init_process_group("gloo")
     torch.manual_seed(0)
-    if kind in ("overhead", "start"):  # sleeps instead of computing, which keeps the noise far below 1 %
+    if kind in ("overhead", "start"):
+        # sleeps instead of computing, which keeps the noise far below 1 %
         net: nn.Module = nn.Sequential(nn.Flatten(), nn.Linear(3 * 32 * 32, 10))
     else:
         import torchvision
 
         net = torchvision.models.resnet18(num_classes=10)
-    patterns = nn.functional.interpolate(torch.randn(10, 3, 4, 4), 32)  # an image is that of its class plus noise
+    # an image is that of its class plus noise
+    patterns = nn.functional.interpolate(torch.randn(10, 3, 4, 4), 32)
     model = wrap(net, os.environ.get("HOOK"))
     optimizer = torch.optim.SGD(model.parameters(), lr=0.003, momentum=0.9)
     torch.manual_seed(1 + dist.get_rank())
@@ -82,7 +88,9 @@ def train(kind: str) -> None:
     thread_s = [time.thread_time()]  # varies far less than the time of Gloo's collectives
     for _ in range({"start": 1, "step": 25, "overhead": 200, "link": MOST_STEPS}[kind]):
         labels = torch.randint(10, (BATCH,))
-        loss = nn.functional.cross_entropy(model(patterns[labels] + 2 * torch.randn(BATCH, 3, 32, 32)), labels)
+        loss = nn.functional.cross_entropy(
+            model(patterns[labels] + 2 * torch.randn(BATCH, 3, 32, 32)), labels
+        )
         optimizer.zero_grad()
         torch.autograd.backward(loss)
         optimizer.step()
@@ -101,9 +109,18 @@ def train(kind: str) -> None:
         if len(losses) >= 10 and statistics.mean(losses[-10:]) < TARGET_LOSS:
             break
     steps = [1e3 * (end - start) for start, end in zip(times[5:], times[6:])]
-    result = {"median_ms": statistics.median(steps), "mean_ms": statistics.mean(steps), "steps": len(times) - 1}
-    result |= {"seconds": times[-1] - times[0], "cpu_ms": 1e3 * (time.process_time() - cpu_s) / (len(times) - 1)}
-    result["thread_ms"] = statistics.median(1e3 * (end - start) for start, end in zip(thread_s, thread_s[1:]))
+    result = {
+        "median_ms": statistics.median(steps),
+        "mean_ms": statistics.mean(steps),
+        "steps": len(times) - 1,
+    }
+    result |= {
+        "seconds": times[-1] - times[0],
+        "cpu_ms": 1e3 * (time.process_time() - cpu_s) / (len(times) - 1),
+    }
+    result["thread_ms"] = statistics.median(
+        1e3 * (end - start) for start, end in zip(thread_s, thread_s[1:])
+    )
     report(result)
 
 
@@ -113,21 +130,31 @@ def commands(kind: str, program: str, mbit: int) -> dict[str, list[str]]:
 
     local = [*TORCHRUN, "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2", SCRIPT]
     if kind != "link":
-        return {"torchrun": local, "lockstep": ours(*["--cpu-backend", "gloo"] * (kind == "overhead"))}
+        return {
+            "torchrun": local,
+            "lockstep": ours(*["--cpu-backend", "gloo"] * (kind == "overhead")),
+        }
     hosts = [SLOW_LINK, "--mbit", str(mbit), "--"]
     # mpirun only starts one torchrun on each host.
     agent = "GLOO_SOCKET_IFNAME=eth0 exec $0 $1 $2 --nnodes=2 --node-rank=$OMPI_COMM_WORLD_RANK"
     agent += ' --master-addr=10.77.0.1 "$3" "$4"'
     compressed = {name: hosts + ours("--set", f"compress.name={name}") for name in COMPRESSORS}
     agents = {"torchrun": agent} | {f"{name} hook": f"HOOK={name} {agent}" for name in HOOKS}
-    return {name: [*hosts, *MPIRUN, "sh", "-c", each, *TORCHRUN, SCRIPT] for name, each in agents.items()} | compressed
+    return {
+        name: [*hosts, *MPIRUN, "sh", "-c", each, *TORCHRUN, SCRIPT]
+        for name, each in agents.items()
+    } | compressed
 
 
 def measure(command: list[str], kind: str) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as directory:
         environment = {**os.environ, "OMP_NUM_THREADS": "1", "COMMAND_TIME": str(time.time())}
         done = subprocess.run(
-            [*command, "script-" + kind], cwd=directory, env=environment, text=True, capture_output=True
+            [*command, "script-" + kind],
+            cwd=directory,
+            env=environment,
+            text=True,
+            capture_output=True,
         )
     if done.returncode != 0:
         sys.exit(done.stdout + done.stderr)
@@ -138,22 +165,31 @@ def measure(command: list[str], kind: str) -> dict[str, float]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("program", type=os.path.abspath)
     parser.add_argument("kind", choices=["start", "step", "link", "overhead"])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--mbit", type=int, default=1000)
     args = parser.parse_args()
-    figure = {"start": "seconds", "step": "median_ms", "link": "seconds", "overhead": "mean_ms"}[args.kind]
+    figure = {"start": "seconds", "step": "median_ms", "link": "seconds", "overhead": "mean_ms"}[
+        args.kind
+    ]
     rounds: list[dict[str, dict[str, float]]] = []
     for _ in range(args.rounds):
         rounds.append({})
         for name, command in commands(args.kind, args.program, args.mbit).items():
             rounds[-1][name] = result = measure(command, args.kind)
-            print(f"{name:14}", *(f"{key} {value:.4g}" for key, value in result.items()), flush=True)
+            print(
+                f"{name:14}", *(f"{key} {value:.4g}" for key, value in result.items()), flush=True
+            )
     for name in list(rounds[0])[1:]:
         ratios = [each[name][figure] / each["torchrun"][figure] for each in rounds]
-        print(f"{name} / torchrun, {figure}: {statistics.median(ratios):.3f} ({min(ratios):.3f} to {max(ratios):.3f})")
+        print(
+            f"{name} / torchrun, {figure}: {statistics.median(ratios):.3f} ({min(ratios):.3f} to "
+            f"{max(ratios):.3f})"
+        )
 
 
 if __name__ == "__main__":

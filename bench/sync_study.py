@@ -45,11 +45,13 @@ class Run:
         return max((float(line["eval"]["accuracy"]) for line in self.evaluations), default=0)
 
     def at_target(self, key: str) -> float:
-        """A field of the evaluation that reached the target and ended the run; infinite if none did."""
+        """A field of the evaluation that reached the target and ended the run; infinite if none
+        did."""
         return float(self.evaluations[-1][key]) if self.accuracy() >= TARGET else math.inf
 
     def training_s(self) -> float:
-        """Time to the target without evaluations, their checkpoints and the averaging of replicas for them."""
+        """Time to the target without evaluations, their checkpoints and the averaging of replicas
+        for them."""
         if self.accuracy() < TARGET:
             return math.inf
         if self.arrivals:  # their clock restarts at each barrier
@@ -62,7 +64,9 @@ class Run:
             return sum(intervals)
         ended = {line["step"]: line["elapsed_s"] for line in self.steps}
         starts = [0.0, *(line["elapsed_s"] for line in self.evaluations)]
-        return float(sum(ended[line["step"]] - start for start, line in zip(starts, self.evaluations)))
+        return float(
+            sum(ended[line["step"]] - start for start, line in zip(starts, self.evaluations))
+        )
 
 
 def numbers(text: str) -> list[float]:
@@ -72,20 +76,34 @@ def numbers(text: str) -> list[float]:
 
 def argument_parser(description: str, parts: list[str]) -> argparse.ArgumentParser:
     """The options that Study reads."""
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--program", required=True, type=pathlib.Path)
-    parser.add_argument("--folder", required=True, type=pathlib.Path, help="directory for runs and results.json")
+    parser.add_argument(
+        "--folder", required=True, type=pathlib.Path, help="directory for runs and results.json"
+    )
     parser.add_argument("--part", choices=parts, help="run only this part")
-    parser.add_argument("--rows", default="", metavar="REGEX", help="run only these rows; others come from the cache")
-    parser.add_argument("--again", action="store_true", help="ignore cached results of the selected part and rows")
+    parser.add_argument(
+        "--rows",
+        default="",
+        metavar="REGEX",
+        help="run only these rows; others come from the cache",
+    )
+    parser.add_argument(
+        "--again", action="store_true", help="ignore cached results of the selected part and rows"
+    )
     parser.add_argument("--seeds", type=int, default=3)
-    parser.add_argument("--rates", type=numbers, default="0.025,0.05,0.1", help="learning rates that tuning tries")
+    parser.add_argument(
+        "--rates", type=numbers, default="0.025,0.05,0.1", help="learning rates that tuning tries"
+    )
     parser.add_argument("data", type=pathlib.Path, help="Fashion-MNIST as Lockstep imports it")
     return parser
 
 
 class Study:
-    """Runs trainings and caches their logs by settings. Another program or dataset needs another directory."""
+    """Runs trainings and caches their logs by settings. Another program or dataset needs another
+    directory."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         share_cores()
@@ -99,7 +117,9 @@ class Study:
     def run(self, part: str, row: str, settings: list[str]) -> Optional[Run]:
         """None if the run failed, or is neither selected nor cached."""
         key = " ".join([*TASK, *settings])
-        selected = self.options.part in (None, part) and re.search(self.options.rows, row.replace("`", ""))
+        selected = self.options.part in (None, part) and re.search(
+            self.options.rows, row.replace("`", "")
+        )
         if selected and (self.options.again or key not in self.cache):
             directory = self.folder / f"{part}-{hashlib.sha256(key.encode()).hexdigest()[:10]}"
             began = time.monotonic()
@@ -111,27 +131,46 @@ class Study:
                 self.failures += 1
             self.file.with_suffix(".new").write_text(json.dumps(self.cache))
             self.file.with_suffix(".new").replace(self.file)
-            print(f"{row}: exit code {code} after {time.monotonic() - began:.1f} s, {directory}.log", file=sys.stderr)
+            print(
+                f"{row}: exit code {code} after {time.monotonic() - began:.1f} s, {directory}.log",
+                file=sys.stderr,
+            )
         return Run(**self.cache[key]) if key in self.cache else None
 
     def train(self, directory: pathlib.Path, settings: list[str]) -> int:
         """Returns the exit code."""
         shutil.rmtree(directory, ignore_errors=True)
         command = ["timeout", "--foreground", "--kill-after=10", str(TIMEOUT_S)]
-        command += ["mpirun", "-n", str(RANKS), "--bind-to", "none", str(self.options.program.resolve()), "train"]
+        command += [
+            "mpirun",
+            "-n",
+            str(RANKS),
+            "--bind-to",
+            "none",
+            str(self.options.program.resolve()),
+            "train",
+        ]
         command += [str(ROOT / "configs/fashion_mlp.yaml"), "--run-dir", str(directory)]
         command += sets([f"data.files={self.options.data.resolve()}", *settings])
         with directory.with_suffix(".log").open("wb") as log:
-            return subprocess.run(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=False).returncode
+            return subprocess.run(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=False
+            ).returncode
 
     def tune(self, row: str, settings: list[str]) -> Optional[float]:
         """The learning rate with the fewest steps to the target; ties go to the higher accuracy."""
-        runs = {rate: self.run("tune", row, settings + until_target(rate, TUNING_SEED)) for rate in self.options.rates}
-        scores = [(run.at_target("step"), -run.accuracy(), rate) for rate, run in runs.items() if run]
+        runs = {
+            rate: self.run("tune", row, settings + until_target(rate, TUNING_SEED))
+            for rate in self.options.rates
+        }
+        scores = [
+            (run.at_target("step"), -run.accuracy(), rate) for rate, run in runs.items() if run
+        ]
         return min(scores)[-1] if len(scores) == len(self.options.rates) else None
 
     def time_to_target(self, rows: dict[str, list[str]], timing: list[str]) -> None:
-        """Tunes and measures each row, and prints the table. Tuning omits `timing` where it cannot affect updates."""
+        """Tunes and measures each row, and prints the table. Tuning omits `timing` where it cannot
+        affect updates."""
         rates = {}
         for row, settings in rows.items():
             asynchronous = set(ASYNCHRONOUS) <= set(settings)
@@ -140,14 +179,21 @@ class Study:
             elif self.options.part == "target":
                 print(f"{row}: left out until it is tuned (--part tune)", file=sys.stderr)
         runs: dict[str, list[Run]] = {}
-        for seed in range(1, self.options.seeds + 1):  # rows alternate, so that drift affects all alike
+        for seed in range(1, self.options.seeds + 1):
+            # rows alternate, so that drift affects all alike
             for row, rate in rates.items():
                 if run := self.run("target", row, rows[row] + timing + until_target(rate, seed)):
                     runs.setdefault(row, []).append(run)
-        order = sorted(runs, key=lambda row: statistics.median(run.at_target("elapsed_s") for run in runs[row]))
+        order = sorted(
+            runs, key=lambda row: statistics.median(run.at_target("elapsed_s") for run in runs[row])
+        )
         print_table(
-            "rule | learning rate | seeds at target | steps | wall time (s) | speed-up | training time (s) | speed-up",
-            [[row, str(rates[row]), *target_cells(runs[row], runs.get("`bulk`", []))] for row in order],
+            "rule | learning rate | seeds at target | steps | wall time (s) | speed-up | training "
+            "time (s) | speed-up",
+            [
+                [row, str(rates[row]), *target_cells(runs[row], runs.get("`bulk`", []))]
+                for row in order
+            ],
         )
 
     def finish(self) -> None:
@@ -161,7 +207,9 @@ def read_run(directory: pathlib.Path) -> Run:
     file = directory / "arrivals.jsonl"
     lines = [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
     arrivals = [line for line in lines if "group" in line or "barrier" in line]
-    evaluations, steps, checkpoints = (lines_of(directory, event) for event in ("evaluation", "step", "checkpoint"))
+    evaluations, steps, checkpoints = (
+        lines_of(directory, event) for event in ("evaluation", "step", "checkpoint")
+    )
     return Run(evaluations, steps, checkpoints, arrivals)
 
 
@@ -175,10 +223,20 @@ def target_cells(runs: list[Run], bulk: list[Run]) -> list[str]:
     reached = sum(run.accuracy() >= TARGET for run in runs)
     cells = [f"{reached} of {len(runs)}"]
     if not reached:
-        return [*cells, f"best: {100 * max(run.accuracy() for run in runs):.1f} %", "-", "-", "-", "-"]
+        return [
+            *cells,
+            f"best: {100 * max(run.accuracy() for run in runs):.1f} %",
+            "-",
+            "-",
+            "-",
+            "-",
+        ]
     cells.append(spread((run.at_target("step") for run in runs), 0))
     for own, baseline in (
-        ([run.at_target("elapsed_s") for run in runs], [run.at_target("elapsed_s") for run in bulk]),
+        (
+            [run.at_target("elapsed_s") for run in runs],
+            [run.at_target("elapsed_s") for run in bulk],
+        ),
         ([run.training_s() for run in runs], [run.training_s() for run in bulk]),
     ):
         cells += [spread(own, 1), ratio(baseline, own, 2)]
@@ -199,7 +257,11 @@ def spread(values: Iterable[float], digits: int) -> str:
 
 def ratio(numerators: list[float], denominators: list[float], digits: int) -> str:
     """The ratio of the medians."""
-    value = statistics.median(numerators) / statistics.median(denominators) if numerators and denominators else 0
+    value = (
+        statistics.median(numerators) / statistics.median(denominators)
+        if numerators and denominators
+        else 0
+    )
     return f"{value:.{digits}f}" if 0 < value < math.inf else "-"
 
 

@@ -1,4 +1,6 @@
-"""What the studies of this folder share: how they start trainings, and how they read what these log."""
+"""What the studies of this folder share: how they start trainings, and how they read what these
+log."""
+
 import json
 import os
 import pathlib
@@ -19,5 +21,9 @@ def lines_of(run: pathlib.Path, event: str) -> list[dict[str, Any]]:
 
 def share_cores() -> None:
     """Lets mpirun start more ranks than there are cores, also as root."""
-    os.environ.update(OMPI_ALLOW_RUN_AS_ROOT="1", OMPI_ALLOW_RUN_AS_ROOT_CONFIRM="1", OMPI_MCA_rmaps_base_oversubscribe="1",
-                      OMPI_MCA_mpi_yield_when_idle="1")
+    os.environ.update(
+        OMPI_ALLOW_RUN_AS_ROOT="1",
+        OMPI_ALLOW_RUN_AS_ROOT_CONFIRM="1",
+        OMPI_MCA_rmaps_base_oversubscribe="1",
+        OMPI_MCA_mpi_yield_when_idle="1",
+    )

@@ -1,4 +1,5 @@
-"""Trains net.py with DistributedDataParallel over Gloo. compare.py starts it under mpirun with one JSON argument."""
+"""Trains net.py with DistributedDataParallel over Gloo. compare.py starts it under mpirun with one
+JSON argument."""
 
 from __future__ import annotations
 
@@ -21,12 +22,17 @@ def wrap(module: torch.nn.Module, variant: dict[str, Any]) -> torch.nn.Module:
     if not variant:
         return module
     wrapped = DistributedDataParallel(
-        module, gradient_as_bucket_view=True, broadcast_buffers=False, bucket_cap_mb=variant["bucket"]
+        module,
+        gradient_as_bucket_view=True,
+        broadcast_buffers=False,
+        bucket_cap_mb=variant["bucket"],
     )
     if variant.get("hook") == "fp16":
         wrapped.register_comm_hook(None, default_hooks.fp16_compress_hook)
     elif variant.get("hook") == "powersgd":
-        state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=4, start_powerSGD_iter=2)
+        state = powerSGD_hook.PowerSGDState(
+            None, matrix_approximation_rank=4, start_powerSGD_iter=2
+        )
         wrapped.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
     return wrapped
 
@@ -42,13 +48,17 @@ def validation_loss(module: torch.nn.Module, data: Any) -> float:
 def main() -> None:
     job = SimpleNamespace(**json.loads(sys.argv[1]))
     rank, ranks = int(os.environ["OMPI_COMM_WORLD_RANK"]), int(os.environ["OMPI_COMM_WORLD_SIZE"])
-    dist.init_process_group("gloo", init_method=f"file://{job.directory}/store", rank=rank, world_size=ranks)
+    dist.init_process_group(
+        "gloo", init_method=f"file://{job.directory}/store", rank=rank, world_size=ranks
+    )
     training, validation = net.dataset("train", job), net.dataset("test", job)
     torch.manual_seed(job.seed)
     module = net.model(job)
     model = wrap(module, job.variant)
     if job.optimizer == "adamw":
-        optimizer: torch.optim.Optimizer = torch.optim.AdamW(module.parameters(), job.rate, fused=True)
+        optimizer: torch.optim.Optimizer = torch.optim.AdamW(
+            module.parameters(), job.rate, fused=True
+        )
     else:
         optimizer = torch.optim.SGD(module.parameters(), job.rate, momentum=0.9, fused=True)
     seconds, reached = 0.0, False

@@ -20,18 +20,26 @@ VOCABULARY, CONTEXT, VALIDATION_SAMPLES = 8192, 128, 32
 
 
 class Turns:
-    """Runs TURN steps whenever compare.py says so, and reports the times between successive calls of loss()."""
+    """Runs TURN steps whenever compare.py says so, and reports the times between successive calls
+    of loss()."""
 
     def __init__(self, directory: Path) -> None:
         rank = os.environ["OMPI_COMM_WORLD_RANK"]
-        self.commands, self.reports = open(directory / f"go-{rank}"), open(directory / f"report-{rank}", "w")
+        self.commands, self.reports = (
+            open(directory / f"go-{rank}"),
+            open(directory / f"report-{rank}", "w"),
+        )
         self.stamps: list[float] = []
         atexit.register(self.report_memory)
 
     def tick(self) -> None:
         self.stamps.append(time.perf_counter())
         if len(self.stamps) > TURN and not self.commands.closed:
-            print(json.dumps([b - a for a, b in zip(self.stamps, self.stamps[1:])]), file=self.reports, flush=True)
+            print(
+                json.dumps([b - a for a, b in zip(self.stamps, self.stamps[1:])]),
+                file=self.reports,
+                flush=True,
+            )
             if self.commands.readline() != "go\n":
                 self.commands.close()
             self.stamps = [time.perf_counter()]
@@ -50,7 +58,12 @@ def model(task: Any) -> torch.nn.Module:
     if task.args["model"] == "llama":
         from transformers import LlamaConfig, LlamaForCausalLM
 
-        sizes = {"hidden_size": 256, "intermediate_size": 688, "num_hidden_layers": 4, "num_attention_heads": 4}
+        sizes = {
+            "hidden_size": 256,
+            "intermediate_size": 688,
+            "num_hidden_layers": 4,
+            "num_attention_heads": 4,
+        }
         return LlamaForCausalLM(LlamaConfig(vocab_size=VOCABULARY, use_cache=False, **sizes))
     from torchvision.models import resnet18
 
@@ -63,13 +76,22 @@ def dataset(split: str, task: Any) -> TensorDataset:
     if "text" not in task.args:
         return TensorDataset(torch.randint(VOCABULARY, (64 if split == "train" else 8, CONTEXT)))
     words = re.findall(r"\w+|[^\w ]", Path(task.args["text"]).read_text().lower())
-    ids = {word: i for i, (word, _) in enumerate(collections.Counter(words).most_common(VOCABULARY - 1), 1)}
+    ids = {
+        word: i
+        for i, (word, _) in enumerate(collections.Counter(words).most_common(VOCABULARY - 1), 1)
+    }
     rows = torch.tensor([ids.get(word, 0) for word in words]).unfold(0, CONTEXT, CONTEXT)
     rows = rows[torch.randperm(len(rows), generator=torch.Generator().manual_seed(0))]
-    return TensorDataset(rows[VALIDATION_SAMPLES:] if split == "train" else rows[:VALIDATION_SAMPLES])
+    return TensorDataset(
+        rows[VALIDATION_SAMPLES:] if split == "train" else rows[:VALIDATION_SAMPLES]
+    )
 
 
 def loss(model: torch.nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:
     if turns and model.training:
         turns[0].tick()
-    return model(batch[0], labels=batch[0]).loss if len(batch) == 1 else F.cross_entropy(model(batch[0]), batch[1])
+    return (
+        model(batch[0], labels=batch[0]).loss
+        if len(batch) == 1
+        else F.cross_entropy(model(batch[0]), batch[1])
+    )

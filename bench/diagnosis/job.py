@@ -1,7 +1,9 @@
-"""A training script with a planted cause of slowness, which knows nothing of Lockstep: job.py FRAMEWORK CAUSE.
+"""A training script with a planted cause of slowness, which knows nothing of Lockstep: job.py
+FRAMEWORK CAUSE.
 
-The model sleeps in proportion to its batch, like a host that waits for its GPU, so that four ranks need few cores.
-Only the causes `threads` and `one_thread` compute instead. Rank 0 prints the time of the steps after the warm-up.
+The model sleeps in proportion to its batch, like a host that waits for its GPU, so that four ranks
+need few cores. Only the causes `threads` and `one_thread` compute instead. Rank 0 prints the time
+of the steps after the warm-up.
 """
 
 from __future__ import annotations
@@ -43,7 +45,9 @@ class Net(nn.Module):
         super().__init__()
         width = 512 if COMPUTES else 32
         hidden = [layer for _ in range(3) for layer in (nn.Linear(width, width), nn.Tanh())]
-        self.layers = nn.Sequential(nn.Linear(8, width), nn.BatchNorm1d(width), *hidden, nn.Linear(width, 1))
+        self.layers = nn.Sequential(
+            nn.Linear(8, width), nn.BatchNorm1d(width), *hidden, nn.Linear(width, 1)
+        )
 
     def forward(self, x: torch.Tensor) -> dict[str, torch.Tensor]:
         if COMPUTES:
@@ -103,8 +107,16 @@ slow_link.__annotations__ = {}  # DDP compares them with its own types
 
 
 def loader() -> DataLoader[Any]:
-    size = BATCH if CAUSE != "unequal" else 2 * BATCH - BATCH // RANKS if IS_LAST else BATCH - BATCH // RANKS
-    return DataLoader(Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate, num_workers=WORKERS)
+    size = (
+        BATCH
+        if CAUSE != "unequal"
+        else 2 * BATCH - BATCH // RANKS
+        if IS_LAST
+        else BATCH - BATCH // RANKS
+    )
+    return DataLoader(
+        Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate, num_workers=WORKERS
+    )
 
 
 def loop(model: nn.Module, optimizer: Any, batches: Any, backward: Callable[[Any], None]) -> None:
@@ -163,9 +175,13 @@ def lightning() -> None:
         def configure_optimizers(self) -> Optimizer:
             return Optimizer(self)
 
-    quiet: Any = dict(logger=False, enable_checkpointing=False, enable_progress_bar=False, num_sanity_val_steps=0)
+    quiet: Any = dict(
+        logger=False, enable_checkpointing=False, enable_progress_bar=False, num_sanity_val_steps=0
+    )
     every = 5 if CAUSE == "evaluation" else STEPS + 1
-    fitter = L.Trainer(accelerator="cpu", devices=RANKS, max_steps=STEPS, val_check_interval=every, **quiet)
+    fitter = L.Trainer(
+        accelerator="cpu", devices=RANKS, max_steps=STEPS, val_check_interval=every, **quiet
+    )
     fitter.fit(Module(), loader(), DataLoader(Samples(10 * BATCH * RANKS), BATCH))
 
 
@@ -176,11 +192,23 @@ def trainer() -> None:
         def on_step_end(self, *_: object, **__: object) -> None:
             sleep_if("logging", 0.03, RANK == 0)
 
-    saving: Any = dict(save_steps=5, save_total_limit=1) if CAUSE == "checkpoints" else {"save_strategy": "no"}
-    options = dict(per_device_train_batch_size=BATCH, max_steps=STEPS, use_cpu=True, disable_tqdm=True, **saving)
+    saving: Any = (
+        dict(save_steps=5, save_total_limit=1)
+        if CAUSE == "checkpoints"
+        else {"save_strategy": "no"}
+    )
+    options = dict(
+        per_device_train_batch_size=BATCH,
+        max_steps=STEPS,
+        use_cpu=True,
+        disable_tqdm=True,
+        **saving,
+    )
     net = Net()
     arguments = TrainingArguments("out", report_to=[], **options)
-    Trainer(net, arguments, collate, Samples(), callbacks=[Logger()], optimizers=(Optimizer(net), None)).train()
+    Trainer(
+        net, arguments, collate, Samples(), callbacks=[Logger()], optimizers=(Optimizer(net), None)
+    ).train()
 
 
 def note_end(*_: object) -> None:

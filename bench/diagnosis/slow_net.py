@@ -1,4 +1,5 @@
-"""A model file for `lockstep train`, whose loss() has a slow line if CAUSE is set to `loss`. See slow_script.py."""
+"""A model file for `lockstep train`, whose loss() has a slow line if CAUSE is set to `loss`. See
+slow_script.py."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """A training script with one slow line, which knows nothing of Lockstep: slow_script.py CAUSE.
 
-The comment of that line names its cause. The passes sleep, as in job.py, and each cause takes a fixed time by the clock,
-so that the results hold on a busy machine. Rank 0 prints the time of the steps after the warm-up.
+The comment of that line names its cause. The passes sleep, as in job.py, and each cause takes a
+fixed time by the clock, so that the results hold on a busy machine. Rank 0 prints the time of the
+steps after the warm-up.
 """
 
 from __future__ import annotations

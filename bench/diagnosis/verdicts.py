@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""Runs job.py with planted causes, and compares each verdict with the cause and its gain with the measured one.
+"""Runs job.py with planted causes, and compares each verdict with the cause and its gain with the
+measured one.
 
-The measured gain is the time that the same script saves without the cause. Those runs must be called healthy.
-The exit code is 1 if a verdict is wrong, or if a predicted gain is off by more than a quarter.
+The measured gain is the time that the same script saves without the cause. Those runs must be
+called healthy. The exit code is 1 if a verdict is wrong, or if a predicted gain is off by more than
+a quarter.
 """
 
 from __future__ import annotations
@@ -40,17 +42,36 @@ REMOVED = {"threads": "one_thread", "one_worker": "four_workers"}  # otherwise "
 
 
 @functools.lru_cache(maxsize=None)
-def run(program: str, python: str, ranks: int, framework: str, cause: str) -> tuple[float, dict[str, Any]]:
+def run(
+    program: str, python: str, ranks: int, framework: str, cause: str
+) -> tuple[float, dict[str, Any]]:
     """The time of the steps by the script's own clock, and the verdict."""
     with tempfile.TemporaryDirectory() as directory:
-        command = [program, "run", "-n", str(ranks), "--python", python, "--run-dir", "run", JOB, framework, cause]
+        command = [
+            program,
+            "run",
+            "-n",
+            str(ranks),
+            "--python",
+            python,
+            "--run-dir",
+            "run",
+            JOB,
+            framework,
+            cause,
+        ]
         environment = {**os.environ, "OMP_NUM_THREADS": "1"}
-        done = subprocess.run(command, cwd=directory, env=environment, text=True, capture_output=True)
+        done = subprocess.run(
+            command, cwd=directory, env=environment, text=True, capture_output=True
+        )
         if done.returncode != 0:
             sys.exit(done.stdout + done.stderr)
         verdict = json.loads(Path(directory, "run/summary.json").read_text())["verdict"]
     if cause not in CASES:
-        print(f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}: {verdict['text']}", flush=True)
+        print(
+            f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}: {verdict['text']}",
+            flush=True,
+        )
     return float(done.stdout.rpartition("seconds ")[2].split()[0]), verdict
 
 
@@ -59,24 +80,40 @@ def check(program: str, python: str, ranks: int, cause: str) -> bool:
     healthy_s, healthy = run(program, python, ranks, framework, REMOVED.get(cause, "none"))
     slow_s, verdict = run(program, python, ranks, framework, cause)
     measured, predicted = 1 - healthy_s / slow_s, verdict["gain"] or 0
-    named = (verdict["cause"], verdict["rank"]) == (expected, None if rank is None else rank % ranks)
-    passed = named and abs(predicted - measured) <= TOLERANCE * measured and healthy["cause"] == "healthy"
+    named = (verdict["cause"], verdict["rank"]) == (
+        expected,
+        None if rank is None else rank % ranks,
+    )
+    passed = (
+        named
+        and abs(predicted - measured) <= TOLERANCE * measured
+        and healthy["cause"] == "healthy"
+    )
     culprit = "" if verdict["rank"] is None else f" {verdict['rank']}"
     gains = f"predicted {predicted:.1%}, measured {measured:.1%}"
-    print(f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}{culprit}: {gains}", *["FAILED"] * (not passed))
+    print(
+        f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}{culprit}: {gains}",
+        *["FAILED"] * (not passed),
+    )
     if not passed:
         print(f"    {verdict['text']}")
     return passed
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("program", type=os.path.abspath)
     parser.add_argument("--python", default=sys.executable)
     parser.add_argument("--ranks", type=int, nargs="+", default=[2, 4])
     parser.add_argument("--causes", choices=CASES, nargs="+", default=list(CASES))
     args = parser.parse_args()
-    passed = [check(args.program, args.python, ranks, cause) for ranks in args.ranks for cause in args.causes]
+    passed = [
+        check(args.program, args.python, ranks, cause)
+        for ranks in args.ranks
+        for cause in args.causes
+    ]
     sys.exit(not all(passed))
 
 

@@ -1,4 +1,5 @@
-"""The model that both trainers run. As a script under torchrun: paced.py CHECKPOINT STEPS_BETWEEN_CHECKPOINTS."""
+"""The model that both trainers run. As a script under torchrun: paced.py CHECKPOINT
+STEPS_BETWEEN_CHECKPOINTS."""
 
 import os
 import sys
@@ -22,7 +23,8 @@ def dataset(split: str) -> TensorDataset:
 
 
 def loss(model: nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:
-    # The sleeps stand in for a GPU, on which the backward pass takes about twice as long as the forward pass.
+    # The sleeps stand in for a GPU, on which the backward pass takes about twice as long as the
+    # forward pass.
     time.sleep(STEP_S / 3)
     value = nn.functional.cross_entropy(model(batch[0]), batch[1])
     if value.requires_grad:
@@ -31,7 +33,8 @@ def loss(model: nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:
 
 
 def main(checkpoint: str, every: int) -> None:
-    # torchrun's store outlives a restart, and Gloo would connect to the addresses of the previous workers.
+    # torchrun's store outlives a restart, and Gloo would connect to the addresses of the previous
+    # workers.
     store, rank, ranks = next(dist.rendezvous("env://"))  # type: ignore[attr-defined]
     store = dist.PrefixStore(os.environ["TORCHELASTIC_RESTART_COUNT"], store)  # type: ignore[attr-defined]
     dist.init_process_group("gloo", store=store, rank=rank, world_size=ranks)

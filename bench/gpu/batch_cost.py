@@ -1,4 +1,5 @@
-"""What a batch costs the training thread: its CPU time per step, with a model that does next to nothing.
+"""What a batch costs the training thread: its CPU time per step, with a model that does next to
+nothing.
 
   lockstep train bench/gpu/batch_cost.py --set batch.per_rank=256 --set batch.microbatch=256 \
     --set model.torch.workers=2 --set train.steps=45 --set model.torch.args.side=224
@@ -24,7 +25,9 @@ def model(task: Any) -> nn.Module:
 
 
 def dataset(split: str, task: Any) -> list[torch.Tensor]:
-    return [torch.randn(3, task.args["side"], task.args["side"])] * (1 << 16 if split == "train" else 1)
+    return [torch.randn(3, task.args["side"], task.args["side"])] * (
+        1 << 16 if split == "train" else 1
+    )
 
 
 def loss(module: nn.Module, images: torch.Tensor) -> torch.Tensor:
@@ -32,6 +35,7 @@ def loss(module: nn.Module, images: torch.Tensor) -> torch.Tensor:
     if len(times_s) == WARM_UP + STEPS + 1:
         steps_ms = sorted(1000 * (b - a) for a, b in zip(times_s[WARM_UP:], times_s[WARM_UP + 1 :]))
         print(
-            f"training thread: {statistics.median(steps_ms):.2f} ms per step ({steps_ms[0]:.2f} to {steps_ms[-1]:.2f})"
+            f"training thread: {statistics.median(steps_ms):.2f} ms per step ({steps_ms[0]:.2f} "
+            f"to {steps_ms[-1]:.2f})"
         )
     return module(images[:2, :, 0, 0]).square().mean()

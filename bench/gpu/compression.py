@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""compression.py LOCKSTEP: the step time of a DDP script on a slow link, with Lockstep's compressors and PyTorch's fp16 hook.
+"""compression.py LOCKSTEP: the step time of a DDP script on a slow link, with Lockstep's
+compressors and PyTorch's fp16 hook.
 
     tests/simulated_gpu/run bench/gpu/compression.py build/release/lockstep
 
-The figures are simulated. The link is so slow that the all-reduce takes twice as long as forward and backward together.
-Other kernels take no time, so encoding costs only its launches.
+The figures are simulated. The link is so slow that the all-reduce takes twice as long as forward
+and backward together. Other kernels take no time, so encoding costs only its launches.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ def train(options: argparse.Namespace) -> None:
     if options.hook == "fp16":
         model.register_comm_hook(None, fp16_compress_hook)
     optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
-    ring_bytes = 2 * (options.ranks - 1) / options.ranks * sum(each.nbytes for each in net.parameters())
+    ring_bytes = (
+        2 * (options.ranks - 1) / options.ranks * sum(each.nbytes for each in net.parameters())
+    )
     link_mb_s = round(ring_bytes / (2e3 * options.compute_ms))
     x, times = torch.ones(8, WIDTH, device="cuda"), []
     for step in range(WARM_UP_STEPS + options.steps):
@@ -58,34 +61,78 @@ def train(options: argparse.Namespace) -> None:
         torch.cuda.synchronize()
         times.append(1e3 * (time.perf_counter() - began))
     if dist.get_rank() == 0:
-        print("result", json.dumps({"ms": times[WARM_UP_STEPS:], "link_mb_s": link_mb_s, **gpu.counters(before)}))
+        print(
+            "result",
+            json.dumps(
+                {"ms": times[WARM_UP_STEPS:], "link_mb_s": link_mb_s, **gpu.counters(before)}
+            ),
+        )
     dist.destroy_process_group()
 
 
 def compare(options: argparse.Namespace) -> None:
-    print("| | step, ms (least to most) | relative | MB sent | kernels | host waits | bytes to the host |\n" + "|---" * 7 + "|")
+    print(
+        "| | step, ms (least to most) | relative | MB sent | kernels | host waits | bytes to the "
+        "host |\n" + "|---" * 7 + "|"
+    )
     reference = 0.0
     for name, (compressor, hook) in VARIANTS.items():
         with tempfile.TemporaryDirectory() as directory:
-            launcher = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1"]
+            launcher = [
+                sys.executable,
+                "-m",
+                "torch.distributed.run",
+                "--standalone",
+                "--local-addr=127.0.0.1",
+            ]
             if compressor:
-                launcher = [options.lockstep, "run", "--run-dir", directory, "--set", f"compress.name={compressor}"]
-            command = [*launcher, f"--nproc-per-node={options.ranks}", __file__, *sys.argv[1:], "--hook", hook]
+                launcher = [
+                    options.lockstep,
+                    "run",
+                    "--run-dir",
+                    directory,
+                    "--set",
+                    f"compress.name={compressor}",
+                ]
+            command = [
+                *launcher,
+                f"--nproc-per-node={options.ranks}",
+                __file__,
+                *sys.argv[1:],
+                "--hook",
+                hook,
+            ]
             variables = {**os.environ, "SIMULATED_GPU_VALUES": "0", "OMP_NUM_THREADS": "1"}
-            ran = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+            ran = subprocess.run(
+                command, env=variables, capture_output=True, text=True, check=False
+            )
         if ran.returncode != 0:
             sys.exit(ran.stdout + ran.stderr)
         result = json.loads(ran.stdout.partition("result ")[2].splitlines()[0])
         step_ms = statistics.median(result["ms"])
         reference = reference or step_ms
-        cells = [name, f"{step_ms:.0f} ({min(result['ms']):.0f} to {max(result['ms']):.0f})", f"{step_ms / reference:.2f}"]
-        cells += [f"{result['bytes_sent'] / 1e6:.1f}", result["kernels"], result["host_waits"] - 1, result["bytes_to_host"]]
+        cells = [
+            name,
+            f"{step_ms:.0f} ({min(result['ms']):.0f} to {max(result['ms']):.0f})",
+            f"{step_ms / reference:.2f}",
+        ]
+        cells += [
+            f"{result['bytes_sent'] / 1e6:.1f}",
+            result["kernels"],
+            result["host_waits"] - 1,
+            result["bytes_to_host"],
+        ]
         print("|", " | ".join(map(str, cells)), "|", flush=True)
-    print(f"\nSimulated: {options.ranks} ranks, {options.compute_ms:g} ms of compute, {result['link_mb_s']} MB/s per rank")
+    print(
+        f"\nSimulated: {options.ranks} ranks, {options.compute_ms:g} ms of compute, "
+        f"{result['link_mb_s']} MB/s per rank"
+    )
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("lockstep")
     parser.add_argument("--ranks", type=int, default=4)
     parser.add_argument("--steps", type=int, default=9)

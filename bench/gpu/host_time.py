@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""The host's time per step on the simulated GPU, whose kernels take no time: torchrun, `lockstep run` and `lockstep train`.
+"""The host's time per step on the simulated GPU, whose kernels take no time: torchrun,
+`lockstep run` and `lockstep train`.
 
   SIMULATED_GPU_VALUES=0 tests/simulated_gpu/run bench/gpu/host_time.py build/cuda/lockstep
 
-All use two ranks, bf16 autocast, fused AdamW and gradient clipping. The jobs stay alive and take turns of ten steps,
-so a ratio compares steps that ran within a second of each other. The machine needs two idle cores.
+All use two ranks, bf16 autocast, fused AdamW and gradient clipping. The jobs stay alive and take
+turns of ten steps, so a ratio compares steps that ran within a second of each other. The machine
+needs two idle cores.
 """
 
 from __future__ import annotations
@@ -40,7 +42,14 @@ def commands(lockstep: str, name: str, directory: Path) -> dict[str, list[str]]:
     options = [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
     own = "-n", str(RANKS), "--run-dir"
     return {
-        "torchrun": [sys.executable, "-m", "torch.distributed.run", "--standalone", f"--nproc-per-node={RANKS}", *script],
+        "torchrun": [
+            sys.executable,
+            "-m",
+            "torch.distributed.run",
+            "--standalone",
+            f"--nproc-per-node={RANKS}",
+            *script,
+        ],
         "lockstep run": [lockstep, "run", *own, f"{directory}/run", *script],
         "lockstep train": [lockstep, "train", str(JOB), *own, f"{directory}/train", *options],
     }
@@ -56,7 +65,9 @@ class Job:
         listener.settimeout(1)
         log = stack.enter_context(path.with_suffix(".log").open("w+"))
         environment = {**os.environ, "TURNS_SOCKET": str(path), "OMP_NUM_THREADS": "1"}
-        process = subprocess.Popen(command, env=environment, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+        process = subprocess.Popen(
+            command, env=environment, stdout=log, stderr=log, stdin=subprocess.DEVNULL
+        )
         stack.callback(process.wait)
         stack.callback(process.terminate)
         self.ranks: list[socket.socket] = []
@@ -89,19 +100,30 @@ def kill(pid: int) -> None:
 def measure(lockstep: str, name: str, turns: int) -> None:
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         named = commands(lockstep, name, Path(directory))
-        jobs = {key: Job(command, Path(directory, str(i)), stack) for i, (key, command) in enumerate(named.items())}
+        jobs = {
+            key: Job(command, Path(directory, str(i)), stack)
+            for i, (key, command) in enumerate(named.items())
+        }
         for turn in range(turns):
             for job in list(jobs.values())[:: -1 if turn % 2 else 1]:
                 job.take_turn()
     for key, job in jobs.items():
-        ratios = [own["step_ms"] / plain["step_ms"] for own, plain in zip(job.turns, jobs["torchrun"].turns)]
+        ratios = [
+            own["step_ms"] / plain["step_ms"]
+            for own, plain in zip(job.turns, jobs["torchrun"].turns)
+        ]
         low, middle, high = statistics.quantiles(ratios)
         counts = " | ".join(f"{job.median(each):g}" for each in COUNTERS)
-        print(f"| {name} | {key} | {job.median('step_ms'):.2f} | {middle:.3f} ({low:.3f} to {high:.3f}) | {counts} |")
+        print(
+            f"| {name} | {key} | {job.median('step_ms'):.2f} | {middle:.3f} ({low:.3f} to "
+            f"{high:.3f}) | {counts} |"
+        )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("lockstep", help="a CUDA build")
     parser.add_argument("--models", nargs="+", default=["resnet50", "bert"], help="of workloads.py")
     parser.add_argument("--turns", type=int, default=40)

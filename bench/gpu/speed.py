@@ -1,10 +1,13 @@
 #!/usr/bin/env python3
-"""Compares `lockstep train` with a plain PyTorch loop on one GPU: step time and GPU memory of the models in workloads.py.
+"""Compares `lockstep train` with a plain PyTorch loop on one GPU: step time and GPU memory of the
+models in workloads.py.
 
-Both use bf16 autocast, AdamW, gradient clipping and four data workers. The GPU must be otherwise idle.
+Both use bf16 autocast, AdamW, gradient clipping and four data workers. The GPU must be otherwise
+idle.
 
-As many jobs as fit into the GPU's memory start and compile at once, and are then suspended. They are timed one at a
-time, in turns, by the arrival of their log lines. A job's memory is what the GPU gets back when the job ends.
+As many jobs as fit into the GPU's memory start and compile at once, and are then suspended. They
+are timed one at a time, in turns, by the arrival of their log lines. A job's memory is what the GPU
+gets back when the job ends.
 """
 
 from __future__ import annotations
@@ -46,7 +49,8 @@ MODELS = {
     "llama": Model(4, 42),
     "lora": Model(8, 15),
 }
-# Per mode, the variants that are compared: a mode of plain_loop.py, or settings of Lockstep. The first is the baseline.
+# Per mode, the variants that are compared: a mode of plain_loop.py, or settings of Lockstep. The
+# first is the baseline.
 MODES: dict[str, dict[str, str | list[str]]] = {
     "eager": {"PyTorch": "eager", "Lockstep": []},
     "compile": {"PyTorch, compiled": "default", "Lockstep, compile": ["model.torch.compile=true"]},
@@ -57,7 +61,12 @@ def gpu_mib(field: str) -> float:
     if not shutil.which("nvidia-smi"):
         return float("nan")
     index = os.environ.get("CUDA_VISIBLE_DEVICES", "0").split(",")[0]
-    query = ["nvidia-smi", f"--id={index}", f"--query-gpu=memory.{field}", "--format=csv,noheader,nounits"]
+    query = [
+        "nvidia-smi",
+        f"--id={index}",
+        f"--query-gpu=memory.{field}",
+        "--format=csv,noheader,nounits",
+    ]
     return float(subprocess.check_output(query))
 
 
@@ -111,12 +120,14 @@ class Job:
         with contextlib.suppress(ChildProcessError):
             while self._next(60)[1] < resumed:
                 pass
-            first = last = self._next(60)  # by now the queues of batches and kernels are as in steady state
+            # by now the queues of batches and kernels are as in steady state
+            first = last = self._next(60)
             while last[1] - first[1] < seconds:
                 last = self._next(60)
             self.step_ms.append(1000 * (last[1] - first[1]) / (last[0] - first[0]))
         self._signal(signal.SIGSTOP)
-        time.sleep(min(0.5, 0.002 * max(self.step_ms, default=0)))  # the GPU finishes the enqueued steps
+        # the GPU finishes the enqueued steps
+        time.sleep(min(0.5, 0.002 * max(self.step_ms, default=0)))
 
     def end(self) -> None:
         before = gpu_mib("used")
@@ -131,7 +142,9 @@ class Job:
         self.gib = freed / 1024
 
 
-def command_of(options: argparse.Namespace, model: str, variant: str | list[str], directory: str) -> list[str]:
+def command_of(
+    options: argparse.Namespace, model: str, variant: str | list[str], directory: str
+) -> list[str]:
     batch, workers = (2, 1) if options.tiny else (MODELS[model].batch, 4)
     if isinstance(variant, str):
         words = [model, batch, variant, workers, LOG_EVERY, *["tiny"] * options.tiny]
@@ -144,7 +157,13 @@ def command_of(options: argparse.Namespace, model: str, variant: str | list[str]
         f"batch.microbatch={batch}",
         f"run.log_every={LOG_EVERY}",
         *([] if options.tiny else ["device=cuda", "train.precision=bf16"]),
-        *["rate.peak=1e-4", "train.clip_norm=1", "checkpoint.every_minutes=0", *variant, *options.set],
+        *[
+            "rate.peak=1e-4",
+            "train.clip_norm=1",
+            "checkpoint.every_minutes=0",
+            *variant,
+            *options.set,
+        ],
     ]
     command = [
         options.lockstep,
@@ -157,7 +176,8 @@ def command_of(options: argparse.Namespace, model: str, variant: str | list[str]
 
 
 def plan_waves(options: argparse.Namespace) -> list[list[tuple[str, str]]]:
-    """Packs the (model, mode) pairs into few waves. Those that compile go first, because they take longest to start."""
+    """Packs the (model, mode) pairs into few waves. Those that compile go first, because they take
+    longest to start."""
     pairs = [(model, mode) for model in options.models for mode in options.modes]
     room = 1e9 if options.tiny else 0.95 * gpu_mib("free") / 1024
     waves: list[list[tuple[str, str]]] = []
@@ -180,7 +200,10 @@ def run_wave(options: argparse.Namespace, wave: list[tuple[str, str]], directory
     jobs = []
     try:
         for model, mode in wave:
-            jobs += [Job(model, name, command_of(options, model, how, directory)) for name, how in MODES[mode].items()]
+            jobs += [
+                Job(model, name, command_of(options, model, how, directory))
+                for name, how in MODES[mode].items()
+            ]
         with ThreadPoolExecutor(len(jobs)) as pool:
             list(pool.map(lambda job: job.warm_up(options.timeout), jobs))
         for _ in range(options.rounds):
@@ -200,7 +223,10 @@ def report(jobs: list[Job]) -> None:
         baseline = next(next(iter(each)) for each in MODES.values() if job.variant in each)
         other = next(each for each in jobs if (each.model, each.variant) == (job.model, baseline))
         step_ms = statistics.median(job.step_ms)
-        row = f"{job.model:15} {job.variant:28} {step_ms:7.2f} ms ({min(job.step_ms):.2f} to {max(job.step_ms):.2f})"
+        row = (
+            f"{job.model:15} {job.variant:28} {step_ms:7.2f} ms ({min(job.step_ms):.2f} to "
+            f"{max(job.step_ms):.2f})"
+        )
         row += f"  {job.gib:5.2f} GiB"
         if other is not job and not other.failure:
             row += f"  {statistics.median(other.step_ms) / step_ms:.2f} x throughput"
@@ -209,16 +235,24 @@ def report(jobs: list[Job]) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("lockstep", help="the executable of a CUDA build")
     parser.add_argument("--models", nargs="+", choices=MODELS, default=list(MODELS))
     parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES))
     parser.add_argument("--rounds", type=int, default=2, help="turns per job")
     parser.add_argument("--seconds", type=float, default=1, help="of a turn")
-    parser.add_argument("--timeout", type=float, default=280, help="seconds that a job may take to start")
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for Lockstep")
+    parser.add_argument(
+        "--timeout", type=float, default=280, help="seconds that a job may take to start"
+    )
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for Lockstep"
+    )
     parser.add_argument("--json", type=Path, help="a file for all measurements and logs")
-    parser.add_argument("--tiny", action="store_true", help="small models in f32, to try this script without a GPU")
+    parser.add_argument(
+        "--tiny", action="store_true", help="small models in f32, to try this script without a GPU"
+    )
     options = parser.parse_args()
     if not (options.tiny or shutil.which("nvidia-smi")):
         parser.error("there is no nvidia-smi: run this on a machine with a GPU")
@@ -229,7 +263,9 @@ def main() -> int:
             jobs += done
             if options.json:
                 fields = "model", "variant", "step_ms", "gib", "failure", "lines"
-                options.json.write_text(json.dumps([{key: getattr(job, key) for key in fields} for job in jobs]))
+                options.json.write_text(
+                    json.dumps([{key: getattr(job, key) for key in fields} for job in jobs])
+                )
     print(f"{time.monotonic() - began:.0f} s in all")
     return int(any(job.failure for job in jobs))
 

@@ -1,6 +1,7 @@
 """The jobs of host_time.py: a model file for `lockstep train`, and, as a script, the plain loop.
 
-After every few steps, each rank reports to the benchmark through a socket, and waits for its next turn.
+After every few steps, each rank reports to the benchmark through a socket, and waits for its next
+turn.
 """
 
 from __future__ import annotations
@@ -37,8 +38,12 @@ class Turns:
             return
         if self.calls == WARM_UP:
             self.connection.connect(os.environ["TURNS_SOCKET"])
-        counted = {name: count / STEPS_PER_TURN for name, count in simulated_gpu.counters(self.counters).items()}
-        step_ms = 1e3 * (self.starts[-1] - self.starts[1]) / (len(self.starts) - 2)  # the first step has cold caches
+        counted = {
+            name: count / STEPS_PER_TURN
+            for name, count in simulated_gpu.counters(self.counters).items()
+        }
+        # the first step has cold caches
+        step_ms = 1e3 * (self.starts[-1] - self.starts[1]) / (len(self.starts) - 2)
         self.connection.send(json.dumps({"step_ms": step_ms, **counted}).encode())
         self.connection.recv(1)
         self.counters, self.starts = simulated_gpu.counters(), [time.perf_counter()]

@@ -1,4 +1,5 @@
-"""The models of speed.py, on random data that costs little to read. task.args: name, and tiny for a smoke test."""
+"""The models of speed.py, on random data that costs little to read. task.args: name, and tiny for a
+smoke test."""
 
 from __future__ import annotations
 
@@ -17,19 +18,28 @@ def model(task: Any) -> nn.Module:
     if name in IMAGE_SIDES:
         import torchvision
 
-        return torchvision.models.get_model(name.partition("_")[0]).to(memory_format=torch.channels_last)
+        return torchvision.models.get_model(name.partition("_")[0]).to(
+            memory_format=torch.channels_last
+        )
     import transformers
 
     if name == "bert":
-        return transformers.BertForMaskedLM(transformers.BertConfig(num_hidden_layers=1 if tiny else 12))
+        return transformers.BertForMaskedLM(
+            transformers.BertConfig(num_hidden_layers=1 if tiny else 12)
+        )
     if name == "gpt2":
         dropout = {"resid_pdrop": 0.0, "embd_pdrop": 0.0, "attn_pdrop": 0.0}
-        config = transformers.GPT2Config(vocab_size=50304, n_layer=1 if tiny else 12, use_cache=False, **dropout)
+        config = transformers.GPT2Config(
+            vocab_size=50304, n_layer=1 if tiny else 12, use_cache=False, **dropout
+        )
         return transformers.GPT2LMHeadModel(config)
-    width, hidden, layers = (256, 512, 2) if tiny else (2048, 5632, 22)  # TinyLlama, with 1.1 billion parameters
+    # TinyLlama, with 1.1 billion parameters
+    width, hidden, layers = (256, 512, 2) if tiny else (2048, 5632, 22)
     sizes = {"hidden_size": width, "intermediate_size": hidden, "num_hidden_layers": layers}
     with torch.device("cuda" if torch.cuda.is_available() else "cpu"):
-        llama = transformers.LlamaForCausalLM(transformers.LlamaConfig(num_key_value_heads=4, use_cache=False, **sizes))
+        llama = transformers.LlamaForCausalLM(
+            transformers.LlamaConfig(num_key_value_heads=4, use_cache=False, **sizes)
+        )
     if name == "llama":
         return llama
     import peft
@@ -64,4 +74,6 @@ def loss(module: nn.Module, batch: Any) -> torch.Tensor:
         return module(**batch).loss
     images, labels = batch
     images = images if images.is_floating_point() else images.float() / 128 - 1
-    return nn.functional.cross_entropy(module(images.contiguous(memory_format=torch.channels_last)), labels)
+    return nn.functional.cross_entropy(
+        module(images.contiguous(memory_format=torch.channels_last)), labels
+    )

@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
-"""Prints the peak memory and control messages of the worst rank, and the files written, for each phase of a job.
+"""Prints the peak memory and control messages of the worst rank, and the files written, for each
+phase of a job.
 
-See docs/benchmarks/large-jobs.md. Build the tests first; under Open MPI, source cmake/mpi_environment.sh.
+See docs/benchmarks/large-jobs.md. Build the tests first; under Open MPI, source
+cmake/mpi_environment.sh.
 """
 
 import argparse
@@ -36,13 +38,24 @@ def measure(program: str, ranks: int, mpiexec: str, jobs: list[str]) -> Phases:
         for job in jobs:
             started = str(ranks - 1 if job == "resume" else ranks)
             command = [program, job, directory]
-            command = [mpiexec, "--bind-to", "none", "-n", started, *command] if mpiexec else [*command, started]
-            done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
+            command = (
+                [mpiexec, "--bind-to", "none", "-n", started, *command]
+                if mpiexec
+                else [*command, started]
+            )
+            done = subprocess.run(
+                command, capture_output=True, text=True, env=environment, check=False
+            )
             lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
             for phase in JOBS[job]:
                 rows = [line for line in lines if line["phase"] == phase]
-                if len(rows) != (ranks if job == "train" else ranks - 1) or (done.returncode and job != "hang"):
-                    sys.exit(f"{' '.join(command)}: {len(rows)} ranks finished '{phase}'\n{done.stderr[-2000:]}")
+                if len(rows) != (ranks if job == "train" else ranks - 1) or (
+                    done.returncode and job != "hang"
+                ):
+                    sys.exit(
+                        f"{' '.join(command)}: {len(rows)} ranks finished '{phase}'\n"
+                        f"{done.stderr[-2000:]}"
+                    )
                 phases[phase] = {key: max(row[key] for row in rows) for key in COLUMNS}
                 if not mpiexec:
                     del phases[phase]["rss"]
@@ -57,20 +70,25 @@ def print_table(results: dict[str, Phases]) -> None:
     for phase in next(iter(results.values())):
         for i, (ranks, phases) in enumerate(results.items()):
             row = phases[phase]
-            cells = [f"{math.ceil(row[key] / unit):,}" if key in row else "-" for key, (_, unit) in COLUMNS.items()]
+            cells = [
+                f"{math.ceil(row[key] / unit):,}" if key in row else "-"
+                for key, (_, unit) in COLUMNS.items()
+            ]
             print("| " + " | ".join(["" if i else phase, ranks, *cells]) + " |")
 
 
 def violations(small: Phases, large: Phases) -> list[str]:
-    """From 8 to 64 ranks a logarithm doubles. Each added rank may also cost a few words per collective."""
+    """From 8 to 64 ranks a logarithm doubles. Each added rank may also cost a few words per
+    collective."""
     added = 64 - 8
     found = []
     for phase, before in small.items():
         limits = {
             "messages": 2.5 * before["messages"],
             "sent": 2.5 * before["sent"] + 128 * added,
-            # Measured on the virtual clock, from 8 to 64 ranks: 0.3 KiB per added rank before the first step, and 1.5 KiB
-            # once rank 0 also keeps the diagnosis's records of each rank. The peak depends on how threads interleave.
+            # Measured on the virtual clock, from 8 to 64 ranks: 0.3 KiB per added rank before the
+            # first step, and 1.5 KiB once rank 0 also keeps the diagnosis's records of each rank.
+            # The peak depends on how threads interleave.
             "heap": before["heap"] + 2048 * added,
             "files": before["files"] + (added if phase == "checkpoint with residuals" else 0),
         }
@@ -87,7 +105,9 @@ def check(program: str) -> None:
     print_table({"8 threads": small, "64 threads": large})
     for phase, row in small.items():
         for key in ("messages", "heap"):
-            assert violations(small, {**small, phase: {**row, key: 8 * row[key]}}), f"{phase}: linear {key} would pass"
+            assert violations(small, {**small, phase: {**row, key: 8 * row[key]}}), (
+                f"{phase}: linear {key} would pass"
+            )
     sys.exit("\n".join(violations(small, large)) or None)
 
 
@@ -95,13 +115,26 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default="build/release/tests/trainer/bench_large_jobs")
     parser.add_argument("--mpiexec", default="mpiexec")
-    parser.add_argument("--mpi", type=int, nargs="*", default=[4, 16, 64], help="numbers of MPI ranks")
-    parser.add_argument("--threads", type=int, nargs="*", default=[512], help="numbers of ranks as threads, up to 1024")
-    parser.add_argument("--check", action="store_true", help="fail on linear growth from 8 to 64 threads")
+    parser.add_argument(
+        "--mpi", type=int, nargs="*", default=[4, 16, 64], help="numbers of MPI ranks"
+    )
+    parser.add_argument(
+        "--threads",
+        type=int,
+        nargs="*",
+        default=[512],
+        help="numbers of ranks as threads, up to 1024",
+    )
+    parser.add_argument(
+        "--check", action="store_true", help="fail on linear growth from 8 to 64 threads"
+    )
     options = parser.parse_args()
     if options.check:
         check(options.program)
-    results = {str(ranks): measure(options.program, ranks, options.mpiexec, list(JOBS)) for ranks in options.mpi}
+    results = {
+        str(ranks): measure(options.program, ranks, options.mpiexec, list(JOBS))
+        for ranks in options.mpi
+    }
     for ranks in options.threads:
         results[f"{ranks} threads"] = measure(options.program, ranks, "", list(JOBS))
     print_table(results)

@@ -11,10 +11,18 @@ class Row:
     period: int = 1  # steps between two exchanges
 
 
-# Over a whole run, int4 sends the fewest bytes at default settings: the stronger compressors have a warm-up.
+# Over a whole run, int4 sends the fewest bytes at default settings: the stronger compressors have a
+# warm-up.
 INT4 = "compress.name=int4"
-MUON = ["optimizer.name=muon", "optimizer.muon.weight_decay=0.1", "optimizer.muon.beta2=0.99"]  # as the recipe's AdamW
-MULOCO = [*MUON, "sync.name=diloco", "sync.period=24", "sync.diloco.rate=0.9", "sync.diloco.momentum=0.5"]
+# as the recipe's AdamW
+MUON = ["optimizer.name=muon", "optimizer.muon.weight_decay=0.1", "optimizer.muon.beta2=0.99"]
+MULOCO = [
+    *MUON,
+    "sync.name=diloco",
+    "sync.period=24",
+    "sync.diloco.rate=0.9",
+    "sync.diloco.momentum=0.5",
+]
 SPARSE = ["compress.name=topk", "compress.topk.density=0.05", "compress.exact_steps=0"]
 DEFAULT_PERIODS = {
     "delayed": 1,
@@ -31,7 +39,10 @@ DEFAULT_PERIODS = {
 
 def with_and_without_compression(label: str, settings: list[str], period: int) -> list[Row]:
     series = label.replace("`", "")
-    return [Row(label, series, settings, period), Row(f"{label}, `int4`", series, [*settings, INT4], period)]
+    return [
+        Row(label, series, settings, period),
+        Row(f"{label}, `int4`", series, [*settings, INT4], period),
+    ]
 
 
 ROWS = [
@@ -43,7 +54,9 @@ ROWS = [
         for rule, period in DEFAULT_PERIODS.items()
         for row in with_and_without_compression(f"`{rule}`", [f"sync.name={rule}"], period)
     ),
-    *with_and_without_compression("asynchronous `hybrid`", ["sync.name=hybrid", "sync.hybrid.asynchronous=true"], 1),
+    *with_and_without_compression(
+        "asynchronous `hybrid`", ["sync.name=hybrid", "sync.hybrid.asynchronous=true"], 1
+    ),
     Row("Muon, `bulk`", "Muon: bulk, diloco", MUON),
     Row("Muon, `diloco`, `int4`", "Muon: bulk, diloco", [*MULOCO, INT4], 24),
     Row("Muon, `diloco`, `topk`", "Muon: bulk, diloco", [*MULOCO, *SPARSE], 24),

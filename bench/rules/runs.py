@@ -1,4 +1,5 @@
-"""Trains configs/shakespeare_char_gpt.yaml on four ranks, and keeps each result under the hash of its settings."""
+"""Trains configs/shakespeare_char_gpt.yaml on four ranks, and keeps each result under the hash of
+its settings."""
 
 import dataclasses
 import hashlib
@@ -13,7 +14,8 @@ from typing import Any, Optional
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 RANKS = 4
 DIVERGED = 7  # exit code
-# Periodic evaluations, checkpoints and samples of the compression error would add uncompressed traffic.
+# Periodic evaluations, checkpoints and samples of the compression error would add uncompressed
+# traffic.
 COMMON = """device=cpu device.cpu.threads=1 eval.every_steps=0 checkpoint.every_minutes=0 checkpoint.best=false
     compress.sample_every=0""".split()
 MPI = {
@@ -44,10 +46,14 @@ class Runs:
             if self.cached_only:
                 return None
             self.folder.mkdir(parents=True, exist_ok=True)
-            file.write_text(json.dumps({"key": key, **self.train(file.with_suffix(""), settings, link)}))
+            file.write_text(
+                json.dumps({"key": key, **self.train(file.with_suffix(""), settings, link)})
+            )
         return dict(json.loads(file.read_text()))
 
-    def train(self, directory: pathlib.Path, settings: Sequence[str], link: Sequence[str]) -> dict[str, Any]:
+    def train(
+        self, directory: pathlib.Path, settings: Sequence[str], link: Sequence[str]
+    ) -> dict[str, Any]:
         shutil.rmtree(directory, ignore_errors=True)
         command = [str(ROOT / "tests/cluster/slow_link.sh"), *link, "--"] if link else []
         command += ["mpirun", "-n", str(RANKS), "--bind-to", "none", str(self.program), "train"]
@@ -56,12 +62,22 @@ class Runs:
             command += ["--set", setting]
         log = directory.with_suffix(".log")
         with log.open("wb") as output:
-            ended = subprocess.run(command, env=os.environ | MPI, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+            ended = subprocess.run(
+                command,
+                env=os.environ | MPI,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
         if ended.returncode not in (0, DIVERGED):
             raise RuntimeError(f"exit code {ended.returncode}; see {log}")
         result = {
-            "summary": json.loads((directory / "summary.json").read_text()) if ended.returncode == 0 else None,
-            "events": [json.loads(line) for line in (directory / "metrics.jsonl").read_text().splitlines()],
+            "summary": json.loads((directory / "summary.json").read_text())
+            if ended.returncode == 0
+            else None,
+            "events": [
+                json.loads(line) for line in (directory / "metrics.jsonl").read_text().splitlines()
+            ],
         }
         shutil.rmtree(directory)
         return result

@@ -16,7 +16,9 @@ class FourierLayer(nn.Module):
     def __init__(self, width: int, modes: int) -> None:
         super().__init__()
         self.modes = modes
-        self.weight = nn.Parameter(torch.randn(2 * modes, modes, width, width, dtype=torch.complex64) / width)
+        self.weight = nn.Parameter(
+            torch.randn(2 * modes, modes, width, width, dtype=torch.complex64) / width
+        )
         self.pointwise = nn.Conv2d(width, width, 1)
 
     def forward(self, x: Tensor) -> Tensor:
@@ -41,5 +43,7 @@ class FourierOperator(nn.Module):
 def model(task: Any) -> nn.Module:
     channels, *grid = task.input
     if 2 * task.args.modes > min(grid):
-        raise ValueError(f"a grid of {grid} has at most {min(grid) // 2} modes: lower model.torch.args.modes")
+        raise ValueError(
+            f"a grid of {grid} has at most {min(grid) // 2} modes: lower model.torch.args.modes"
+        )
     return FourierOperator(channels, **task.args)

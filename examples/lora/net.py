@@ -1,4 +1,5 @@
-"""Fine-tunes a chat model with LoRA on SPLIT.jsonl, whose lines are {"prompt": ..., "response": ...}."""
+"""Fine-tunes a chat model with LoRA on SPLIT.jsonl, whose lines are {"prompt": ..., "response":
+...}."""
 
 import json
 from typing import Any
@@ -21,7 +22,9 @@ tokenizer = AutoTokenizer.from_pretrained(BASE)  # `lockstep export` saves it wi
 
 def model(task: Any) -> nn.Module:
     rank = task.args.get("rank", 8)
-    adapters = LoraConfig(task_type="CAUSAL_LM", r=rank, lora_alpha=2 * rank, target_modules="all-linear")
+    adapters = LoraConfig(
+        task_type="CAUSAL_LM", r=rank, lora_alpha=2 * rank, target_modules="all-linear"
+    )
     return get_peft_model(AutoModelForCausalLM.from_pretrained(BASE, dtype=torch.float32), adapters)
 
 
@@ -51,7 +54,9 @@ def collate(samples: list[Sample]) -> Batch:
 
 def loss(model: nn.Module, batch: Batch) -> tuple[Tensor, Tensor]:
     """A sum and a count give every response token the same weight, however the batch is split."""
-    logits = model(input_ids=batch["input_ids"], attention_mask=batch["attention_mask"], use_cache=False).logits
+    logits = model(
+        input_ids=batch["input_ids"], attention_mask=batch["attention_mask"], use_cache=False
+    ).logits
     labels = batch["labels"][:, 1:]
     counted = labels != IGNORED
     return F.cross_entropy(logits[:, :-1][counted], labels[counted], reduction="sum"), counted.sum()
@@ -65,6 +70,10 @@ def predict(model: Any, batch: Batch) -> list[str]:
     """Generation continues from the last column, so the prompts are padded on the left."""
     is_prompt = batch["attention_mask"].bool() & (batch["labels"] == IGNORED)
     tokens = [row[mask].tolist() for row, mask in zip(batch["input_ids"], is_prompt)]
-    prompts = tokenizer.pad({"input_ids": tokens}, padding_side="left", return_tensors="pt").to(model.device)
-    responses = model.generate(**prompts, max_new_tokens=32, do_sample=False)[:, prompts.input_ids.shape[1] :]
+    prompts = tokenizer.pad({"input_ids": tokens}, padding_side="left", return_tensors="pt").to(
+        model.device
+    )
+    responses = model.generate(**prompts, max_new_tokens=32, do_sample=False)[
+        :, prompts.input_ids.shape[1] :
+    ]
     return [tokenizer.decode(response, skip_special_tokens=True) for response in responses]

@@ -20,10 +20,14 @@ torch.manual_seed(lockstep.rank())  # each rank draws its own samples
 
 
 def network(outputs: int, lr: float) -> tuple[nn.Module, torch.optim.Optimizer]:
-    model = nn.Sequential(nn.Linear(2, 32), nn.ELU(), nn.Linear(32, 32), nn.ELU(), nn.Linear(32, outputs))
+    model = nn.Sequential(
+        nn.Linear(2, 32), nn.ELU(), nn.Linear(32, 32), nn.ELU(), nn.Linear(32, outputs)
+    )
     lockstep.broadcast_parameters(model.to(args.device).state_dict())
     optimizer = torch.optim.Adam(model.parameters(), lr, betas=(0.5, 0.99))
-    return model, lockstep.DistributedOptimizer(optimizer, model.named_parameters(), compression=args.compression)
+    return model, lockstep.DistributedOptimizer(
+        optimizer, model.named_parameters(), compression=args.compression
+    )
 
 
 def noise(samples: int = 64) -> torch.Tensor:
@@ -48,4 +52,6 @@ for _ in range(args.steps):
 
 samples = lockstep.allgather(generator(noise(1000)).detach())
 if lockstep.rank() == 0:
-    print(f"mean {samples.mean():.2f} (target 2), standard deviation {samples.std():.2f} (target 0.5)")
+    print(
+        f"mean {samples.mean():.2f} (target 2), standard deviation {samples.std():.2f} (target 0.5)"
+    )

@@ -43,7 +43,9 @@ def main() -> None:
 
     while step < args.steps:
         # The batch depends only on the step, so a resumed run sees the same data.
-        inputs = torch.randn(32, 16, generator=torch.Generator().manual_seed(step * ranks + rank)).to(device)
+        inputs = torch.randn(
+            32, 16, generator=torch.Generator().manual_seed(step * ranks + rank)
+        ).to(device)
         loss = nn.functional.mse_loss(replica(inputs), inputs.sin().mean(1, keepdim=True))
         optimizer.zero_grad()
         loss.backward()
@@ -52,8 +54,12 @@ def main() -> None:
 
         stop = lockstep.should_stop()  # the same on all ranks
         if rank == 0 and (stop or step % args.save_every == 0 or step == args.steps):
-            partial = last.with_suffix(".tmp")  # a kill during the save leaves the previous checkpoint intact
-            torch.save({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "step": step}, partial)
+            # a kill during the save leaves the previous checkpoint intact
+            partial = last.with_suffix(".tmp")
+            torch.save(
+                {"model": model.state_dict(), "optimizer": optimizer.state_dict(), "step": step},
+                partial,
+            )
             partial.replace(last)
             print(f"step {step}: loss {loss.item():.5f}")
         if stop:

@@ -1,4 +1,5 @@
-"""FSDP2 with sharded checkpoints (PyTorch 2.6 or later). It saves when it is asked to stop, and resumes by itself.
+"""FSDP2 with sharded checkpoints (PyTorch 2.6 or later). It saves when it is asked to stop, and
+resumes by itself.
 
 lockstep slurm --nodes 2 --checkpoints out --submit -- examples/scripts/fsdp2.py --out out
 """
@@ -26,11 +27,16 @@ def state_of(model: nn.Module, optimizer: torch.optim.Optimizer) -> dict[str, An
 
 def resume(out: Path, model: nn.Module, optimizer: torch.optim.Optimizer) -> int:
     """Returns the step of the newest complete checkpoint: save() writes .metadata last."""
-    step = max((int(file.parent.name.removeprefix("step-")) for file in out.glob("step-*/.metadata")), default=0)
+    step = max(
+        (int(file.parent.name.removeprefix("step-")) for file in out.glob("step-*/.metadata")),
+        default=0,
+    )
     if step > 0:
         state = state_of(model, optimizer)
         load(state, checkpoint_id=out / f"step-{step}")
-        set_state_dict(model, optimizer, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
+        set_state_dict(
+            model, optimizer, model_state_dict=state["model"], optim_state_dict=state["optimizer"]
+        )
     return step
 
 
@@ -58,7 +64,9 @@ def main() -> None:
 
     while step < args.steps:
         # The batch depends only on the step, so a resumed run sees the same data.
-        inputs = torch.randn(32, 16, generator=torch.Generator().manual_seed(step * ranks + rank)).to(device)
+        inputs = torch.randn(
+            32, 16, generator=torch.Generator().manual_seed(step * ranks + rank)
+        ).to(device)
         loss = nn.functional.mse_loss(model(inputs), inputs.sin())
         loss.backward()
         optimizer.step()

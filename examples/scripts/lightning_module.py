@@ -1,6 +1,8 @@
-"""Lightning (2.5.3 or later) that saves on SIGTERM, and resumes by itself. It does not import Lockstep.
+"""Lightning (2.5.3 or later) that saves on SIGTERM, and resumes by itself. It does not import
+Lockstep.
 
-lockstep slurm --nodes 2 --checkpoints out --submit -- examples/scripts/lightning_module.py --out out
+lockstep slurm --nodes 2 --checkpoints out --submit -- examples/scripts/lightning_module.py --out
+out
 """
 
 from __future__ import annotations
@@ -31,7 +33,8 @@ class Regression(lightning.LightningModule):
 
 
 def last_complete_checkpoint(out: Path) -> Path | None:
-    """Lightning copies a checkpoint from TMPDIR, so a kill can truncate the file that ckpt_path="last" would choose."""
+    """Lightning copies a checkpoint from TMPDIR, so a kill can truncate the file that
+    ckpt_path="last" would choose."""
     return max(filter(zipfile.is_zipfile, out.glob("*.ckpt")), key=os.path.getmtime, default=None)
 
 
@@ -44,16 +47,21 @@ def main() -> None:
 
     lightning.seed_everything(0)
     inputs = torch.randn(4096, 16)
-    loader = DataLoader(TensorDataset(inputs, inputs.sin().mean(1, keepdim=True)), batch_size=32, shuffle=True)
+    loader = DataLoader(
+        TensorDataset(inputs, inputs.sin().mean(1, keepdim=True)), batch_size=32, shuffle=True
+    )
     trainer = lightning.Trainer(
         strategy="ddp",
-        devices=int(os.environ["LOCAL_WORLD_SIZE"]),  # devices x num_nodes must be the number of ranks
+        # devices x num_nodes must be the number of ranks
+        devices=int(os.environ["LOCAL_WORLD_SIZE"]),
         num_nodes=int(os.environ["WORLD_SIZE"]) // int(os.environ["LOCAL_WORLD_SIZE"]),
         max_steps=args.steps,
         logger=False,
         enable_progress_bar=False,
         # Lightning turns SIGTERM into an exception.
-        callbacks=[ModelCheckpoint(args.out, every_n_train_steps=args.save_every, save_on_exception=True)],
+        callbacks=[
+            ModelCheckpoint(args.out, every_n_train_steps=args.save_every, save_on_exception=True)
+        ],
     )
     trainer.fit(Regression(), loader, ckpt_path=last_complete_checkpoint(args.out))
 

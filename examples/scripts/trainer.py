@@ -1,4 +1,5 @@
-"""transformers.Trainer (version 5) that saves on SIGTERM, and resumes by itself. It does not import Lockstep.
+"""transformers.Trainer (version 5) that saves on SIGTERM, and resumes by itself. It does not import
+Lockstep.
 
 lockstep slurm --nodes 2 --checkpoints out --submit -- examples/scripts/trainer.py --out out
 """
@@ -13,8 +14,11 @@ from transformers import GPT2Config, GPT2LMHeadModel, Trainer, TrainingArguments
 
 
 def last_complete_checkpoint(out: Path) -> str | None:
-    """resume_from_checkpoint=True would also choose a partial one. Trainer writes trainer_state.json last."""
-    states = [file for file in out.glob("checkpoint-*/trainer_state.json") if file.stat().st_size > 0]
+    """resume_from_checkpoint=True would also choose a partial one. Trainer writes
+    trainer_state.json last."""
+    states = [
+        file for file in out.glob("checkpoint-*/trainer_state.json") if file.stat().st_size > 0
+    ]
     return str(max(states, key=lambda file: file.stat().st_mtime).parent) if states else None
 
 
@@ -26,8 +30,18 @@ def main() -> None:
     args = parser.parse_args()
 
     set_seed(0)
-    config = GPT2Config(vocab_size=64, n_positions=16, n_embd=32, n_layer=1, n_head=2, bos_token_id=0, eos_token_id=0)
-    sequences = (torch.randint(64, (512, 1)) + torch.randint(1, 4, (512, 1)) * torch.arange(16)) % 64
+    config = GPT2Config(
+        vocab_size=64,
+        n_positions=16,
+        n_embd=32,
+        n_layer=1,
+        n_head=2,
+        bos_token_id=0,
+        eos_token_id=0,
+    )
+    sequences = (
+        torch.randint(64, (512, 1)) + torch.randint(1, 4, (512, 1)) * torch.arange(16)
+    ) % 64
     options = TrainingArguments(
         output_dir=str(args.out),
         max_steps=args.steps,

@@ -1,7 +1,7 @@
 """An MkDocs hook that makes pages written for GitHub work as a website.
 
-The files and directories outside docs/ that a page links to become pages under source/, so the site needs no public
-repository. Headings get GitHub's anchors, and lists may be nested with two spaces.
+The files and directories outside docs/ that a page links to become pages under source/, so the site
+needs no public repository. Headings get GitHub's anchors, and lists may be nested with two spaces.
 """
 
 from __future__ import annotations
@@ -20,7 +20,14 @@ SOURCE = "source/"
 IN_NAVIGATION = ("CONTRIBUTING.md", "CHANGELOG.md")
 NOT_LISTED = ("build", "runs", "__pycache__", ".git", ".cache")
 IMAGES = (".gif", ".jpg", ".png", ".svg")
-LANGUAGES = {".cu": "cpp", ".cuh": "cpp", ".h": "cpp", ".sbatch": "sh", ".txt": "text", ".yml": "yaml"}
+LANGUAGES = {
+    ".cu": "cpp",
+    ".cuh": "cpp",
+    ".h": "cpp",
+    ".sbatch": "sh",
+    ".txt": "text",
+    ".yml": "yaml",
+}
 UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n"
 
 # Code blocks and code spans match first, so that their contents stay unchanged.
@@ -39,7 +46,10 @@ def is_text(path: Path) -> bool:
 def listing(root: Path, name: str) -> str:
     """A directory as a page. Its links are relative to the parent directory, where the page is."""
     entries = sorted(each for each in (root / name).iterdir() if each.name not in NOT_LISTED)
-    links = [f"- [`{each.name}{'/' * each.is_dir()}`]({quote(f'{Path(name).name}/{each.name}')})" for each in entries]
+    links = [
+        f"- [`{each.name}{'/' * each.is_dir()}`]({quote(f'{Path(name).name}/{each.name}')})"
+        for each in entries
+    ]
     return f"{UNSEARCHED}# `{name}/`\n\n" + "\n".join(links) + "\n"
 
 
@@ -47,12 +57,17 @@ def source_page(root: Path, name: str) -> str:
     path = root / name
     text = path.read_text(encoding="utf-8", errors="replace")
     fence = "`" * max(map(len, ["``", *re.findall("`+", text)])) + "`"
-    language = "sh" if re.match(r"#!.*sh\n", text) else LANGUAGES.get(path.suffix, path.suffix[1:] or "text")
+    language = (
+        "sh"
+        if re.match(r"#!.*sh\n", text)
+        else LANGUAGES.get(path.suffix, path.suffix[1:] or "text")
+    )
     return f"{UNSEARCHED}# `{name}`\n\n{fence}{language}\n{text.rstrip()}\n{fence}\n"
 
 
 class Site:
-    """Adds linked files to the site. A `name` is a path in the repository, and a `uri` is a path in the site."""
+    """Adds linked files to the site. A `name` is a path in the repository, and a `uri` is a path in
+    the site."""
 
     def __init__(self, files: Files, config: MkDocsConfig) -> None:
         self.files = files
@@ -60,7 +75,8 @@ class Site:
         self.root = Path(config.config_file_path).resolve().parent
 
     def add(self, name: str) -> str:
-        """Returns the URI of a file or directory, after adding it and everything that it links to."""
+        """Returns the URI of a file or directory, after adding it and everything that it links
+        to."""
         if name.startswith(DOCS):
             return name.removeprefix(DOCS)
         path = self.root / name
@@ -81,18 +97,22 @@ class Site:
         return uri
 
     def convert(self, markdown: str, name: str, uri: str) -> str:
-        """Links without a target in the repository stay as they are, so that MkDocs reports them."""
+        """Links without a target in the repository stay as they are, so that MkDocs reports
+        them."""
 
         def replace(match: re.Match[str]) -> str:
             if match["nested"]:
                 return match["nested"] * 2
             if not match["target"]:
                 return match[0]
-            target = posixpath.normpath(posixpath.join(posixpath.dirname(name), unquote(match["target"])))
+            target = posixpath.normpath(
+                posixpath.join(posixpath.dirname(name), unquote(match["target"]))
+            )
             if target == "." or target.startswith(("..", "/")) or not (self.root / target).exists():
                 return match[0]
             link = posixpath.relpath(self.add(target), posixpath.dirname(uri) or ".")
-            anchor = match["anchor"] if target.endswith(".md") else ""  # source pages have no line anchors
+            # source pages have no line anchors
+            anchor = match["anchor"] if target.endswith(".md") else ""
             return f"{match['opening']}{quote(link)}{anchor or ''}"
 
         return MARKUP.sub(replace, markdown)

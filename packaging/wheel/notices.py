@@ -27,26 +27,38 @@ def licence_files(package: Package, conda: Path, packages: dict[str, Package]) -
         return Path(owner["extracted_package_dir"], "info/licenses")
 
     files = [file for file in texts(package).rglob("*") if file.is_file()]
-    files += [conda / name for name in package["files"] if re.match(r"share/(licenses/|doc/.*/LICEN[CS]E)", name)]
+    files += [
+        conda / name
+        for name in package["files"]
+        if re.match(r"share/(licenses/|doc/.*/LICEN[CS]E)", name)
+    ]
     if not files:
-        sys.exit(f"the package {package['name']} has no licence file: remove build/manylinux, and build again")
+        sys.exit(
+            f"the package {package['name']} has no licence file: remove build/manylinux, and "
+            "build again"
+        )
     if "GCC-exception" in package["license"]:  # these packages have only the text of the exception
         files.append(texts(packages["binutils_impl_linux-64"]) / "COPYING3")
     return files
 
 
 def write_stb_notice(conda: Path, directory: Path) -> str:
-    """Its header starts with the version and ends with the licence. Returns its line of the index."""
+    """Its header starts with the version and ends with the licence. Returns its line of the
+    index."""
     header = (conda / "include/stb/stb_image.h").read_text(encoding="utf-8")
     (directory / "stb").mkdir()
-    (directory / "stb/LICENSE").write_text(header[header.rindex("This software is available under") :].rstrip("*/\n"))
+    (directory / "stb/LICENSE").write_text(
+        header[header.rindex("This software is available under") :].rstrip("*/\n")
+    )
     version = header.split()[3].lstrip("v")
     return f"stb\t{version}\tMIT OR Unlicense\t\n"
 
 
 def write_notices(libraries: list[Path], conda: Path, directory: Path) -> None:
     """The index has one line per package: its name, version, licence and libraries."""
-    records = (json.loads(file.read_text(encoding="utf-8")) for file in conda.glob("conda-meta/*.json"))
+    records = (
+        json.loads(file.read_text(encoding="utf-8")) for file in conda.glob("conda-meta/*.json")
+    )
     packages: dict[str, Package] = {record["name"]: record for record in records}
     owners = {conda / file: name for name, package in packages.items() for file in package["files"]}
     contents: dict[str, list[str]] = {name: [] for name in HEADER_ONLY}

@@ -1,4 +1,5 @@
-"""Data-parallel training of PyTorch models over MPI. See docs/guides/own-loop.md and docs/guides/pytorch.md."""
+"""Data-parallel training of PyTorch models over MPI. See docs/guides/own-loop.md and
+docs/guides/pytorch.md."""
 
 import importlib
 from typing import TYPE_CHECKING
@@ -6,12 +7,33 @@ from typing import TYPE_CHECKING
 from . import _old_paths
 from ._base.job import is_initialized, local_rank, local_size, rank, shutdown, size
 from ._base.library import LockstepError
-from ._base.process_sets import ProcessSet, add_process_set, allgather_object, barrier, broadcast_object
+from ._base.process_sets import (
+    ProcessSet,
+    add_process_set,
+    allgather_object,
+    barrier,
+    broadcast_object,
+)
 from ._base.process_sets import global_process_set, remove_process_set
 from ._base.stop import saved, should_stop
 from ._loop.lifetime import init
-from ._loop.queries import ccl_built, cross_rank, cross_size, cuda_built, ddl_built, gloo_built, gloo_enabled
-from ._loop.queries import is_homogeneous, mpi_built, mpi_enabled, mpi_threads_supported, nccl_built, rocm_built
+from ._loop.queries import (
+    ccl_built,
+    cross_rank,
+    cross_size,
+    cuda_built,
+    ddl_built,
+    gloo_built,
+    gloo_enabled,
+)
+from ._loop.queries import (
+    is_homogeneous,
+    mpi_built,
+    mpi_enabled,
+    mpi_threads_supported,
+    nccl_built,
+    rocm_built,
+)
 
 _old_paths.install()
 
@@ -30,7 +52,10 @@ _TORCH_MODULES = (
 )
 _TIMELINE = "use torch.profiler"
 _ABSENT = {
-    "join": "give all ranks equally many batches, as DistributedSampler does, or call step() without a backward pass",
+    "join": (
+        "give all ranks equally many batches, as DistributedSampler does, or call step() without "
+        "a backward pass"
+    ),
     "elastic": "save checkpoints, and let `lockstep slurm` restart the script after a failure",
     "run": "start the script with mpirun or srun",
     "start_timeline": _TIMELINE,
@@ -41,12 +66,33 @@ if TYPE_CHECKING:
     from ._base.batch_norm import SyncBatchNorm
     from ._base.compression import Compression
     from ._base.reduction import Adasum, Average, Max, Min, Product, Sum
-    from ._loop.asynchronous import allgather_async, allreduce_async, allreduce_async_, alltoall_async
+    from ._loop.asynchronous import (
+        allgather_async,
+        allreduce_async,
+        allreduce_async_,
+        alltoall_async,
+    )
     from ._loop.asynchronous import broadcast_async, broadcast_async_, grouped_allgather_async
-    from ._loop.asynchronous import grouped_allreduce_async, grouped_allreduce_async_, grouped_reducescatter_async
+    from ._loop.asynchronous import (
+        grouped_allreduce_async,
+        grouped_allreduce_async_,
+        grouped_reducescatter_async,
+    )
     from ._loop.asynchronous import poll, reducescatter_async, sparse_allreduce_async, synchronize
-    from ._loop.broadcasts import broadcast, broadcast_, broadcast_optimizer_state, broadcast_parameters
-    from ._loop.calls import allgather, allreduce, allreduce_, alltoall, grouped_allgather, grouped_allreduce
+    from ._loop.broadcasts import (
+        broadcast,
+        broadcast_,
+        broadcast_optimizer_state,
+        broadcast_parameters,
+    )
+    from ._loop.calls import (
+        allgather,
+        allreduce,
+        allreduce_,
+        alltoall,
+        grouped_allgather,
+        grouped_allreduce,
+    )
     from ._loop.calls import grouped_allreduce_, grouped_reducescatter, reducescatter
     from ._loop.optimizer import DistributedOptimizer
     from ._run.distributed.compression import compress_replicas

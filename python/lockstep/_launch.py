@@ -1,4 +1,5 @@
-"""The script with which the `lockstep` executable replaces itself: _launch.py PROGRAM COMMAND [ARGUMENT...].
+"""The script with which the `lockstep` executable replaces itself: _launch.py PROGRAM COMMAND
+[ARGUMENT...].
 
 Any Python 3 must be able to parse this file, so that an old one gets a clear error.
 """
@@ -16,7 +17,10 @@ import time
 
 
 def is_rank_zero() -> bool:
-    ranks = [os.environ.get(name) for name in ("OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID")]
+    ranks = [
+        os.environ.get(name)
+        for name in ("OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID")
+    ]
     return next(filter(None, ranks), "0") == "0"
 
 
@@ -32,27 +36,45 @@ def reject(problem: str, hint: str) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
     sys.stderr.write("\nlockstep: config error: %s\n  hint: %s\n" % (problem, hint))
-    failure = {"status": "failed", "exit_code": 2, "reason": "config error: " + problem, "error": problem, "hint": hint}
+    failure = {
+        "status": "failed",
+        "exit_code": 2,
+        "reason": "config error: " + problem,
+        "error": problem,
+        "hint": hint,
+    }
     # As cli/dispatch.cpp does. The library cannot be used, because it may be what failed to load.
-    with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+    with (
+        contextlib.suppress(KeyError, OSError),
+        open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file,
+    ):
         json.dump(failure, file)
     with contextlib.suppress(KeyError, OSError, ValueError):
         directory = os.environ["LOCKSTEP_STARTING_RUN"]
         with open(directory + "/outcome.json") as file:
             outcome = json.load(file)
         if (outcome["status"], outcome["launch"]) == ("running", "starting"):
-            overwrite(directory + "/outcome.json", json.dumps({**outcome, **failure}, indent=2) + "\n")
+            overwrite(
+                directory + "/outcome.json", json.dumps({**outcome, **failure}, indent=2) + "\n"
+            )
             overwrite(directory + "/.outcome", "status=failed\nexit_code=2\n")
     sys.exit(2)
 
 
 def try_other_interpreters(interpreters: str) -> None:
-    """Starts again with the first one that has PyTorch, if any has. cli/installation.cpp lists them, one per line."""
-    probe = "import importlib.util, sys; sys.exit(sys.hexversion < 0x03090000 or not importlib.util.find_spec('torch'))"
+    """Starts again with the first one that has PyTorch, if any has. cli/installation.cpp lists
+    them, one per line."""
+    probe = (
+        "import importlib.util, sys; sys.exit(sys.hexversion < 0x03090000 or not "
+        "importlib.util.find_spec('torch'))"
+    )
     for python in interpreters.splitlines():
         if subprocess.call([python, "-c", probe], stdin=subprocess.DEVNULL) == 0:
             if is_rank_zero():
-                note = "lockstep: using '%s', because '%s' has no usable PyTorch\n" % (python, sys.executable)
+                note = "lockstep: using '%s', because '%s' has no usable PyTorch\n" % (
+                    python,
+                    sys.executable,
+                )
                 os.write(2, os.fsencode(note))
             os.execv(python, [python] + sys.argv)
 
@@ -63,34 +85,49 @@ def require_python(setting: str) -> None:
     if is_old or not importlib.util.find_spec("torch"):
         try_other_interpreters(others)
     if is_old:
-        hint = "install a newer Python with PyTorch, or set %s to an interpreter that has it" % setting
+        hint = (
+            "install a newer Python with PyTorch, or set %s to an interpreter that has it" % setting
+        )
         reject("'%s' is older than Python 3.9" % sys.executable, hint)
 
 
 def require_torch(setting: str) -> None:
     """Before liblockstep is loaded, so that PyTorch gets its own NCCL, cuDNN and OpenMP."""
     other = "set %s to an interpreter that has it" % setting
-    hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (shlex.quote(sys.executable), other)
+    hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (
+        shlex.quote(sys.executable),
+        other,
+    )
     try:
         import torch
     except (ImportError, OSError) as error:
-        reject("'%s' cannot import PyTorch: %s" % (sys.executable, error), "activate its environment, " + hint)
+        reject(
+            "'%s' cannot import PyTorch: %s" % (sys.executable, error),
+            "activate its environment, " + hint,
+        )
     if not hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
-        reject("PyTorch 2.1 or newer is needed, but '%s' has %s" % (sys.executable, torch.__version__), hint)
+        reject(
+            "PyTorch 2.1 or newer is needed, but '%s' has %s" % (sys.executable, torch.__version__),
+            hint,
+        )
 
 
 def limit_threads() -> None:
     """As torchrun does. PyTorch and NumPy read the variable when they are imported."""
-    local_ranks = os.environ.get("OMPI_COMM_WORLD_LOCAL_SIZE") or os.environ.get("MPI_LOCALNRANKS") or "1"
+    local_ranks = (
+        os.environ.get("OMPI_COMM_WORLD_LOCAL_SIZE") or os.environ.get("MPI_LOCALNRANKS") or "1"
+    )
     threads = os.environ.get("SLURM_CPUS_PER_TASK") or ("1" if local_ranks != "1" else "")
-    if os.environ.get("SLURM_GPUS_ON_NODE", "0") not in ("0", "1"):  # the CPUs are for DataLoader workers, which inherit it
+    if os.environ.get("SLURM_GPUS_ON_NODE", "0") not in ("0", "1"):
+        # the CPUs are for DataLoader workers, which inherit it
         threads = "1"
     if threads:
         os.environ.setdefault("OMP_NUM_THREADS", threads)
 
 
 def preload_redirection(directory: str) -> None:
-    """Starts again with the library of tools/check/redirect, which a wrapper around Python might have dropped."""
+    """Starts again with the library of tools/check/redirect, which a wrapper around Python might
+    have dropped."""
     library = directory + "/liblockstep_redirect.so"
     if " " in library or ":" in library:  # they separate the entries of LD_PRELOAD
         library = os.path.realpath(library)
@@ -106,18 +143,24 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
     runs_script = sys.argv[2] == "run"
     checks_script = sys.argv[2] == "check-script"
-    check_directory = os.environ.get("LOCKSTEP_CHECK_DIRECTORY")  # not empty in a trial of `lockstep check`
+    # not empty in a trial of `lockstep check`
+    check_directory = os.environ.get("LOCKSTEP_CHECK_DIRECTORY")
     if check_directory:
         preload_redirection(check_directory)
     elif check_directory is None and sys.argv[2] in ("check", "check-script", "check-reference"):
-        problem = "output cannot be redirected, because the wrapper around Python drops environment variables"
+        problem = (
+            "output cannot be redirected, because the wrapper around Python drops environment "
+            "variables"
+        )
         reject(problem, "use the interpreter itself, or run `lockstep check` inside its container")
     if runs_script:
         limit_threads()
     elif not (is_rank_zero() and os.isatty(2)):
         os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     package = os.path.dirname(os.path.abspath(__file__))
-    sys.path[:] = [os.path.dirname(package)] + [entry for entry in sys.path if entry != os.path.realpath(package)]
+    sys.path[:] = [os.path.dirname(package)] + [
+        entry for entry in sys.path if entry != os.path.realpath(package)
+    ]
     setting = "--python" if runs_script or checks_script else "model.torch.python"
     require_python(setting)
 

@@ -1,4 +1,5 @@
-"""Loads the pickles of earlier releases, which name classes and functions by module paths that no longer exist."""
+"""Loads the pickles of earlier releases, which name classes and functions by module paths that no
+longer exist."""
 
 from __future__ import annotations
 
@@ -29,7 +30,8 @@ MOVED = {
 
 
 class OldPaths:
-    """A finder and loader for sys.meta_path. It comes first, because an upgrade may leave the old files behind."""
+    """A finder and loader for sys.meta_path. It comes first, because an upgrade may leave the old
+    files behind."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self, is_package=True) if name in MOVED else None  # type: ignore[arg-type]

@@ -1,4 +1,5 @@
-"""ctypes_layout.py CC: the C compiler confirms the sizes and offsets of the Python package's structs."""
+"""ctypes_layout.py CC: the C compiler confirms the sizes and offsets of the Python package's
+structs."""
 
 import ctypes
 import runpy
@@ -8,7 +9,9 @@ from pathlib import Path
 from unittest import mock
 
 ROOT = Path(__file__).resolve().parents[2]
-STRUCTS = {name: name.lower() for name in ("Tensor", "Batch", "Parameter", "Task", "Pass", "Data", "Model")}
+STRUCTS = {
+    name: name.lower() for name in ("Tensor", "Batch", "Parameter", "Task", "Pass", "Data", "Model")
+}
 STRUCTS["Spec"] = "model_spec"
 
 
@@ -17,7 +20,9 @@ def mismatches(struct, name):
     for field, _ in struct._fields_:
         facts.append(f"offsetof({name}, {field}) == {getattr(struct, field).offset}")
         facts.append(f"sizeof((({name}*)0)->{field}) == {getattr(struct, field).size}")
-    source = "#include <lockstep/model.h>\n" + "".join(f'_Static_assert({fact}, "{fact}");\n' for fact in facts)
+    source = "#include <lockstep/model.h>\n" + "".join(
+        f'_Static_assert({fact}, "{fact}");\n' for fact in facts
+    )
     command = [sys.argv[1], "-std=c11", "-fsyntax-only", f"-I{ROOT}/include", "-xc", "-"]
     result = subprocess.run(command, input=source, text=True, capture_output=True)
     return result.stderr if result.returncode != 0 else None

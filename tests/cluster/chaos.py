@@ -1,14 +1,19 @@
 #!/usr/bin/env python3
-"""chaos.py LOCKSTEP [--faults N] [--seed S]: breaks trainings on four emulated hosts at random moments, and resumes them as a user would.
+"""chaos.py LOCKSTEP [--faults N] [--seed S]: breaks trainings on four emulated hosts at random
+moments, and resumes them as a user would.
 
-Ranks, hosts and the launcher are killed or stopped, links cut, the disk filled, checkpoints damaged. Every run must end or go on by itself
-within its deadline, go on from the newest whole checkpoint, and end with the parameters of an undisturbed run; after a lost host the
-training goes on without it. Prints a table; ends with 1 when a promise was broken, with 77 where slow_link.sh cannot work.
+Ranks, hosts and the launcher are killed or stopped, links cut, the disk filled, checkpoints
+damaged. Every run must end or go on by itself within its deadline, go on from the newest whole
+checkpoint, and end with the parameters of an undisturbed run; after a lost host the training goes
+on without it. Prints a table; ends with 1 when a promise was broken, with 77 where slow_link.sh
+cannot work.
 
     tests/cluster/chaos.py build/release/lockstep --faults 50
 
-The control, `--faults 4 --keepalive no`: mpirun waits for a host behind a cut link, and the table says that it hangs.
+The control, `--faults 4 --keepalive no`: mpirun waits for a host behind a cut link, and the table
+says that it hangs.
 """
+
 import argparse
 import json
 import os
@@ -41,12 +46,20 @@ rate: {{peak: 0.003}}
 run: {{log_every: 1, deadline_s: {DEADLINE_S}}}
 checkpoint: {{every_steps: {EVERY}, keep: 3}}
 """
-# mpirun notices a cut link before the ranks' deadline. Else it waits for the daemon behind that link to end its ranks.
+# mpirun notices a cut link before the ranks' deadline. Else it waits for the daemon behind that
+# link to end its ranks.
 KEEPALIVE = {"time": "3", "intvl": "1", "probes": "4"}
 # What tells a user why the run ended, the most telling first.
-MESSAGES = [re.compile(each, re.MULTILINE) for each in (
-    r"^lockstep: (.*)", r"ORTE (?:has lost|was unable).*", r"noticed that (process.*)", r"asked to stop by [^;]*",
-    r"^done after \d+ steps")]
+MESSAGES = [
+    re.compile(each, re.MULTILINE)
+    for each in (
+        r"^lockstep: (.*)",
+        r"ORTE (?:has lost|was unable).*",
+        r"noticed that (process.*)",
+        r"asked to stop by [^;]*",
+        r"^done after \d+ steps",
+    )
+]
 
 
 @dataclass
@@ -101,8 +114,9 @@ class Strike:
 
 
 def log_faults(file: Path, starts: set[int]) -> list[str]:
-    """metrics.jsonl of a training that is done has each step once, however often it was resumed. A killed run may have saved its last
-    step and not told of it, so the steps from which runs went on may lack."""
+    """metrics.jsonl of a training that is done has each step once, however often it was resumed. A
+    killed run may have saved its last step and not told of it, so the steps from which runs went on
+    may lack."""
     steps = []
     for line in file.read_text().splitlines():
         try:
@@ -113,7 +127,11 @@ def log_faults(file: Path, starts: set[int]) -> list[str]:
             steps.append(event["step"])
     missing = sorted(set(range(1, STEPS + 1)) - set(steps) - starts)
     twice = len(steps) - len(set(steps))
-    return [f"{file.name} has {twice} steps twice, and lacks {missing[:5]}"] if missing or twice else []
+    return (
+        [f"{file.name} has {twice} steps twice, and lacks {missing[:5]}"]
+        if missing or twice
+        else []
+    )
 
 
 def judge(life: Life, strike: Strike | None, whole: str, starts: set[int]) -> list[str]:
@@ -148,10 +166,27 @@ class Bench:
         self.starts += 1
         ranks = 4 if len(self.hosts) == 4 else 2
         log = self.folder / f"start-{self.starts}.log"
-        command = ["mpirun", "-n", str(ranks), "--host", ",".join(self.hosts[:ranks]), self.program,
-                   "train", "recipe.yaml", "--run-dir", str(run), "--resume"]
+        command = [
+            "mpirun",
+            "-n",
+            str(ranks),
+            "--host",
+            ",".join(self.hosts[:ranks]),
+            self.program,
+            "train",
+            "recipe.yaml",
+            "--run-dir",
+            str(run),
+            "--resume",
+        ]
         with log.open("wb") as out:
-            process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT, cwd=self.folder, start_new_session=True)
+            process = subprocess.Popen(
+                command,
+                stdout=out,
+                stderr=subprocess.STDOUT,
+                cwd=self.folder,
+                start_new_session=True,
+            )
         return Life(run, ranks, log, process, kept_step(run))
 
     def repair(self) -> None:
@@ -159,9 +194,14 @@ class Bench:
         self.hosts = sorted(self.lab.hosts.values())
 
     def disturb(self, life: Life, fault: Fault, chance: random.Random) -> Strike | None:
-        """Strikes at a random moment after all ranks are there; none when the run is done before."""
+        """Strikes at a random moment after all ranks are there; none when the run is done
+        before."""
         wait_s, since_s = chance.uniform(0, LATEST_S), time.monotonic()
-        while life.process.poll() is None and life.silence_s() < DEADLINE_S and time.monotonic() < since_s + wait_s:
+        while (
+            life.process.poll() is None
+            and life.silence_s() < DEADLINE_S
+            and time.monotonic() < since_s + wait_s
+        ):
             if len(self.lab.ranks()) < life.ranks:
                 since_s = time.monotonic()
             time.sleep(0.01)
@@ -176,14 +216,21 @@ class Bench:
 
     def left(self) -> list[Process]:
         """What is left of a run. Open MPI's own daemon behind a cut link holds up nobody."""
-        return [each for each in self.lab.processes() if each.program != "orted" or each.host in self.hosts]
+        return [
+            each
+            for each in self.lab.processes()
+            if each.program != "orted" or each.host in self.hosts
+        ]
 
     def outlast(self, life: Life) -> list[str]:
         """Waits until nothing of the run is left."""
         wrong = []
         while life.process.poll() is None or self.left():
             if life.silence_s() > DEADLINE_S + SLACK_S:
-                wrong = ["it hangs: " + ", ".join(f"{each.program} on {each.host}" for each in self.lab.processes())]
+                wrong = [
+                    "it hangs: "
+                    + ", ".join(f"{each.program} on {each.host}" for each in self.lab.processes())
+                ]
                 self.lab.clear()
             time.sleep(0.02)
         self.lab.clear()
@@ -206,18 +253,36 @@ class Table:
         self.broken += bool(wrong)
         self.lost += lost
         self.longest_s = max(self.longest_s, took_s)
-        fault = f"{strike.fault.name}{strike.place and f' ({strike.place})'} | step {strike.step}" if strike else "none | "
-        print(f"{self.rows:2} | {fault} | {code if code >= 0 else 128 - code} | {life.message()[:120]} | {lost} | {took_s:.1f} | "
-              f"{'; '.join(wrong) or 'right'}", flush=True)
+        fault = (
+            f"{strike.fault.name}{strike.place and f' ({strike.place})'} | step {strike.step}"
+            if strike
+            else "none | "
+        )
+        print(
+            f"{self.rows:2} | {fault} | {code if code >= 0 else 128 - code} | "
+            f"{life.message()[:120]} | {lost} | {took_s:.1f} | {'; '.join(wrong) or 'right'}",
+            flush=True,
+        )
         if wrong:
-            print("".join(f"     {line}\n" for line in life.text().splitlines() if not line.startswith("step "))[-3000:], flush=True)
+            print(
+                "".join(
+                    f"     {line}\n"
+                    for line in life.text().splitlines()
+                    if not line.startswith("step ")
+                )[-3000:],
+                flush=True,
+            )
 
 
-def training(bench: Bench, run: Path, whole: str, faults: list[Fault], seed: int, table: Table) -> None:
-    """One training, disturbed and resumed until it is done. Takes the faults that struck off the list."""
+def training(
+    bench: Bench, run: Path, whole: str, faults: list[Fault], seed: int, table: Table
+) -> None:
+    """One training, disturbed and resumed until it is done. Takes the faults that struck off the
+    list."""
     done, starts = False, set[int]()
     while not done:
-        life, chance = bench.start(run), random.Random(f"{seed} {bench.starts}")  # another moment where the last one came too late
+        # another moment where the last one came too late
+        life, chance = bench.start(run), random.Random(f"{seed} {bench.starts}")
         strike = bench.disturb(life, faults[0], chance) if faults else None
         wrong = bench.outlast(life)
         took_s = time.monotonic() - (strike.time_s if strike else life.written_s)
@@ -236,7 +301,9 @@ def inside(program: str, folder: Path, count: int, seed: int) -> int:
     """In the lab: first an undisturbed training, then the others."""
     bench, table = Bench(program, folder), Table()
     choice = random.Random(7)
-    (folder / "text.txt").write_text("".join(choice.choice("to be or not that is the question\n") for _ in range(100_000)))
+    (folder / "text.txt").write_text(
+        "".join(choice.choice("to be or not that is the question\n") for _ in range(100_000))
+    )
     (folder / "recipe.yaml").write_text(RECIPE)
     making = [program, "data", "import", "text", "--input", "text.txt", "--output", "text.h5"]
     subprocess.run(making, cwd=folder, check=True, stdout=subprocess.DEVNULL)
@@ -245,15 +312,21 @@ def inside(program: str, folder: Path, count: int, seed: int) -> int:
     whole = json.loads((calm.run / "summary.json").read_text())["parameter_hash"]
     faults = [FAULTS[i % len(FAULTS)] for i in range(count)]
     random.Random(seed).shuffle(faults)
-    print("no | fault | when | exit code | message | steps lost | seconds until the end | verdict", flush=True)
+    print(
+        "no | fault | when | exit code | message | steps lost | seconds until the end | verdict",
+        flush=True,
+    )
     trainings = 0
     while faults:
         trainings += 1
         bench.repair()
         training(bench, folder / f"disk/{trainings}", whole, faults, seed, table)
         shutil.rmtree(folder / f"disk/{trainings}")
-    print(f"{table.rows} faults in {trainings} trainings with {bench.starts - 1} starts: {table.lost} steps lost, the longest end took "
-          f"{table.longest_s:.1f} s, {table.broken} broke a promise")
+    print(
+        f"{table.rows} faults in {trainings} trainings with {bench.starts - 1} starts: "
+        f"{table.lost} steps lost, the longest end took {table.longest_s:.1f} s, {table.broken} "
+        "broke a promise"
+    )
     return 1 if table.broken else 0
 
 
@@ -263,13 +336,28 @@ def enter(folder: str) -> int:
     if (code := subprocess.run([slow_link, "--check"], check=False).returncode) != 0:
         return code
     os.environ[OUTSIDE] = namespaces()
-    mount = f"mount -t tmpfs -o size={DISK_MIB}m tmpfs {folder}/disk && exec \"$@\""
-    lab = [slow_link, "--hosts", "4", "--mbit", "0", "--", sys.executable, *sys.argv, "--folder", folder]
-    return subprocess.run(["unshare", "--mount", "bash", "-c", mount, "chaos", *lab], check=False).returncode
+    mount = f'mount -t tmpfs -o size={DISK_MIB}m tmpfs {folder}/disk && exec "$@"'
+    lab = [
+        slow_link,
+        "--hosts",
+        "4",
+        "--mbit",
+        "0",
+        "--",
+        sys.executable,
+        *sys.argv,
+        "--folder",
+        folder,
+    ]
+    return subprocess.run(
+        ["unshare", "--mount", "bash", "-c", mount, "chaos", *lab], check=False
+    ).returncode
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("program")
     parser.add_argument("--faults", type=int, default=50)
     parser.add_argument("--seed", type=int, default=1)
@@ -279,7 +367,9 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # ends the lab too
     if words.folder:
         if words.keepalive == "yes":
-            os.environ.update({f"OMPI_MCA_oob_tcp_keepalive_{key}": value for key, value in KEEPALIVE.items()})
+            os.environ.update(
+                {f"OMPI_MCA_oob_tcp_keepalive_{key}": value for key, value in KEEPALIVE.items()}
+            )
         return inside(str(Path(words.program).resolve()), words.folder, words.faults, words.seed)
     with tempfile.TemporaryDirectory() as folder:
         (Path(folder) / "disk").mkdir()

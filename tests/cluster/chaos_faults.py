@@ -1,4 +1,5 @@
 """The faults that chaos.py lets happen. Each returns where it struck, and for how long."""
+
 import random
 import signal
 import time
@@ -16,7 +17,8 @@ class Fault:
     brief: bool = False  # the run must outlive it
     fills: bool = False  # no checkpoint can be written
     loses_host: bool = False  # the training goes on without it
-    after: Callable[[Path, random.Random], str] | None = None  # what happens to the files of the run that ended
+    # what happens to the files of the run that ended
+    after: Callable[[Path, random.Random], str] | None = None
 
 
 def kill_rank(lab: Lab, chance: random.Random) -> str:
@@ -85,8 +87,16 @@ FAULTS = [  # the first five are what a short run tries
     Fault("launcher killed", kill_launcher),
     Fault("host lost", kill_host, loses_host=True),
     Fault("link cut for good", cut_link, loses_host=True),
-    Fault("killed, newest checkpoint cut short", kill_rank, after=lambda run, chance: damage(run, chance, short=True)),
-    Fault("killed, newest checkpoint with a flipped bit", kill_rank, after=lambda run, chance: damage(run, chance, short=False)),
+    Fault(
+        "killed, newest checkpoint cut short",
+        kill_rank,
+        after=lambda run, chance: damage(run, chance, short=True),
+    ),
+    Fault(
+        "killed, newest checkpoint with a flipped bit",
+        kill_rank,
+        after=lambda run, chance: damage(run, chance, short=False),
+    ),
     Fault("disk full until the end", fill_disk, fills=True),
     Fault("disk full for a while", fill_disk_briefly, brief=True, fills=True),
     Fault("link cut for a while", cut_link_briefly, brief=True),

@@ -1,7 +1,10 @@
-"""What chaos.py breaks on the emulated hosts of slow_link.sh: processes, links, the disk of the run directory, checkpoints.
+"""What chaos.py breaks on the emulated hosts of slow_link.sh: processes, links, the disk of the run
+directory, checkpoints.
 
-A process or a link is touched only inside the lab, whose namespaces differ from those of the machine.
+A process or a link is touched only inside the lab, whose namespaces differ from those of the
+machine.
 """
+
 import errno
 import json
 import os
@@ -15,7 +18,8 @@ import zlib
 from dataclasses import dataclass
 from pathlib import Path
 
-OUTSIDE = "LOCKSTEP_CHAOS_OUTSIDE"  # the machine's own namespaces, for the check that these are others
+# the machine's own namespaces, for the check that these are others
+OUTSIDE = "LOCKSTEP_CHAOS_OUTSIDE"
 PROGRAMS = ("lockstep", "orted", "mpirun")  # what their names begin with
 
 
@@ -42,11 +46,16 @@ class Lab:
     def __init__(self, disk: Path) -> None:
         outside = os.environ.get(OUTSIDE, "").split()
         if len(outside) != 3 or set(outside) & set(namespaces().split()):
-            raise SystemExit("chaos_lab.py: these are the namespaces of the machine itself, where nothing may be broken")
+            raise SystemExit(
+                "chaos_lab.py: these are the namespaces of the machine itself, where nothing may "
+                "be broken"
+            )
         self.disk = disk
         self.ballast = disk / "ballast"
         holders = Path(shutil.which("on") or "").parent.glob("n*.pid")
-        self.hosts = {os.readlink(f"/proc/{file.read_text().strip()}/ns/net"): file.stem for file in holders}
+        self.hosts = {
+            os.readlink(f"/proc/{file.read_text().strip()}/ns/net"): file.stem for file in holders
+        }
 
     def processes(self) -> list[Process]:
         """What belongs to a training, the launcher included."""
@@ -54,8 +63,17 @@ class Lab:
         for each in Path("/proc").glob("[0-9]*"):
             try:
                 program = (each / "comm").read_text().strip()
-                if program.startswith(PROGRAMS) and (each / "stat").read_text().rpartition(")")[2].split()[0] != "Z":
-                    found.append(Process(int(each.name), program, self.hosts.get(os.readlink(each / "ns/net"), "login")))
+                if (
+                    program.startswith(PROGRAMS)
+                    and (each / "stat").read_text().rpartition(")")[2].split()[0] != "Z"
+                ):
+                    found.append(
+                        Process(
+                            int(each.name),
+                            program,
+                            self.hosts.get(os.readlink(each / "ns/net"), "login"),
+                        )
+                    )
             except OSError:  # it has ended
                 continue
         return sorted(found, key=lambda process: process.host)
@@ -111,7 +129,11 @@ def is_whole(checkpoint: Path) -> bool:
 
 def whole_checkpoints(run: Path) -> list[Path]:
     """The newest first."""
-    return [each for each in sorted(run.glob("checkpoints/step-*"), key=step_of, reverse=True) if is_whole(each)]
+    return [
+        each
+        for each in sorted(run.glob("checkpoints/step-*"), key=step_of, reverse=True)
+        if is_whole(each)
+    ]
 
 
 def step_of(checkpoint: Path) -> int:
@@ -124,11 +146,14 @@ def kept_step(run: Path) -> int:
 
 
 def damage(run: Path, chance: random.Random, short: bool) -> str:
-    """Cuts a file of the newest checkpoint short, or flips a bit of it; says which. The last whole one is spared."""
+    """Cuts a file of the newest checkpoint short, or flips a bit of it; says which. The last whole
+    one is spared."""
     whole = whole_checkpoints(run)
     if len(whole) < 2:
         return "spared"
-    file = chance.choice([whole[0] / "shared.h5", whole[0] / "manifest.json", *sorted(whole[0].glob("rank-*.h5"))])
+    file = chance.choice(
+        [whole[0] / "shared.h5", whole[0] / "manifest.json", *sorted(whole[0].glob("rank-*.h5"))]
+    )
     content = bytearray(file.read_bytes())
     place = chance.randrange(len(content))
     if short:

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """An Ethernet switch with latency for slow_link.sh, which works on kernels without netem.
 
-delay_switch.py LATENCY_MS MBIT PORT... creates a tap device for each port, then continues in the background. A frame
-queues for the sender's link, travels for the latency, and queues for the receiver's link (cut-through switching).
-Unlike a token bucket, an idle link earns no burst, so small and rare messages also take their full time.
+delay_switch.py LATENCY_MS MBIT PORT... creates a tap device for each port, then continues in the
+background. A frame queues for the sender's link, travels for the latency, and queues for the
+receiver's link (cut-through switching). Unlike a token bucket, an idle link earns no burst, so
+small and rare messages also take their full time.
 """
 
 import contextlib
@@ -34,7 +35,8 @@ class Switch:
         self.port_of: dict[bytes, int] = {}  # by MAC address
         self.sends_until = dict.fromkeys(ports, 0.0)
         self.receives_until = dict.fromkeys(ports, 0.0)
-        # A heap of (time, order, receiver, frame, whether it is the last byte that arrives, or the first).
+        # A heap of (time, order, receiver, frame, whether it is the last byte that arrives, or the
+        # first).
         self.events: list[tuple[float, int, int, bytes, bool]] = []
         self.order = itertools.count()
 
@@ -47,7 +49,9 @@ class Switch:
         self.sends_until[sender] = start + len(frame) * self.byte_s
         for receiver in [self.port_of[destination]] if destination in self.port_of else self.ports:
             if receiver != sender:
-                heapq.heappush(self.events, (start + self.latency_s, next(self.order), receiver, frame, False))
+                heapq.heappush(
+                    self.events, (start + self.latency_s, next(self.order), receiver, frame, False)
+                )
 
     def deliver(self) -> None:
         """Handles the events that are due."""
@@ -57,8 +61,12 @@ class Switch:
                 with contextlib.suppress(OSError):  # the port is down
                     os.write(receiver, frame)
             else:
-                self.receives_until[receiver] = max(due, self.receives_until[receiver]) + len(frame) * self.byte_s
-                heapq.heappush(self.events, (self.receives_until[receiver], order, receiver, frame, True))
+                self.receives_until[receiver] = (
+                    max(due, self.receives_until[receiver]) + len(frame) * self.byte_s
+                )
+                heapq.heappush(
+                    self.events, (self.receives_until[receiver], order, receiver, frame, True)
+                )
 
     def run(self) -> None:
         """Uses select(), because poll() rounds timeouts to milliseconds."""
@@ -71,11 +79,16 @@ class Switch:
 
 def main() -> None:
     latency_ms, mbit = map(float, sys.argv[1:3])
-    switch = Switch([open_tap(name) for name in sys.argv[3:]], latency_ms / 1e3, 8e-6 / mbit if mbit else 0)
+    switch = Switch(
+        [open_tap(name) for name in sys.argv[3:]], latency_ms / 1e3, 8e-6 / mbit if mbit else 0
+    )
     try:
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     except PermissionError:
-        print("delay_switch.py: no real-time priority; latency will grow when the CPUs are busy", file=sys.stderr)
+        print(
+            "delay_switch.py: no real-time priority; latency will grow when the CPUs are busy",
+            file=sys.stderr,
+        )
     if os.fork() == 0:
         switch.run()
 

@@ -1,4 +1,5 @@
-"""A DDP script that resumes exactly, and loses memory in one of the usual ways. real_limits.py runs it."""
+"""A DDP script that resumes exactly, and loses memory in one of the usual ways. real_limits.py runs
+it."""
 
 import argparse
 import os
@@ -9,10 +10,14 @@ import torch
 import torch.distributed as dist
 
 parser = argparse.ArgumentParser()
-parser.add_argument("leak", choices=["none", "losses", "list", "batches", "cache", "plateau", "sudden"])
+parser.add_argument(
+    "leak", choices=["none", "losses", "list", "batches", "cache", "plateau", "sudden"]
+)
 parser.add_argument("--steps", type=int, default=400)
 parser.add_argument("--pause", type=float, default=0.05)
-parser.add_argument("--plateau-mib", type=int, default=0, help="of anonymous and shared memory in the cgroup")
+parser.add_argument(
+    "--plateau-mib", type=int, default=0, help="of anonymous and shared memory in the cgroup"
+)
 parser.add_argument("--victim", choices=["rank", "worker"], help="of the sudden peak")
 args = parser.parse_args()
 MIB = 1 << 18  # in floats
@@ -33,7 +38,9 @@ class Data(torch.utils.data.Dataset):
         if args.victim == "worker":
             explode(self.kept, index)
         generator = torch.Generator().manual_seed(1000 * (self.first + index) + rank)
-        return torch.randn(8, 16, generator=generator), torch.ones(2 * MIB if args.leak == "batches" else 1)
+        return torch.randn(8, 16, generator=generator), torch.ones(
+            2 * MIB if args.leak == "batches" else 1
+        )
 
 
 def explode(kept, index):
@@ -88,5 +95,7 @@ for x, extra in torch.utils.data.DataLoader(Data(step), batch_size=None, num_wor
         break
 if rank == 0:
     os.makedirs("out", exist_ok=True)
-    torch.save(dict(step=step, model=net.state_dict(), optimizer=optimizer.state_dict()), "out/last.pt")
+    torch.save(
+        dict(step=step, model=net.state_dict(), optimizer=optimizer.state_dict()), "out/last.pt"
+    )
 dist.destroy_process_group()

@@ -1,4 +1,5 @@
-"""A PyTorch model with dropout, batch norm and random augmentation, too slow to finish before its job is requeued."""
+"""A PyTorch model with dropout, batch norm and random augmentation, too slow to finish before its
+job is requeued."""
 
 import os
 import random
@@ -19,7 +20,9 @@ def dataset(split):
 
 
 def model(task):
-    net = nn.Sequential(nn.Linear(8, 16), nn.BatchNorm1d(16), nn.ReLU(), nn.Dropout(0.3), nn.Linear(16, 3))
+    net = nn.Sequential(
+        nn.Linear(8, 16), nn.BatchNorm1d(16), nn.ReLU(), nn.Dropout(0.3), nn.Linear(16, 3)
+    )
     if os.environ.get("SLURM_RESTART_COUNT", "0") == "0":
         net.register_forward_hook(lambda *_: time.sleep(task.args.pause_s))
     return net

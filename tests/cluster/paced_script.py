@@ -1,4 +1,5 @@
-"""paced_script.py SCRIPT ARGS: runs SCRIPT, slowly while the file `slow` exists, so that faults find it training."""
+"""paced_script.py SCRIPT ARGS: runs SCRIPT, slowly while the file `slow` exists, so that faults
+find it training."""
 
 import os
 import runpy

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""real_limits.py LOCKSTEP [CASE...]: scripts under a memory limit and on a small disk, both enforced by the kernel.
+"""real_limits.py LOCKSTEP [CASE...]: scripts under a memory limit and on a small disk, both
+enforced by the kernel.
 
-Each case gets a new child of this process's own memory cgroup, or a tmpfs in a private mount namespace. It needs root
-and cgroup v1. The cases on Slurm run only if they are named:
+Each case gets a new child of this process's own memory cgroup, or a tmpfs in a private mount
+namespace. It needs root and cgroup v1. The cases on Slurm run only if they are named:
 
     tests/cluster/slurm.sh --nodes 1 --cores true --memory -- python3 tests/cluster/real_limits.py LOCKSTEP slurm_leak
 """
@@ -44,13 +45,16 @@ def expect(pattern, log):
 
 
 def limited(command, status=0, limit_mib=LIMIT_MIB):
-    """Returns the output, the kernel's peak in bytes, and the number of processes that it has killed."""
+    """Returns the output, the kernel's peak in bytes, and the number of processes that it has
+    killed."""
     group = OWN_CGROUP / f"lockstep-test-{os.getpid()}"
     group.mkdir()
     try:
         (group / "memory.limit_in_bytes").write_text(str(limit_mib << 20))
         (group / "memory.swappiness").write_text("0")
-        log = shell(f"export TEST_CGROUP={group}; echo $$ >{group}/cgroup.procs && exec {command}", status)
+        log = shell(
+            f"export TEST_CGROUP={group}; echo $$ >{group}/cgroup.procs && exec {command}", status
+        )
         kills = int(re.search(r"oom_kill (\d+)", (group / "memory.oom_control").read_text())[1])
         return log, int((group / "memory.max_usage_in_bytes").read_text()), kills
     finally:
@@ -64,25 +68,39 @@ def limited(command, status=0, limit_mib=LIMIT_MIB):
 def weights(directory):
     import torch
 
-    return {name: each.numpy().tobytes() for name, each in torch.load(f"{directory}/out/last.pt")["model"].items()}
+    return {
+        name: each.numpy().tobytes()
+        for name, each in torch.load(f"{directory}/out/last.pt")["model"].items()
+    }
 
 
 def unlimited_weights():
-    """Under torchrun. This also reads PyTorch's files, so that their cache is not charged to the test's cgroup."""
+    """Under torchrun. This also reads PyTorch's files, so that their cache is not charged to the
+    test's cgroup."""
     os.mkdir("unlimited")
     package = LOCKSTEP.parent / "share/lockstep/python"
-    torchrun = f"PYTHONPATH={package} python3 -m torch.distributed.run --standalone --local-addr 127.0.0.1"
-    shell(f"{torchrun} --nproc-per-node 2 {SCRIPT} none --pause 0 --steps {LEAKING_STEPS}", directory="unlimited")
+    torchrun = (
+        f"PYTHONPATH={package} python3 -m torch.distributed.run --standalone --local-addr 127.0.0.1"
+    )
+    shell(
+        f"{torchrun} --nproc-per-node 2 {SCRIPT} none --pause 0 --steps {LEAKING_STEPS}",
+        directory="unlimited",
+    )
     return weights("unlimited")
 
 
 def compare_peaks(log, kernel_bytes):
     found = expect(r"used [\d.]+ of \d+ cores, ([\d.]+) (.)iB of", log)
     lines = Path("run/.usage/launches.jsonl")
-    launches = [*(lines.read_text().splitlines() if lines.exists() else []), Path("run/.usage/node-0.json").read_text()]
+    launches = [
+        *(lines.read_text().splitlines() if lines.exists() else []),
+        Path("run/.usage/node-0.json").read_text(),
+    ]
     peak = max(json.loads(each)["peak_bytes"] for each in launches)
     assert abs(float(found[1]) - peak / (2**30 if found[2] == "G" else 2**20)) <= 0.051, found[0]
-    assert abs(peak / kernel_bytes - 1) <= 0.1, f"the peak is {peak}, and the kernel's {kernel_bytes}"
+    assert abs(peak / kernel_bytes - 1) <= 0.1, (
+        f"the peak is {peak}, and the kernel's {kernel_bytes}"
+    )
     return f"peak {peak >> 20} MiB, the kernel's {kernel_bytes >> 20} MiB"
 
 
@@ -91,16 +109,26 @@ def leak():
     log, peak, kills = limited(f"{RUN} --max-restarts 20 {SCRIPT} losses --steps {LEAKING_STEPS}")
     assert kills == 0 and weights(".") == expected, log
     expect("mostly in the ranks", log)
-    return f"{log.count('stopped by the memory limit')} stops, no kill, torchrun's weights; {compare_peaks(log, peak)}"
+    return (
+        f"{log.count('stopped by the memory limit')} stops, no kill, torchrun's weights; "
+        f"{compare_peaks(log, peak)}"
+    )
 
 
 def slurm_job(arguments):
     """Returns the job's log, and the kernel's peak in bytes."""
-    options = f"--nodes 1 --ranks-per-node 2 --mem={LIMIT_MIB}M --time 20 --run-dir run --checkpoints out -J q"
-    job = shell(f"{LOCKSTEP} slurm {options} --submit --parsable -- {SCRIPT} {arguments}").split()[-1]
+    options = (
+        f"--nodes 1 --ranks-per-node 2 --mem={LIMIT_MIB}M --time 20 --run-dir run --checkpoints "
+        "out -J q"
+    )
+    job = shell(f"{LOCKSTEP} slurm {options} --submit --parsable -- {SCRIPT} {arguments}").split()[
+        -1
+    ]
     peak = 0
     while expect(r"JobState=(\w+)", shell(f"scontrol show job {job}"))[1] in ("PENDING", "RUNNING"):
-        for file in Path(os.environ["SLURM_LAB"], "cgroup/memory").glob(f"*/*/job_{job}/memory.max_usage_in_bytes"):
+        for file in Path(os.environ["SLURM_LAB"], "cgroup/memory").glob(
+            f"*/*/job_{job}/memory.max_usage_in_bytes"
+        ):
             with contextlib.suppress(OSError):
                 peak = int(file.read_text())
         time.sleep(1)
@@ -111,18 +139,25 @@ def slurm_kill():
     log, _ = slurm_job("sudden --victim rank")
     victim = f"The killed process, rank 1 \\(process {Path('victim').read_text()}\\)"
     expect(f"rank 1 on n1 was killed\n  hint: the kernel has killed .* {victim}.* Raise --mem", log)
-    return expect("(?s)after three launches.*(request --cpus-per-task=1 --mem=2560M for the next job)", log)[1]
+    return expect(
+        "(?s)after three launches.*(request --cpus-per-task=1 --mem=2560M for the next job)", log
+    )[1]
 
 
 def slurm_leak():
     expected = unlimited_weights()
     log, peak = slurm_job(f"losses --steps {LEAKING_STEPS}")
     assert weights(".") == expected, log
-    assert set(re.findall(r"exited with code (\d+)", log)) == {"75", "0"} and "oom-kill" not in log, log
+    assert (
+        set(re.findall(r"exited with code (\d+)", log)) == {"75", "0"} and "oom-kill" not in log
+    ), log
     expect(r"of 1.2 GiB of memory, \dm\d\ds of 20m00s in \d+ launches", log)
     request = expect(r"request (.*) for the next job", log)[1]
     expect("#SBATCH --mem=1536M", shell(f"{LOCKSTEP} slurm --nodes 1 {request} -- {SCRIPT} none"))
-    return f"{log.count('relaunch ') // 2} relaunches, no kill, torchrun's weights; {compare_peaks(log, peak)}; {request}"
+    return (
+        f"{log.count('relaunch ') // 2} relaunches, no kill, torchrun's weights; "
+        f"{compare_peaks(log, peak)}; {request}"
+    )
 
 
 def owner(kind, expected, limit_mib):
@@ -133,7 +168,9 @@ def owner(kind, expected, limit_mib):
 
 
 def plateau():
-    log, peak, kills = limited(f"{RUN} --max-restarts 3 {SCRIPT} plateau --plateau-mib {0.9 * LIMIT_MIB:.0f}")
+    log, peak, kills = limited(
+        f"{RUN} --max-restarts 3 {SCRIPT} plateau --plateau-mib {0.9 * LIMIT_MIB:.0f}"
+    )
     assert kills == 0 and "stopping" not in log and peak >= 0.89 * (LIMIT_MIB << 20), log
     return "never stopped; " + compare_peaks(log, peak)
 
@@ -146,8 +183,13 @@ def page_cache():
 
 def kill(victim):
     log, _, kills = limited(f"{RUN} {SCRIPT} sudden --victim {victim}", status=137)
-    process = f"{'a loader worker of ' * (victim == 'worker')}rank 1 \\(process {Path('victim').read_text()}\\)"
-    found = expect(f"hint: the kernel has killed .* The killed process, {process}, had ([\\d.]+) MiB", log)
+    process = (
+        f"{'a loader worker of ' * (victim == 'worker')}rank 1 \\(process "
+        f"{Path('victim').read_text()}\\)"
+    )
+    found = expect(
+        f"hint: the kernel has killed .* The killed process, {process}, had ([\\d.]+) MiB", log
+    )
     assert kills == 1 and float(found[1]) > 300, log
     expect(f"largest process +{process}", shell(f"{LOCKSTEP} report run"))
     return found[0]
@@ -161,19 +203,31 @@ def on_small_disk(command, status):
 def disk_of_script():
     Path("train.py").write_text(
         "import time, torch\n"
-        "model = torch.nn.Linear(512, 512); optimizer = torch.optim.SGD(model.parameters(), lr=0.01)\n"
+        "model = torch.nn.Linear(512, 512); optimizer = torch.optim.SGD(model.parameters(), "
+        "lr=0.01)\n"
         "for step in range(20):\n"
         "    model(torch.ones(512)).sum().backward(); optimizer.step(); time.sleep(0.6)\n"
         "    torch.save(dict(model=model.state_dict(), step=step), f'disk/step_{step}.pt')\n"
     )
     log = on_small_disk(f"{LOCKSTEP} run --checkpoints disk train.py", status=2)
-    expect(r"(?s)/disk \(tmpfs\) has .* Only 3 more will fit.* The next one will not fit.*torch.save\(\) has failed", log)
-    return expect(r"hint: the file system \S+/disk \(tmpfs\), which holds 'disk/step_9.pt', is full.*", log)[0]
+    expect(
+        r"(?s)/disk \(tmpfs\) has .* Only 3 more will fit.* The next one will not "
+        r"fit.*torch.save\(\) has failed",
+        log,
+    )
+    return expect(
+        r"hint: the file system \S+/disk \(tmpfs\), which holds 'disk/step_9.pt', is full.*", log
+    )[0]
 
 
 def disk_of_model():
-    settings = "--set checkpoint.every_steps=1 --set checkpoint.keep=1000 --set checkpoint.background=false"
-    log = on_small_disk(f"{LOCKSTEP} train quickstart --run-dir disk/run --steps 200 {settings}", status=6)
+    settings = (
+        "--set checkpoint.every_steps=1 --set checkpoint.keep=1000 --set "
+        "checkpoint.background=false"
+    )
+    log = on_small_disk(
+        f"{LOCKSTEP} train quickstart --run-dir disk/run --steps 200 {settings}", status=6
+    )
     expect(r"(?s)Only \d more will fit.*cannot save the checkpoint", log)
     return expect(r"checkpoint error.*the file system \S+/disk \(tmpfs\), .* is full.*", log)[0]
 

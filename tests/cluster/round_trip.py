@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Prints the minimum, median and p95 round-trip time in microseconds between the hosts n1 and n2 of slow_link.sh.
+"""Prints the minimum, median and p95 round-trip time in microseconds between the hosts n1 and n2 of
+slow_link.sh.
 
 slow_link.sh --latency-ms 1 -- tests/cluster/round_trip.py
 """
@@ -13,7 +14,8 @@ SAMPLES = 40
 
 
 def round_trip_us(address: str) -> int:
-    """The peer's kernel refuses a connection to a closed port after one round trip, so no server is needed."""
+    """The peer's kernel refuses a connection to a closed port after one round trip, so no server is
+    needed."""
     with socket.socket() as probe:
         probe.settimeout(10)
         began = time.monotonic()

@@ -1,4 +1,5 @@
-"""The jobs of slurm_plain.py: a site, a request, a place of submission and a launcher, drawn from a seed or taken from a manual."""
+"""The jobs of slurm_plain.py: a site, a request, a place of submission and a launcher, drawn from a
+seed or taken from a manual."""
 
 import random
 from dataclasses import dataclass, replace
@@ -47,9 +48,15 @@ class Draw:
 OUTER = "--quiet --partition=interactive"
 PLACES = {
     "login": "{}",
-    "salloc": f"salloc {OUTER} --ntasks=1 --gpus-per-task=1 --mem-per-gpu=1G --distribution=cyclic {{}}",
-    "srun --pty": f"script -qec 'srun {OUTER} --gpus=1 --cpus-per-task=2 --mem=1G --pty {{}}' /dev/null",
-    "batch job": f"sbatch {OUTER} --wait --output=outer.out --gpus=1 --cpus-per-gpu=2 --mem=1G {{}}",
+    "salloc": (
+        f"salloc {OUTER} --ntasks=1 --gpus-per-task=1 --mem-per-gpu=1G --distribution=cyclic {{}}"
+    ),
+    "srun --pty": (
+        f"script -qec 'srun {OUTER} --gpus=1 --cpus-per-task=2 --mem=1G --pty {{}}' /dev/null"
+    ),
+    "batch job": (
+        f"sbatch {OUTER} --wait --output=outer.out --gpus=1 --cpus-per-gpu=2 --mem=1G {{}}"
+    ),
     "array task": f"sbatch {OUTER} --wait --output=outer.out --array=3 --gres=gpu:1 --mem=1G {{}}",
 }
 
@@ -65,7 +72,9 @@ def gpu_request(choice, node, nodes, gpus):
     ]
     requests = [(each, f"{each} --ntasks-per-node=1", total) for each in same]
     per_node = f"--nodes={nodes} --ntasks-per-node=1 --gpus-per-task={kind}{gpus}"
-    requests.append((f"--nodes={nodes} --ntasks-per-node={gpus} --gpus-per-task={kind}1", per_node, total))
+    requests.append(
+        (f"--nodes={nodes} --ntasks-per-node={gpus} --gpus-per-task={kind}1", per_node, total)
+    )
     if nodes == 1 or gpus == node.gpus:  # the GPUs determine the nodes
         requests.append((f"--gpus={kind}{total}", requests[0][1], total))
         requests.append((f"--ntasks={total} --gpus-per-task={kind}1", per_node, total))
@@ -78,7 +87,10 @@ def gpu_request(choice, node, nodes, gpus):
 def drawn(seed):
     choice = random.Random(seed)
     node = NODES[seed % len(NODES)]
-    nodes, gpus = choice.choice([1, 2, 2]), choice.choice([1, 2, 3, node.gpus, node.gpus, node.gpus])
+    nodes, gpus = (
+        choice.choice([1, 2, 2]),
+        choice.choice([1, 2, 3, node.gpus, node.gpus, node.gpus]),
+    )
     ours, plain, ranks = gpu_request(choice, node, nodes, gpus)
     step = "" if nodes == 1 and choice.random() < 0.5 else "srun"
     most_cpus = node.cpus // 2 // node.gpus  # fits next to the other job
@@ -86,10 +98,17 @@ def drawn(seed):
     cpu_option = choice.choice(["", "", "--cpus-per-gpu", "--cpus-per-task"])
     if cpu_option and ranks == nodes * gpus:
         ours += f" {cpu_option}={cpus}"
-        plain += f" --cpus-per-gpu={cpus}" if cpu_option == "--cpus-per-gpu" else f" --cpus-per-task={cpus * gpus}"
+        plain += (
+            f" --cpus-per-gpu={cpus}"
+            if cpu_option == "--cpus-per-gpu"
+            else f" --cpus-per-task={cpus * gpus}"
+        )
         step = f"env -u SLURM_CPUS_PER_GPU srun --cpus-per-task={cpus * gpus}"
     exclusive = choice.random() < 0.2
-    both = choice.choice(["", "", " --mem=20G", " --mem-per-cpu=1G", " --mem-per-gpu=6G"]) + " --exclusive" * exclusive
+    both = (
+        choice.choice(["", "", " --mem=20G", " --mem-per-cpu=1G", " --mem-per-gpu=6G"])
+        + " --exclusive" * exclusive
+    )
     whole_nodes = choice.random() < 0.3
     return Draw(
         f"seed {seed}",
@@ -100,7 +119,8 @@ def drawn(seed):
         step,
         whole_nodes,
         default_memory=choice.choice(["DefMemPerCPU=500", "DefMemPerNode=8000"]),
-        # With unequal GPUs, Slurm 24.11 gives every node of the plain job the default CPUs of the fullest one.
+        # With unequal GPUs, Slurm 24.11 gives every node of the plain job the default CPUs of the
+        # fullest one.
         default_cpus=choice.choice([0, 0, most_cpus * (ranks == nodes * gpus)]),
         taken_half="" if whole_nodes or exclusive else choice.choice(["", "first", "last", "last"]),
         array=choice.random() < 0.1,
@@ -110,7 +130,8 @@ def drawn(seed):
     )
 
 
-# The options that size the job, from the sample GPU jobs of five computing centres. Each name gives the source.
+# The options that size the job, from the sample GPU jobs of five computing centres. Each name gives
+# the source.
 SAMPLES = [
     Draw(
         "CSCS Alps (https://github.com/eth-cscs/cscs-docs/blob/HEAD/docs/running/slurm.md)",
@@ -121,7 +142,8 @@ SAMPLES = [
         whole_nodes=True,
     ),
     Draw(
-        "CSC Puhti (https://github.com/CSCfi/csc-user-guide/blob/HEAD/docs/computing/running/example-job-scripts-puhti.md)",
+        "CSC Puhti "
+        "(https://github.com/CSCfi/csc-user-guide/blob/HEAD/docs/computing/running/example-job-scripts-puhti.md)",
         NODES[1],
         "--ntasks=4 --cpus-per-task=10 --mem-per-cpu=8000 --gres=gpu:v100:4",
         "--ntasks=1 --cpus-per-task=40 --mem-per-cpu=8000 --gres=gpu:v100:4",
@@ -129,14 +151,16 @@ SAMPLES = [
         "",
     ),
     Draw(
-        "Mila (https://github.com/mila-iqia/mila-docs/blob/HEAD/docs/examples/distributed/multi_node/job.sh)",
+        "Mila "
+        "(https://github.com/mila-iqia/mila-docs/blob/HEAD/docs/examples/distributed/multi_node/job.sh)",
         NODES[2],
         "--gpus-per-task=rtx8000:1 --cpus-per-task=4 --ntasks-per-node=2 --nodes=2 --mem=16G",
         "--gpus-per-task=rtx8000:2 --cpus-per-task=8 --ntasks-per-node=1 --nodes=2 --mem=16G",
         4,
     ),
     Draw(
-        "LUMI-G (https://github.com/Lumi-supercomputer/lumi-userguide/blob/HEAD/docs/runjobs/scheduled-jobs/lumig-job.md)",
+        "LUMI-G "
+        "(https://github.com/Lumi-supercomputer/lumi-userguide/blob/HEAD/docs/runjobs/scheduled-jobs/lumig-job.md)",
         NODES[3],
         "--nodes=2 --ntasks-per-node=8 --gpus-per-node=8",
         "--nodes=2 --ntasks-per-node=1 --gpus-per-node=8",
@@ -144,7 +168,8 @@ SAMPLES = [
         whole_nodes=True,
     ),
     Draw(
-        "Princeton (https://github.com/PrincetonUniversity/multi_gpu_training/blob/HEAD/02_pytorch_ddp/job.slurm)",
+        "Princeton "
+        "(https://github.com/PrincetonUniversity/multi_gpu_training/blob/HEAD/02_pytorch_ddp/job.slurm)",
         NODES[0],
         "--nodes=2 --ntasks-per-node=2 --cpus-per-task=8 --mem=32G --gres=gpu:2",
         "--nodes=2 --ntasks-per-node=1 --cpus-per-task=16 --mem=32G --gres=gpu:2",
@@ -152,6 +177,11 @@ SAMPLES = [
     ),
 ]
 
-# Slurm gives an overlapping step too few of this job's GPUs, because two of them are far from its cores.
-FAR_GPUS = Draw("far GPUs", NODES[0], "--gpus-per-node=4", "--gpus-per-node=4", 4, taken_half="last")
-OVERLAPPING = replace(FAR_GPUS, name="overlapping", ours=FAR_GPUS.ours + " --setup 'export SLURM_OVERLAP=1'")
+# Slurm gives an overlapping step too few of this job's GPUs, because two of them are far from its
+# cores.
+FAR_GPUS = Draw(
+    "far GPUs", NODES[0], "--gpus-per-node=4", "--gpus-per-node=4", 4, taken_half="last"
+)
+OVERLAPPING = replace(
+    FAR_GPUS, name="overlapping", ours=FAR_GPUS.ours + " --setup 'export SLURM_OVERLAP=1'"
+)

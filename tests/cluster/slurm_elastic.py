@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""slurm_elastic.py LOCKSTEP [ROW...]: jobs that lose nodes, with srun and mpirun at once. Checks outcomes; slurm_losses.py measures times.
+"""slurm_elastic.py LOCKSTEP [ROW...]: jobs that lose nodes, with srun and mpirun at once. Checks
+outcomes; slurm_losses.py measures times.
 
 tests/cluster/slurm.sh --gpus 4 -- tests/cluster/slurm_elastic.py build/release/lockstep
 """
@@ -10,10 +11,23 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from slurm_losses import REPRODUCIBLE, await_recovery, finish_and_compare, relaunches
-from slurm_rows import HOME, LAUNCHERS, MINE, TOGETHER, Job, Row, judge, prepare, submit, until, user
+from slurm_rows import (
+    HOME,
+    LAUNCHERS,
+    MINE,
+    TOGETHER,
+    Job,
+    Row,
+    judge,
+    prepare,
+    submit,
+    until,
+    user,
+)
 
 PACED = f"{REPRODUCIBLE} --set debug.step_ms=300"
-# Stands in for the program on one node, and reports a GPU fault as the trainer does. The fourth argument is the run directory.
+# Stands in for the program on one node, and reports a GPU fault as the trainer does. The fourth
+# argument is the run directory.
 BROKEN_GPU = r"""#!/bin/sh
 [ "$(uname -n)" = n1 ] || exec ./lockstep "$@"
 printf 'status=failed\nexit_code=77\nfailed_host=n1\n' >"$4/.outcome"
@@ -31,17 +45,25 @@ def submit_with(program: str, launcher: str, options: str) -> Job:
     """A job whose ranks run the shell script `program`."""
     (HOME / f"{launcher}-rank").write_text(program)
     script = user(
-        f"./lockstep slurm q.yaml --launcher {launcher} {PACED} --setup 'export XDG_STATE_HOME=$PWD/state' {options}"
+        f"./lockstep slurm q.yaml --launcher {launcher} {PACED} --setup 'export "
+        f"XDG_STATE_HOME=$PWD/state' {options}"
     )
-    (HOME / f"{launcher}.sh").write_text(re.sub(r"(?m)^program=.*", f"program=(sh {launcher}-rank)", script))
+    (HOME / f"{launcher}.sh").write_text(
+        re.sub(r"(?m)^program=.*", f"program=(sh {launcher}-rank)", script)
+    )
     MINE.jobs.append(Job(user(f"sbatch --parsable {launcher}.sh").strip()))
     return MINE.jobs[-1]
 
 
 def shrinks(launcher: str) -> str:
-    job = submit(launcher, f"--nodes 1-2 --spare-nodes 1 --gpus-per-node 2 --cpus-per-rank 1 --set device=cpu {PACED}")
+    job = submit(
+        launcher,
+        f"--nodes 1-2 --spare-nodes 1 --gpus-per-node 2 --cpus-per-rank 1 --set device=cpu {PACED}",
+    )
     job.at_work()
-    for relaunch, (fault, nodes) in enumerate([("power_off n2", "n[1,3]"), ("kill_node n3", "n1")], 1):
+    for relaunch, (fault, nodes) in enumerate(
+        [("power_off n2", "n[1,3]"), ("kill_node n3", "n1")], 1
+    ):
         once(fault)
         lost = await_recovery(job, relaunch)
         assert lost <= 1 and relaunches(job)[-1] == nodes, (
@@ -61,7 +83,9 @@ def starting(launcher: str) -> str:
 
 
 def broken_gpu(launcher: str) -> str:
-    spare, alone = (submit_with(BROKEN_GPU, launcher, f"--nodes 2 --spare-nodes {count}") for count in (1, 0))
+    spare, alone = (
+        submit_with(BROKEN_GPU, launcher, f"--nodes 2 --spare-nodes {count}") for count in (1, 0)
+    )
     spare.at_work()
     assert relaunches(spare) == ["n[2-3]"] and spare.show("Restarts") == "0"
     assert (HOME / "state/lockstep/bad-nodes").read_text().startswith("n1 ")
@@ -79,7 +103,10 @@ def batch_host(launcher: str) -> str:
 
 
 def checked(launcher: str) -> str:
-    options = "--doctor --export=NONE --setup 'export DATA=text.h5' --set 'data.files=[$DATA]' --spare-nodes 1"
+    options = (
+        "--doctor --export=NONE --setup 'export DATA=text.h5' --set 'data.files=[$DATA]' "
+        "--spare-nodes 1"
+    )
     job = submit(launcher, options, steps=3)
     until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"))
     assert job.show("ExitCode") == "0:0" and "passed: ready to run a job" in job.log()
@@ -87,7 +114,8 @@ def checked(launcher: str) -> str:
 
 
 def rejected(launcher: str) -> str:
-    """The launchers that tolerate failures lose the exit code, and a config error precedes outcome.json."""
+    """The launchers that tolerate failures lose the exit code, and a config error precedes
+    outcome.json."""
     job = submit_with('exec ./lockstep "$@" --set rate.peek=1', launcher, "--nodes 2")
     until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"))
     assert job.show("ExitCode") == "2:0" and not relaunches(job) and "rate.peak" in job.log()
@@ -112,7 +140,10 @@ def main() -> int:
             continue
         TOGETHER.reset()
         user('for n in n1 n2 n3; do pgrep -xf "slurmd -D -N $n" || power_on $n; done', root=True)
-        until("three idle nodes", lambda: user("sinfo --noheader --partition debug --format '%D %t'") == "3 idle\n")
+        until(
+            "three idle nodes",
+            lambda: user("sinfo --noheader --partition debug --format '%D %t'") == "3 idle\n",
+        )
         with ThreadPoolExecutor() as pool:
             right += pool.map(partial(judge, row), LAUNCHERS)
     return 0 if right and all(right) else 1

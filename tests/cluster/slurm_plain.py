@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
-"""Compares jobs of `lockstep slurm` with plain batch scripts that start torchrun, on a real Slurm with synthetic nodes.
+"""Compares jobs of `lockstep slurm` with plain batch scripts that start torchrun, on a real Slurm
+with synthetic nodes.
 
-Each rank must see at least the GPUs of the plain job, and the ranks together must have at least its CPUs and memory: at the first
-launch, after a relaunch and after a requeue. A shell script stands in for Python and for torchrun. Needs root.
+Each rank must see at least the GPUs of the plain job, and the ranks together must have at least its
+CPUs and memory: at the first launch, after a relaunch and after a requeue. A shell script stands in
+for Python and for torchrun. Needs root.
 
     tests/cluster/slurm_plain.py build/release/lockstep --seeds 0-99 [--release build/slurm-24.11]
 """
@@ -35,7 +37,13 @@ LAUNCHES = {"0-0": ("first launch", 4), "0-1": ("relaunch", 75), "1-0": ("requeu
 
 
 def run(command, directory="."):
-    done = subprocess.run(["bash", "-c", command], cwd=directory, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+    done = subprocess.run(
+        ["bash", "-c", command],
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        stdin=subprocess.DEVNULL,
+    )
     assert done.returncode == 0, f"`{command}` failed: {done.stdout}{done.stderr}"
     return done.stdout
 
@@ -56,7 +64,8 @@ class Resources:
 
 
 def memory_per_node(rank):
-    """That of the rank's step. The batch script and the steps of an external launcher have the job's."""
+    """That of the rank's step. The batch script and the steps of an external launcher have the
+    job's."""
     job, step = rank["SLURM_JOB_ID"], rank.get("SLURM_STEP_ID")
     texts = [run(f"scontrol -o show step {job}.{step}")] if step else []
     for text in [*texts, run(f"scontrol -o show job {job}")]:
@@ -107,7 +116,9 @@ def check_sockets(draw, ranks):
         if has_node and len(ranks) == node.gpus * int(rank["SLURM_JOB_NUM_NODES"]):
             socket = local_rank(rank) * node.sockets // node.gpus
             near = (2**per_socket - 1) << (socket * per_socket)
-            assert cpu_mask(rank) & ~near == 0, f"local rank {local_rank(rank)} has the CPUs {cpu_mask(rank):#x}"
+            assert cpu_mask(rank) & ~near == 0, (
+                f"local rank {local_rank(rank)} has the CPUs {cpu_mask(rank):#x}"
+            )
 
 
 class Trial:
@@ -131,13 +142,21 @@ class Trial:
 
     def prepare_site(self):
         draw = self.draw
-        settings = f"{draw.default_memory} OverSubscribe={'EXCLUSIVE' if draw.whole_nodes else 'NO'}"
+        settings = (
+            f"{draw.default_memory} OverSubscribe={'EXCLUSIVE' if draw.whole_nodes else 'NO'}"
+        )
         if draw.default_cpus:
             settings += f" JobDefaults=DefCpuPerGPU={draw.default_cpus}"
-        run(f"scontrol create PartitionName={self.partition} Nodes={','.join(self.nodes)} {settings}")
+        run(
+            f"scontrol create PartitionName={self.partition} Nodes={','.join(self.nodes)} "
+            f"{settings}"
+        )
         if not draw.taken_half:
             return
-        hold = f"sbatch --parsable -p {self.partition} -J other -N2 -c{draw.node.cpus // 2} --mem=1G -m '*:block' -o /dev/null"
+        hold = (
+            f"sbatch --parsable -p {self.partition} -J other -N2 -c{draw.node.cpus // 2} --mem=1G "
+            "-m '*:block' -o /dev/null"
+        )
         halves = {}
         for half in "first", "last":
             halves[half] = self.as_user(f"{hold} --wrap 'sleep 3000'").strip()
@@ -155,19 +174,29 @@ class Trial:
         launches = defaultdict(list)
         for file in (self.directory / side).glob("*.rank"):
             if (launch := file.name.partition(".")[0]) not in seen:
-                launches[launch].append(dict(line.partition("=")[::2] for line in file.read_text().splitlines()))
+                launches[launch].append(
+                    dict(line.partition("=")[::2] for line in file.read_text().splitlines())
+                )
         for launch, ranks in sorted(launches.items()):
-            if len(ranks) == int(ranks[0].get("OMPI_COMM_WORLD_SIZE") or ranks[0].get("SLURM_STEP_NUM_TASKS", 1)):
+            if len(ranks) == int(
+                ranks[0].get("OMPI_COMM_WORLD_SIZE") or ranks[0].get("SLURM_STEP_NUM_TASKS", 1)
+            ):
                 return launch, ranks
         return None
 
     def run_plain(self):
         draw = self.draw
         command = shlex.quote(f"{draw.plain_step} {self.directory}/plain/rank.sh")
-        self.as_user(f"sbatch -p {self.partition} -J plain -o plain.log {draw.plain} --wrap {command}")
+        self.as_user(
+            f"sbatch -p {self.partition} -J plain -o plain.log {draw.plain} --wrap {command}"
+        )
         state = f"squeue --noheader --format=%T,%r --partition={self.partition} --name=plain"
-        if until("the scheduler", lambda: re.search("RUNNING|Resources", run(state)))[0] == "Resources":
-            run(f"scancel --partition={self.partition} --name=other")  # some requests need cores near their GPUs
+        if (
+            until("the scheduler", lambda: re.search("RUNNING|Resources", run(state)))[0]
+            == "Resources"
+        ):
+            # some requests need cores near their GPUs
+            run(f"scancel --partition={self.partition} --name=other")
         launch, ranks = until("the plain job", lambda: self.complete_launch("plain", ()))
         resources = resources_of(ranks)
         (self.directory / f"plain/{launch}.code").write_text("0")
@@ -176,18 +205,25 @@ class Trial:
 
     def submit(self):
         draw = self.draw
-        options = f"-p {self.partition} -J ours -o job.sh --output=job-%j.log --launcher {draw.launcher} {draw.ours}"
+        options = (
+            f"-p {self.partition} -J ours -o job.sh --output=job-%j.log --launcher "
+            f"{draw.launcher} {draw.ours}"
+        )
         options += f" --python {self.directory}/ours/rank.sh --freeze off --checkpoints out"
         options += " --setup 'export LOCKSTEP_PROBE_S=60'"  # the machine is busy
         script = "train.py {lr} {run}" if draw.array else "train.py"
         if draw.array:
             options = options.replace("--checkpoints out", "--array lr=1,2")
         command = f"../lockstep slurm {options} {'' if draw.by_sbatch else '--submit'} -- {script}"
-        self.write_script("submit.sh", f"#!/bin/bash\n{command}{' && sbatch job.sh' * draw.by_sbatch}\n")
+        self.write_script(
+            "submit.sh", f"#!/bin/bash\n{command}{' && sbatch job.sh' * draw.by_sbatch}\n"
+        )
         self.as_user(PLACES[draw.place].format("./submit.sh"))
 
     def logs(self):
-        return "".join(file.read_text(errors="replace") for file in sorted(self.directory.glob("*.log")))
+        return "".join(
+            file.read_text(errors="replace") for file in sorted(self.directory.glob("*.log"))
+        )
 
     def next_launch(self, seen):
         launch = self.complete_launch("ours", seen)
@@ -205,11 +241,17 @@ class Trial:
             name, code = LAUNCHES.get(launch.partition("-")[2], (None, 0))
             assert name, f"the job has an unexpected launch {launch}"
             ours = resources_of(ranks)
-            assert len(ranks) == self.draw.ranks, f"{name}: {len(ranks)} ranks instead of {self.draw.ranks}"
-            assert all(a >= b for a, b in zip(astuple(ours), astuple(plain))), f"{name}: {ours}, but {plain} in the plain job"
+            assert len(ranks) == self.draw.ranks, (
+                f"{name}: {len(ranks)} ranks instead of {self.draw.ranks}"
+            )
+            assert all(a >= b for a, b in zip(astuple(ours), astuple(plain))), (
+                f"{name}: {ours}, but {plain} in the plain job"
+            )
             check_sockets(self.draw, ranks)
             (self.directory / f"ours/{launch}.code").write_text(str(code))
-        assert not re.search("no response|too few|the ranks on", self.logs()), "the job reports a fault"
+        assert not re.search("no response|too few|the ranks on", self.logs()), (
+            "the job reports a fault"
+        )
         return f"{astuple(ours)} >= {astuple(plain)}"
 
     def verdict(self):
@@ -232,38 +274,64 @@ def is_expected(draw, verdict, text):
 def run_lane(lane, draws):
     results = []
     for number, draw in draws:
-        verdict, text = Trial(draw, f"site{number}", [f"n{2 * lane + 1}", f"n{2 * lane + 2}"], number).verdict()
+        verdict, text = Trial(
+            draw, f"site{number}", [f"n{2 * lane + 1}", f"n{2 * lane + 2}"], number
+        ).verdict()
         results.append(is_expected(draw, verdict, text))
         if draw is OVERLAPPING and results[-1]:
             verdict, text = "right", "the negative control is worse, and the job has said so"
-        print(f"{verdict} | {draw.name} | {draw.ours} | {draw.place} | {draw.launcher} | {text}", flush=True)
+        print(
+            f"{verdict} | {draw.name} | {draw.ours} | {draw.place} | {draw.launcher} | {text}",
+            flush=True,
+        )
     return results
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("lockstep", type=Path)
     parser.add_argument("--seeds", default="0-7", help="of the drawn jobs, as FIRST-LAST")
-    parser.add_argument("--only-seeds", action="store_true", help="omit the centres' samples and the negative control")
+    parser.add_argument(
+        "--only-seeds",
+        action="store_true",
+        help="omit the centres' samples and the negative control",
+    )
     parser.add_argument("--release", help="for slurm.sh")
     parser.add_argument("--lanes", type=int, default=2, help="jobs at a time for each kind of node")
     words = parser.parse_args()
     lanes = NODES * words.lanes
     if "SLURM_LAB" not in os.environ:
         shapes = [node for node in lanes for _ in range(2)] + [NODES[-1]] * words.lanes
-        command = [str(Path(__file__).with_name("slurm.sh")), *(["--release", words.release] if words.release else [])]
+        command = [
+            str(Path(__file__).with_name("slurm.sh")),
+            *(["--release", words.release] if words.release else []),
+        ]
         for node in shapes:
             command += ["--node", ",".join(map(str, astuple(node)))]
-        command += ["--set", "SelectTypeParameters=CR_Core_Memory", "--set", "SlurmdTimeout=300", "--set", "MessageTimeout=60"]
+        command += [
+            "--set",
+            "SelectTypeParameters=CR_Core_Memory",
+            "--set",
+            "SlurmdTimeout=300",
+            "--set",
+            "MessageTimeout=60",
+        ]
         os.execv(command[0], [*command, "--", sys.executable, "-B", *sys.argv])
     (Path(os.environ["SLURM_LAB"]) / "home/lockstep").symlink_to(words.lockstep.resolve())
-    run(f"scontrol create PartitionName=interactive Nodes=n[{2 * len(lanes) + 1}-{2 * len(lanes) + words.lanes}]")
+    run(
+        "scontrol create PartitionName=interactive "
+        f"Nodes=n[{2 * len(lanes) + 1}-{2 * len(lanes) + words.lanes}]"
+    )
     first, _, last = words.seeds.partition("-")
     draws = [drawn(seed) for seed in range(int(first), int(last or first) + 1)]
     draws += [] if words.only_seeds else [*SAMPLES, FAR_GPUS, OVERLAPPING]
     queues = [[] for _ in lanes]
     for number, draw in enumerate(draws):
-        min((queue for queue, node in zip(queues, lanes) if node == draw.node), key=len).append((number, draw))
+        min((queue for queue, node in zip(queues, lanes) if node == draw.node), key=len).append(
+            (number, draw)
+        )
     with ThreadPoolExecutor(len(lanes)) as pool:
         results = [each for lane in pool.map(run_lane, range(len(lanes)), queues) for each in lane]
     print(f"{run('srun --version').strip()}: {sum(results)} of {len(results)} are right")

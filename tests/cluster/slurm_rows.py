@@ -1,11 +1,14 @@
 #!/usr/bin/env python3
-"""slurm_rows.py LOCKSTEP [--groups G,...]: what people expect of a training that runs as a job, on the Slurm of slurm.sh.
+"""slurm_rows.py LOCKSTEP [--groups G,...]: what people expect of a training that runs as a job, on
+the Slurm of slurm.sh.
 
-Every job is written and submitted by `lockstep slurm`, unchanged, as an ordinary user, with srun and with mpirun. Prints a table of what
-was expected and what happened; ends with 1 when they differ.
+Every job is written and submitted by `lockstep slurm`, unchanged, as an ordinary user, with srun
+and with mpirun. Prints a table of what was expected and what happened; ends with 1 when they
+differ.
 
     tests/cluster/slurm.sh -- tests/cluster/slurm_rows.py build/release/lockstep
 """
+
 import argparse
 import json
 import os
@@ -40,7 +43,14 @@ checkpoint: {every_minutes: 0.05}
 def user(command: str, root: bool = False) -> str:
     """What a command prints, in the ordinary user's home directory."""
     shell = ["bash", "-c"] if root else ["user"]
-    ran = subprocess.run([*shell, command], cwd=HOME, capture_output=True, text=True, timeout=3 * PATIENCE_S, check=False)
+    ran = subprocess.run(
+        [*shell, command],
+        cwd=HOME,
+        capture_output=True,
+        text=True,
+        timeout=3 * PATIENCE_S,
+        check=False,
+    )
     if ran.returncode != 0:
         raise AssertionError(f"`{command}` ended with {ran.returncode}: {ran.stdout}{ran.stderr}")
     return ran.stdout
@@ -78,7 +88,15 @@ class Job:
     def steps(self) -> int:
         """The last step that was logged."""
         log = self.run / "metrics.jsonl"
-        return max(map(int, re.findall(r'"event":"step",.*?"step":(\d+)', log.read_text() if log.exists() else "")), default=0)
+        return max(
+            map(
+                int,
+                re.findall(
+                    r'"event":"step",.*?"step":(\d+)', log.read_text() if log.exists() else ""
+                ),
+            ),
+            default=0,
+        )
 
     def saved(self) -> int:
         latest = self.run / "checkpoints/latest"
@@ -100,7 +118,9 @@ class Job:
 
 def submit(launcher: str, options: str = "", steps: int = 0) -> Job:
     limit = f" --set train.steps={steps}" if steps else ""
-    said = user(f"./lockstep slurm q.yaml --nodes 2 --launcher {launcher} {options}{limit} --submit")
+    said = user(
+        f"./lockstep slurm q.yaml --nodes 2 --launcher {launcher} {options}{limit} --submit"
+    )
     found = re.search(r"submitted job (\d+)", said)
     assert found, said
     MINE.jobs.append(Job(found[1]))
@@ -129,7 +149,8 @@ def time_limit(launcher: str) -> str:
 
 
 def overrun(launcher: str) -> str:
-    """The limit is lowered at work, so neither the program nor the script knows it; TERM comes, several times, and KILL after KillWait."""
+    """The limit is lowered at work, so neither the program nor the script knows it; TERM comes,
+    several times, and KILL after KillWait."""
     job = submit(launcher, "--time 5 --signal=B:CONT@1")
     job.at_work()
     user(f"scontrol update jobid={job.number} timelimit=1")
@@ -139,30 +160,48 @@ def overrun(launcher: str) -> str:
 
 
 def torch_overrun(launcher: str) -> str:
-    """As overrun, so TERM also reaches the data workers. Submitted by root, whose Python and build tree may be private."""
-    if not user("cd / && python3 -c 'import importlib.util as u; print(u.find_spec(\"torch\") or \"\")'", root=True).strip():
+    """As overrun, so TERM also reaches the data workers. Submitted by root, whose Python and build
+    tree may be private."""
+    if not user(
+        'cd / && python3 -c \'import importlib.util as u; print(u.find_spec("torch") or "")\'',
+        root=True,
+    ).strip():
         return "SKIPPED: python3 has no PyTorch"
     options = f"--nodes 2 --launcher {launcher} --time 5 --signal=B:CONT@1 --submit --parsable"
     job = Job(user(f"torch/lockstep slurm torch/q.yaml {options}", root=True).strip())
     MINE.jobs.append(job)
     until("the first steps", lambda: job.steps() > 2, 2 * PATIENCE_S)
     user(f"scontrol update jobid={job.number} timelimit=1", root=True)
-    settings = "--set model.torch.args.pause_s=0 --set model.torch.workers=0 --set device.auto.threads=1"
-    user(f"srun --mpi=pmix --nodes 2 torch/lockstep train torch/q.yaml {settings} --run-dir unbroken", root=True)
+    settings = (
+        "--set model.torch.args.pause_s=0 --set model.torch.workers=0 --set device.auto.threads=1"
+    )
+    user(
+        f"srun --mpi=pmix --nodes 2 torch/lockstep train torch/q.yaml {settings} --run-dir "
+        "unbroken",
+        root=True,
+    )
     until("the limit", lambda: "DUE TO TIME LIMIT" in job.log(), 2 * PATIENCE_S)
     until("the end", lambda: "exited with code 0" in job.log(), 2 * PATIENCE_S)
     resumed = re.search(r"restart 1: \S+ from step-(\d+)", job.log())
     assert resumed and 2 < int(resumed[1]) < 150, "it did not resume within the first epoch"
-    ours, unbroken = (json.loads((run / "summary.json").read_text()) for run in (job.run, HOME / "unbroken"))
+    ours, unbroken = (
+        json.loads((run / "summary.json").read_text()) for run in (job.run, HOME / "unbroken")
+    )
     for key in ("steps", "parameter_hash", "state_hash"):
-        assert ours[key] == unbroken[key], f"{key} is {ours[key]}, but {unbroken[key]} in the unbroken run"
-    return f"resumed from step {resumed[1]}, ended with {ours['parameter_hash']} and {ours['state_hash']}"
+        assert ours[key] == unbroken[key], (
+            f"{key} is {ours[key]}, but {unbroken[key]} in the unbroken run"
+        )
+    return (
+        f"resumed from step {resumed[1]}, ended with {ours['parameter_hash']} and "
+        f"{ours['state_hash']}"
+    )
 
 
 def killed_rank(launcher: str) -> str:
     job = submit(
         launcher,
-        "--ranks-per-node 2 --set batch.microbatch=8 --set debug.step_ms=300 --set checkpoint.every_minutes=10",
+        "--ranks-per-node 2 --set batch.microbatch=8 --set debug.step_ms=300 --set "
+        "checkpoint.every_minutes=10",
     )
     job.at_work()
     done = job.steps()
@@ -176,8 +215,12 @@ def killed_rank(launcher: str) -> str:
 def missed_rank(launcher: str) -> str:
     """Typed plainly: srun leaves the others alone when a rank is killed."""
     start = {"srun": "srun --mpi=pmix --kill-on-bad-exit=0", "mpirun": "mpirun"}[launcher]
-    train = f"{start} ./lockstep train q.yaml --set batch.microbatch=8 --run-dir runs/q-$SLURM_JOB_ID"
-    job = Job(user(f"sbatch --parsable --nodes 2 --ntasks 4 --output q-%j.out --wrap '{train}'").strip())
+    train = (
+        f"{start} ./lockstep train q.yaml --set batch.microbatch=8 --run-dir runs/q-$SLURM_JOB_ID"
+    )
+    job = Job(
+        user(f"sbatch --parsable --nodes 2 --ntasks 4 --output q-%j.out --wrap '{train}'").strip()
+    )
     MINE.jobs.append(job)
     job.at_work()
     victim, begun = ranks_of(job)[-1], time.monotonic()
@@ -185,13 +228,16 @@ def missed_rank(launcher: str) -> str:
     until("the end of the other ranks", lambda: not ranks_of(job), 20)
     took = time.monotonic() - begun
     until("the launcher's output", lambda: "was lost" in job.log(), 10)
-    said = re.search(rf"rank \d+ was lost: its process {victim} on n\d terminated unexpectedly", job.log())
+    said = re.search(
+        rf"rank \d+ was lost: its process {victim} on n\d terminated unexpectedly", job.log()
+    )
     assert said, f"nobody tells of process {victim}"
     return f"ended after {took:.1f} s; {said[0]}"
 
 
 def cancelled(launcher: str) -> str:
-    job = submit(launcher, "--set debug.step_ms=3000 --set optimizer.shard=true")  # no rank can save alone, or before mpirun kills it
+    # no rank can save alone, or before mpirun kills it
+    job = submit(launcher, "--set debug.step_ms=3000 --set optimizer.shard=true")
     job.at_work()
     user(f"scancel {job.number}")
     done = job.steps()
@@ -234,10 +280,16 @@ def swept(launcher: str) -> str:
 
 
 def resubmitted(launcher: str) -> str:
-    """The recipe is edited while the job is queued, and SBATCH_* variables contradict the typed options."""
-    slurm = f"SBATCH_PARTITION=urgent SBATCH_TIMELIMIT=3 ./lockstep slurm {launcher}.yaml -J q --submit --parsable"
+    """The recipe is edited while the job is queued, and SBATCH_* variables contradict the typed
+    options."""
+    slurm = (
+        f"SBATCH_PARTITION=urgent SBATCH_TIMELIMIT=3 ./lockstep slurm {launcher}.yaml -J q "
+        "--submit --parsable"
+    )
     user(f"cp q.yaml {launcher}.yaml")
-    first = Job(user(f"{slurm} -N2 -p debug -t 30 --launcher {launcher} --set train.steps=3 --hold").strip())
+    first = Job(
+        user(f"{slurm} -N2 -p debug -t 30 --launcher {launcher} --set train.steps=3 --hold").strip()
+    )
     MINE.jobs.append(first)
     user(f"sed -i s/0.003/0.5/ {launcher}.yaml; scontrol release {first.number}")
     until("the first job", lambda: "exited with code 0" in first.log())
@@ -246,7 +298,9 @@ def resubmitted(launcher: str) -> str:
     MINE.jobs.append(second)
     until("the second job", lambda: "exited with code 0" in second.log())
     # While a job is completing, NumNodes counts only the nodes that have not finished.
-    until("the end of both", lambda: first.show("JobState") == second.show("JobState") == "COMPLETED")
+    until(
+        "the end of both", lambda: first.show("JobState") == second.show("JobState") == "COMPLETED"
+    )
     for job in (first, second):
         granted = [job.show(key) for key in ("NumNodes", "Partition", "TimeLimit")]
         assert granted == ["2", "debug", "00:30:00"], f"job {job.number} got {granted}"
@@ -257,7 +311,10 @@ def resubmitted(launcher: str) -> str:
 def ranged(launcher: str) -> str:
     """Submitted within another job, whose count of ranks sbatch hands on."""
     script = f"{launcher}.sbatch"
-    user(f"./lockstep slurm q.yaml --ranks-per-node 2 --launcher {launcher} --set batch.global=96 --set train.steps=3 -o {script}")
+    user(
+        f"./lockstep slurm q.yaml --ranks-per-node 2 --launcher {launcher} --set batch.global=96 "
+        f"--set train.steps=3 -o {script}"
+    )
     job = Job(user(f"SLURM_NTASKS=1 SLURM_NPROCS=1 sbatch --parsable --nodes 2-3 {script}").strip())
     MINE.jobs.append(job)
     until("the summary", (job.run / "summary.json").exists)
@@ -291,26 +348,38 @@ def dead_node(launcher: str, options: str = "") -> str:
             subprocess.run(["power_on", "n2"], check=True)
     begun = time.monotonic()
     until("a restart", lambda: "restart 1" in job.log())
-    return f"restarted on {job.show('NodeList')} after {time.monotonic() - begun:.0f} s; " + job.goes_on(saved)
+    return (
+        f"restarted on {job.show('NodeList')} after {time.monotonic() - begun:.0f} s; "
+        + job.goes_on(saved)
+    )
 
 
 def cores(launcher: str) -> str:
     promised = os.cpu_count() or 1
-    if launcher == "mpirun" and promised > 1:  # the control: typed plainly, it gives a rank one core of those
-        user(f"sbatch --wait --output plain.out -c {promised} --wrap 'mpirun grep Cpus_allowed_list /proc/self/status'")
+    if launcher == "mpirun" and promised > 1:
+        # the control: typed plainly, it gives a rank one core of those
+        user(
+            f"sbatch --wait --output plain.out -c {promised} --wrap 'mpirun grep "
+            "Cpus_allowed_list /proc/self/status'"
+        )
         plain = (HOME / "plain.out").read_text().split()
         assert plain[-1].isdigit(), f"the control has more than one core: {plain}"
     job = submit(launcher, f"--nodes 1 --cpus-per-rank {promised}")
     job.at_work()
     allowed = [len(os.sched_getaffinity(rank)) for rank in ranks_of(job)]
     assert allowed == [promised], f"of {promised} cores it may use {allowed}"
-    threads = re.search(r"--set\0(device\.\w+\.threads=\d+)", Path(f"/proc/{ranks_of(job)[0]}/cmdline").read_text())
+    threads = re.search(
+        r"--set\0(device\.\w+\.threads=\d+)", Path(f"/proc/{ranks_of(job)[0]}/cmdline").read_text()
+    )
     assert threads and threads[1].endswith(f"={promised}"), "the recipe is not told"
     return f"{promised} cores, {threads[1]}"
 
 
 def studied(launcher: str) -> str:
-    study = f"./lockstep scale q.yaml --nodes 1,2 --repeat 1 --steps 30 --launcher {launcher} --output {launcher}"
+    study = (
+        f"./lockstep scale q.yaml --nodes 1,2 --repeat 1 --steps 30 --launcher {launcher} "
+        f"--output {launcher}"
+    )
     said = user(f"salloc --quiet -N 2 -n 2 {study}")
     assert "Strong scaling: 2 ranks reach" in said, said
     assert "2 ranks on 2 nodes" in (HOME / launcher / "report.html").read_text()
@@ -328,7 +397,12 @@ class Row:
 
 
 ROWS = [
-    Row("calm", "PyTorch, time limit in mid-epoch: the hashes of the unbroken run", torch_overrun, ("srun",)),
+    Row(
+        "calm",
+        "PyTorch, time limit in mid-epoch: the hashes of the unbroken run",
+        torch_overrun,
+        ("srun",),
+    ),
     Row("calm", "time limit: saved before it, goes on by itself", time_limit),
     Row("calm", "time limit without a warning: saved, goes on", overrun),
     Row("calm", "killed rank: a survivor saves, relaunched in place", killed_rank),
@@ -352,13 +426,22 @@ def judge(row: Row, launcher: str) -> bool:
     begun = time.monotonic()
     try:
         outcome, right = row.check(launcher), True
-    except (AssertionError, subprocess.SubprocessError, OSError, threading.BrokenBarrierError) as error:
+    except (
+        AssertionError,
+        subprocess.SubprocessError,
+        OSError,
+        threading.BrokenBarrierError,
+    ) as error:
         logs = "".join(f"\n--- {job.number}\n{job.log()}" for job in MINE.jobs)
         outcome, right = f"{error}{logs}", False
         TOGETHER.abort()
     for job in MINE.jobs:
         subprocess.run(["scancel", job.number], check=False, timeout=PATIENCE_S)
-    print(f"{'right' if right else 'WRONG'} | {row.expected} | {launcher} | {outcome} | {time.monotonic() - begun:.0f} s", flush=True)
+    print(
+        f"{'right' if right else 'WRONG'} | {row.expected} | {launcher} | {outcome} | "
+        f"{time.monotonic() - begun:.0f} s",
+        flush=True,
+    )
     return right
 
 
@@ -366,7 +449,9 @@ def prepare(lockstep: str) -> None:
     """What the ordinary user has: the program, a recipe, data."""
     shutil.copy(lockstep, HOME / "lockstep")
     choice = random.Random(7)
-    (HOME / "text.txt").write_text("".join(choice.choice("to be or not that is the question\n") for _ in range(100_000)))
+    (HOME / "text.txt").write_text(
+        "".join(choice.choice("to be or not that is the question\n") for _ in range(100_000))
+    )
     (HOME / "q.yaml").write_text(RECIPE)
     user("./lockstep data import text --input text.txt --output text.h5")
     user("mkdir runs")  # before root's job does
@@ -377,9 +462,13 @@ def prepare(lockstep: str) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("lockstep")
-    parser.add_argument("--groups", default="calm,preemption,node,study", help="also: revived, cores")
+    parser.add_argument(
+        "--groups", default="calm,preemption,node,study", help="also: revived, cores"
+    )
     parser.add_argument("--only", default="", help="rows whose expectation holds these words")
     parser.add_argument("--at-once", type=int, default=7, help="jobs that run at the same time")
     words = parser.parse_args()
@@ -390,7 +479,12 @@ def main() -> int:
         TOGETHER.reset()
         until("the end of all jobs", lambda: not user("squeue --noheader"))
         with ThreadPoolExecutor(words.at_once) as pool:
-            pairs = [(row, launcher) for row in ROWS if row.group == group and words.only in row.expected for launcher in row.launchers]
+            pairs = [
+                (row, launcher)
+                for row in ROWS
+                if row.group == group and words.only in row.expected
+                for launcher in row.launchers
+            ]
             right += pool.map(lambda pair: judge(*pair), pairs)
     print(f"{sum(right)} of {len(right)} are right")
     return 0 if right and all(right) else 1

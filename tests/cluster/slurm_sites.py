@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """slurm_sites.py LOCKSTEP: every way of stopping a job costs no step, whatever the site's settings.
 
-The jobs save only when they are stopped. CMakeLists.txt runs this with several settings of slurm.sh:
+The jobs save only when they are stopped. CMakeLists.txt runs this with several settings of
+slurm.sh:
 
     tests/cluster/slurm.sh --partition GraceTime=0 -- python3 tests/cluster/slurm_sites.py build/release/lockstep
 """
@@ -19,7 +20,20 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from slurm_rows import HOME, LAB, MINE, PATIENCE_S, Job, Row, judge, prepare, ranks_of, submit, until, user
+from slurm_rows import (
+    HOME,
+    LAB,
+    MINE,
+    PATIENCE_S,
+    Job,
+    Row,
+    judge,
+    prepare,
+    ranks_of,
+    submit,
+    until,
+    user,
+)
 
 SLOW = "--set debug.step_ms=500 --set checkpoint.every_minutes=10"
 # It neither replaces itself with the command nor passes signals on.
@@ -68,7 +82,10 @@ def preemption(jobs: int) -> Event:
 
     def event(job: Job) -> None:
         if together.wait(2 * PATIENCE_S) == 0:
-            user("sbatch --partition urgent --nodes 3 --exclusive --output /dev/null --wrap 'sleep 1'")
+            user(
+                "sbatch --partition urgent --nodes 3 --exclusive --output /dev/null --wrap 'sleep "
+                "1'"
+            )
 
     return event
 
@@ -91,7 +108,9 @@ def submit_from_image(launcher: str, options: str) -> Job:
     return MINE.jobs[-1]
 
 
-def trains(event: Event, launcher: str, options: str = "", requeued: bool = True, start: Submit = submit) -> str:
+def trains(
+    event: Event, launcher: str, options: str = "", requeued: bool = True, start: Submit = submit
+) -> str:
     job = start(launcher, f"{SLOW} {options}")
     job.at_work()
     took = stop(job, event)
@@ -120,12 +139,15 @@ def not_requeued(launcher: str) -> str:
     job = MINE.jobs[-1]
     until("the end", lambda: job.show("ExitCode") == "75:0")
     assert "the job has Requeue=0" in job.log(), "lockstep doctor did not report it"
-    assert f"lockstep slurm --run-dir runs/q-{job.number} --submit" in job.log(), "the log has no remedy"
+    assert f"lockstep slurm --run-dir runs/q-{job.number} --submit" in job.log(), (
+        "the log has no remedy"
+    )
     return said
 
 
 def add_worker(job: Job, rank: int) -> None:
-    """Adds a large process to the rank's cgroup, like a data loader worker. Slurm waits a second for it to die."""
+    """Adds a large process to the rank's cgroup, like a data loader worker. Slurm waits a second
+    for it to die."""
     for members in LAB.glob(f"cgroup/**/job_{job.number}/step_*/**/cgroup.procs"):
         with contextlib.suppress(FileNotFoundError):  # a step has ended
             if str(rank) in members.read_text().split():
@@ -137,8 +159,11 @@ def add_worker(job: Job, rank: int) -> None:
 
 
 def loses_ranks(victims: int, launcher: str) -> str:
-    """Each node has one rank. Between the exchanges of a local rule, a survivor notices the loss only after its step."""
-    job = submit(launcher, f"{SLOW} --set debug.step_ms=3000 --set sync.name=local_sgd --set sync.period=50")
+    """Each node has one rank. Between the exchanges of a local rule, a survivor notices the loss
+    only after its step."""
+    job = submit(
+        launcher, f"{SLOW} --set debug.step_ms=3000 --set sync.name=local_sgd --set sync.period=50"
+    )
     until("the first step", job.steps)
     ranks = ranks_of(job)
     add_worker(job, ranks[0])
@@ -157,42 +182,86 @@ def rows(lockstep: Path, with_scripts: bool) -> list[Row]:
     container = f"--apptainer {HOME}/q.yaml --setup 'PATH={HOME}/bin:$PATH'"
     pyxis = f"--pyxis image --setup 'PATH={HOME}/pyxis:{HOME}/bin:$PATH'"
     in_image = partial(trains, start=submit_from_image)
-    read_only = f"--set allreduce.name=auto --set allreduce.auto.cache=true --setup 'export HOME={LAB}/log'"
+    read_only = (
+        f"--set allreduce.name=auto --set allreduce.auto.cache=true --setup 'export HOME={LAB}/log'"
+    )
     usr1 = scancel("--signal=USR1")
     term = scancel("--full --signal=TERM")
     cancelled_in_image = partial(in_image, scancel(""), requeued=False)
     preempt = preemption(5 if with_scripts else 3)
     found = [
         Row("signals", f"scancel {options}", partial(trains, scancel(options)))
-        for options in ("--signal=USR1", "--signal=TERM", "--signal=INT", "--full --signal=TERM", "--batch --signal=TERM")
+        for options in (
+            "--signal=USR1",
+            "--signal=TERM",
+            "--signal=INT",
+            "--full --signal=TERM",
+            "--batch --signal=TERM",
+        )
     ]
     found += [
         Row("signals", "scancel", partial(trains, scancel(""), requeued=False)),
-        Row("signals", "one node: mpirun starts no job step", partial(trains, usr1, options="--nodes 1"), ("mpirun",)),
-        Row("signals", "a container that swallows signals", partial(trains, usr1, options=container)),
+        Row(
+            "signals",
+            "one node: mpirun starts no job step",
+            partial(trains, usr1, options="--nodes 1"),
+            ("mpirun",),
+        ),
+        Row(
+            "signals", "a container that swallows signals", partial(trains, usr1, options=container)
+        ),
         Row("images", "only in the image: Apptainer", partial(in_image, usr1, options=container)),
-        Row("images", "only in the image: pyxis", partial(in_image, usr1, options=pyxis), ("srun",)),
-        Row("images", "only in the image: pyxis, TERM", partial(in_image, term, options=pyxis), ("srun",)),
-        Row("images", "only in the image: pyxis, scancel", partial(cancelled_in_image, options=pyxis), ("srun",)),
+        Row(
+            "images", "only in the image: pyxis", partial(in_image, usr1, options=pyxis), ("srun",)
+        ),
+        Row(
+            "images",
+            "only in the image: pyxis, TERM",
+            partial(in_image, term, options=pyxis),
+            ("srun",),
+        ),
+        Row(
+            "images",
+            "only in the image: pyxis, scancel",
+            partial(cancelled_in_image, options=pyxis),
+            ("srun",),
+        ),
         Row("settings", "--export=NONE", partial(trains, usr1, options="--export=NONE")),
         Row("settings", "a read-only home", partial(trains, usr1, options=read_only), ("srun",)),
         Row("settings", "a job that must not be requeued", not_requeued, ("srun",)),
         Row("settings", "the only rank of a node is killed", partial(loses_ranks, 1)),
         Row("settings", "all ranks are killed", partial(loses_ranks, 2), ("srun",)),
         Row("preemption", "preemption", partial(trains, preempt)),
-        Row("preemption", "preemption in that container", partial(trains, preempt, options=container), ("srun",)),
+        Row(
+            "preemption",
+            "preemption in that container",
+            partial(trains, preempt, options=container),
+            ("srun",),
+        ),
     ]
     if with_scripts:
-        found.append(Row("preemption", "script with a SIGTERM handler: preemption", partial(script, preempt)))
-        found.append(Row("signals", "script with a SIGTERM handler: scancel --signal=USR1", partial(script, usr1)))
+        found.append(
+            Row("preemption", "script with a SIGTERM handler: preemption", partial(script, preempt))
+        )
+        found.append(
+            Row(
+                "signals",
+                "script with a SIGTERM handler: scancel --signal=USR1",
+                partial(script, usr1),
+            )
+        )
     return found
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("lockstep", type=Path)
     parser.add_argument("--groups", default="signals,images,settings,preemption")
-    parser.add_argument("--only", default="", help="rows whose name has this text; not for preemption")
+    parser.add_argument(
+        "--only", default="", help="rows whose name has this text; not for preemption"
+    )
     parser.add_argument("--scripts", action="store_true", help="also PyTorch scripts")
     arguments = parser.parse_args()
     prepare(str(arguments.lockstep))
@@ -209,7 +278,9 @@ def main() -> int:
         until("the end of all jobs", lambda: not user("squeue --noheader"))
         chosen = [row for row in every if row.group == group and arguments.only in row.expected]
         with ThreadPoolExecutor(5) as pool:
-            right += pool.map(lambda pair: judge(*pair), [(row, each) for row in chosen for each in row.launchers])
+            right += pool.map(
+                lambda pair: judge(*pair), [(row, each) for row in chosen for each in row.launchers]
+            )
     print(f"{sum(right)} of {len(right)} are right")
     return 0 if right and all(right) else 1
 

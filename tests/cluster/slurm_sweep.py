@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """slurm_sweep.py LOCKSTEP: six tasks of a sweep are each requeued once, while their code is edited.
 
-The script and a module are edited while the job is held, and again between the starts. The weights of each task must
-equal those of the submitted code. The job is root's, whose Python may be private.
+The script and a module are edited while the job is held, and again between the starts. The weights
+of each task must equal those of the submitted code. The job is root's, whose Python may be private.
 
     tests/cluster/slurm.sh -- python3 tests/cluster/slurm_sweep.py build/release/lockstep
 """
@@ -52,28 +52,41 @@ def survives(lockstep: Path, launcher: str) -> str:
 
     as_root = partial(user, root=True)
     write_code("1.0", "float(rate)")
-    options = f"--launcher {launcher} --array lr={','.join(RATES)} --on-restart {{checkpoint}} --run-dir sweep --hold"
-    job = as_root(f"{lockstep} slurm {options} --submit --parsable -- swept.py {{lr}} {{run}}").strip()
+    options = (
+        f"--launcher {launcher} --array lr={','.join(RATES)} --on-restart {{checkpoint}} "
+        "--run-dir sweep --hold"
+    )
+    job = as_root(
+        f"{lockstep} slurm {options} --submit --parsable -- swept.py {{lr}} {{run}}"
+    ).strip()
     write_code("2.0", "float(rate) / 2")
     as_root(f"scontrol release {job}")
     runs = [HOME / f"sweep/lr-{rate}" for rate in RATES]
     pending = dict(enumerate(runs))
     while pending:
-        until("a task in step 10", lambda: any((run / "waiting").exists() for run in pending.values()), 2 * PATIENCE_S)
+        until(
+            "a task in step 10",
+            lambda: any((run / "waiting").exists() for run in pending.values()),
+            2 * PATIENCE_S,
+        )
         write_code(f"{2 + len(pending)}.0", "0.5")
         for task in [task for task, run in pending.items() if (run / "waiting").exists()]:
             as_root(f"scancel --signal=USR1 {job}_{task}")
             del pending[task]
 
     def start_at_once() -> bool:  # Slurm delays a requeued job by two minutes
-        as_root("for task in $(squeue -hr -t PD -o %i); do scontrol update jobid=$task starttime=now || true; done")
+        as_root(
+            "for task in $(squeue -hr -t PD -o %i); do scontrol update jobid=$task starttime=now "
+            "|| true; done"
+        )
         return not as_root("sleep 1; squeue -h")
 
     until("the end", start_at_once, 3 * PATIENCE_S)
     for task, (rate, run) in enumerate(zip(RATES, runs)):
         log = (HOME / f"swept-{job}_{task}.out").read_text()
         assert f"restart 1: sweep/{run.name} from step-10.pt" in log, log
-        expected = torch.full([4], 1 - (1 - float(rate) / 2) ** 40)  # gradient descent on the submitted loss
+        # gradient descent on the submitted loss
+        expected = torch.full([4], 1 - (1 - float(rate) / 2) ** 40)
         torch.testing.assert_close(torch.load(run / "step-40.pt")["weight"], expected)
     report, screen = as_root(f"{lockstep} report sweep"), as_root(f"{lockstep} watch sweep")
     order = [line.split()[-1] for line in report.splitlines() if " done " in line]
@@ -86,7 +99,13 @@ def main() -> int:
         print("python3 lacks PyTorch")
         return 77
     check = partial(survives, Path(sys.argv[1]).resolve())
-    return 0 if judge(Row("scripts", "a sweep with edits: the weights of the submitted code", check), "srun") else 1
+    return (
+        0
+        if judge(
+            Row("scripts", "a sweep with edits: the weights of the submitted code", check), "srun"
+        )
+        else 1
+    )
 
 
 if __name__ == "__main__":

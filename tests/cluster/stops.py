@@ -1,9 +1,12 @@
 #!/usr/bin/env python3
-"""stops.py LOCKSTEP [--stops N] [--seed S]: asks runs to stop in every way that is known, at random moments.
+"""stops.py LOCKSTEP [--stops N] [--seed S]: asks runs to stop in every way that is known, at random
+moments.
 
-Start-up and saving are among them. Each run must leave a checkpoint of its newest step, or, when it was killed, one that is no older than
-`checkpoint.every_minutes`; what it says must name that checkpoint; and the resumed run must end with the parameters of an undisturbed one.
+Start-up and saving are among them. Each run must leave a checkpoint of its newest step, or, when it
+was killed, one that is no older than `checkpoint.every_minutes`; what it says must name that
+checkpoint; and the resumed run must end with the parameters of an undisturbed one.
 """
+
 import argparse
 import json
 import os
@@ -46,7 +49,9 @@ class Job:
 
     def start(self) -> None:
         with self.log.open("wb") as out:
-            self.process = subprocess.Popen(self.command, stdout=out, stderr=subprocess.STDOUT, start_new_session=True)
+            self.process = subprocess.Popen(
+                self.command, stdout=out, stderr=subprocess.STDOUT, start_new_session=True
+            )
 
     def send(self, *signals: signal.Signals, pause_s: float = 0.02) -> None:
         assert self.process is not None
@@ -62,17 +67,26 @@ class Job:
 
     def newest(self) -> int:
         """The step of the newest checkpoint, 0 without one."""
-        return max((int(each.name[5:]) for each in self.place.glob("checkpoints/step-*")), default=0)
+        return max(
+            (int(each.name[5:]) for each in self.place.glob("checkpoints/step-*")), default=0
+        )
 
     def logged(self) -> int:
         """The last step that was logged."""
         log = self.place / "metrics.jsonl"
-        return max(map(int, re.findall(r'"event":"step","step":(\d+)', log.read_text() if log.exists() else "")), default=0)
+        return max(
+            map(
+                int,
+                re.findall(r'"event":"step","step":(\d+)', log.read_text() if log.exists() else ""),
+            ),
+            default=0,
+        )
 
 
 @dataclass
 class Way:
-    """A way to end a run. `gently`: the run has the time to save; else it may lose what a guard bridges."""
+    """A way to end a run. `gently`: the run has the time to save; else it may lose what a guard
+    bridges."""
 
     name: str
     act: Callable[[Job], None]
@@ -85,7 +99,11 @@ class Way:
 
 
 def press_ctrl_c(job: Job) -> None:
-    subprocess.run(["tmux", "-L", job.place.name, "send-keys", "-t", "stops", "C-c"], check=False, stderr=subprocess.DEVNULL)
+    subprocess.run(
+        ["tmux", "-L", job.place.name, "send-keys", "-t", "stops", "C-c"],
+        check=False,
+        stderr=subprocess.DEVNULL,
+    )
 
 
 def signals(*numbers: signal.Signals, pause_s: float = 0.02) -> Callable[[Job], None]:
@@ -93,7 +111,13 @@ def signals(*numbers: signal.Signals, pause_s: float = 0.02) -> Callable[[Job], 
 
 
 TERM, INT, HUP, USR1, USR2, KILL = (
-    signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGKILL)
+    signal.SIGTERM,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGKILL,
+)
 WAYS = [
     Way("TERM twice, 20 ms apart", signals(TERM, TERM)),
     Way("TERM, then INT", signals(TERM, INT, pause_s=0.1)),
@@ -122,15 +146,25 @@ class Bench:
     def __post_init__(self) -> None:
         text = self.folder / "text.txt"
         choice = random.Random(7)
-        text.write_text("".join(choice.choice("to be or not that is the question\n") for _ in range(300_000)))
+        text.write_text(
+            "".join(choice.choice("to be or not that is the question\n") for _ in range(300_000))
+        )
         data = self.folder / "text.h5"
-        subprocess.run([self.program, "data", "import", "text", "--input", text, "--output", data], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [self.program, "data", "import", "text", "--input", text, "--output", data],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         for name, batch, steps in (("short", 16, 400), ("long", 4096, 6)):
             recipe = RECIPE.format(data=data, batch=batch, steps=steps, minutes=EVERY_S / 60)
             (self.folder / f"{name}.yaml").write_text(recipe)
 
     def command(self, ranks: int, long_steps: bool, place: Path) -> list[str]:
-        launcher = ["mpirun", "-n", str(ranks), "--oversubscribe", "--bind-to", "none"] if ranks > 1 else []
+        launcher = (
+            ["mpirun", "-n", str(ranks), "--oversubscribe", "--bind-to", "none"]
+            if ranks > 1
+            else []
+        )
         recipe = self.folder / ("long.yaml" if long_steps else "short.yaml")
         return [*launcher, self.program, "train", str(recipe), "--run-dir", str(place)]
 
@@ -140,7 +174,12 @@ class Bench:
         if key not in self.hashes:
             place = self.folder / f"whole-{ranks}-{long_steps}"
             begun = time.time()
-            subprocess.run(self.command(ranks, long_steps, place), check=True, stdout=subprocess.DEVNULL, timeout=LIMIT_S)
+            subprocess.run(
+                self.command(ranks, long_steps, place),
+                check=True,
+                stdout=subprocess.DEVNULL,
+                timeout=LIMIT_S,
+            )
             self.lasts_s[key] = time.time() - begun
             self.hashes[key] = hash_of(place)
         return self.hashes[key]
@@ -155,8 +194,12 @@ def in_terminal(job: Job) -> None:
     code = job.place.parent / f"{job.place.name}.code"
     words = " ".join(job.command)
     line = f"trap : INT; {words} >{job.log} 2>&1; echo $? >{code}"
-    job.command = ["bash", "-c", f"""tmux -L {job.place.name} new-session -d -s stops bash -c '{line}'
-        while [ ! -s {code} ]; do sleep 0.05; done; exit $(cat {code})"""]
+    job.command = [
+        "bash",
+        "-c",
+        f"""tmux -L {job.place.name} new-session -d -s stops bash -c '{line}'
+        while [ ! -s {code} ]; do sleep 0.05; done; exit $(cat {code})""",
+    ]
 
 
 def wait_for_moment(way: Way, job: Job, moment_s: float) -> None:
@@ -176,7 +219,11 @@ def faults(way: Way, job: Job, code: int) -> list[str]:
     if way.gently and code not in (0, 75):
         found.append(f"ended with {code}")
     if newest < logged:
-        written_s = (job.place / f"checkpoints/step-{newest}/manifest.json").stat().st_mtime if newest else None
+        written_s = (
+            (job.place / f"checkpoints/step-{newest}/manifest.json").stat().st_mtime
+            if newest
+            else None
+        )
         age_s = job.ended_s - written_s if written_s else 0
         if way.gently or way.long_steps or age_s > EVERY_S + SLACK_S:
             found.append(f"keeps step {newest} of {logged}, {age_s:.1f} s old")
@@ -201,23 +248,37 @@ def disturb(bench: Bench, way: Way, number: int, chance: random.Random) -> bool:
     code = job.wait()
     found = faults(way, job, code)
     kept = job.newest()
-    rest = subprocess.run([*command, "--resume"], capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    rest = subprocess.run(
+        [*command, "--resume"], capture_output=True, text=True, timeout=LIMIT_S, check=False
+    )
     if rest.returncode != 0:
-        found.append(f"resumed run ended with {rest.returncode}: {rest.stdout[-300:]}{rest.stderr[-300:]}")
+        found.append(
+            f"resumed run ended with {rest.returncode}: {rest.stdout[-300:]}{rest.stderr[-300:]}"
+        )
     elif hash_of(place) != whole:
         found.append(f"resumed run ended with parameters {hash_of(place)}, not {whole}")
     when = "while saving" if way.saving else f"after {moment_s:.2f} s"
-    print(f"{number:3} {way.name:31} {when:14} exit {code:3}  keeps step {kept:3}  {'; '.join(found) or 'resumed alike'}", flush=True)
+    print(
+        f"{number:3} {way.name:31} {when:14} exit {code:3}  keeps step {kept:3}  "
+        f"{'; '.join(found) or 'resumed alike'}",
+        flush=True,
+    )
     return not found
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("program")
     parser.add_argument("--stops", type=int, default=30)
     parser.add_argument("--seed", type=int, default=1)
     words = parser.parse_args()
-    os.environ.update(OMPI_ALLOW_RUN_AS_ROOT="1", OMPI_ALLOW_RUN_AS_ROOT_CONFIRM="1", OMPI_MCA_mpi_yield_when_idle="1")
+    os.environ.update(
+        OMPI_ALLOW_RUN_AS_ROOT="1",
+        OMPI_ALLOW_RUN_AS_ROOT_CONFIRM="1",
+        OMPI_MCA_mpi_yield_when_idle="1",
+    )
     ways = [way for way in WAYS if not way.terminal or shutil.which("tmux")]
     if len(ways) < len(WAYS):
         print("tmux is missing: nobody presses Ctrl-C")

@@ -2,8 +2,9 @@
 """survivors.py LOCKSTEP [--kills N]: the heartbeat and the rescue checkpoint.
 Run it under `slow_link.sh --hosts 2 --ranks-per-host 2`.
 
-An outage of the heartbeat's connections alone must not end a job. After a killed rank or a cut link, a survivor
-must save the last step, and the resumed run must end with the parameters of an undisturbed one.
+An outage of the heartbeat's connections alone must not end a job. After a killed rank or a cut
+link, a survivor must save the last step, and the resumed run must end with the parameters of an
+undisturbed one.
 """
 
 import argparse
@@ -35,20 +36,41 @@ def on(host, command):
 def wait_for(condition, what):
     end = time.monotonic() + 60
     while not condition():
-        assert time.monotonic() < end, f"timed out waiting for {what}:\n{Path('log').read_text()[-3000:]}"
+        assert time.monotonic() < end, (
+            f"timed out waiting for {what}:\n{Path('log').read_text()[-3000:]}"
+        )
         time.sleep(0.02)
 
 
 class Launch:
     def __init__(self, program, *settings, run="run", timeout=TIMEOUT_S):
         self.run = Path(run)
-        command = ["mpirun", "--enable-recovery", "-n", "4", "-x", f"LOCKSTEP_HEARTBEAT_TIMEOUT={timeout}", program]
-        command += ["train", "recipe.yaml", "--run-dir", run, "--resume", *(f"--set={each}" for each in settings)]
+        command = [
+            "mpirun",
+            "--enable-recovery",
+            "-n",
+            "4",
+            "-x",
+            f"LOCKSTEP_HEARTBEAT_TIMEOUT={timeout}",
+            program,
+        ]
+        command += [
+            "train",
+            "recipe.yaml",
+            "--run-dir",
+            run,
+            "--resume",
+            *(f"--set={each}" for each in settings),
+        ]
         with open("log", "w") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL)
+            self.process = subprocess.Popen(
+                command, stdout=log, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL
+            )
 
     def step(self):
-        return max(map(int, re.findall(r"^step +(\d+)/", Path("log").read_text(), re.MULTILINE)), default=0)
+        return max(
+            map(int, re.findall(r"^step +(\d+)/", Path("log").read_text(), re.MULTILINE)), default=0
+        )
 
     def advance(self):
         for _ in range(3):
@@ -73,7 +95,9 @@ class Launch:
         outcome = json.loads((self.run / "outcome.json").read_text())
         saved = max((int(each.name[5:]) for each in self.run.glob("checkpoints/step-*")), default=0)
         print(f"{what}: step {self.step()} logged, {saved} saved; {outcome['reason']}", flush=True)
-        assert saved >= self.step() - 1 and outcome["exit_code"] == 4, Path("log").read_text()[-3000:]
+        assert saved >= self.step() - 1 and outcome["exit_code"] == 4, Path("log").read_text()[
+            -3000:
+        ]
         assert outcome["failed_host"] in hosts and not list(self.run.glob(".rescue-*")), outcome
 
     def summary(self):
@@ -83,7 +107,11 @@ class Launch:
 
 def heartbeat_ports(host):
     """MPI's connections have no keepalive timer."""
-    lines = [line.split() for line in on(host, "ss -Htnpo").splitlines() if "lockstep" in line and "keepalive" in line]
+    lines = [
+        line.split()
+        for line in on(host, "ss -Htnpo").splitlines()
+        if "lockstep" in line and "keepalive" in line
+    ]
     return [line[3].split(":")[1] for line in lines if not line[3].startswith("127.")]
 
 
@@ -130,9 +158,13 @@ def main():
         launch.advance()
         assert not heartbeat_ports("n2"), "the heartbeat is off"
         summary, calm = launch.summary(), Launch(args.program, steps, run="calm").summary()
-        print({key: summary[key] for key in ("restarts", "lost_steps", "goodput", "parameter_hash")})
+        print(
+            {key: summary[key] for key in ("restarts", "lost_steps", "goodput", "parameter_hash")}
+        )
         assert summary["parameter_hash"] == calm["parameter_hash"]
-        assert summary["lost_steps"] <= summary["restarts"] == args.kills + 1 and calm["restarts"] == 0
+        assert (
+            summary["lost_steps"] <= summary["restarts"] == args.kills + 1 and calm["restarts"] == 0
+        )
 
 
 if __name__ == "__main__":

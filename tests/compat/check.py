@@ -17,7 +17,8 @@ from typing import Any
 
 HERE = Path(__file__).resolve().parent
 TOLERANCE = 1e-3  # of losses, which other processors and libraries round differently
-VECTOR_SETS = {"AVX2": ("AVX2", "AVX-512"), "AVX512_CORE": ("AVX-512",)}  # oneDNN's name: the CPUs that have it
+# oneDNN's name: the CPUs that have it
+VECTOR_SETS = {"AVX2": ("AVX2", "AVX-512"), "AVX512_CORE": ("AVX-512",)}
 arguments = argparse.Namespace()
 
 
@@ -40,7 +41,8 @@ class Release(unittest.TestCase):
     """Each test works in its own copy of the files of one release."""
 
     commit = "c98c6eed"
-    vector_set = "AVX2"  # oneDNN is limited to that of the recording, so that a newer CPU computes the same bits
+    # oneDNN is limited to that of the recording, so that a newer CPU computes the same bits
+    vector_set = "AVX2"
     settings: tuple[str, ...] = ()
     directory = ""
 
@@ -52,8 +54,15 @@ class Release(unittest.TestCase):
 
     def execute(self, *command: str | Path, ranks: int = 1, **variables: str) -> str:
         launcher = [arguments.mpiexec, "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
-        environment = {**os.environ, "ONEDNN_MAX_CPU_ISA": self.vector_set, "CUDA_VISIBLE_DEVICES": "-1", **variables}
-        done = subprocess.run([*launcher, *command], cwd=self.work, env=environment, capture_output=True, text=True)
+        environment = {
+            **os.environ,
+            "ONEDNN_MAX_CPU_ISA": self.vector_set,
+            "CUDA_VISIBLE_DEVICES": "-1",
+            **variables,
+        }
+        done = subprocess.run(
+            [*launcher, *command], cwd=self.work, env=environment, capture_output=True, text=True
+        )
         self.assertEqual(done.returncode, 0, f"{command} failed:\n{done.stdout}{done.stderr}")
         return done.stdout
 
@@ -68,23 +77,33 @@ class Release(unittest.TestCase):
         return next(row[1:] for row in rows if row[0] == name)
 
     def assert_close(self, got: float | str, expected: float | str) -> None:
-        self.assertAlmostEqual(float(got), float(expected), delta=TOLERANCE * max(1, abs(float(expected))))
+        self.assertAlmostEqual(
+            float(got), float(expected), delta=TOLERANCE * max(1, abs(float(expected)))
+        )
 
     def same_arithmetic(self) -> bool:
         """Whether this build on this CPU must reproduce the release's bits."""
         now = build_details(self.lockstep("--version"))
         then = build_details((self.stored / "version.txt").read_text())
         same_libraries = all(now[key] == then[key] for key in ("MPI", "oneDNN", "compiler"))
-        return arguments.build_type == "Release" and same_libraries and now["CPU"] in VECTOR_SETS[self.vector_set]
+        return (
+            arguments.build_type == "Release"
+            and same_libraries
+            and now["CPU"] in VECTOR_SETS[self.vector_set]
+        )
 
     def assert_hash(self, got: str, expected: str, run: str) -> None:
         exact = self.same_arithmetic()
-        print(f"{self.commit} {run}: comparing {'the hash and the losses' if exact else 'only the losses'}")
+        print(
+            f"{self.commit} {run}: comparing "
+            f"{'the hash and the losses' if exact else 'only the losses'}"
+        )
         if exact:
             self.assertEqual(got, expected, "the parameter hash differs")
 
     def resume(self, run: str) -> Any:
-        """Uses the run's resolved config, so every setting of the release must still be accepted."""
+        """Uses the run's resolved config, so every setting of the release must still be
+        accepted."""
         settings = [f"--set={setting}" for setting in ("train.steps=12", *self.settings)]
         command = ["train", f"{run}/config.yaml", "--run-dir", run, "--resume", *settings]
         self.lockstep(*command, ranks=self.summary(run)["ranks"])
@@ -104,7 +123,10 @@ class Release(unittest.TestCase):
         self.assert_hash(summary["parameter_hash"], parameter_hash, run)
 
     def check_help(self) -> None:
-        sections = ["", *re.split(r"^## (.*)\n", (self.work / "help.txt").read_text(), flags=re.MULTILINE)]
+        sections = [
+            "",
+            *re.split(r"^## (.*)\n", (self.work / "help.txt").read_text(), flags=re.MULTILINE),
+        ]
         for command, text in zip(sections[::2], sections[1::2]):
             listed = names_in(text)
             self.assertTrue(listed, command)
@@ -114,7 +136,8 @@ class Release(unittest.TestCase):
 
 class Release_bb44092(Release):
     commit, vector_set = "bb44092", "AVX512_CORE"
-    settings: tuple[str, ...] = ("device.auto.winograd=false",)  # this release had only direct convolutions
+    # this release had only direct convolutions
+    settings: tuple[str, ...] = ("device.auto.winograd=false",)
 
     def test_runs_resume(self) -> None:
         runs = sorted(path.parents[1].name for path in self.work.glob("*/checkpoints/step-6"))
@@ -129,7 +152,9 @@ class Release_bb44092(Release):
     def test_exported_weights_give_the_stored_loss(self) -> None:
         for weights in "sgd.safetensors", "sgd.h5":
             output = self.lockstep("eval", "sgd/config.yaml", "--weights", weights)
-            self.assert_close(re.findall(r"loss ([\d.]+)", output)[-1], self.summary("sgd")["eval"]["loss"])
+            self.assert_close(
+                re.findall(r"loss ([\d.]+)", output)[-1], self.summary("sgd")["eval"]["loss"]
+            )
 
     def test_commands_and_options_remain(self) -> None:
         self.check_help()
@@ -169,7 +194,10 @@ class Release_1a2e608a(Release):
         self.check_help()
 
     def test_status_of_a_script_is_shown(self) -> None:
-        self.assertRegex(self.lockstep("watch", "--once", "script_run"), r"(?s)Loss +0\.006269.*Verdict +communication")
+        self.assertRegex(
+            self.lockstep("watch", "--once", "script_run"),
+            r"(?s)Loss +0\.006269.*Verdict +communication",
+        )
         self.lockstep("report", "script_run")
         self.assertIn("<svg", (self.work / "script_run/report.html").read_text())
 
@@ -178,10 +206,14 @@ class Programs(Release):
     directory = "programs"
 
     def test_c_program(self) -> None:
-        self.assertEqual(self.execute(Path(arguments.build, "compat_collectives"), ranks=2).count("passed"), 2)
+        self.assertEqual(
+            self.execute(Path(arguments.build, "compat_collectives"), ranks=2).count("passed"), 2
+        )
 
     def test_cpp_example(self) -> None:
-        self.assertIn("y = 3.00 x -1.00", self.execute(Path(arguments.build, "compat_fit_line"), ranks=2))
+        self.assertIn(
+            "y = 3.00 x -1.00", self.execute(Path(arguments.build, "compat_fit_line"), ranks=2)
+        )
 
     def test_detector_resumes(self) -> None:
         self.assert_close(self.resume("runs/boxes")["eval"]["loss"], *self.expected("boxes"))
@@ -223,7 +255,9 @@ class PyTorch_own_loop(PyTorch):
 class PyTorch_recipe(PyTorch):
     commit = "92be6e0c"
 
-    def test_own_optimizer_sampler_and_metric_resume_on_fewer_ranks_from_the_kept_code(self) -> None:
+    def test_own_optimizer_sampler_and_metric_resume_on_fewer_ranks_from_the_kept_code(
+        self,
+    ) -> None:
         settings = [f"--set={setting}" for setting in ("train.steps=12", *self.settings)]
         self.lockstep("train", "--resume", "--run-dir", "runs/recipe", *settings)
         self.assert_resumed("runs/recipe")
@@ -242,14 +276,19 @@ class PyTorch_script(PyTorch):
         stored = metrics.read_text()
         options = ["--python", self.python, "--run-dir", "runs/script"]
         output = self.lockstep("run", *options, str(HERE / "script.py"), "12", ranks=2)
-        self.assert_close(re.findall(r"^loss (.*)", output, re.MULTILINE)[0], *self.expected("script"))
+        self.assert_close(
+            re.findall(r"^loss (.*)", output, re.MULTILINE)[0], *self.expected("script")
+        )
         self.assertEqual(self.summary("runs/script")["steps"], 6)
         self.assertTrue(metrics.read_text().startswith(stored))
 
     def test_restart_record_is_read(self) -> None:
         """`lockstep run` would silently ignore one that it cannot read."""
         record = Path(arguments.build, "releases/1a2e608a/script_run/.start.json")
-        code = "import json, sys; from lockstep._run.restart.repeats import Start; Start(**json.load(open(sys.argv[1])))"
+        code = (
+            "import json, sys; from lockstep._run.restart.repeats import Start; "
+            "Start(**json.load(open(sys.argv[1])))"
+        )
         package = str(Path(arguments.program).parent / "share/lockstep/python")
         self.execute(self.python, "-c", code, record, PYTHONPATH=package)
 
@@ -294,7 +333,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", help="a class of this file")
     parser.add_argument("--program", required=True, type=os.path.abspath)
-    parser.add_argument("--build", required=True, type=os.path.abspath, help="tests/compat in the build tree")
+    parser.add_argument(
+        "--build", required=True, type=os.path.abspath, help="tests/compat in the build tree"
+    )
     parser.add_argument("--mpiexec", default="mpirun")
     parser.add_argument("--build-type", default="Release")
     parser.parse_args(namespace=arguments)

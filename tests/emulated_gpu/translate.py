@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """translate.py FROM TO: rewrites a CUDA source as C++ that emulated_gpu/kernel.h runs on the host.
 
-What is no C++ is rewritten: kernel<<<grid, block, shared, stream>>>(arguments), dynamic shared memory and PTX.
+What is no C++ is rewritten: kernel<<<grid, block, shared, stream>>>(arguments), dynamic shared
+memory and PTX.
 """
 
 import re
@@ -34,7 +35,8 @@ def closing(text: str, at: int) -> int:
 
 
 def kernel_begin(text: str, end: int) -> int:
-    """Returns where the name of the kernel begins that ends before `end`, template arguments included."""
+    """Returns where the name of the kernel begins that ends before `end`, template arguments
+    included."""
     i = end
     if text[i - 1] == ">":
         depth = 0
@@ -71,7 +73,9 @@ def assembly(match: re.Match[str]) -> str:
 
 def translated(text: str) -> str:
     text = text.replace("#ifdef __CUDACC__", "#if 1")
-    text = DYNAMIC.sub(r"auto* \2 = static_cast<\1*>(::emulated_gpu::dynamic_shared_memory());", text)
+    text = DYNAMIC.sub(
+        r"auto* \2 = static_cast<\1*>(::emulated_gpu::dynamic_shared_memory());", text
+    )
     text = ALIGNED.sub(r"\1 __shared__", text)
     return launches(ASSEMBLY.sub(assembly, text))
 

@@ -36,10 +36,18 @@ class Pages(unittest.TestCase):
             self.assertRaisesRegex(PageError, problem, parse, text, "a.md")
 
     def test_commands_may_span_lines_and_the_exit_codes_are_those_of_the_last(self):
-        commands = ["a \\\n  b\n", "cat <<END\n# kept\nEND\n", "for i in 1; do\n  c\ndone  # it's done\n"]
-        (block,) = parse("<!-- test: exit 75 0 -->\n```sh\n# comment\n\n" + "".join(commands) + "```", "a.md")
+        commands = [
+            "a \\\n  b\n",
+            "cat <<END\n# kept\nEND\n",
+            "for i in 1; do\n  c\ndone  # it's done\n",
+        ]
+        (block,) = parse(
+            "<!-- test: exit 75 0 -->\n```sh\n# comment\n\n" + "".join(commands) + "```", "a.md"
+        )
         self.assertEqual(block.commands(), list(zip(commands, [0, 75, 0])))
-        self.assertRaisesRegex(PageError, "not a complete command", split_commands, "echo 'a\n", "a.md")
+        self.assertRaisesRegex(
+            PageError, "not a complete command", split_commands, "echo 'a\n", "a.md"
+        )
 
     def test_damaged_page_is_parsed_or_rejected(self):
         lines, generator = (ROOT / "README.md").read_text().splitlines(), random.Random(0)
@@ -64,7 +72,14 @@ class Output(unittest.TestCase):
             self.assertIsNone(missing_line(shown, self.PRINTED, varying), shown)
 
     def test_words_integers_and_the_order_may_not(self):
-        for shown in "ranks 4 on n1", "rank 2 on n1", "ranks 2", "loss nan, 1e-05, 3 s", "ranks ...\nbanner", "banner\nbanner":
+        for shown in (
+            "ranks 4 on n1",
+            "rank 2 on n1",
+            "ranks 2",
+            "loss nan, 1e-05, 3 s",
+            "ranks ...\nbanner",
+            "banner\nbanner",
+        ):
             self.assertEqual(missing_line(shown, self.PRINTED, []), shown.splitlines()[-1])
 
 

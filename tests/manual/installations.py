@@ -1,7 +1,8 @@
-"""Installs Lockstep for an ordinary user, with the blocks of the installation guide that are marked `installs`.
+"""Installs Lockstep for an ordinary user, with the blocks of the installation guide that are marked
+`installs`.
 
-It runs as root in a mount namespace of its own, where the user's home is /srv/new user. The checkout in that home is
-kept between runs, so that its builds are incremental.
+It runs as root in a mount namespace of its own, where the user's home is /srv/new user. The
+checkout in that home is kept between runs, so that its builds are incremental.
 """
 
 from __future__ import annotations
@@ -27,9 +28,12 @@ CHECKOUT = HOME / "lockstep"
 SCRATCH = LAB / "scratch"
 FIXTURES = LAB / "fixtures"
 PACKAGES = LAB / "packages"
-CONDA = LAB / "conda"  # outside the home, because conda-forge's compiler cannot have a space in its path
+# outside the home, because conda-forge's compiler cannot have a space in its path
+CONDA = LAB / "conda"
 KEPT = ("lockstep", ".cache")
-NETWORK = re.compile(r"(?i)((https?|no)_proxy|SSL_CERT_\w+|\w+_CA_BUNDLE|PIP_(CERT|INDEX_URL|DEFAULT_TIMEOUT)|HF_HUB_\w+)")
+NETWORK = re.compile(
+    r"(?i)((https?|no)_proxy|SSL_CERT_\w+|\w+_CA_BUNDLE|PIP_(CERT|INDEX_URL|DEFAULT_TIMEOUT)|HF_HUB_\w+)"
+)
 SIDE_DOORS = re.compile(r"OMPI_|PRTE_|MPIR_|LOCKSTEP_|PYTHON|LD_")
 COMPILER_CACHE = {
     "CMAKE_C_COMPILER_LAUNCHER": "ccache",
@@ -38,7 +42,8 @@ COMPILER_CACHE = {
     "CCACHE_BASEDIR": str(LAB),
     "CCACHE_NOHASHDIR": "1",
 }
-# Saves a download of several GB: pip finds PyTorch and the other packages of this interpreter in the new environment.
+# Saves a download of several GB: pip finds PyTorch and the other packages of this interpreter in
+# the new environment.
 SHARE_PACKAGES = f"""pip() {{
   python3 -c 'import pathlib, sys, sysconfig
 if sys.version_info[:2] == {tuple(sys.version_info[:2])}:
@@ -64,13 +69,26 @@ def prepare_lab(directory: Path) -> None:
     for own in HOME, CONDA:
         own.mkdir(exist_ok=True)
         give_to_user(own)
-    call("rm", "-rf", SCRATCH, FIXTURES, CONDA / "envs", *(each for each in HOME.iterdir() if each.name not in KEPT))
+    call(
+        "rm",
+        "-rf",
+        SCRATCH,
+        FIXTURES,
+        CONDA / "envs",
+        *(each for each in HOME.iterdir() if each.name not in KEPT),
+    )
     SCRATCH.mkdir()
     shutil.copytree(ROOT / "tests/manual/fixtures", FIXTURES)
     shutil.copytree(ROOT / "examples", FIXTURES / "examples")
     mount(Path(sysconfig.get_path("purelib")), PACKAGES, "bind,ro")
     # The user cannot write bytecode there, and each rank would compile PyTorch's modules again.
-    call("env", "-i", sys.executable, "-c", "import torch._dynamo, torch.distributed.optim, torchvision")
+    call(
+        "env",
+        "-i",
+        sys.executable,
+        "-c",
+        "import torch._dynamo, torch.distributed.optim, torchvision",
+    )
 
 
 def prepare_containers() -> None:
@@ -81,12 +99,22 @@ def prepare_containers() -> None:
 def copy_checkout() -> None:
     """The working tree as a repository of the user. Unchanged files keep their timestamps."""
     incoming = SCRATCH / "incoming"
-    for name in call("git", "-C", ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0"):
+    for name in call(
+        "git", "-C", ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"
+    ).split("\0"):
         if (ROOT / name).is_file():
             (incoming / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, incoming / name)
     keep = ["--exclude=/build", "--exclude=/.git"]
-    call("rsync", "-rlpcog", "--delete", *keep, f"--chown={NOBODY}:{NOBODY}", f"{incoming}/", CHECKOUT)
+    call(
+        "rsync",
+        "-rlpcog",
+        "--delete",
+        *keep,
+        f"--chown={NOBODY}:{NOBODY}",
+        f"{incoming}/",
+        CHECKOUT,
+    )
 
 
 def copy_build(build: Path) -> None:
@@ -102,30 +130,51 @@ def remove_mpi() -> None:
     upper, work = SCRATCH / "upper", SCRATCH / "work"
     upper.mkdir()
     work.mkdir()
-    call("mount", "-t", "overlay", "overlay", "-o", f"lowerdir=/usr,upperdir={upper},workdir={work}", "/usr")
+    call(
+        "mount",
+        "-t",
+        "overlay",
+        "overlay",
+        "-o",
+        f"lowerdir=/usr,upperdir={upper},workdir={work}",
+        "/usr",
+    )
     call("find", "/usr/bin", "/usr/lib", "-maxdepth", "2", "-regextype", "posix-extended", "-regex",
          r".*/(mpi[a-zCX+].*|openmpi|o(rte|mpi|pal).*|hydra_.*|lib(mpi|mpich|open-(pal|rte))[._].*)",
          "-prune", "-exec", "rm", "-rf", "{}", "+")  # fmt: skip
 
 
 def installation_blocks(installation: str) -> list[Block]:
-    return [each for each in Page.read(ROOT, GUIDE).blocks if installation in each.words("installs")]
+    return [
+        each for each in Page.read(ROOT, GUIDE).blocks if installation in each.words("installs")
+    ]
 
 
 def require_in_guide(block: Block) -> None:
-    """Other pages may repeat installation commands. They are tested if they are those of the guide."""
+    """Other pages may repeat installation commands. They are tested if they are those of the
+    guide."""
     for installation in block.words("installs"):
         guide = "".join(each.text for each in installation_blocks(installation))
         tested = [shlex.split(each, comments=True) for each in split_commands(guide, GUIDE)]
         for command, _ in block.commands():
             if shlex.split(command, comments=True) not in tested:
-                raise PageError(f"{block.place}: {GUIDE} does not install '{installation}' with `{command.strip()}`")
+                raise PageError(
+                    f"{block.place}: {GUIDE} does not install '{installation}' with "
+                    f"`{command.strip()}`"
+                )
 
 
 def install(installation: str, build: Path | None, log: TextIO) -> dict[str, str]:
-    """Returns the user's environment afterwards. With `build`, that build takes the place of ./quickstart.sh."""
+    """Returns the user's environment afterwards. With `build`, that build takes the place of
+    ./quickstart.sh."""
     login = {name: value for name, value in os.environ.items() if NETWORK.fullmatch(name)}
-    login.update(HOME=str(HOME), USER="nobody", SHELL="/bin/bash", LANG="C.UTF-8", PATH="/usr/local/bin:/usr/bin:/bin")
+    login.update(
+        HOME=str(HOME),
+        USER="nobody",
+        SHELL="/bin/bash",
+        LANG="C.UTF-8",
+        PATH="/usr/local/bin:/usr/bin:/bin",
+    )
     login["MAMBA_ROOT_PREFIX"] = str(CONDA)
     cache = COMPILER_CACHE if shutil.which("ccache") else {}
     if build:
@@ -136,13 +185,19 @@ def install(installation: str, build: Path | None, log: TextIO) -> dict[str, str
         shell.timeout_s *= 4
         shell.run(SHARE_PACKAGES, GUIDE)
         if not build:
-            shell.run("git init -q && git add -A && git -c user.name=nobody -c user.email= commit -qm . --allow-empty", GUIDE)
+            shell.run(
+                "git init -q && git add -A && git -c user.name=nobody -c user.email= commit -qm . "
+                "--allow-empty",
+                GUIDE,
+            )
         for block in installation_blocks(installation):
             if build:
                 block.text = re.sub(r"(?m)^\./quickstart\.sh.*", "", block.text)
             Reader(shell, slurm=False).follow(block)
         if installation == "prefix":
-            shell.run('mv ~/opt/lockstep ~/opt/moved && PATH=${PATH/opt\\/lockstep/opt/moved}', GUIDE)
+            shell.run(
+                "mv ~/opt/lockstep ~/opt/moved && PATH=${PATH/opt\\/lockstep/opt/moved}", GUIDE
+            )
         environment = shell.environment()
     if installation != "source":
         call("mount", "-t", "tmpfs", "tmpfs", CHECKOUT)  # an installed product must not need it
@@ -150,4 +205,8 @@ def install(installation: str, build: Path | None, log: TextIO) -> dict[str, str
         remove_mpi()
     if found := list(filter(SIDE_DOORS.match, environment)):
         raise PageError(f"{GUIDE}: the installation '{installation}' needs {', '.join(found)}")
-    return {name: value for name, value in environment.items() if name not in (*cache, "PWD", "OLDPWD", "SHLVL", "_")}
+    return {
+        name: value
+        for name, value in environment.items()
+        if name not in (*cache, "PWD", "OLDPWD", "SHLVL", "_")
+    }

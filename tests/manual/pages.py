@@ -1,4 +1,5 @@
-"""Reads the code blocks of a Markdown page, and the markers before them. tests/manual/README.md describes both."""
+"""Reads the code blocks of a Markdown page, and the markers before them. tests/manual/README.md
+describes both."""
 
 from __future__ import annotations
 
@@ -16,7 +17,9 @@ VALUED = ("skip", "exit", "installs", "only", "before", "run", "await", "interru
 MARKER = re.compile(r"<!-- test: *(\S*) *(.*?) *-->")
 FENCE = re.compile(r"( *)(`{3,}|~{3,}) *(\S*)")
 FILE_NAME = re.compile(r"# ([\w./-]+\.(?:py|yaml|sh))(, continued)?\n")
-SLURM = re.compile(r"\b(sbatch|srun|salloc|squeue|scancel|scontrol|lockstep slurm)\b|--submit|--nodes")
+SLURM = re.compile(
+    r"\b(sbatch|srun|salloc|squeue|scancel|scontrol|lockstep slurm)\b|--submit|--nodes"
+)
 # Measurements and hashes. Other integers are compared, unless a marker says that they vary.
 MEASURED = r"\b[0-9a-f]{16}\b|\d+(?:,\d{3})*\.\d+(?:e[-+]?\d+)?|\d+e[-+]\d+"
 ANY_NUMBER = r"(?:[0-9a-f]{16}|\d+(?:,\d{3})*(?:\.\d+)?(?:e[-+]?\d+)?)"
@@ -46,7 +49,9 @@ class Block:
         commands = split_commands(self.text, self.place)
         codes = [int(each) for each in self.words("exit")]
         if len(codes) > len(commands):
-            raise PageError(f"{self.place}: the marker has more exit codes than the block has commands")
+            raise PageError(
+                f"{self.place}: the marker has more exit codes than the block has commands"
+            )
         return list(zip(commands, [0] * (len(commands) - len(codes)) + codes))
 
 
@@ -76,7 +81,9 @@ def validate(block: Block) -> None:
     if is_run and block.language not in LANGUAGES:
         problems.append(f"the language of a block must be one of {', '.join(LANGUAGES)}")
     if is_run and block.language == "yaml" and not block.file and "run" not in markers:
-        problems.append("nothing uses this YAML block: name its file in the first line, or add a `run` marker")
+        problems.append(
+            "nothing uses this YAML block: name its file in the first line, or add a `run` marker"
+        )
     if problems:
         raise PageError(f"{block.place}: {problems[0]}")
 
@@ -125,13 +132,20 @@ class Page:
 
     @property
     def uses_slurm(self) -> bool:
-        run = [each for each in self.blocks if each.language == "sh" and not {"skip", "gpu"} & set(each.markers)]
+        run = [
+            each
+            for each in self.blocks
+            if each.language == "sh" and not {"skip", "gpu"} & set(each.markers)
+        ]
         return any(SLURM.search(each.text) for each in run)
 
 
 def line_pattern(line: str, varying: list[str]) -> re.Pattern[str]:
     texts = sorted((each for each in [*varying, "..."] if each != "numbers"), key=len, reverse=True)
-    wildcards = "|".join(each[1:-1] if re.fullmatch("/.+/", each) else re.escape(" ".join(each.split())) for each in texts)
+    wildcards = "|".join(
+        each[1:-1] if re.fullmatch("/.+/", each) else re.escape(" ".join(each.split()))
+        for each in texts
+    )
     numbers = ANY_NUMBER if "numbers" in varying else MEASURED
     pieces = re.split(f"( ?(?:{wildcards}) ?)|({numbers})", " ".join(line.split()))
     pattern = ""
@@ -141,9 +155,12 @@ def line_pattern(line: str, varying: list[str]) -> re.Pattern[str]:
 
 
 def missing_line(shown: str, printed: str, varying: list[str]) -> str | None:
-    """The first shown line that was not printed after the ones before it. Other lines may be printed in between."""
+    """The first shown line that was not printed after the ones before it. Other lines may be
+    printed in between."""
     lines = (" ".join(line.split()) for line in printed.splitlines())
     for line in shown.splitlines():
-        if line.strip() not in ("", "...") and not any(map(line_pattern(line, varying).fullmatch, lines)):
+        if line.strip() not in ("", "...") and not any(
+            map(line_pattern(line, varying).fullmatch, lines)
+        ):
             return line
     return None

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""patches_page.py ROOT: fails if docs/reference/patches.md differs from the table in python/lockstep/_run/patches.py.
+"""patches_page.py ROOT: fails if docs/reference/patches.md differs from the table in
+python/lockstep/_run/patches.py.
 
 With LOCKSTEP_WRITE_DOCS=1, it rewrites the page.
 """
@@ -33,7 +34,9 @@ fails, a warning names it, and the training and the other measurements continue.
 
 
 def table(patches):
-    rows = [f"| {'<br>'.join(f'`{name}`' for name in each.names)} | {each.reason} |" for each in patches]
+    rows = [
+        f"| {'<br>'.join(f'`{name}`' for name in each.names)} | {each.reason} |" for each in patches
+    ]
     return "\n".join(["| Attributes | Reason |", "|---|---|", *rows])
 
 

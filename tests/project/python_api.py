@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""Generates docs/reference/python-api.md from the signatures and docstrings of the package, without importing it.
+"""Generates docs/reference/python-api.md from the signatures and docstrings of the package, without
+importing it.
 
 python_api.py ROOT        fails if the page is stale or a public name has no docstring
 python_api.py --controls  shows on a copy of the package that each check finds its mistake
 
-With LOCKSTEP_WRITE_DOCS=1, the first form rewrites the page. The docstring of a variable is the string after it.
+With LOCKSTEP_WRITE_DOCS=1, the first form rewrites the page. The docstring of a variable is the
+string after it.
 """
 
 from __future__ import annotations
@@ -24,7 +26,13 @@ PAGE = "docs/reference/python-api.md"
 SIGNATURE_COLUMNS = 80  # a longer signature gets a line per parameter
 # Users receive a Task but do not import it, and only Lockstep uses some of its members.
 NOT_EXPORTED = {"Task": "_train/task.py"}
-INTERNAL = {"Task.epoch_steps", "Task.count_epoch", "Task.epoch_unknown", "Task.stream_end_unseen", "Task.given_to"}
+INTERNAL = {
+    "Task.epoch_steps",
+    "Task.count_epoch",
+    "Task.epoch_unknown",
+    "Task.stream_end_unseen",
+    "Task.given_to",
+}
 
 OPENING = """\
 # Python API
@@ -64,20 +72,33 @@ the data is sent when a rank calls `synchronize()`, `barrier()`, or `poll()` for
 
 In your own loop, calls with a `name` are matched by that name, so the ranks may make them in different orders. Reusing
 the name of a pending call of the same kind raises `ValueError`. Calls without a name are matched by their order."""
-# The title, the introduction and the names of each section. Names that share a definition need only the first.
+# The title, the introduction and the names of each section. Names that share a definition need only
+# the first.
 TOPICS = [
-    ("Initialisation and ranks", "", "init shutdown is_initialized rank size local_rank local_size cross_rank "
-     "cross_size is_homogeneous"),
-    ("Scripts", "A script that uses `torch.distributed` can call these functions.", "should_stop saved compress_replicas"),
-    ("Training", "See also [how the optimizer behaves](python.md#distributedoptimizer).", "DistributedOptimizer "
-     "broadcast_parameters broadcast_optimizer_state SyncBatchNorm"),
-    ("Model files", "The [functions of a model file](net-file.md#functions) receive this object.", "Task"),
-    ("Collectives", COLLECTIVES, "allreduce allreduce_ allgather broadcast broadcast_ reducescatter alltoall "
-     "grouped_allreduce grouped_allreduce_ grouped_allgather grouped_reducescatter barrier broadcast_object "
-     "allgather_object Average Compression"),
-    ("Asynchronous collectives", ASYNCHRONOUS, "synchronize poll allreduce_async allreduce_async_ "
-     "sparse_allreduce_async allgather_async broadcast_async broadcast_async_ reducescatter_async alltoall_async "
-     "grouped_allreduce_async grouped_allreduce_async_ grouped_allgather_async grouped_reducescatter_async"),
+    ("Initialisation and ranks", "", (
+        "init shutdown is_initialized rank size local_rank local_size cross_rank cross_size "
+        "is_homogeneous"
+    )),
+    ("Scripts", (
+        "A script that uses `torch.distributed` can call these functions."
+    ), "should_stop saved compress_replicas"),
+    ("Training", "See also [how the optimizer behaves](python.md#distributedoptimizer).", (
+        "DistributedOptimizer broadcast_parameters broadcast_optimizer_state SyncBatchNorm"
+    )),
+    ("Model files", (
+        "The [functions of a model file](net-file.md#functions) receive this object."
+    ), "Task"),
+    ("Collectives", COLLECTIVES, (
+        "allreduce allreduce_ allgather broadcast broadcast_ reducescatter alltoall "
+        "grouped_allreduce grouped_allreduce_ grouped_allgather grouped_reducescatter barrier "
+        "broadcast_object allgather_object Average Compression"
+    )),
+    ("Asynchronous collectives", ASYNCHRONOUS, (
+        "synchronize poll allreduce_async allreduce_async_ sparse_allreduce_async allgather_async "
+        "broadcast_async broadcast_async_ reducescatter_async alltoall_async "
+        "grouped_allreduce_async grouped_allreduce_async_ grouped_allgather_async "
+        "grouped_reducescatter_async"
+    )),
     ("Process sets", "", "ProcessSet global_process_set add_process_set remove_process_set"),
     ("Errors", "", "LockstepError HorovodInternalError"),
     ("Build information", "", "cuda_built nccl_built mpi_built gloo_built"),
@@ -94,7 +115,13 @@ class Definition(NamedTuple):
 
 def assigned_names(node: ast.stmt) -> list[str]:
     """Variables, and attributes of `self`."""
-    targets = node.targets if isinstance(node, ast.Assign) else [node.target] if isinstance(node, ast.AnnAssign) else []
+    targets = (
+        node.targets
+        if isinstance(node, ast.Assign)
+        else [node.target]
+        if isinstance(node, ast.AnnAssign)
+        else []
+    )
     names = [ast.unparse(each) for target in targets for each in getattr(target, "elts", [target])]
     return [name.removeprefix("self.") for name in names]
 
@@ -104,12 +131,21 @@ def definitions(body: list[ast.stmt]) -> Iterator[Definition]:
         if isinstance(node, (ast.FunctionDef, ast.ClassDef)):
             yield Definition([node.name], node, ast.get_docstring(node) or "")
         elif names := assigned_names(node):
-            text = getattr(following.value, "value", None) if isinstance(following, ast.Expr) else None
+            text = (
+                getattr(following.value, "value", None) if isinstance(following, ast.Expr) else None
+            )
             yield Definition(names, node, inspect.cleandoc(text) if isinstance(text, str) else "")
 
 
 def constructor(node: ast.ClassDef) -> ast.FunctionDef | None:
-    return next((each for each in node.body if isinstance(each, ast.FunctionDef) and each.name == "__init__"), None)
+    return next(
+        (
+            each
+            for each in node.body
+            if isinstance(each, ast.FunctionDef) and each.name == "__init__"
+        ),
+        None,
+    )
 
 
 def members(node: ast.stmt) -> list[Definition]:
@@ -117,8 +153,14 @@ def members(node: ast.stmt) -> list[Definition]:
     if not isinstance(node, ast.ClassDef):
         return []
     init = constructor(node)
-    attributes = [each for each in definitions(init.body if init else []) if ast.unparse(each.node).startswith("self.")]
-    found = [each for each in (*attributes, *definitions(node.body)) if not each.names[0].startswith("_")]
+    attributes = [
+        each
+        for each in definitions(init.body if init else [])
+        if ast.unparse(each.node).startswith("self.")
+    ]
+    found = [
+        each for each in (*attributes, *definitions(node.body)) if not each.names[0].startswith("_")
+    ]
     return [each for each in found if f"{node.name}.{each.names[0]}" not in INTERNAL]
 
 
@@ -129,7 +171,11 @@ def public_definitions(package: Path) -> dict[str, Definition]:
     for node in ast.walk(init):
         if isinstance(node, ast.ImportFrom) and node.level and node.module:
             files.update({each.name: node.module.replace(".", "/") + ".py" for each in node.names})
-    exported = next(each for each in init.body if isinstance(each, ast.Assign) and "__all__" in assigned_names(each))
+    exported = next(
+        each
+        for each in init.body
+        if isinstance(each, ast.Assign) and "__all__" in assigned_names(each)
+    )
     found = {}
     for name in [*ast.literal_eval(exported.value), *NOT_EXPORTED]:
         module = ast.parse((package / files.get(name, "__init__.py")).read_text())
@@ -138,7 +184,11 @@ def public_definitions(package: Path) -> dict[str, Definition]:
 
 
 def parameter(argument: ast.arg, default: ast.expr | None = None, stars: str = "") -> str:
-    text = stars + argument.arg + (f": {ast.unparse(argument.annotation)}" if argument.annotation else "")
+    text = (
+        stars
+        + argument.arg
+        + (f": {ast.unparse(argument.annotation)}" if argument.annotation else "")
+    )
     return text if default is None else f"{text} = {ast.unparse(default)}"
 
 
@@ -151,7 +201,11 @@ def signature(name: str, function: ast.FunctionDef) -> str:
     parts += map(parameter, given.kwonlyargs, given.kw_defaults)
     if given.kwarg:
         parts.append(parameter(given.kwarg, stars="**"))
-    result = f" -> {ast.unparse(function.returns)}" if function.returns and function.name != "__init__" else ""
+    result = (
+        f" -> {ast.unparse(function.returns)}"
+        if function.returns and function.name != "__init__"
+        else ""
+    )
     line = f"{name}({', '.join(parts)}){result}"
     if len(line) > SIGNATURE_COLUMNS:
         line = f"{name}(\n" + "".join(f"    {part},\n" for part in parts) + f"){result}"
@@ -159,7 +213,9 @@ def signature(name: str, function: ast.FunctionDef) -> str:
 
 
 def is_method(member: Definition) -> bool:
-    return isinstance(member.node, ast.FunctionDef) and "property" not in map(ast.unparse, member.node.decorator_list)
+    return isinstance(member.node, ast.FunctionDef) and "property" not in map(
+        ast.unparse, member.node.decorator_list
+    )
 
 
 def describe(definition: Definition) -> Iterator[str]:
@@ -174,7 +230,9 @@ def describe(definition: Definition) -> Iterator[str]:
     if isinstance(node, ast.ClassDef) and node.bases:
         yield f"It is a subclass of `{ast.unparse(node.bases[0])}`."
     if attributes := [each for each in members(node) if not is_method(each)]:
-        rows = [f"| `{each.names[0]}` | {' '.join(each.docstring.split())} |" for each in attributes]
+        rows = [
+            f"| `{each.names[0]}` | {' '.join(each.docstring.split())} |" for each in attributes
+        ]
         yield "\n".join(["| Attribute | Meaning |", "|---|---|", *rows])
     for method in filter(is_method, members(node)):
         assert isinstance(method.node, ast.FunctionDef)
@@ -225,10 +283,30 @@ MISTAKES = [
     ("_base/job.py", "def size() -> int:", "def size(unit: int = 1) -> int:", "is stale"),
     ("_base/job.py", "def size() -> int:", 'def size() -> int:\n    """Changed."""', "is stale"),
     ("_base/job.py", "def size() -> int:", "def size() -> int:\n    pass", "size has no docstring"),
-    ("_base/library.py", "    def __str__", "    def new(self): ...\n    def __str__", "LockstepError.new has no"),
-    ("_base/library.py", "self.hint = hint", "self.new = 0; self.hint = hint", "LockstepError.new has no"),
-    ("__init__.py", "= LockstepError\n", "= LockstepError\npass\n", "HorovodInternalError has no docstring"),
-    ("__init__.py", "__all__ = [", 'new = 0\n"""New."""\n__all__ = ["new",', "new is public, but is missing"),
+    (
+        "_base/library.py",
+        "    def __str__",
+        "    def new(self): ...\n    def __str__",
+        "LockstepError.new has no",
+    ),
+    (
+        "_base/library.py",
+        "self.hint = hint",
+        "self.new = 0; self.hint = hint",
+        "LockstepError.new has no",
+    ),
+    (
+        "__init__.py",
+        "= LockstepError\n",
+        "= LockstepError\npass\n",
+        "HorovodInternalError has no docstring",
+    ),
+    (
+        "__init__.py",
+        "__all__ = [",
+        'new = 0\n"""New."""\n__all__ = ["new",',
+        "new is public, but is missing",
+    ),
     ("__init__.py", '    "poll",\n', "", "poll is in TOPICS, but is not public"),
 ]
 
@@ -255,4 +333,6 @@ if __name__ == "__main__":
     if sys.argv[1] == "--controls":
         run_controls()
     else:
-        sys.exit("\n".join(find_problems(Path(sys.argv[1]), "LOCKSTEP_WRITE_DOCS" in os.environ)) or 0)
+        sys.exit(
+            "\n".join(find_problems(Path(sys.argv[1]), "LOCKSTEP_WRITE_DOCS" in os.environ)) or 0
+        )

@@ -6,7 +6,10 @@ from conftest import PROGRAM, launch
 
 
 def contents(directory):
-    return {each: each.is_file() and (each.read_bytes(), each.stat().st_mtime_ns) for each in directory.rglob("*")}
+    return {
+        each: each.is_file() and (each.read_bytes(), each.stat().st_mtime_ns)
+        for each in directory.rglob("*")
+    }
 
 
 def run_check(directory, temporary, python, *arguments, status=0, env=None, wrapper=()):
@@ -16,7 +19,15 @@ def run_check(directory, temporary, python, *arguments, status=0, env=None, wrap
     log = launch(command, directory, status=status, env={"TMPDIR": str(temporary), **(env or {})})
     assert contents(directory) == before
     assert not list(temporary.glob("lockstep-check-*"))
-    levels = {"log": log, "ok": [], "warning": [], "FAILED": [], "skipped": [], "files": [], "note": []}
+    levels = {
+        "log": log,
+        "ok": [],
+        "warning": [],
+        "FAILED": [],
+        "skipped": [],
+        "files": [],
+        "note": [],
+    }
     for level, text in re.findall(r"^(\w+) +(.*)", log, re.MULTILINE):
         levels.setdefault(level, []).append(text)
     return levels

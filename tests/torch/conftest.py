@@ -1,4 +1,5 @@
-"""Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE cpu or cuda."""
+"""Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE
+cpu or cuda."""
 
 import contextlib
 import os
@@ -17,7 +18,11 @@ HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
-collect_ignore = ["gpu/test_gpu_train.py"] * (DEVICE != "cuda") if "SIMULATED_GPU_BUILD" in os.environ else ["gpu"]
+collect_ignore = (
+    ["gpu/test_gpu_train.py"] * (DEVICE != "cuda")
+    if "SIMULATED_GPU_BUILD" in os.environ
+    else ["gpu"]
+)
 
 pytest.register_assert_rewrite("checked", "harness")
 
@@ -25,12 +30,16 @@ pytest.register_assert_rewrite("checked", "harness")
 @pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(config, items):
     """Marks the cases of tests/slow.txt."""
-    whole_files = not any("::" in argument for argument in config.args) and "LOCKSTEP_DRAWS" not in os.environ
+    whole_files = (
+        not any("::" in argument for argument in config.args) and "LOCKSTEP_DRAWS" not in os.environ
+    )
     for line in (ROOT / "tests/slow.txt").read_text().splitlines():
         if not line.startswith("test_"):
             continue
         file, pattern, *kept = line.split()
-        cases = [item for item in items if item.path.name == file and fnmatchcase(item.name, pattern)]
+        cases = [
+            item for item in items if item.path.name == file and fnmatchcase(item.name, pattern)
+        ]
         short = []
         for parameter in kept:
             found = [item for item in cases if fnmatchcase(item.name, f"*[[]{parameter}]")]
@@ -43,9 +52,12 @@ def pytest_collection_modifyitems(config, items):
 
 
 def launch(command, cwd, ranks=1, status=0, env=None):
-    """Returns stdout and stderr together. Python scripts can import lockstep. A `status` of None accepts any."""
+    """Returns stdout and stderr together. Python scripts can import lockstep. A `status` of None
+    accepts any."""
     launcher = ["mpirun", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
-    path = os.pathsep.join(filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.environ.get("PYTHONPATH")]))
+    path = os.pathsep.join(
+        filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.environ.get("PYTHONPATH")])
+    )
     done = subprocess.run(
         [*launcher, *map(str, command)],
         cwd=cwd,
@@ -61,8 +73,9 @@ def launch(command, cwd, ranks=1, status=0, env=None):
 
 
 def with_growing_margin(attempt):
-    """For a test that needs a real duration to exceed the machine's own delays, such as a deadline that only the
-    planted fault may miss. Calls `attempt` with 1, 4 and 16 as the factor for that duration, until it passes."""
+    """For a test that needs a real duration to exceed the machine's own delays, such as a deadline
+    that only the planted fault may miss. Calls `attempt` with 1, 4 and 16 as the factor for that
+    duration, until it passes."""
     for factor in 1, 4:
         with contextlib.suppress(AssertionError):
             return attempt(factor)
@@ -78,14 +91,17 @@ def lockstep(tmp_path):
 @pytest.fixture(scope="session")
 def warm_python():
     """A value for model.torch.python that has already imported PyTorch."""
-    with fork_server.running("fork" if DEVICE == "cpu" else "spawn") as interpreter:  # CUDA does not survive a fork
+    with fork_server.running("fork" if DEVICE == "cpu" else "spawn") as interpreter:
+        # CUDA does not survive a fork
         yield interpreter
 
 
 @pytest.fixture(scope="session")
 def preloaded_python():
     """As `warm_python`, for `lockstep check`."""
-    with fork_server.preloading(REDIRECT_LIBRARY, "torch._dynamo", "torch.distributed.optim") as interpreter:
+    with fork_server.preloading(
+        REDIRECT_LIBRARY, "torch._dynamo", "torch.distributed.optim"
+    ) as interpreter:
         yield interpreter
 
 

@@ -1,7 +1,8 @@
-"""A stand-in for the Python interpreter that saves the import of PyTorch, which takes longer than most tests.
+"""A stand-in for the Python interpreter that saves the import of PyTorch, which takes longer than
+most tests.
 
-The client passes its arguments, environment and standard streams to a fork of the server, and exits with its status.
-It does not forward signals, so tests of signals use the real interpreter.
+The client passes its arguments, environment and standard streams to a fork of the server, and exits
+with its status. It does not forward signals, so tests of signals use the real interpreter.
 """
 
 import atexit
@@ -47,8 +48,10 @@ def run_script(client):
     sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
     signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
     fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
-    fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)  # if the client is killed, SIGIO ends this process
-    # After a fork, the first use rebuilds PyTorch's thread pool, and a second thread that arrives meanwhile aborts.
+    # if the client is killed, SIGIO ends this process
+    fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)
+    # After a fork, the first use rebuilds PyTorch's thread pool, and a second thread that arrives
+    # meanwhile aborts.
     torch = sys.modules["torch"]
     torch.set_num_threads(torch.get_num_threads())
     atexit._clear()  # they are the test's, and `lockstep run` calls a script's
@@ -66,7 +69,8 @@ def run_script(client):
 def serve(listener):
     import torch  # noqa: F401
 
-    gc.freeze()  # otherwise each fork's collections would visit, and so copy, all objects of these modules
+    # otherwise each fork's collections would visit, and so copy, all objects of these modules
+    gc.freeze()
     clients = {}
     listener.settimeout(0.02)
     while multiprocessing.parent_process().is_alive():
@@ -87,8 +91,12 @@ def serve(listener):
 
 @contextlib.contextmanager
 def running(start_method):
-    """Yields the client's path. With "fork", the server also has the modules that the test files have imported."""
-    with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+    """Yields the client's path. With "fork", the server also has the modules that the test files
+    have imported."""
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener,
+    ):
         listener.bind(f"{directory}/socket")
         listener.listen()
         client = Path(directory, "python")
@@ -105,12 +113,21 @@ def running(start_method):
 
 @contextlib.contextmanager
 def preloading(library, *modules):
-    """As running(), but a fork cannot preload a library, so this server is a new process that imports `modules`."""
+    """As running(), but a fork cannot preload a library, so this server is a new process that
+    imports `modules`."""
     code = f"import fork_server, sys, {', '.join(modules)}\n"
-    code += "with fork_server.running('fork') as python: print(python, flush=True); sys.stdin.readline()"
-    options = dict(cwd=os.path.dirname(__file__), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    with subprocess.Popen([sys.executable, "-c", code], env={**os.environ, "LD_PRELOAD": library}, **options) as server:
+    code += (
+        "with fork_server.running('fork') as python: print(python, flush=True); "
+        "sys.stdin.readline()"
+    )
+    options = dict(
+        cwd=os.path.dirname(__file__), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
+    with subprocess.Popen(
+        [sys.executable, "-c", code], env={**os.environ, "LD_PRELOAD": library}, **options
+    ) as server:
         try:
             yield server.stdout.readline().strip()
         finally:
-            server.stdin.write("\n")  # closing the pipe is not enough, because a later fork server has inherited it
+            # closing the pipe is not enough, because a later fork server has inherited it
+            server.stdin.write("\n")

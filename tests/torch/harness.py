@@ -1,4 +1,5 @@
-"""A directory with a net.py, which is trained by Lockstep and, for comparison, by a plain PyTorch loop."""
+"""A directory with a net.py, which is trained by Lockstep and, for comparison, by a plain PyTorch
+loop."""
 
 import json
 import runpy
@@ -39,12 +40,15 @@ def on_device(batch):
 
 
 def adamw(parameters):
-    """A large epsilon keeps Adam from amplifying rounding errors, and makes it sensitive to the gradient's scale."""
+    """A large epsilon keeps Adam from amplifying rounding errors, and makes it sensitive to the
+    gradient's scale."""
     return torch.optim.AdamW(parameters, lr=0.01, eps=0.001, weight_decay=0.1)
 
 
 def assert_weights(actual, model, tolerance=2e-5):
-    torch.testing.assert_close(actual, model.state_dict(), rtol=tolerance, atol=tolerance, check_device=False)
+    torch.testing.assert_close(
+        actual, model.state_dict(), rtol=tolerance, atol=tolerance, check_device=False
+    )
 
 
 def hashes(summary):
@@ -65,7 +69,9 @@ class Project:
 
     def unset(self, *sections):
         """Removes top-level keys from the config."""
-        lines = [line for line in self.config.splitlines() if line.partition(":")[0] not in sections]
+        lines = [
+            line for line in self.config.splitlines() if line.partition(":")[0] not in sections
+        ]
         (self.path / "net.yaml").write_text("\n".join(lines))
 
     def warnings(self):
@@ -77,7 +83,11 @@ class Project:
 
     def read(self, name):
         text = (self.path / name).read_text()
-        return [json.loads(line) for line in text.splitlines()] if name.endswith(".jsonl") else json.loads(text)
+        return (
+            [json.loads(line) for line in text.splitlines()]
+            if name.endswith(".jsonl")
+            else json.loads(text)
+        )
 
     def train(self, *settings, run="run", **options):
         """Returns the summary, or the output if `status` says that it must fail."""
@@ -119,7 +129,9 @@ class Plain:
     def loss(self, batch):
         if "loss" not in self.net:
             return (
-                self.model(**batch).loss if isinstance(batch, dict) else F.cross_entropy(self.model(batch[0]), batch[1])
+                self.model(**batch).loss
+                if isinstance(batch, dict)
+                else F.cross_entropy(self.model(batch[0]), batch[1])
             )
         result = self.net["loss"](self.model, batch)
         return result[0] / result[1] if isinstance(result, tuple) else result

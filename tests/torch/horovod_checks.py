@@ -1,4 +1,5 @@
-"""Run by test_horovod_calls.py on 3 ranks. Every rank also computes the expected values from the inputs of all."""
+"""Run by test_horovod_calls.py on 3 ranks. Every rank also computes the expected values from the
+inputs of all."""
 
 import copy
 import warnings
@@ -15,7 +16,13 @@ from lockstep._base.group import Place
 from lockstep._base.job import job
 
 rejects = partial(pytest.raises, hvd.LockstepError)
-OPS = {hvd.Sum: torch.sum, hvd.Average: torch.mean, hvd.Min: torch.amin, hvd.Max: torch.amax, hvd.Product: torch.prod}
+OPS = {
+    hvd.Sum: torch.sum,
+    hvd.Average: torch.mean,
+    hvd.Min: torch.amin,
+    hvd.Max: torch.amax,
+    hvd.Product: torch.prod,
+}
 ENDS, MIDDLE = hvd.add_process_set([2, 0]), hvd.ProcessSet([1])
 hvd.init(process_sets=[MIDDLE])
 SETS = hvd.global_process_set, MIDDLE if RANK == 1 else ENDS
@@ -27,7 +34,8 @@ def inputs_of(ranks, shape, dtype=torch.float64):
 
 
 def assert_with_gradient(call, reference, inputs, index):
-    """`reference` returns the results of all ranks. The gradient is that of the sum of their losses."""
+    """`reference` returns the results of all ranks. The gradient is that of the sum of their
+    losses."""
     everyone, mine = inputs.clone().requires_grad_(), inputs[index].clone().requires_grad_()
     expected, actual = reference(everyone), call(mine)
     assert_close(actual, expected[index])
@@ -43,7 +51,9 @@ def compare_reduction(members, op, shape):
     def total(x):
         return OPS[op](x * -0.5, 0) * 3
 
-    assert_with_gradient(partial(hvd.allreduce, **options), lambda x: [total(x)] * count, inputs, index)
+    assert_with_gradient(
+        partial(hvd.allreduce, **options), lambda x: [total(x)] * count, inputs, index
+    )
     if shape:
         scatter = partial(hvd.reducescatter, **options)
         assert_with_gradient(scatter, lambda x: total(x).tensor_split(count), inputs, index)
@@ -59,22 +69,34 @@ def check_reductions_and_their_gradients():
             inputs = inputs_of(RANKS, shape, dtype)
             expected = inputs.sum(0).to(dtype).tensor_split(3)[RANK]
             assert_close(hvd.reducescatter(inputs[RANK], op=hvd.Sum), expected)
-    assert_close(hvd.allreduce_(torch.tensor([RANK == 1, False]), None, "x", hvd.Max), torch.tensor([True, False]))
+    assert_close(
+        hvd.allreduce_(torch.tensor([RANK == 1, False]), None, "x", hvd.Max),
+        torch.tensor([True, False]),
+    )
     assert hvd.allreduce(torch.zeros(0), op=hvd.Min).shape == (0,)
     with pytest.warns(UserWarning, match="truncated"):
         assert hvd.grouped_allreduce([torch.tensor(RANK**2)]) == [1]
     third = torch.tensor([1 / 3], device=DEVICE)
-    assert_close(hvd.allreduce(third, compression=hvd.Compression.fp16, op=hvd.Sum), (third.half() * 3).float())
-    assert hvd.allreduce(third, compression="fp16") != hvd.allreduce(third, compression=hvd.Compression.none)
+    assert_close(
+        hvd.allreduce(third, compression=hvd.Compression.fp16, op=hvd.Sum),
+        (third.half() * 3).float(),
+    )
+    assert hvd.allreduce(third, compression="fp16") != hvd.allreduce(
+        third, compression=hvd.Compression.none
+    )
 
 
 def check_alltoall():
     splits = [[0, 0, 0], [1, 4, 2], [3, 0, 2]]
 
     def exchanged(x):
-        return [torch.cat([x[r, : sum(splits[r])].split(splits[r])[to] for r in RANKS]) for to in RANKS]
+        return [
+            torch.cat([x[r, : sum(splits[r])].split(splits[r])[to] for r in RANKS]) for to in RANKS
+        ]
 
-    assert_with_gradient(lambda x: hvd.alltoall(x, splits[RANK])[0], exchanged, inputs_of(RANKS, (7, 2)), RANK)
+    assert_with_gradient(
+        lambda x: hvd.alltoall(x, splits[RANK])[0], exchanged, inputs_of(RANKS, (7, 2)), RANK
+    )
     handle = hvd.alltoall_async(torch.zeros(7), torch.tensor(splits[RANK]))
     assert hvd.synchronize(handle)[1].tolist() == [each[RANK] for each in splits]
     for members in SETS:
@@ -90,13 +112,20 @@ def check_grouped_calls():
     for members in SETS:
         kinds = ((5, 2), torch.float32), ((4,), torch.int32), ((1,), torch.float32)
         inputs, index = [inputs_of(members.ranks, *kind) for kind in kinds], members.rank()
-        mine, sums = [each[index] for each in inputs], [each.sum(0).to(each.dtype) for each in inputs]
+        mine, sums = (
+            [each[index] for each in inputs],
+            [each.sum(0).to(each.dtype) for each in inputs],
+        )
         summed = {"op": hvd.Sum, "process_set": members}
         parts = [each.tensor_split(members.size())[index] for each in sums]
         for name, options, expected in (
             ("grouped_allreduce", summed, sums),
             ("grouped_reducescatter", summed, parts),
-            ("grouped_allgather", {"process_set": members}, [each.flatten(0, 1) for each in inputs]),
+            (
+                "grouped_allgather",
+                {"process_set": members},
+                [each.flatten(0, 1) for each in inputs],
+            ),
         ):
             assert_close(getattr(hvd, name)(mine, **options), expected)
             assert_close(hvd.synchronize(getattr(hvd, name + "_async")(mine, **options)), expected)
@@ -105,7 +134,9 @@ def check_grouped_calls():
         hvd.synchronize(hvd.grouped_allreduce_async_(second, **summed))
         assert_close([first, second], [sums, sums])
     inputs = inputs_of(RANKS, (4,))
-    assert_with_gradient(lambda x: hvd.grouped_allreduce([x, -x])[1], lambda x: [-x.mean(0)] * 3, inputs, RANK)
+    assert_with_gradient(
+        lambda x: hvd.grouped_allreduce([x, -x])[1], lambda x: [-x.mean(0)] * 3, inputs, RANK
+    )
     with rejects(match="mismatched"):  # although the concatenations have the same shape
         hvd.grouped_allreduce([torch.zeros(RANK), torch.zeros(3 - RANK)])
 
@@ -136,7 +167,9 @@ def check_asynchronous_calls_are_matched_by_name():
     hvd.broadcast_async_(second, 1)
     hvd.barrier()
     assert_close([first, second], [x.mean(0), x[1]])
-    assert_close(hvd.sparse_allreduce_async(x[RANK].to_sparse(), "sparse", hvd.Sum)().to_dense(), x.sum(0))
+    assert_close(
+        hvd.sparse_allreduce_async(x[RANK].to_sparse(), "sparse", hvd.Sum)().to_dense(), x.sum(0)
+    )
     assert len(set(hvd.allgather_object(job().calls))) == 1
 
     with rejects(match="rank 0 has called the asynchronous allreduce '0', but rank 1 has not"):
@@ -149,7 +182,11 @@ def check_process_sets():
     members = SETS[1]
     assert (ENDS.ranks, ENDS.size(), ENDS.included()) == ([0, 2], 2, RANK != 1)
     last, value = members.ranks[-1], torch.tensor([RANK], device=DEVICE)
-    assert hvd.broadcast(value, last, process_set=members) == last == hvd.broadcast_object(RANK, last, None, members)
+    assert (
+        hvd.broadcast(value, last, process_set=members)
+        == last
+        == hvd.broadcast_object(RANK, last, None, members)
+    )
     assert hvd.allgather(value, process_set=copy.deepcopy(members)).tolist() == members.ranks
     with rejects(match="is not in"):
         hvd.broadcast(value, 1, process_set=ENDS)
@@ -158,7 +195,11 @@ def check_process_sets():
     with rejects(match="mismatched"):
         hvd.add_process_set([RANK])
     pair = hvd.add_process_set([0, 1])
-    assert [hvd.remove_process_set(each) for each in (pair, pair, hvd.global_process_set)] == [True, False, False]
+    assert [hvd.remove_process_set(each) for each in (pair, pair, hvd.global_process_set)] == [
+        True,
+        False,
+        False,
+    ]
     with rejects(match="has not been added"):
         hvd.barrier(pair)
 
@@ -188,10 +229,17 @@ def check_queries_and_absent_names():
     assert (hvd.cross_rank(), hvd.cross_size(), hvd.is_homogeneous()) == (0, 1, True)
     real, job().places = job().place, [Place(0, 3, 0, 2), Place(1, 3, 1, 2), Place(2, 3, 0, 1)]
     job().place = job().places[RANK]
-    assert (hvd.cross_rank(), hvd.cross_size(), hvd.is_homogeneous()) == (RANK // 2, 2 - RANK % 2, False)
+    assert (hvd.cross_rank(), hvd.cross_size(), hvd.is_homogeneous()) == (
+        RANK // 2,
+        2 - RANK % 2,
+        False,
+    )
     job().place = real
     assert hvd.mpi_enabled() and not hvd.gloo_built() and (hvd.cuda_built() or DEVICE == "cpu")
-    assert all(getattr(hvd, name) is not None for name in hvd.__all__) and hvd.Compression.fp16 == "fp16"
+    assert (
+        all(getattr(hvd, name) is not None for name in hvd.__all__)
+        and hvd.Compression.fp16 == "fp16"
+    )
     with pytest.raises(AttributeError, match="equally many batches"):
         hvd.join()
     with pytest.raises(hvd.HorovodInternalError, match="no Adasum"):

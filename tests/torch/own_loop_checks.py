@@ -1,6 +1,7 @@
 """Run by test_own_loop.py on every rank: own_loop_checks.py DEVICE EXAMPLE.
 
-Most checks run one loop twice: with Lockstep on this rank's data, and in plain PyTorch on the data of all ranks.
+Most checks run one loop twice: with Lockstep on this rank's data, and in plain PyTorch on the data
+of all ranks.
 """
 
 import copy
@@ -14,7 +15,18 @@ from functools import partial
 
 import pytest
 import torch
-from own_loop_support import DEVICE, EXAMPLE, RANK, RANKS, assert_replicated, compare, data, loss, mlp, run_checks
+from own_loop_support import (
+    DEVICE,
+    EXAMPLE,
+    RANK,
+    RANKS,
+    assert_replicated,
+    compare,
+    data,
+    loss,
+    mlp,
+    run_checks,
+)
 from torch import nn, optim
 from torch.testing import assert_close
 
@@ -42,7 +54,14 @@ def basic(wrap, ranks, edit=lambda model, optimizer: None):
 
 def check_collectives():
     assert (hvd.local_rank(), hvd.local_size()) == (RANK, len(RANKS))
-    for dtype in torch.float32, torch.float64, torch.bfloat16, torch.complex64, torch.int8, torch.bool:
+    for dtype in (
+        torch.float32,
+        torch.float64,
+        torch.bfloat16,
+        torch.complex64,
+        torch.int8,
+        torch.bool,
+    ):
         for shape in (), (0, 2), (7, 1), (1009, 41):
             inputs = torch.stack([(9 * data(0, rank, shape)).round().to(dtype) for rank in RANKS])
             assert_close(hvd.allreduce(inputs[RANK].t(), op=hvd.Sum), inputs.sum(0).t())
@@ -50,7 +69,9 @@ def check_collectives():
         rows = [data(0, rank, (2 * rank, 3)).to(dtype) for rank in RANKS]
         assert torch.equal(hvd.allgather(rows[RANK]), torch.cat(rows))
     value = torch.tensor(float(RANK), device=DEVICE)
-    assert hvd.allreduce(value.long(), name="x") == RANKS[-1] / 2 and hvd.allreduce(value, False) == sum(RANKS)
+    assert hvd.allreduce(value.long(), name="x") == RANKS[-1] / 2 and hvd.allreduce(
+        value, False
+    ) == sum(RANKS)
     assert hvd.allreduce_(value) is value and value == RANKS[-1] / 2
     value.requires_grad_()
     (hvd.allgather(value).sum() * RANK + hvd.allreduce(value) + hvd.broadcast(value)).backward()
@@ -100,7 +121,10 @@ def check_errors():
 
 
 def check_algorithms():
-    names = "library shared ring:segment=100 recursive_doubling halving_doubling swing double_tree torus2d hierarchical"
+    names = (
+        "library shared ring:segment=100 recursive_doubling halving_doubling swing double_tree "
+        "torus2d hierarchical"
+    )
     for name in (names + " bruck one_shot two_shot" + " peer" * (DEVICE == "cpu")).split():
         compare(basic, algorithm=name)
     compare(basic, 1e-3, compression=hvd.Compression.fp16)
@@ -118,16 +142,20 @@ def check_clipping():
         sent.append(getattr(optimizer, "bytes_sent", None))
 
     compare(partial(basic, edit=clip), algorithm="ring")
-    assert sent[:4] == [sent[0] * count for count in (1, 2, 4, 5)]  # only the first step with 3 passes is repeated
+    # only the first step with 3 passes is repeated
+    assert sent[:4] == [sent[0] * count for count in (1, 2, 4, 5)]
     with pytest.warns(UserWarning, match="synchronize"):
         compare(partial(basic, edit=lambda model, _: model[0].weight.grad.data.mul_(2)))
 
 
 def check_every_edit_of_a_sent_gradient_is_applied():
-    """Writes through .data leave no trace but the values, and these edits cancel in a sum of them or of their bits."""
+    """Writes through .data leave no trace but the values, and these edits cancel in a sum of them
+    or of their bits."""
 
     def loop(wrap, ranks, edit, dtype):
-        model = nn.ParameterList(torch.zeros(size, dtype=dtype) for size in (4, 300, 4, 1)).to(DEVICE)
+        model = nn.ParameterList(torch.zeros(size, dtype=dtype) for size in (4, 300, 4, 1)).to(
+            DEVICE
+        )
         optimizer = wrap(optim.SGD(model.parameters(), 0.25))
         slope = torch.tensor([1, 2, -3, 4] * 75, device=DEVICE)
         for step in range(12):
@@ -149,14 +177,16 @@ def check_every_edit_of_a_sent_gradient_is_applied():
         for edit in lambda model, _: model[2].grad.data.neg_(), swap:
             with pytest.warns(UserWarning, match="synchronize"):
                 compare(partial(loop, edit=edit, dtype=dtype))
-        compare(partial(loop, edit=lambda model, _: model[0].grad.data.mul_(1), dtype=dtype))  # no change, no warning
+        # no change, no warning
+        compare(partial(loop, edit=lambda model, _: model[0].grad.data.mul_(1), dtype=dtype))
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         compare(partial(loop, edit=negate_on_last_rank, dtype=torch.float32))
 
 
 def check_collectives_between_buckets():
-    """The ranks start the buckets of two optimizers in opposite orders, and call a collective during backward."""
+    """The ranks start the buckets of two optimizers in opposite orders, and call a collective
+    during backward."""
 
     def loop(wrap, ranks):
         both = nn.Sequential(mlp(), mlp())
@@ -200,12 +230,16 @@ def check_overlap():
 class Unusual(nn.Module):
     def __init__(self):
         super().__init__()
-        self.tied, self.twin, self.frozen, self.unused, self.branch = (nn.Linear(32, 32) for _ in range(5))
+        self.tied, self.twin, self.frozen, self.unused, self.branch = (
+            nn.Linear(32, 32) for _ in range(5)
+        )
         self.twin.weight = self.tied.weight
         self.frozen.requires_grad_(False)
         self.conv = nn.Conv2d(4, 3, 3).to(memory_format=torch.channels_last)
         dtypes = torch.bfloat16, torch.float64, torch.complex64, torch.complex128
-        self.gains = nn.ParameterList(torch.randn(shape, dtype=each) / 4 for each in dtypes for shape in [(), (32,)])
+        self.gains = nn.ParameterList(
+            torch.randn(shape, dtype=each) / 4 for each in dtypes for shape in [(), (32,)]
+        )
         self.table = nn.Embedding(9, 32, sparse=True)
 
     def forward(self, step, rank):
@@ -224,7 +258,11 @@ class Unusual(nn.Module):
 def check_unusual_parameters():
     def loop(wrap, ranks):
         model = Unusual().to(DEVICE)
-        first = [each for name, each in model.named_parameters() if not name.startswith(("table", "conv"))]
+        first = [
+            each
+            for name, each in model.named_parameters()
+            if not name.startswith(("table", "conv"))
+        ]
         dense = wrap(optim.SGD(first, 0.1, momentum=0.5, weight_decay=0.1))
         sparse = wrap(optim.SparseAdam(model.table.parameters(), 0.01, eps=1e-4))
         for step in range(7):
@@ -309,12 +347,15 @@ def check_grad_scaler():
 
 def check_compressors_learn_and_resume():
     def train(model, steps, state=None, **options):
-        optimizer = hvd.DistributedOptimizer(optim.SGD(model.parameters(), 1), model.named_parameters(), **options)
+        optimizer = hvd.DistributedOptimizer(
+            optim.SGD(model.parameters(), 1), model.named_parameters(), **options
+        )
         optimizer.load_compression_state_dict(state or {})
         for step in steps:
             optimizer.param_groups[0]["lr"] = 2 / (1 + step)
             optimizer.zero_grad()
-            for _ in range(1 + step // 3):  # the unbroken run cancels an all-reduce, the resumed one does not
+            for _ in range(1 + step // 3):
+                # the unbroken run cancels an all-reduce, the resumed one does not
                 loss(model, 0, [RANK]).backward()
             optimizer.step()
         file = io.BytesIO()
@@ -323,9 +364,11 @@ def check_compressors_learn_and_resume():
 
     torch.manual_seed(0)
     start, dense_bytes = mlp(), None
-    start[0].bias.requires_grad = start[2].bias.requires_grad = False  # they would learn without compression
+    # they would learn without compression
+    start[0].bias.requires_grad = start[2].bias.requires_grad = False
     names = (
-        "none bf16 fp16 int8 int4 qsgd natural ef_sign topk shared_topk random_k shared_grid sign_vote powersgd:rank=2"
+        "none bf16 fp16 int8 int4 qsgd natural ef_sign topk shared_topk random_k shared_grid "
+        "sign_vote powersgd:rank=2"
     )
     for name in names.split():
         unbroken, resumed = copy.deepcopy(start), copy.deepcopy(start)
@@ -367,7 +410,10 @@ def check_error_feedback_loses_nothing():
 def check_forked_workers():
     gc.collect()  # a worker must not free CUDA tensors
     loader = torch.utils.data.DataLoader(
-        range(3), num_workers=1, multiprocessing_context="fork", collate_fn=lambda x: x[0] + hvd.rank()
+        range(3),
+        num_workers=1,
+        multiprocessing_context="fork",
+        collate_fn=lambda x: x[0] + hvd.rank(),
     )
     assert [hvd.broadcast_object(each) for each in loader] == [0, 1, 2]
 

@@ -1,11 +1,22 @@
-"""Run by test_own_loop.py on every rank, like own_loop_checks.py: SyncBatchNorm, and replicas that differ."""
+"""Run by test_own_loop.py on every rank, like own_loop_checks.py: SyncBatchNorm, and replicas that
+differ."""
 
 import contextlib
 import warnings
 
 import pytest
 import torch
-from own_loop_support import DEVICE, RANK, RANKS, assert_replicated, compare, data, loss, mlp, run_checks
+from own_loop_support import (
+    DEVICE,
+    RANK,
+    RANKS,
+    assert_replicated,
+    compare,
+    data,
+    loss,
+    mlp,
+    run_checks,
+)
 from torch import nn, optim
 from torch.testing import assert_close
 
@@ -19,7 +30,9 @@ def warns(*texts):
         warnings.simplefilter("always")
         yield
     found = [str(each.message) for each in caught if "check_replicas" in str(each.message)]
-    assert len(found) == (0 if RANK else len(texts)) and all(a in b for a, b in zip(texts, found)), found
+    assert len(found) == (0 if RANK else len(texts)) and all(
+        a in b for a, b in zip(texts, found)
+    ), found
 
 
 def train(edit=lambda step, model, optimizer: None, steps=10, seed=0, **options):
@@ -37,7 +50,9 @@ def train(edit=lambda step, model, optimizer: None, steps=10, seed=0, **options)
 
 
 def on_last_rank(when, change):
-    return lambda step, model, optimizer: change(model, optimizer) if (step, RANK) == (when, RANKS[-1]) else None
+    return lambda step, model, optimizer: (
+        change(model, optimizer) if (step, RANK) == (when, RANKS[-1]) else None
+    )
 
 
 def check_sync_batch_norm_layer():
@@ -50,13 +65,21 @@ def check_sync_batch_norm_layer():
     ]
     for dtype, offset, tolerance, options in cases:
         for layout in torch.contiguous_format, torch.channels_last:
-            inputs = [(data(0, rank, (2 * rank, 3, 2, 5)).double() + offset + rank).to(dtype) for rank in RANKS]
+            inputs = [
+                (data(0, rank, (2 * rank, 3, 2, 5)).double() + offset + rank).to(dtype)
+                for rank in RANKS
+            ]
             slopes = [data(1, rank, each.shape).to(dtype) for rank, each in enumerate(inputs)]
-            ours = hvd.SyncBatchNorm(3, **options).to(DEVICE, torch.promote_types(dtype, torch.float32))
+            ours = hvd.SyncBatchNorm(3, **options).to(
+                DEVICE, torch.promote_types(dtype, torch.float32)
+            )
             theirs = nn.BatchNorm2d(3, **options).to(DEVICE, torch.float64)
             for each in *ours.parameters(), *theirs.parameters():
                 each.data.copy_(torch.tensor([0.5, -2, 1]))
-            x, whole = inputs[RANK].to(memory_format=layout).requires_grad_(), torch.cat(inputs).detach().double()
+            x, whole = (
+                inputs[RANK].to(memory_format=layout).requires_grad_(),
+                torch.cat(inputs).detach().double(),
+            )
             y, expected = ours(x), theirs(whole.requires_grad_())
             y.backward(slopes[RANK])
             expected.backward(torch.cat(slopes).double())
@@ -64,7 +87,8 @@ def check_sync_batch_norm_layer():
             assert_close(
                 [hvd.allgather(y), hvd.allgather(x.grad), ours.state_dict()]
                 + [hvd.allreduce(each.grad, op=hvd.Sum) for each in ours.parameters()],
-                [expected, whole.grad, theirs.state_dict()] + [each.grad for each in theirs.parameters()],
+                [expected, whole.grad, theirs.state_dict()]
+                + [each.grad for each in theirs.parameters()],
                 atol=tolerance,
                 rtol=tolerance,
                 check_dtype=False,
@@ -123,10 +147,14 @@ def check_causes_of_drift():
         "the learning rate of parameter group 0 is 0.1 on rank 0, but 0.01 on rank 2": on_last_rank(
             5, lambda _, optimizer: optimizer.param_groups[0].update(lr=0.01)
         ),
-        "'momentum' of": on_last_rank(5, lambda _, optimizer: optimizer.param_groups[0].update(momentum=0.5)),
+        "'momentum' of": on_last_rank(
+            5, lambda _, optimizer: optimizer.param_groups[0].update(momentum=0.5)
+        ),
         "learning rates differed": rate_of_one_step,
         "optimizer state differs": on_last_rank(5, lambda _, optimizer: optimizer.state.clear()),
-        "'2.bias'; probably they were changed outside": on_last_rank(5, lambda model, _: model[2].bias.neg_()),
+        "'2.bias'; probably they were changed outside": on_last_rank(
+            5, lambda model, _: model[2].bias.neg_()
+        ),
     }
     for text, edit in edits.items():
         with warns(text):

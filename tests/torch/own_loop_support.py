@@ -12,12 +12,20 @@ from torch.testing import assert_close
 import lockstep as hvd
 
 DEVICE, EXAMPLE = sys.argv[1:]
-hvd.init(settings={"exchange.first_bucket_mib": 0.001, "exchange.bucket_mib": 0.005, "run.deadline_s": 900})
+hvd.init(
+    settings={
+        "exchange.first_bucket_mib": 0.001,
+        "exchange.bucket_mib": 0.005,
+        "run.deadline_s": 900,
+    }
+)
 RANK, RANKS = hvd.rank(), range(hvd.size())
 if DEVICE == "cuda":
     torch.cuda.set_device(hvd.local_rank() % torch.cuda.device_count())
 torch.backends.cudnn.enabled = False  # it would use TF32
-warnings.filterwarnings("error", message=".*(gradients were modified|optimizer.step|check_replicas)")
+warnings.filterwarnings(
+    "error", message=".*(gradients were modified|optimizer.step|check_replicas)"
+)
 
 
 def data(step, rank, shape=(8, 32)):
@@ -38,7 +46,10 @@ def assert_replicated(tensor):
 
 def compare(loop, tolerance=2e-5, **options):
     results = []
-    for wrap, ranks in (partial(hvd.DistributedOptimizer, **options), [RANK]), (lambda plain: plain, RANKS):
+    for wrap, ranks in (
+        (partial(hvd.DistributedOptimizer, **options), [RANK]),
+        (lambda plain: plain, RANKS),
+    ):
         torch.manual_seed(0)
         results.append(list(loop(wrap, ranks).parameters()))
     for ours, theirs in zip(*results):
@@ -48,7 +59,8 @@ def compare(loop, tolerance=2e-5, **options):
 
 def run_checks(names):
     for check in [function for name, function in names.items() if name.startswith("check_")]:
-        if check.__name__ == "check_unusual_parameters" and "SIMULATED_GPU_BUILD" in os.environ:  # sparse tensors
+        if check.__name__ == "check_unusual_parameters" and "SIMULATED_GPU_BUILD" in os.environ:
+            # sparse tensors
             if RANK == 0:
                 print("omitted", check.__name__, flush=True)
             continue

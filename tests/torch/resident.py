@@ -1,6 +1,8 @@
-"""Ranks that run one `lockstep` command after another, because starting them takes longer than a small run.
+"""Ranks that run one `lockstep` command after another, because starting them takes longer than a
+small run.
 
-This file is also their script. Each command imports net.py anew. After a failure, new ranks replace them.
+This file is also their script. Each command imports net.py anew. After a failure, new ranks replace
+them.
 """
 
 import contextlib
@@ -42,10 +44,28 @@ class Residents:
         self.python, self.jobs = python, {}
 
     def start(self, ranks):
-        path = os.pathsep.join(filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.getenv("PYTHONPATH")]))
-        environment = {**os.environ, "PYTHONPATH": f"{os.path.dirname(__file__)}:{path}", "OMP_NUM_THREADS": "1"}
-        with tempfile.TemporaryDirectory() as directory, Listener(f"{directory}/socket", backlog=ranks) as listener:
-            command = ["mpirun", "--bind-to", "none", "-n", str(ranks), self.python, __file__, listener.address]
+        path = os.pathsep.join(
+            filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.getenv("PYTHONPATH")])
+        )
+        environment = {
+            **os.environ,
+            "PYTHONPATH": f"{os.path.dirname(__file__)}:{path}",
+            "OMP_NUM_THREADS": "1",
+        }
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            Listener(f"{directory}/socket", backlog=ranks) as listener,
+        ):
+            command = [
+                "mpirun",
+                "--bind-to",
+                "none",
+                "-n",
+                str(ranks),
+                self.python,
+                __file__,
+                listener.address,
+            ]
             process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
             listener._listener._socket.settimeout(TIMEOUT_S)
             self.jobs[ranks] = process, [listener.accept() for _ in range(ranks)]

@@ -1,7 +1,8 @@
-"""saved_histories.py FIRST COUNT: draws histories of an output directory, and prints what the finder made of them.
+"""saved_histories.py FIRST COUNT: draws histories of an output directory, and prints what the
+finder made of them.
 
-A history has several launches of a simulated script, which drive Lockstep's own recorder. The simulation knows which
-saves are complete. Each choice must be the newest of them, or an error.
+A history has several launches of a simulated script, which drive Lockstep's own recorder. The
+simulation knows which saves are complete. Each choice must be the newest of them, or an error.
 """
 
 import collections
@@ -24,16 +25,35 @@ from lockstep._run.restart.resumption import resume_path
 from lockstep._run.restart.saves import Saves
 from saved_layouts import LAYOUTS, array, contents_at, serialised
 
-EXPERIMENTS = ["", "", "", "lr_step30", "resnet_epochs90", "bs32_epochs3", "seed42", "2026-01-01/10-00-00"]
-LOGS = {"train.log": b"a\nb\n", "vis/scalars.json": b'{"step": 1}\n{"step": 2}\n', "events.out.tfevents.1": b"\0\1"}
+EXPERIMENTS = [
+    "",
+    "",
+    "",
+    "lr_step30",
+    "resnet_epochs90",
+    "bs32_epochs3",
+    "seed42",
+    "2026-01-01/10-00-00",
+]
+LOGS = {
+    "train.log": b"a\nb\n",
+    "vis/scalars.json": b'{"step": 1}\n{"step": 2}\n',
+    "events.out.tfevents.1": b"\0\1",
+}
 BEFORE_TRAINING = {
     "class_weights.npy": array(1000),
     "config.json": b'{"epochs": 3}',
     "init.pt": contents_at(0, False, False).weights,
     "vocabulary.pt": serialised({"table": torch.ones(99)}),
 }
-DURING_TRAINING = {"predictions.npy": array(50), "samples/epoch_{epoch}/x.png": b"\x89PNG", "eval_{epoch}.json": b"{}"}
-OPTIMIZER = types.SimpleNamespace(param_groups=[{"params": list(torch.nn.Linear(4, 4).parameters())}])
+DURING_TRAINING = {
+    "predictions.npy": array(50),
+    "samples/epoch_{epoch}/x.png": b"\x89PNG",
+    "eval_{epoch}.json": b"{}",
+}
+OPTIMIZER = types.SimpleNamespace(
+    param_groups=[{"params": list(torch.nn.Linear(4, 4).parameters())}]
+)
 PERIOD = 4
 
 
@@ -54,9 +74,13 @@ class History:
         self.place = Place(str(self.out / self.layout.pattern if uses_pattern else root / "out"))
         self.adam, self.counts = draw.random() < 0.7, draw.random() < 0.8
         self.kept = draw.choice([1, 2, 3, 99])
-        self.best = draw.choice(["", "", "weights", "full"]) if self.layout.files == {"": "full"} else ""
+        self.best = (
+            draw.choice(["", "", "weights", "full"]) if self.layout.files == {"": "full"} else ""
+        )
         self.has_link = "{" in self.layout.path and draw.random() < 0.3
-        self.noise = {name for name in [*LOGS, *BEFORE_TRAINING, *DURING_TRAINING] if draw.random() < 0.3}
+        self.noise = {
+            name for name in [*LOGS, *BEFORE_TRAINING, *DURING_TRAINING] if draw.random() < 0.3
+        }
         self.clock = 10**18 + seed * 10**13
         self.whole = {}  # the step of each path that the script could load
         self.committed = 0  # the step of the last save that ran to its end
@@ -78,7 +102,8 @@ class History:
             self.bytes_left -= len(data)
 
     def may_cut_between_files(self):
-        """Without a record, some such cuts leave exactly the files that another script saves on purpose."""
+        """Without a record, some such cuts leave exactly the files that another script saves on
+        purpose."""
         has_model_to_follow = bool(self.saved) and "{" in self.layout.path
         return self.is_seen or self.layout.shows_a_cut or has_model_to_follow
 
@@ -90,15 +115,21 @@ class History:
         numbers = dict(step=step, epoch=step // PERIOD, launch=self.launches)
         held = contents_at(step, self.adam, self.counts)
         path = self.out / self.layout.path.format(**numbers)
-        target = self.out / self.layout.temporary.format(**numbers) if self.layout.temporary else path
+        target = (
+            self.out / self.layout.temporary.format(**numbers) if self.layout.temporary else path
+        )
         files = {
-            Path(os.path.normpath(target / name.format(**numbers))): getattr(held, data) if isinstance(data, str) else data
+            Path(os.path.normpath(target / name.format(**numbers))): getattr(held, data)
+            if isinstance(data, str)
+            else data
             for name, data in self.layout.files.items()
         }
         if is_cut:
             sizes = [len(data) for data in files.values()]
             boundary = sum(sizes[: self.random.randrange(len(sizes))])
-            self.bytes_left = self.random.choice([min(boundary, sum(sizes) - 1), self.random.randrange(sum(sizes))])
+            self.bytes_left = self.random.choice(
+                [min(boundary, sum(sizes) - 1), self.random.randrange(sum(sizes))]
+            )
             self.is_damaged = True
         if target == path and not (self.bytes_left == 0 and self.may_cut_between_files()):
             self.whole.pop(path, None)
@@ -127,7 +158,9 @@ class History:
     def copy_an_older_checkpoint(self):
         """As `cp -r` does, with new times. Nothing can tell its age unless it has a step in it."""
         path, _ = self.random.choice(self.saved)
-        has_step = "{step}" in self.layout.path or (self.counts and self.layout.files == {"": "full"})
+        has_step = "{step}" in self.layout.path or (
+            self.counts and self.layout.files == {"": "full"}
+        )
         if has_step and path in self.whole and not any(".." in name for name in self.layout.files):
             copy = self.out / "backup" / path.name
             for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
@@ -182,10 +215,18 @@ class History:
             self.error = error.message
             return finder, "error", 0
         if path is None:
-            return finder, f"a fresh start after step {self.committed}" if self.committed else "right", 0
+            return (
+                finder,
+                f"a fresh start after step {self.committed}" if self.committed else "right",
+                0,
+            )
         # A pattern or a declaration excludes the copies.
         is_excluded = self.place.is_pattern or self.declares
-        steps = [step for each, step in self.whole.items() if not (is_excluded and "best" in each.name or "backup" in str(each))]
+        steps = [
+            step
+            for each, step in self.whole.items()
+            if not (is_excluded and "best" in each.name or "backup" in str(each))
+        ]
         if path in self.whole and self.whole[path] >= max(steps, default=0):
             return finder, "right", self.whole[path]
         return finder, f"chose {path}, but the complete ones are {self.whole}", 0
@@ -203,7 +244,10 @@ def main():
             verdict = "wrong"
         elif verdict == "error" and history.is_seen and not history.is_damaged:
             print(f"seed {seed}, {history.name}: {history.error}")
-        totals[f"{verdict}, {'seen' if history.is_seen else 'unseen'}, {'damaged' if history.is_damaged else 'undamaged'}"] += 1
+        totals[
+            f"{verdict}, {'seen' if history.is_seen else 'unseen'}, "
+            f"{'damaged' if history.is_damaged else 'undamaged'}"
+        ] += 1
     print(json.dumps(totals, sort_keys=True))
 
 

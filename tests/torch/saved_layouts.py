@@ -1,4 +1,5 @@
-"""The ways in which scripts lay out their checkpoints, as the files of one save in the order of writing."""
+"""The ways in which scripts lay out their checkpoints, as the files of one save in the order of
+writing."""
 
 import functools
 import io
@@ -35,11 +36,17 @@ class Contents(NamedTuple):
 def contents_at(step, adam, counts):
     """SGD's state has no step, and without `counts` the script does not store one either."""
     weights = {"fc.weight": torch.full((4, 4), float(step)), "fc.bias": torch.zeros(4)}
-    moments = {"step": torch.tensor(float(step)), "exp_avg": torch.ones(4)} if adam else {"momentum_buffer": None}
+    moments = (
+        {"step": torch.tensor(float(step)), "exp_avg": torch.ones(4)}
+        if adam
+        else {"momentum_buffer": None}
+    )
     optimizer = {"state": {0: moments}, "param_groups": [{"lr": 0.1, "params": [0]}]}
     counter = {"step": step} if counts else {}
     full = {"model": weights, "optimizer": optimizer, **counter}
-    header = json.dumps({"fc.weight": {"dtype": "F32", "shape": [4, 5], "data_offsets": [0, 80]}}).encode()
+    header = json.dumps(
+        {"fc.weight": {"dtype": "F32", "shape": [4, 5], "data_offsets": [0, 80]}}
+    ).encode()
     return Contents(
         serialised(weights),
         serialised(optimizer),
@@ -51,10 +58,12 @@ def contents_at(step, adam, counts):
 
 
 class Layout(NamedTuple):
-    """`path` is what the script resumes from. Names are formatted with the step, the epoch and the launch."""
+    """`path` is what the script resumes from. Names are formatted with the step, the epoch and the
+    launch."""
 
     path: str
-    files: dict  # a field of Contents or literal bytes, by the name within `path`; "" is `path` itself
+    # a field of Contents or literal bytes, by the name within `path`; "" is `path` itself
+    files: dict
     pattern: str
     temporary: str = ""  # it is written under this name, and then renamed
     shows_a_cut: bool = True  # its files alone show whether a kill came between two of them
@@ -72,25 +81,43 @@ TRAINER = {
 PAIR = {"model.pt": "weights", "optimizer.pt": "optimizer"}
 LAYOUTS = {
     "in_place": Layout("last.pt", {"": "full"}, "last.pt"),
-    "renamed": Layout("checkpoint.pth.tar", {"": "full"}, "checkpoint.pth.tar", "checkpoint.pth.tar.tmp"),
+    "renamed": Layout(
+        "checkpoint.pth.tar", {"": "full"}, "checkpoint.pth.tar", "checkpoint.pth.tar.tmp"
+    ),
     "numbered": Layout("step_{step}.pt", {"": "full"}, "step_*.pt"),
     "own_name": Layout("resnet50-{step:06}.dat", {"": "full"}, "resnet50-*.dat"),
     "old_format": Layout("net_{epoch}.pth", {"": "old_format"}, "net_*.pth"),
     "pickle": Layout("state-{step}.pkl", {"": "pickled"}, "state-*.pkl"),
-    "weights": Layout("model_step{step}.safetensors", {"": "safetensors"}, "model_step*.safetensors"),
-    "per_launch": Layout("version_{launch}/epoch={epoch}-step={step}.ckpt", {"": "full"}, "version_*/epoch=*.ckpt"),
-    "one_file_inside": Layout("checkpoint-{step}", {"state.pt": "full", "DONE": b""}, "checkpoint-*"),
+    "weights": Layout(
+        "model_step{step}.safetensors", {"": "safetensors"}, "model_step*.safetensors"
+    ),
+    "per_launch": Layout(
+        "version_{launch}/epoch={epoch}-step={step}.ckpt", {"": "full"}, "version_*/epoch=*.ckpt"
+    ),
+    "one_file_inside": Layout(
+        "checkpoint-{step}", {"state.pt": "full", "DONE": b""}, "checkpoint-*"
+    ),
     "prefixed": Layout("gpt_step_{step}", {"state.pt": "full"}, "gpt_step_*"),
     "trainer": Layout("checkpoint-{step}", TRAINER, "checkpoint-*", shows_a_cut=False),
     "renamed_directory": Layout("step-{step}", PAIR, "step-*", "tmp-step-{step}"),
     "directory": Layout("epoch_{epoch}", {**PAIR, "rng.pt": RNG}, "epoch_*", shows_a_cut=False),
-    "sharded": Layout("{step}", {"__0_0.distcp": "full", "__1_0.distcp": "full", ".metadata": "pickled"}, "[0-9]*"),
+    "sharded": Layout(
+        "{step}", {"__0_0.distcp": "full", "__1_0.distcp": "full", ".metadata": "pickled"}, "[0-9]*"
+    ),
     "ranks": Layout(
         "global_step{step}",
-        {"mp_rank_00_model_states.pt": "weights", "rank_0_optim.pt": "optimizer", "rank_1_optim.pt": "optimizer"},
+        {
+            "mp_rank_00_model_states.pt": "weights",
+            "rank_0_optim.pt": "optimizer",
+            "rank_1_optim.pt": "optimizer",
+        },
         "global_step*",
         shows_a_cut=False,
     ),
-    "pairs": Layout("model_{step}.pt", {"": "weights", "../optim_{step}.pt": "optimizer"}, "", shows_a_cut=False),
-    "pair_in_place": Layout("model.pt", {"": "weights", "../optimizer.pt": "optimizer"}, "", shows_a_cut=False),
+    "pairs": Layout(
+        "model_{step}.pt", {"": "weights", "../optim_{step}.pt": "optimizer"}, "", shows_a_cut=False
+    ),
+    "pair_in_place": Layout(
+        "model.pt", {"": "weights", "../optimizer.pt": "optimizer"}, "", shows_a_cut=False
+    ),
 }

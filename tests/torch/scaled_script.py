@@ -9,7 +9,9 @@ import torch.distributed as dist
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--batch-size", type=int, default=6)
-parser.add_argument("--accumulate", type=int, default=0, help="microbatches per step over all ranks, as in nanoGPT")
+parser.add_argument(
+    "--accumulate", type=int, default=0, help="microbatches per step over all ranks, as in nanoGPT"
+)
 parser.add_argument("--steps", type=int, default=1000)
 parser.add_argument("--out", type=Path, help="resumes from there")
 parser.add_argument("--record", type=Path)

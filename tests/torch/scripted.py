@@ -48,15 +48,27 @@ class Scripts:
         return self.log
 
     def torchrun(self, *arguments, ranks, env=None):
-        options = [f"--nproc-per-node={ranks}", "--standalone", "--local-addr=127.0.0.1", "--no-python", self.python]
-        return launch([self.python, torch.distributed.run.__file__, *options, *arguments], self.path, env=env)
+        options = [
+            f"--nproc-per-node={ranks}",
+            "--standalone",
+            "--local-addr=127.0.0.1",
+            "--no-python",
+            self.python,
+        ]
+        return launch(
+            [self.python, torch.distributed.run.__file__, *options, *arguments], self.path, env=env
+        )
 
     def mpirun(self, ranks):
         return launch([self.python, "train.py"], self.path, ranks=ranks)
 
     def read(self, name):
         text = (self.path / "run" / name).read_text()
-        return [json.loads(line) for line in text.splitlines()] if name.endswith(".jsonl") else json.loads(text)
+        return (
+            [json.loads(line) for line in text.splitlines()]
+            if name.endswith(".jsonl")
+            else json.loads(text)
+        )
 
     def saved(self, name, ranks):
         return [torch.load(self.path / f"{name}.{rank}") for rank in range(ranks)]

@@ -1,6 +1,8 @@
-"""Runs whole libraries on two ranks and across a resume, and compares each item with the plain loop.
+"""Runs whole libraries on two ranks and across a resume, and compares each item with the plain
+loop.
 
-`.ci/run recipes` runs it. Several items share a launch, and a group that disagrees is halved until one item remains.
+`.ci/run recipes` runs it. Several items share a launch, and a group that disagrees is halved until
+one item remains.
 """
 
 import collections
@@ -21,9 +23,12 @@ from lockstep._train.seeds import derive, seed_host
 
 OPTIMIZERS = runpy.run_path(str(ROOT / "tests/torch/nets/library_optimizers.py"))
 METRICS = runpy.run_path(str(ROOT / "tests/torch/nets/library_metrics.py"))
-RUN = dict(steps=OPTIMIZERS["STEPS"], stop=7, every=2, clip=0, ranks=[2, 2], microbatch=0, workers=0)
+RUN = dict(
+    steps=OPTIMIZERS["STEPS"], stop=7, every=2, clip=0, ranks=[2, 2], microbatch=0, workers=0
+)
 KINDS = sorted({" ".join(name.split()[:2]) for name in OPTIMIZERS["ITEMS"]})
-REJECTED = ("MinMaxMetric", "Running", "RunningMean", "RunningSum")  # test_recipe_features.py shows the error
+# test_recipe_features.py shows the error
+REJECTED = ("MinMaxMetric", "Running", "RunningMean", "RunningSum")
 GROUP = 12
 SELECTED = os.environ.get("LOCKSTEP_ITEMS", "")  # a regular expression
 
@@ -38,13 +43,19 @@ def faults_among(names, fault_of):
     if len(names) == 1:
         print(f"{names[0]}: {fault}", flush=True)
         return {names[0]: fault}
-    return faults_among(names[: len(names) // 2], fault_of) | faults_among(names[len(names) // 2 :], fault_of)
+    return faults_among(names[: len(names) // 2], fault_of) | faults_among(
+        names[len(names) // 2 :], fault_of
+    )
 
 
 def report(kind, names, working, faults, capsys):
     with capsys.disabled():
         print(f"\n{kind}: {len(working) - len(faults)} of {len(working)} agree")
-        print("  failing in the plain loop:", ", ".join(sorted(set(names) - set(working))) or "none", flush=True)
+        print(
+            "  failing in the plain loop:",
+            ", ".join(sorted(set(names) - set(working))) or "none",
+            flush=True,
+        )
     assert not faults, "\n".join(f"{name}: {text}" for name, text in faults.items())
 
 
@@ -56,22 +67,45 @@ def first_fault(project, run, differs):
 
 
 def weights_in(results, number):
-    return torch.tensor([value for name, value in results.items() if name.startswith(f"weights{number}/")])
+    return torch.tensor(
+        [value for name, value in results.items() if name.startswith(f"weights{number}/")]
+    )
 
 
 def trained_by_definition(names):
-    """The last evaluation. The loss adds the halves of a batch as two ranks do, since some items amplify rounding."""
-    net, task = SimpleNamespace(**OPTIMIZERS), Task({}, 1, steps=RUN["steps"], steps_per_epoch=OPTIMIZERS["EPOCH_STEPS"])
+    """The last evaluation. The loss adds the halves of a batch as two ranks do, since some items
+    amplify rounding."""
+    net, task = (
+        SimpleNamespace(**OPTIMIZERS),
+        Task({}, 1, steps=RUN["steps"], steps_per_epoch=OPTIMIZERS["EPOCH_STEPS"]),
+    )
 
     def loss(model, batch):
-        halves = [OPTIMIZERS["loss"](model, half) for half in zip(*(each.chunk(2) for each in batch))]
+        halves = [
+            OPTIMIZERS["loss"](model, half) for half in zip(*(each.chunk(2) for each in batch))
+        ]
         seed_host(derive(1, "optimizer", task.step))
         return sum(halves) / 2
 
-    net.loss, net.optimizer = loss, lambda model: [net.ITEMS[name](each) for name, each in zip(names, model)]
+    net.loss, net.optimizer = (
+        loss,
+        lambda model: [net.ITEMS[name](each) for name, each in zip(names, model)],
+    )
     model = torch.nn.ModuleList(net.network() for _ in names)
-    batches = itertools.cycle(torch.utils.data.DataLoader(net.dataset("train"), BATCH, drop_last=True))
-    return list(loop.train(net, task, model, batches, {"": lambda: net.dataset("test").tensors}, RUN["every"], clip=0))[-1]
+    batches = itertools.cycle(
+        torch.utils.data.DataLoader(net.dataset("train"), BATCH, drop_last=True)
+    )
+    return list(
+        loop.train(
+            net,
+            task,
+            model,
+            batches,
+            {"": lambda: net.dataset("test").tensors},
+            RUN["every"],
+            clip=0,
+        )
+    )[-1]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -89,16 +123,27 @@ def test_optimizers_and_schedulers(project, kind, capsys):
         expected = trained_by_definition(names)
 
         def differs(actual):
-            pairs = ((weights_in(actual[RUN["steps"]], i), weights_in(expected, i)) for i in range(len(names)))
+            pairs = (
+                (weights_in(actual[RUN["steps"]], i), weights_in(expected, i))
+                for i in range(len(names))
+            )
             error = max((got - want).norm() / ((want - start).norm() + 1e-3) for got, want in pairs)
             return None if error < 1e-3 else f"the weights are off by {error:.2%} of their change"
 
         return first_fault(project, RUN, differs)
 
-    names = [name for name in OPTIMIZERS["ITEMS"] if name.startswith(kind) and re.search(SELECTED, name)]
+    names = [
+        name for name in OPTIMIZERS["ITEMS"] if name.startswith(kind) and re.search(SELECTED, name)
+    ]
     working = list(filter(works, names))
     groups = (working[i : i + GROUP] for i in range(0, len(working), GROUP))
-    report(kind, names, working, collections.ChainMap(*(faults_among(each, fault_of) for each in groups)), capsys)
+    report(
+        kind,
+        names,
+        working,
+        collections.ChainMap(*(faults_among(each, fault_of) for each in groups)),
+        capsys,
+    )
 
 
 def computed_plainly(name):
@@ -117,7 +162,11 @@ def computed_plainly(name):
 
 
 def test_metrics(project, capsys):
-    names = [name for name in (*METRICS["KINDS"], *METRICS["WRAPPERS"]) if not re.search(METRICS["DOWNLOADS"], name)]
+    names = [
+        name
+        for name in (*METRICS["KINDS"], *METRICS["WRAPPERS"])
+        if not re.search(METRICS["DOWNLOADS"], name)
+    ]
     names = [name for name in names if re.search(SELECTED, name)]
     expected = {name: found for name in names if (found := computed_plainly(name))}
 
@@ -128,9 +177,14 @@ def test_metrics(project, capsys):
 
         def differs(actual):
             for key in (f"{name}_{form}" for name in names for form in ("given", "updated")):
-                want = [value if value - value == 0 else None for value in expected[key.rpartition("_")[0]][1].values()]
+                want = [
+                    value if value - value == 0 else None
+                    for value in expected[key.rpartition("_")[0]][1].values()
+                ]
                 got = [value for each, value in actual[2].items() if each.partition("/")[0] == key]
-                if sorted(got, key=lambda x: x or 0) != pytest.approx(sorted(want, key=lambda x: x or 0), 1e-4, 1e-5):
+                if sorted(got, key=lambda x: x or 0) != pytest.approx(
+                    sorted(want, key=lambda x: x or 0), 1e-4, 1e-5
+                ):
                     return f"{key} is {got[:6]} instead of {want[:6]}"
             return None
 

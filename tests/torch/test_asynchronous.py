@@ -1,4 +1,5 @@
-"""Asynchronous groups under mpirun equal a plain PyTorch simulation that is fed their order of arrivals."""
+"""Asynchronous groups under mpirun equal a plain PyTorch simulation that is fed their order of
+arrivals."""
 
 import pytest
 import torch
@@ -47,7 +48,12 @@ def sgd(parameters):
             dict(batches=[4, 8], optimizer=adamw, look_ahead=0.9**2 / 2),
         ),
         (
-            ["sync.hybrid.groups=3", "sync.hybrid.momentum=0.9", "optimizer.name=sgd", "optimizer.sgd.momentum=0"],
+            [
+                "sync.hybrid.groups=3",
+                "sync.hybrid.momentum=0.9",
+                "optimizer.name=sgd",
+                "optimizer.sgd.momentum=0",
+            ],
             dict(batches=[4, 4, 4], optimizer=sgd, server=dict(lr=3, momentum=0.7, nesterov=True)),
         ),
     ],
@@ -59,7 +65,9 @@ def test_equals_a_simulation_of_the_logged_order(project, settings, twin):
     weights = project.weights()
     assert_weights(weights, simulate(project, updates, **twin))
     with pytest.raises(AssertionError):
-        assert_weights(weights, simulate(project, sorted(updates, key=lambda each: each["group"]), **twin))
+        assert_weights(
+            weights, simulate(project, sorted(updates, key=lambda each: each["group"]), **twin)
+        )
 
 
 @pytest.mark.parametrize("compressor", ["bf16", "int8", "topk"])
@@ -69,5 +77,7 @@ def test_a_resumed_run_equals_its_replay(project, compressor):
     early = project.train(*settings, *STRAGGLER, "train.steps=2", ranks=2)
     resumed = project.resume("train.steps=40", ranks=2)
     assert resumed["eval"]["loss"] < early["eval"]["loss"]
-    replay = project.train(*settings, "train.steps=40", "sync.hybrid.replay=run", run="replay", ranks=2)
+    replay = project.train(
+        *settings, "train.steps=40", "sync.hybrid.replay=run", run="replay", ranks=2
+    )
     assert hashes(replay) == hashes(resumed)

@@ -1,4 +1,5 @@
-"""What is unsupported is rejected by name before step 1, and an exception ends all ranks with their steps saved."""
+"""What is unsupported is rejected by name before step 1, and an exception ends all ranks with their
+steps saved."""
 
 import sys
 
@@ -15,7 +16,9 @@ def with_layer(forward, init="pass"):
     """
 
 
-COUNTER = with_layer("self.n += (1000 * x).sum().long()", "self.register_buffer('n', torch.tensor(0))")
+COUNTER = with_layer(
+    "self.n += (1000 * x).sum().long()", "self.register_buffer('n', torch.tensor(0))"
+)
 BAD_FILES = [
     ("SyntaxError", 2, "def broken(:"),
     ("No module named 'missing_package'", 2, "import missing_package"),
@@ -30,14 +33,30 @@ BAD_FILES = [
     ("float64 parameter ('0.weight')", 2, "def model(task): return network().double()"),
     ("no trainable parameters", 2, "def model(task): return network().requires_grad_(False)"),
     ("modifies '2.weight'", 2, with_layer("self.weight.data += x.data.mean()")),
-    ("modifies '2.bias'", 2, with_layer("self.bias.data += x.data.mean()", "self.weight.requires_grad_(False)")),
+    (
+        "modifies '2.bias'",
+        2,
+        with_layer("self.bias.data += x.data.mean()", "self.weight.requires_grad_(False)"),
+    ),
     ("share memory", 2, with_layer("pass", "self.other = nn.Parameter(self.weight.t())")),
-    ("'2.b' changes its shape", 2, with_layer("self.b = self.b.repeat(2)", "self.register_buffer('b', torch.ones(1))")),
+    (
+        "'2.b' changes its shape",
+        2,
+        with_layer("self.b = self.b.repeat(2)", "self.register_buffer('b', torch.ones(1))"),
+    ),
     ("'2.new' became trainable", 2, with_layer("self.new = nn.Parameter(x.data[0])")),
-    ("backward() inside loss()", 2, "def loss(model, b): y = model(b[0]).sum(); y.backward(); return y"),
+    (
+        "backward() inside loss()",
+        2,
+        "def loss(model, b): y = model(b[0]).sum(); y.backward(); return y",
+    ),
     ("instead of a scalar", 2, "def loss(model, b): return model(b[0])"),
     ("depends on no trainable", 2, "def loss(model, b): return model(b[0]).sum().detach()"),
-    ("to combine two losses", 2, "def loss(model, b): return model(b[0]).sum(), model(b[0]).mean()"),
+    (
+        "to combine two losses",
+        2,
+        "def loss(model, b): return model(b[0]).sum(), model(b[0]).mean()",
+    ),
     ("the count -1", 2, "def loss(model, b): return model(b[0]).sum(), -1"),
     ("must return a dict", 2, "def metrics(model, b): return 1"),
     ("'a' is not a single number", 2, "def metrics(model, b): return {'a': b[1]}"),
@@ -45,14 +64,30 @@ BAD_FILES = [
     ("complex", 2, "def collate(samples): return torch.ones(12, 6), torch.ones(12, 3) * 1j"),
     ("defines no dataset", 2, "del dataset"),
     ("unsupported int", 2, "def dataset(split): return 1"),
-    ("batch_size=None", 2, "def dataset(split): return torch.utils.data.DataLoader([1], batch_size=None)"),
+    (
+        "batch_size=None",
+        2,
+        "def dataset(split): return torch.utils.data.DataLoader([1], batch_size=None)",
+    ),
     ("no samples", 3, "def dataset(split): return []"),
     ("FileNotFoundError", 3, "def dataset(split): open('missing')"),
     ("define collate", 3, "def dataset(split): return [(torch.ones(i), 1) for i in range(20)]"),
     ("lower batch.microbatch", 5, "def loss(model, b): b[0].new_empty(2**55)"),
-    ("GPU is faulty", 77, "def loss(model, b): raise RuntimeError('CUDA error: uncorrectable ECC error encountered')"),
-    ("another GPU", 4, "def loss(model, b): raise RuntimeError('CUDA error: Invalid access of peer GPU memory')"),
-    ("context is lost", 5, "def loss(model, b): raise RuntimeError('CUDA error: unspecified launch failure')"),
+    (
+        "GPU is faulty",
+        77,
+        "def loss(model, b): raise RuntimeError('CUDA error: uncorrectable ECC error encountered')",
+    ),
+    (
+        "another GPU",
+        4,
+        "def loss(model, b): raise RuntimeError('CUDA error: Invalid access of peer GPU memory')",
+    ),
+    (
+        "context is lost",
+        5,
+        "def loss(model, b): raise RuntimeError('CUDA error: unspecified launch failure')",
+    ),
 ]
 BAD_SETTINGS = [
     ("train.precision=fp8", "fp8"),
@@ -105,7 +140,9 @@ def test_bad_setting(project, setting, message):
 
 def test_a_cumulative_batch_norm_is_rejected_with_delayed_updates(project):
     project.write("def model(task): return network(nn.BatchNorm1d(16, momentum=None))")
-    assert "does not support '2.num_batches_tracked'" in project.train("sync.name=delayed", status=2)
+    assert "does not support '2.num_batches_tracked'" in project.train(
+        "sync.name=delayed", status=2
+    )
 
 
 def test_commands_that_do_not_apply(project):
@@ -133,10 +170,15 @@ def test_missing_pytorch_says_how_to_install_it(project):
         ("worker", 3, 3, "model.torch.workers=1"),
     ],
 )
-def test_an_error_on_one_rank_is_reported_once_and_saves_the_finished_steps(project, place, status, step, setting):
+def test_an_error_on_one_rank_is_reported_once_and_saves_the_finished_steps(
+    project, place, status, step, setting
+):
     project.write(FAILING)
     log = project.train(setting, ranks=2, status=status, env={"FAIL_IN": place})
-    assert log.count("killed by SIGKILL" if place == "worker" else "Traceback") == 1 and "rank 1" in log
+    assert (
+        log.count("killed by SIGKILL" if place == "worker" else "Traceback") == 1
+        and "rank 1" in log
+    )
     resumed = project.resume(ranks=2)
     assert f"{step} to 20" in project.log
     assert hashes(resumed) == hashes(project.train(setting, run="whole", ranks=2))
@@ -149,7 +191,11 @@ def test_an_error_on_one_rank_is_reported_once_and_saves_the_finished_steps(proj
         ("Traceback", 2, "def model(task): 1 / 0"),
         ("same model on every rank", 2, "def model(task): return network(width=4 + RANK)"),
         ("Lockstep shards it", 3, "def dataset(split): return list(zip(*pairs(split)))[RANK::2]"),
-        ("frozen tensors '2.bias'", 6, with_layer("pass", "self.bias.requires_grad_(False).add_(RANK)")),
+        (
+            "frozen tensors '2.bias'",
+            6,
+            with_layer("pass", "self.bias.requires_grad_(False).add_(RANK)"),
+        ),
     ],
     ids=["import", "all ranks", "model", "dataset", "frozen"],
 )
@@ -166,7 +212,10 @@ def test_ranks_start_from_the_weights_of_rank_0(project):
 
 def test_a_large_buffer_that_changes_late_is_an_error_until_it_is_declared(project):
     project.write(
-        with_layer("self.n += 1; self.b += self.n > 10", "self.n = 0; self.register_buffer('b', torch.zeros(2000))")
+        with_layer(
+            "self.n += 1; self.b += self.n > 10",
+            "self.n = 0; self.register_buffer('b', torch.zeros(2000))",
+        )
     )
     assert '"2.b=first"' in project.train(run="undeclared", status=2)
     project.train('model.torch.buffers=["2.b=first"]')
@@ -180,11 +229,18 @@ COUNTING_DATASET = """
         def __getitem__(self, i): return torch.full((6,), next(self.reads) / 9), i % 3
     def dataset(split): return Noise(zip(*pairs(split)))
 """
-SQUARE_OUTPUT = "def collate(samples): return torch.ones(len(samples), 3, 6), torch.ones(len(samples), 3).long()"
+SQUARE_OUTPUT = (
+    "def collate(samples): return torch.ones(len(samples), 3, 6), torch.ones(len(samples), "
+    "3).long()"
+)
 NOTES = {
     "the dataset has state": COUNTING_DATASET,
-    "the loss depends on state": with_layer("self.seen.append(1); x = x * len(self.seen)", "self.seen = []"),
-    "not registered": with_layer("x = self.layers[0].to(x.device)(x)", "self.layers = [nn.Linear(16, 16)]"),
+    "the loss depends on state": with_layer(
+        "self.seen.append(1); x = x * len(self.seen)", "self.seen = []"
+    ),
+    "not registered": with_layer(
+        "x = self.layers[0].to(x.device)(x)", "self.layers = [nn.Linear(16, 16)]"
+    ),
     "last axis": SQUARE_OUTPUT,
 }
 

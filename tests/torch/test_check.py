@@ -29,18 +29,27 @@ def check(project):
     def run(*settings, arguments=(), status=0):
         temporary = project.path / "temporary"
         temporary.mkdir(exist_ok=True)
-        exact = ["train.reproducible=true", "batch.microbatch=12"] if DEVICE == "cuda" and not arguments else []
+        exact = (
+            ["train.reproducible=true", "batch.microbatch=12"]
+            if DEVICE == "cuda" and not arguments
+            else []
+        )
         command = "check", "net.yaml", *overrides([*exact, *settings]), *arguments
         log = project(*command, status=status, env={"TMPDIR": str(temporary)})
         assert not list(temporary.glob("lockstep-*")) and not (project.path / "runs").exists()
-        items = re.findall(r"^(\w+) +(training|evaluation|export|resume|comparison): ", log, re.MULTILINE)
+        items = re.findall(
+            r"^(\w+) +(training|evaluation|export|resume|comparison): ", log, re.MULTILINE
+        )
         return {topic: level for level, topic in items}
 
     return run
 
 
 def only(**failed):
-    return {**dict.fromkeys(["training", "evaluation", "export", "resume", "comparison"], "ok"), **failed}
+    return {
+        **dict.fromkeys(["training", "evaluation", "export", "resume", "comparison"], "ok"),
+        **failed,
+    }
 
 
 @pytest.mark.basic
@@ -56,11 +65,19 @@ def test_a_correct_file_passes(project, check):
             return network(nn.BatchNorm1d(16), nn.Dropout())
     """)
     assert check("train.steps=700", "rate_shape=cosine", "train.ema=0.9") == only()
-    assert re.search(r"^recipe +optimizer adamw with lr 0.01; schedule cosine", project.log, re.MULTILINE)
+    assert re.search(
+        r"^recipe +optimizer adamw with lr 0.01; schedule cosine", project.log, re.MULTILINE
+    )
     assert "5 of 700 steps" in project.log and f"batch of {101 % 12} sample" in project.log
-    assert re.search(r"steps on 2 ranks in epochs of 4, with 2 evaluation\(s\) and a resume, agree with a plain loop", project.log)
+    assert re.search(
+        r"steps on 2 ranks in epochs of 4, with 2 evaluation\(s\) and a resume, agree with a "
+        r"plain loop",
+        project.log,
+    )
     assert "no problem found" in project.log
-    assert (project.path / "notes.txt").read_text() == "the user's" and "called 'sbatch job.sh'" in project.log
+    assert (
+        project.path / "notes.txt"
+    ).read_text() == "the user's" and "called 'sbatch job.sh'" in project.log
 
 
 def test_a_file_may_import_its_model_after_fitting_something_and_load_with_workers(project, check):
@@ -90,7 +107,10 @@ def test_the_first_departure_from_the_plain_loop_is_named(project, check):
             return dict(optimizer=made, lr_scheduler=Decay(made), interval="epoch")
     """)
     assert check(status=1) == only(comparison="FAILED")
-    assert "the learning rate of step 9, the first of an epoch, is 0.025, but 0.05 in a plain loop" in project.log
+    assert (
+        "the learning rate of step 9, the first of an epoch, is 0.025, but 0.05 in a plain loop"
+        in project.log
+    )
 
 
 def test_the_plain_loop_has_the_precision_of_the_recorded_run(project, check):
@@ -111,20 +131,30 @@ def test_the_partial_batch_has_the_size_of_the_real_run(project, check):
             return F.cross_entropy(model(batch[0]), batch[1])
     """)
     items = check("sync=diloco", "sync.period=10", arguments=["--ranks", "3"], status=2)
-    assert items["evaluation"] == "FAILED" and items["export"] == "ok" and items["resume"] != "FAILED"
-    assert "batch of 1 sample" in project.log and 'raise ValueError("a single sample")' in project.log
+    assert (
+        items["evaluation"] == "FAILED" and items["export"] == "ok" and items["resume"] != "FAILED"
+    )
+    assert (
+        "batch of 1 sample" in project.log and 'raise ValueError("a single sample")' in project.log
+    )
     assert "diloco is not tested" in project.log
     assert "a single sample" in project.train("train.steps=1", ranks=3, status=2)
 
 
 def test_a_counter_in_the_dataset_breaks_resume(project, check):
     project.write(COUNTING)
-    assert check(status=1) == only(resume="FAILED", comparison="FAILED") and "other hashes after step 5" in project.log
+    assert (
+        check(status=1) == only(resume="FAILED", comparison="FAILED")
+        and "other hashes after step 5" in project.log
+    )
 
 
 def test_an_unseeded_generator_is_not_blamed_on_the_checkpoint(project, check):
     project.write(COUNTING.replace("(self.reads / 999)", "os.urandom(1)[0] / 256"))
-    assert check(status=1) == only(resume="FAILED", comparison="skipped") and "even two uninterrupted runs" in project.log
+    assert (
+        check(status=1) == only(resume="FAILED", comparison="skipped")
+        and "even two uninterrupted runs" in project.log
+    )
 
 
 @pytest.mark.parametrize(
@@ -174,7 +204,10 @@ def test_a_comparison_that_noise_prevents_is_not_reported_as_agreement(project, 
         def loss(model, batch):
             return F.cross_entropy(model(batch[0]), batch[1]) * (1 + os.urandom(1)[0] / 256)
     """)
-    assert check(status=1) == only(resume="FAILED", comparison="skipped") and "even two runs of it differ" in project.log
+    assert (
+        check(status=1) == only(resume="FAILED", comparison="skipped")
+        and "even two runs of it differ" in project.log
+    )
 
 
 def test_findings_and_warnings_are_printed_once(project, check):
@@ -186,7 +219,11 @@ def test_findings_and_warnings_are_printed_once(project, check):
     """)
     assert check("train.steps=2", status=1) == only(resume="skipped")
     lines = re.findall(r"^(\w+) +(.*(?:first|second|third))$", project.log, re.MULTILINE)
-    assert lines == [("corrected", "topic: first"), ("warning", "topic: second"), ("warning", "third")]
+    assert lines == [
+        ("corrected", "topic: first"),
+        ("warning", "topic: second"),
+        ("warning", "third"),
+    ]
 
 
 def test_a_built_in_model(project):

@@ -1,4 +1,5 @@
-"""The comparison of `lockstep check` with the reference: it names faults that are put back, and raises no false alarm."""
+"""The comparison of `lockstep check` with the reference: it names faults that are put back, and
+raises no false alarm."""
 
 import re
 import shutil
@@ -62,17 +63,20 @@ QUEUE = """
 FAULTS = {
     "plateau": (
         PLATEAU,
-        "patch(schedule.Scheduler, 'observe', lambda old, self, step, task, values: self.scheduler.step(values['loss']))",
+        "patch(schedule.Scheduler, 'observe', lambda old, self, step, task, values: "
+        "self.scheduler.step(values['loss']))",
         "the number of steps of ReduceLROnPlateau before step 3 is 1, but 0 in a plain loop",
     ),
     "stale batch": (
         LIGHTNING,
         "patch(loader.Loader, '_forget_results', lambda *_: None)",
-        "the loss of step 5, the first of an epoch, is .* in Lightning's Trainer, whose batch has other values",
+        "the loss of step 5, the first of an epoch, is .* in Lightning's Trainer, whose batch has "
+        "other values",
     ),
     "gathered outputs": (
         LIGHTNING,
-        "import contextlib; pass_collectives.alone = contextlib.nullcontext; lightning.Adapter.keeping_lists = lambda _: contextlib.ExitStack()",
+        "import contextlib; pass_collectives.alone = contextlib.nullcontext; "
+        "lightning.Adapter.keeping_lists = lambda _: contextlib.ExitStack()",
         "the result 'spread' of the evaluation before step .* in Lightning's Trainer",
     ),
     "last batch": (
@@ -80,7 +84,11 @@ FAULTS = {
         "loader.Loader.least_samples = property(lambda _: 1, lambda *_: None)",
         "on two ranks, in step 4, the last of an epoch, .*Expected more than 1 value per channel",
     ),
-    "queue": (QUEUE, "patch(split_check.SplitCheck, 'run', lambda *_: None)", "'queue' before step 2 is off by"),
+    "queue": (
+        QUEUE,
+        "patch(split_check.SplitCheck, 'run', lambda *_: None)",
+        "'queue' before step 2 is off by",
+    ),
 }
 NOISE = """
     import numpy, random, lockstep
@@ -137,10 +145,16 @@ CORRECT = {
     "lightning": LIGHTNING,
     "last batch": LAST_BATCH,
     "plateau": PLATEAU,
-    "sum": LOADER + "    def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], reduction='sum')",
+    "sum": LOADER
+    + (
+        "    def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], "
+        "reduction='sum')"
+    ),
     "initialisation": LOADER + CENTRED,
     "skipped step": LIGHTNING + SKIPS + "    Net.on_train_end = lambda self: None",
-    "mean and count": "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1]), len(batch[1])",
+    "mean and count": (
+        "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1]), len(batch[1])"
+    ),
     "shards": """
         import random
         del dataset
@@ -154,7 +168,9 @@ CORRECT = {
 
 @pytest.fixture(scope="module")
 def python():
-    with fork_server.preloading(REDIRECT_LIBRARY, "torch._dynamo", "torch.distributed.optim", "lightning") as result:
+    with fork_server.preloading(
+        REDIRECT_LIBRARY, "torch._dynamo", "torch.distributed.optim", "lightning"
+    ) as result:
         yield result
 
 
@@ -168,30 +184,59 @@ def project(tmp_path, python):
 def comparison(project, *settings, config="net.yaml", status=None):
     """Its line. The status is any by default, because the split check may warn."""
     (temporary := project.path / "temporary").mkdir(exist_ok=True)
-    project("check", config, "-n", "2", *overrides(settings), status=status, env={"TMPDIR": str(temporary)})
-    assert len(re.findall("^FAILED ", project.log, re.MULTILINE)) == project.log.count("FAILED    comparison"), project.log
+    project(
+        "check",
+        config,
+        "-n",
+        "2",
+        *overrides(settings),
+        status=status,
+        env={"TMPDIR": str(temporary)},
+    )
+    assert len(re.findall("^FAILED ", project.log, re.MULTILINE)) == project.log.count(
+        "FAILED    comparison"
+    ), project.log
     return re.search(r"^(\w+) +comparison: (.*)", project.log, re.MULTILINE).expand(r"\1 \2")
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_that_is_put_back_is_named(project, fault):
     source, patch, expected = FAULTS[fault]
-    imports = "from lockstep._train import pass_collectives, schedule; from lockstep._train.checks import split_check; "
-    imports += "from lockstep._train.data import loader; from lockstep._train.recipe import lightning; "
+    imports = (
+        "from lockstep._train import pass_collectives, schedule; from lockstep._train.checks "
+        "import split_check; "
+    )
+    imports += (
+        "from lockstep._train.data import loader; from lockstep._train.recipe import lightning; "
+    )
     project.write(PATCHING.format(imports + patch), source)
     (temporary := project.path / "temporary").mkdir()
     settings = overrides(["eval.every_steps=2"] * (fault == "plateau"))
-    project("check", "net.yaml", *settings, status=2 if fault == "last batch" else 1, env={"TMPDIR": str(temporary)})
+    project(
+        "check",
+        "net.yaml",
+        *settings,
+        status=2 if fault == "last batch" else 1,
+        env={"TMPDIR": str(temporary)},
+    )
     assert re.search(f"^FAILED +comparison: {expected}", project.log, re.MULTILINE), project.log
 
 
 @pytest.mark.parametrize("name", CORRECT)
 def test_a_correct_file_agrees(project, name):
     project.write(CORRECT[name])
-    line = comparison(project, "eval.every_steps=2", f"model.torch.workers={int(name in ('lightning', 'shards'))}")
-    assert re.match(r"ok \d+ steps on 2 ranks in epochs of 4, with \d evaluation\(s\) and a resume", line), project.log
-    assert ("skipped   statistics: batch norm sees" in project.log) == (name in ("noise", "last batch"))
-    assert ("skipped   hooks: the comparison ends before the run does" in project.log) == (name == "skipped step")
+    line = comparison(
+        project, "eval.every_steps=2", f"model.torch.workers={int(name in ('lightning', 'shards'))}"
+    )
+    assert re.match(
+        r"ok \d+ steps on 2 ranks in epochs of 4, with \d evaluation\(s\) and a resume", line
+    ), project.log
+    assert ("skipped   statistics: batch norm sees" in project.log) == (
+        name in ("noise", "last batch")
+    )
+    assert ("skipped   hooks: the comparison ends before the run does" in project.log) == (
+        name == "skipped step"
+    )
     assert "with gradient accumulation" not in project.log
     assert ("Lightning's Trainer" in line) == (name in ("lightning", "skipped step"))
 
@@ -204,7 +249,9 @@ def test_the_reference_imports_no_training_code(project):
                 raise ValueError(f"it has {sum(name.startswith('lockstep._train') for name in sys.modules)} modules")
             return F.cross_entropy(model(batch[0]), batch[1])
     """)
-    assert comparison(project, status=0).endswith("the reference fails: ValueError: it has 0 modules")
+    assert comparison(project, status=0).endswith(
+        "the reference fails: ValueError: it has 0 modules"
+    )
     assert "verdict   incomplete" in project.log and "no problem found" not in project.log
 
 
@@ -222,10 +269,18 @@ def test_an_example_raises_no_alarm(project, python, name):
     if name == "timm":
         write_photos(project.path / "photos/train", 16)
         write_photos(project.path / "photos/test", 3)
-        settings += ["model.torch.args.pretrained=false", "model.torch.args.img_size=64", "batch.global=8"]
+        settings += [
+            "model.torch.args.pretrained=false",
+            "model.torch.args.img_size=64",
+            "batch.global=8",
+        ]
     if name == "lora":
         try:
-            pytest.importorskip("transformers").AutoConfig.from_pretrained("HuggingFaceTB/SmolLM2-135M-Instruct")
+            pytest.importorskip("transformers").AutoConfig.from_pretrained(
+                "HuggingFaceTB/SmolLM2-135M-Instruct"
+            )
         except OSError as error:
             pytest.skip(f"cannot download the model: {error}")
-    assert comparison(project, *settings, config=f"{name}.yaml", status=0).startswith("ok "), project.log
+    assert comparison(project, *settings, config=f"{name}.yaml", status=0).startswith("ok "), (
+        project.log
+    )

@@ -13,20 +13,26 @@ FROZEN = "def model(task): return network(nn.Linear(16, 16).requires_grad_(False
 
 
 def assert_probabilities(rows, logits):
-    actual = torch.tensor([[value for _, value in sorted(row["probabilities"].items())] for row in rows])
+    actual = torch.tensor(
+        [[value for _, value in sorted(row["probabilities"].items())] for row in rows]
+    )
     torch.testing.assert_close(actual, logits.softmax(1).cpu(), rtol=0, atol=1e-4)
 
 
 def write_hdf5(project, plain, target):
     with pytest.importorskip("h5py").File(project.path / "set.h5", "w") as file:
         for split in plain.splits:
-            file[f"{split}/input"], file[f"{split}/{target}"] = (each.cpu().numpy() for each in plain.batch(split))
+            file[f"{split}/input"], file[f"{split}/{target}"] = (
+                each.cpu().numpy() for each in plain.batch(split)
+            )
     return "data.files=[set.h5]", "data.normalise=false"
 
 
 @pytest.mark.basic
 def test_a_python_file_trains_with_defaults(project):
-    project("train", "net.py", "--set", f"device.name={DEVICE}", "--set", "model.torch.args.width=5")
+    project(
+        "train", "net.py", "--set", f"device.name={DEVICE}", "--set", "model.torch.args.width=5"
+    )
     summary = project.read("runs/net-1/summary.json")
     assert (summary["steps"], summary["samples"], summary["parameters"]) == (20, 640, 53)
     assert (project.path / "runs/net-1/net.py").read_text() == (project.path / "net.py").read_text()
@@ -41,8 +47,14 @@ def test_the_task_has_shapes_and_typed_arguments(project):
             print(task.input, task.target, task.classes, sorted(task.args.items()))
             return network()
     """)
-    project.train("model.torch.args={a: 1.0, b: [1, 2], c: {d: true}, e: '7', split: test}", "model.torch.args.a=1e-3")
-    assert "(6,) () 3 [('a', 0.001), ('b', [1, 2]), ('c', {'d': True}), ('e', '7'), ('split', 'test')]" in project.log
+    project.train(
+        "model.torch.args={a: 1.0, b: [1, 2], c: {d: true}, e: '7', split: test}",
+        "model.torch.args.a=1e-3",
+    )
+    assert (
+        "(6,) () 3 [('a', 0.001), ('b', [1, 2]), ('c', {'d': True}), ('e', '7'), ('split', 'test')]"
+        in project.log
+    )
 
 
 @pytest.mark.basic
@@ -56,7 +68,10 @@ def test_evaluation_counts_each_sample_once(project):
     x, y = plain.batch()
     right = (plain.train()(x).argmax(1) == y).float()
     expected = dict(
-        accuracy=right.mean().item(), recall=right[y == 1].mean().item(), loss=plain.test_loss(), samples=101
+        accuracy=right.mean().item(),
+        recall=right[y == 1].mean().item(),
+        loss=plain.test_loss(),
+        samples=101,
     )
     for result in project.train(ranks=2)["eval"], project.evaluate(), project.evaluate(ranks=3):
         assert result == pytest.approx(expected, rel=1e-5)
@@ -64,13 +79,19 @@ def test_evaluation_counts_each_sample_once(project):
 
 @pytest.mark.parametrize("metric, step", [("accuracy", 5), ("other", 20)])
 def test_the_best_checkpoint_follows_accuracy_or_else_the_loss(project, metric, step):
-    project.write(f"def metrics(model, batch): return dict({metric}=F.cross_entropy(model(batch[0]), batch[1]))")
+    project.write(
+        f"def metrics(model, batch): return dict({metric}=F.cross_entropy(model(batch[0]), "
+        "batch[1]))"
+    )
     assert project.train("eval.every_steps=5")["best"]["step"] == step
 
 
 @pytest.mark.parametrize("name, samples", [("val", 101), ("unusual", 84)])
 def test_the_evaluation_split_is_found(project, name, samples):
-    project.write(f"def dataset(s): return dict(train=[*zip(*pairs('train'))], {name}=[*zip(*pairs('test'))]).get(s)")
+    project.write(
+        "def dataset(s): return dict(train=[*zip(*pairs('train'))], "
+        f"{name}=[*zip(*pairs('test'))]).get(s)"
+    )
     assert project.train()["eval"]["samples"] == samples and "evaluating on the" in project.log
     assert "samples 101" in project("eval", "run", "--set", f"eval.split={name}")
 
@@ -93,7 +114,9 @@ def test_predict_a_split_an_array_and_own_inputs(project):
         def predict(model, batch): return ["abc"[i] for i in model(batch).argmax(1)]
     """)
     project("predict", "run", "x.txt", "-o", "own.jsonl", "--set", "model.torch.file=net.py")
-    assert [row["prediction"] for row in project.read("own.jsonl")] == ["abc"[i] for i in logits.argmax(1)]
+    assert [row["prediction"] for row in project.read("own.jsonl")] == [
+        "abc"[i] for i in logits.argmax(1)
+    ]
 
 
 def test_an_image_folder_from_another_directory(project):
@@ -111,7 +134,10 @@ def test_an_image_folder_from_another_directory(project):
     assert hashes(project.resume("train.steps=20", cwd="photos")) == hashes(whole)
     assert project.evaluate(cwd="photos") == pytest.approx(whole["eval"])
     project("predict", "../run", "test", "-o", "out.jsonl", cwd="photos")
-    losses = [-numpy.log(row["probabilities"][row["file"].split("/")[1]]) for row in project.read("photos/out.jsonl")]
+    losses = [
+        -numpy.log(row["probabilities"][row["file"].split("/")[1]])
+        for row in project.read("photos/out.jsonl")
+    ]
     assert numpy.mean(losses) == pytest.approx(whole["eval"]["loss"], rel=1e-3)
     (project.path / "photos/test/a").rename(project.path / "removed")
     assert "numbers its classes differently" in project("eval", "run", status=3)
@@ -120,7 +146,10 @@ def test_an_image_folder_from_another_directory(project):
 def test_an_edited_or_deleted_file(project):
     (project.path / "sibling.py").write_text("FACTOR = 2\n")
     original, loss = (project.path / "net.py").read_text(), project.train()["eval"]["loss"]
-    project.write("import sibling\ndef loss(model, b): return sibling.FACTOR * F.cross_entropy(model(b[0]), b[1])")
+    project.write(
+        "import sibling\ndef loss(model, b): return sibling.FACTOR * F.cross_entropy(model(b[0]), "
+        "b[1])"
+    )
     assert project.evaluate()["loss"] == pytest.approx(loss) and "has changed" in project.log
     assert project.evaluate("model.torch.file=net.py")["loss"] == pytest.approx(2 * loss)
     assert "typo.py" in project("eval", "run", "--set", "model.torch.file=typo.py", status=2)
@@ -134,7 +163,9 @@ def test_an_edited_or_deleted_file(project):
 
 def test_export_formats_load_again(project):
     safetensors = pytest.importorskip("safetensors.torch")
-    project.write("def model(task): return network(*[nn.Linear(16, 16), nn.Tanh()] * 2, nn.BatchNorm1d(16))")
+    project.write(
+        "def model(task): return network(*[nn.Linear(16, 16), nn.Tanh()] * 2, nn.BatchNorm1d(16))"
+    )
     loss = project.train()["eval"]["loss"]
     for name in "out.safetensors", "out.h5", "out.pt":
         project("export", "run", name)
@@ -146,16 +177,26 @@ def test_export_formats_load_again(project):
 
 
 @pytest.mark.basic
-@pytest.mark.parametrize("entry, settings", [("model", []), ("model_ema", ["init.prefix=model_ema"])])
+@pytest.mark.parametrize(
+    "entry, settings", [("model", []), ("model_ema", ["init.prefix=model_ema"])]
+)
 def test_initial_weights_with_a_new_head_and_frozen_layers(project, entry, settings):
     project.write(FROZEN)
     plain = Plain(project)
-    saved = {name: plain.net["network"](torch.nn.Linear(16, 16), outputs=7) for name in ("model", "model_ema")}
-    torch.save({"epoch": 3, **{name: each.state_dict() for name, each in saved.items()}}, project.path / "start.pt")
+    saved = {
+        name: plain.net["network"](torch.nn.Linear(16, 16), outputs=7)
+        for name in ("model", "model_ema")
+    }
+    torch.save(
+        {"epoch": 3, **{name: each.state_dict() for name, each in saved.items()}},
+        project.path / "start.pt",
+    )
     project.train("init.weights=start.pt", *settings)
     plain.model[:3].load_state_dict(saved[entry][:3].state_dict())
     assert_weights(project.weights(), plain.train())
-    assert "3.weight" in project.train("init.weights=start.pt", "init.mismatch=refuse", run="strict", status=6)
+    assert "3.weight" in project.train(
+        "init.weights=start.pt", "init.mismatch=refuse", run="strict", status=6
+    )
     (project.path / "start.pt").unlink()
     for log in project("eval", "run", status=6), project.resume("train.steps=30", status=6):
         assert "frozen tensors '2.weight'" in log
@@ -164,7 +205,8 @@ def test_initial_weights_with_a_new_head_and_frozen_layers(project, entry, setti
 def test_a_file_with_two_models_needs_a_prefix(project):
     plain = Plain(project)
     torch.save(
-        {"student": plain.net["network"]().state_dict(), "teacher": plain.model.state_dict()}, project.path / "two.pt"
+        {"student": plain.net["network"]().state_dict(), "teacher": plain.model.state_dict()},
+        project.path / "two.pt",
     )
     command = "eval", "net.yaml", "--weights", "two.pt"
     assert "more than once" in project(*command, status=6)
@@ -182,7 +224,9 @@ def test_a_run_as_initial_weights_and_layers_that_the_config_freezes(project):
 
 
 @pytest.mark.parametrize(
-    "loss", ["", "def loss(model, b): return F.cross_entropy(model(b[0]), b[1])"], ids=["default", "own"]
+    "loss",
+    ["", "def loss(model, b): return F.cross_entropy(model(b[0]), b[1])"],
+    ids=["default", "own"],
 )
 def test_hdf5_classification(project, loss):
     plain = Plain(project)
@@ -191,8 +235,13 @@ def test_hdf5_classification(project, loss):
     assert_weights(project.weights(), plain.train())
     x, y = plain.batch()
     for result in summary["eval"], project.evaluate(ranks=3):
-        assert result["loss"] == pytest.approx(plain.test_loss(), rel=1e-5) and result["samples"] == 101
-        assert result["accuracy"] == pytest.approx((plain.model(x).argmax(1) == y).float().mean().item())
+        assert (
+            result["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
+            and result["samples"] == 101
+        )
+        assert result["accuracy"] == pytest.approx(
+            (plain.model(x).argmax(1) == y).float().mean().item()
+        )
     numpy.save(project.path / "x.npy", x.cpu().numpy())
     project("predict", "run", "x.npy", "-o", "out.jsonl")
     assert_probabilities(project.read("out.jsonl"), plain.model(x))
@@ -201,11 +250,15 @@ def test_hdf5_classification(project, loss):
 @pytest.mark.parametrize("hdf5", [False, True], ids=["dataset", "hdf5"])
 def test_class_weights_hold_over_the_global_batch(project, hdf5):
     plain, weight = Plain(project), torch.tensor([0.5, 7, 2], device=DEVICE)
-    plain.loss = lambda batch: torch.nn.functional.cross_entropy(plain.model(batch[0]), batch[1], weight)
+    plain.loss = lambda batch: torch.nn.functional.cross_entropy(
+        plain.model(batch[0]), batch[1], weight
+    )
     if hdf5:
         project.write("del dataset")
     data = write_hdf5(project, plain, "label") if hdf5 else []
-    summary = project.train(*data, "loss.softmax_cross_entropy.class_weights=[0.5,7,2]", "batch.microbatch=3", ranks=2)
+    summary = project.train(
+        *data, "loss.softmax_cross_entropy.class_weights=[0.5,7,2]", "batch.microbatch=3", ranks=2
+    )
     assert_weights(project.weights(), plain.train())
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
@@ -213,9 +266,13 @@ def test_class_weights_hold_over_the_global_batch(project, hdf5):
 @pytest.mark.parametrize("hdf5", [False, True], ids=["dataset", "hdf5"])
 def test_multi_label_targets(project, hdf5):
     model = "def model(task): return network(outputs=3)"
-    project.write(model, "def dataset(split): return [(x, (x[:3] > 0).float()) for x in pairs(split)[0]]")
+    project.write(
+        model, "def dataset(split): return [(x, (x[:3] > 0).float()) for x in pairs(split)[0]]"
+    )
     plain = Plain(project)
-    plain.loss = lambda batch: torch.nn.functional.binary_cross_entropy_with_logits(plain.model(batch[0]), batch[1])
+    plain.loss = lambda batch: torch.nn.functional.binary_cross_entropy_with_logits(
+        plain.model(batch[0]), batch[1]
+    )
     if hdf5:
         project.write(model, "del dataset")
     data = write_hdf5(project, plain, "label") if hdf5 else []
@@ -226,15 +283,22 @@ def test_multi_label_targets(project, hdf5):
     x = plain.batch()[0]
     numpy.save(project.path / "x.npy", x.cpu().numpy())
     project("predict", "run", "x.npy", "-o", "out.jsonl")
-    actual = [[value for _, value in sorted(row["probabilities"].items())] for row in project.read("out.jsonl")]
-    torch.testing.assert_close(torch.tensor(actual), plain.model(x).sigmoid().cpu(), rtol=0, atol=1e-4)
+    actual = [
+        [value for _, value in sorted(row["probabilities"].items())]
+        for row in project.read("out.jsonl")
+    ]
+    torch.testing.assert_close(
+        torch.tensor(actual), plain.model(x).sigmoid().cpu(), rtol=0, atol=1e-4
+    )
 
 
 @pytest.mark.parametrize("target", ["target", "mask"])
 def test_hdf5_fields_and_masks(project, target):
     model = "def model(task): return nn.Conv2d(3, 3, 1)"
     label = "x.sin()" if target == "target" else "x.argmax(0).masked_fill(x[0] > x[1, 0, 0], -100)"
-    project.write(model, f"def dataset(split): return [(x, {label}) for x in torch.randn(29, 3, 5, 7)]")
+    project.write(
+        model, f"def dataset(split): return [(x, {label}) for x in torch.randn(29, 3, 5, 7)]"
+    )
     plain = Plain(project)
     if target == "target":
         plain.loss = lambda batch: (plain.model(batch[0]) - batch[1]).square().mean()
@@ -248,15 +312,24 @@ def test_hdf5_fields_and_masks(project, target):
 def test_generate_continues_the_training_text(project):
     (project.path / "text.txt").write_text("abcde" * 400)
     project("data", "import", "text", "--input", "text.txt", "--output", "text.h5")
-    project.write("del dataset\ndef model(task): return nn.Embedding(task.classes, task.classes + 3)")
-    assert project.train("data.files=[text.h5]", "data.context=8", "rate.peak=0.5")["eval"]["perplexity"] < 1.5
+    project.write(
+        "del dataset\ndef model(task): return nn.Embedding(task.classes, task.classes + 3)"
+    )
+    assert (
+        project.train("data.files=[text.h5]", "data.context=8", "rate.peak=0.5")["eval"][
+            "perplexity"
+        ]
+        < 1.5
+    )
     assert "cdeabcde" in project("generate", "run", "-p", "ab", "-n", "8", "--temperature", "0")
 
 
 @pytest.mark.basic
 def test_dry_run_counts_flops_and_orders_gradients(project):
     log = project("train", "net.yaml", "--dry-run", "--set", "model.torch.args.width=100000")
-    assert f"{2 * 12 * 9e5 / 1e9:.3f} GFLOP forward, {2 * 12 * 12e5 / 1e9:.3f} GFLOP backward" in log
+    assert (
+        f"{2 * 12 * 9e5 / 1e9:.3f} GFLOP forward, {2 * 12 * 12e5 / 1e9:.3f} GFLOP backward" in log
+    )
     assert re.findall(r"^(\d)\.weight", log, re.MULTILINE) == ["2", "0"]
     assert not (project.path / "runs").exists()
 
@@ -270,7 +343,9 @@ def test_forecast_doctor_and_slurm(project):
 
 
 def test_scale(project):
-    project("scale", "net.yaml", "--ranks", "1,2", "--repeat", "1", "--steps", "30", "--output", "study")
+    project(
+        "scale", "net.yaml", "--ranks", "1,2", "--repeat", "1", "--steps", "30", "--output", "study"
+    )
     assert "efficiency" in project.log and (project.path / "study/report.html").exists()
 
 

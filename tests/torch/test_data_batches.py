@@ -1,4 +1,5 @@
-"""With a DataLoader, the checks before step 1, the loss and the log follow its batches instead of the batch settings."""
+"""With a DataLoader, the checks before step 1, the loss and the log follow its batches instead of
+the batch settings."""
 
 import runpy
 import textwrap
@@ -22,7 +23,10 @@ def dataset(split): return DataLoader(samples, **LOADER) if split == "train" els
 def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])
 def optimizer(model): return torch.optim.SGD(model.parameters(), lr=0.02)
 """
-BUCKETS = "LOADER = dict(batch_sampler=[list(range(a, b)) for a, b in [(0, 6), (6, 26), (26, 30), (30, 48)]])"
+BUCKETS = (
+    "LOADER = dict(batch_sampler=[list(range(a, b)) for a, b in [(0, 6), (6, 26), (26, 30), (30, "
+    "48)]])"
+)
 
 
 def write(project, *parts):
@@ -45,20 +49,32 @@ def plain(project):
 
 @pytest.mark.parametrize(
     "loader, header, totals",
-    [("", "16 samples per step over all ranks, microbatch size 8", [16, 32, 48, 51, 67, 83]), (BUCKETS, "about 12 samples", [6, 26, 30, 48, 54, 74])],
+    [
+        ("", "16 samples per step over all ranks, microbatch size 8", [16, 32, 48, 51, 67, 83]),
+        (BUCKETS, "about 12 samples", [6, 26, 30, 48, 54, 74]),
+    ],
     ids=["fixed", "variable"],
 )
 def test_the_log_counts_the_real_samples(project, loader, header, totals):
     write(project, loader)
     first = project.train("train.steps=4", "run.log_every=1", ranks=2)
     assert f"batch    {header}" in project.log
-    assert first["samples_per_s"] * first["step_ms"]["median"] / 1e3 == pytest.approx(totals[3] / 4, rel=1e-3)
+    assert first["samples_per_s"] * first["step_ms"]["median"] / 1e3 == pytest.approx(
+        totals[3] / 4, rel=1e-3
+    )
     assert project.resume("train.steps=6")["samples"] == totals[-1]
-    assert [each["samples"] for each in project.read("run/metrics.jsonl") if each["event"] == "step"] == totals
+    assert [
+        each["samples"] for each in project.read("run/metrics.jsonl") if each["event"] == "step"
+    ] == totals
 
 
 def test_a_summed_loss_is_the_sum_over_each_real_batch(project):
-    write(project, BUCKETS, "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], reduction='sum')")
+    write(
+        project,
+        BUCKETS,
+        "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], "
+        "reduction='sum')",
+    )
     project.train("train.steps=4", ranks=2)
     assert_weights(project.weights(), plain(project))
 
@@ -106,11 +122,18 @@ def test_the_split_check_keeps_the_samples_of_a_bucket_together(project):
     """
     write(project, BUCKETS, lengths)
     project.train("train.steps=1")
-    assert [each["level"] for each in project.read("run/checks.json")["findings"] if each["topic"] == "loss"] == ["ok"]
+    assert [
+        each["level"]
+        for each in project.read("run/checks.json")["findings"]
+        if each["topic"] == "loss"
+    ] == ["ok"]
 
 
 def test_a_split_check_that_cannot_run_is_reported(project):
-    fixed = "def loss(model, batch): return model(batch[0].view(16, 4) if model.training else batch[0]).square().mean()"
+    fixed = (
+        "def loss(model, batch): return model(batch[0].view(16, 4) if model.training else "
+        "batch[0]).square().mean()"
+    )
     write(project, fixed)
     project.train("train.steps=1")
     assert "note     loss() was not checked: on a part of a batch, RuntimeError" in project.log
@@ -125,12 +148,18 @@ def test_only_batch_norm_regroups_a_small_last_batch(project):
     """
     write(project, recording)
     project.train("train.steps=4", "model.torch.check=false", ranks=2)
-    assert "microbatch of 1" in project.log and "microbatch of 3" not in project.log and "batch norm" not in project.log
+    assert (
+        "microbatch of 1" in project.log
+        and "microbatch of 3" not in project.log
+        and "batch norm" not in project.log
+    )
     assert_weights(project.weights(), plain(project))
     write(project, recording, "def model(task): return nn.Sequential(nn.BatchNorm1d(4), layers())")
     project.train("train.steps=4", "model.torch.check=false", ranks=2, run="norm")
     assert "microbatch of 3" in project.log and "microbatch of 1" not in project.log
-    assert "batch norm sees the 8 samples of a microbatch, not the global batch of 16" in project.log
+    assert (
+        "batch norm sees the 8 samples of a microbatch, not the global batch of 16" in project.log
+    )
 
 
 def test_parameters_are_initialised_from_the_first_global_batch(project):

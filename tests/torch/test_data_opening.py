@@ -1,4 +1,5 @@
-"""The order in which ranks open the data, the choice of the evaluation split, classes, and a dataset's generators."""
+"""The order in which ranks open the data, the choice of the evaluation split, classes, and a
+dataset's generators."""
 
 import shutil
 
@@ -34,19 +35,29 @@ def test_rank_0_builds_the_cache_for_longer_than_the_deadline(project, monkeypat
     assert_weights(project.weights(), Plain(project).train())
     project.write(CACHE, "WAIT = 0")
     (project.path / "test").unlink()
-    assert project.evaluate("model.torch.file=net.py", "run.deadline_s=300", ranks=3)["samples"] == 101
+    assert (
+        project.evaluate("model.torch.file=net.py", "run.deadline_s=300", ranks=3)["samples"] == 101
+    )
 
 
 def test_one_rank_opens_each_split_once_also_with_workers(project):
     project.write(CACHE, "WAIT = 0")
     project.train("model.torch.workers=2")
-    for log in project.log, project("train", "net.yaml", "--dry-run", "--set", "model.torch.workers=1", ranks=2):
+    for log in (
+        project.log,
+        project("train", "net.yaml", "--dry-run", "--set", "model.torch.workers=1", ranks=2),
+    ):
         assert log.count("<opens train>") == log.count("<opens test>") == 1
 
 
-@pytest.mark.parametrize("culprit", ["RANK == 0", "RANK == 2", "RANK == 1 and os.getpid() != PROCESS"])
+@pytest.mark.parametrize(
+    "culprit", ["RANK == 0", "RANK == 2", "RANK == 1 and os.getpid() != PROCESS"]
+)
 def test_an_error_while_opening_reaches_all_ranks(project, culprit):
-    project.write(f"PROCESS = os.getpid()\ndef dataset(split): return 1 / 0 if {culprit} else [*zip(*pairs(split))]")
+    project.write(
+        f"PROCESS = os.getpid()\ndef dataset(split): return 1 / 0 if {culprit} else "
+        "[*zip(*pairs(split))]"
+    )
     assert project.train("model.torch.workers=1", ranks=3, status=3).count("Traceback") == 1
 
 
@@ -58,11 +69,15 @@ def splits(test, validation="[*zip(*pairs('test'))][:50]"):
     """
 
 
-@pytest.mark.parametrize("test", ["[*zip(x, y)]", "[*zip(-x, y * 0 - 1)]", "[*zip(-x, y * 0)]", "[*zip(-x)]"])
+@pytest.mark.parametrize(
+    "test", ["[*zip(x, y)]", "[*zip(-x, y * 0 - 1)]", "[*zip(-x, y * 0)]", "[*zip(-x)]"]
+)
 def test_a_useless_test_split_is_passed_over(project, test):
     project.write(splits(test))
     assert project.train("train.steps=2", "model.torch.workers=1")["eval"]["samples"] == 50
-    assert "dataset('validation') (chosen by Lockstep)" in project.log and "warning" not in project.log
+    assert (
+        "dataset('validation') (chosen by Lockstep)" in project.log and "warning" not in project.log
+    )
 
 
 def test_the_choice_is_kept_and_a_real_test_split_is_not_passed_over(project):
@@ -97,7 +112,12 @@ def test_the_same_files_under_another_transform_are_the_training_data(project):
 
 def test_the_training_split_stands_in_without_its_partial_batch(project):
     project.write(splits(None, None))
-    assert project.train("batch.global=0", "batch.per_rank=5", "train.steps=2", ranks=3)["eval"]["samples"] == 75
+    assert (
+        project.train("batch.global=0", "batch.per_rank=5", "train.steps=2", ranks=3)["eval"][
+            "samples"
+        ]
+        == 75
+    )
     assert project.evaluate()["samples"] == 75
 
 
@@ -136,13 +156,22 @@ def test_generators_of_a_dataset_differ_between_samples_and_resume_exactly(proje
     project.train(*settings, "train.steps=9", "model.torch.workers=2", ranks=2)
     assert "not be exact" not in project.log and "warning" not in project.log
     # Each rank ran two microbatches per step.
-    seen = torch.cat([torch.load(each) for rank in "01" for each in sorted(project.path.glob(f"seen-{rank}-*"))[-2:]])
+    seen = torch.cat(
+        [
+            torch.load(each)
+            for rank in "01"
+            for each in sorted(project.path.glob(f"seen-{rank}-*"))[-2:]
+        ]
+    )
     assert seen.shape == (12, 6) and len(seen.unique()) == 72
-    assert hashes(project.resume("train.steps=20")) == hashes(project.train(*settings, run="whole", ranks=4))
+    assert hashes(project.resume("train.steps=20")) == hashes(
+        project.train(*settings, run="whole", ranks=4)
+    )
 
 
 @pytest.mark.parametrize(
-    "generator", ["self.own.manual_seed(i)", "torch.Generator().manual_seed(self.own.initial_seed() + i)"]
+    "generator",
+    ["self.own.manual_seed(i)", "torch.Generator().manual_seed(self.own.initial_seed() + i)"],
 )
 def test_a_generator_that_is_seeded_by_index_keeps_its_values(project, generator):
     project.write(f"""

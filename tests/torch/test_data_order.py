@@ -1,4 +1,5 @@
-"""Samplers and streams give the batches of a plain loop over a DataLoader, on any ranks and after a resume."""
+"""Samplers and streams give the batches of a plain loop over a DataLoader, on any ranks and after a
+resume."""
 
 import itertools
 
@@ -56,7 +57,9 @@ SAMPLERS = {
 }
 
 
-@pytest.mark.parametrize("kind", [pytest.param(kind, marks=[pytest.mark.basic] * ("own" in kind)) for kind in SAMPLERS])
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=[pytest.mark.basic] * ("own" in kind)) for kind in SAMPLERS]
+)
 def test_a_sampler_gives_the_batches_of_a_data_loader(project, kind):
     project.write(IMPORTS, SAMPLERS[kind])
     weights, log = train_in_two_parts(project)
@@ -70,17 +73,28 @@ def test_a_sampler_gives_the_batches_of_a_data_loader(project, kind):
 
 
 def test_a_distributed_sampler_does_not_shard_twice(project):
-    project.write(IMPORTS, "def sampler(dataset): return data.DistributedSampler(dataset, 3, RANK, seed=4)")
+    project.write(
+        IMPORTS, "def sampler(dataset): return data.DistributedSampler(dataset, 3, RANK, seed=4)"
+    )
     weights, log = train_in_two_parts(project)
     plain = Plain(project)
-    samplers = [torch.utils.data.DistributedSampler(plain.splits["train"], 3, rank, seed=4) for rank in range(3)]
-    ranks = [epochs(DataLoader(plain.splits["train"], 4, sampler=each, drop_last=True), each) for each in samplers]
-    assert_weights(weights, trained_on(plain, ([*map(torch.cat, zip(*parts))] for parts in zip(*ranks))))
+    samplers = [
+        torch.utils.data.DistributedSampler(plain.splits["train"], 3, rank, seed=4)
+        for rank in range(3)
+    ]
+    ranks = [
+        epochs(DataLoader(plain.splits["train"], 4, sampler=each, drop_last=True), each)
+        for each in samplers
+    ]
+    assert_weights(
+        weights, trained_on(plain, ([*map(torch.cat, zip(*parts))] for parts in zip(*ranks)))
+    )
     assert "one replica" in log and "replaying" not in log
 
 
 @pytest.mark.parametrize(
-    "sampler", ["data.RandomSampler(dataset)", "Unseeded(numpy.random.default_rng(), random.Random())"]
+    "sampler",
+    ["data.RandomSampler(dataset)", "Unseeded(numpy.random.default_rng(), random.Random())"],
 )
 def test_global_and_unseeded_generators_give_one_order_on_any_ranks(project, sampler):
     unseeded = """
@@ -97,8 +111,13 @@ def test_global_and_unseeded_generators_give_one_order_on_any_ranks(project, sam
     project.write(IMPORTS, unseeded, f"def sampler(dataset): return {sampler}")
     weights, _ = train_in_two_parts(project)
     project.train(run="whole")
-    steps = [line.split()[1:] for line in project.log.splitlines() if line.startswith("<seen>")][-STEPS:]
-    assert len(set(sum(steps[:7], []))) == len(set(sum(steps[7:14], []))) == 84 and steps[0] != steps[7]
+    steps = [line.split()[1:] for line in project.log.splitlines() if line.startswith("<seen>")][
+        -STEPS:
+    ]
+    assert (
+        len(set(sum(steps[:7], []))) == len(set(sum(steps[7:14], []))) == 84
+        and steps[0] != steps[7]
+    )
     torch.testing.assert_close(weights, project.weights("whole"), rtol=2e-5, atol=2e-5)
 
 
@@ -110,7 +129,10 @@ BUCKETS = """
             return ([*itertools.islice(order, size)] for size in [7, 1, 23, 2, 12, 5][: 6 - self.epoch % 2])
     def sampler(dataset): return Buckets()
 """
-SUM_AND_COUNT = "def loss(m, batch): return F.cross_entropy(m(batch[0]), batch[1], reduction='sum'), len(batch[1])"
+SUM_AND_COUNT = (
+    "def loss(m, batch): return F.cross_entropy(m(batch[0]), batch[1], reduction='sum'), "
+    "len(batch[1])"
+)
 MEAN = "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])"
 
 
@@ -121,7 +143,10 @@ def test_a_batch_of_any_size_is_one_step(project, loss):
     plain = Plain(project)
     batches = plain.net["Buckets"]()
     assert_weights(
-        weights, trained_on(plain, epochs(DataLoader(plain.splits["train"], batch_sampler=batches), batches))
+        weights,
+        trained_on(
+            plain, epochs(DataLoader(plain.splits["train"], batch_sampler=batches), batches)
+        ),
     )
 
 
@@ -137,7 +162,9 @@ def test_a_data_loader_brings_its_batches_its_collate_and_its_held_out_samples(p
     summary, plain = project.train("train.steps=0", "train.epochs=2", ranks=3), Plain(project)
     assert_weights(project.weights(), trained_on(plain, epochs(plain.splits["train"]), 10))
     held_out = plain.net["doubled"]([plain.splits["test"].dataset[i] for i in range(70, 89)])
-    assert summary["eval"]["loss"] == pytest.approx(plain.loss(on_device(held_out)).item(), rel=1e-4)
+    assert summary["eval"]["loss"] == pytest.approx(
+        plain.loss(on_device(held_out)).item(), rel=1e-4
+    )
 
 
 STREAM = """
@@ -157,7 +184,9 @@ def test_a_stream_gives_the_batches_of_a_data_loader(project):
     weights, log = train_in_two_parts(project, "eval.every_steps=4")
     plain = Plain(project)
     rows = plain.splits["train"]
-    assert_weights(weights, trained_on(plain, epochs(DataLoader(rows, BATCH, drop_last=True), rows)))
+    assert_weights(
+        weights, trained_on(plain, epochs(DataLoader(rows, BATCH, drop_last=True), rows))
+    )
     expected = plain.loss(on_device(default_collate(plain.splits["test"].rows))).item()
     for result in project.read("run/summary.json")["eval"], project.evaluate(ranks=3):
         assert result["samples"] == 101 and result["loss"] == pytest.approx(expected, rel=1e-4)
@@ -166,7 +195,9 @@ def test_a_stream_gives_the_batches_of_a_data_loader(project):
 
 def test_only_a_finite_stream_has_epochs(project):
     project.write(IMPORTS, STREAM, "Rows.__iter__ = lambda self: itertools.cycle(self.rows)")
-    assert "set train.steps" in project.train("train.steps=0", "train.epochs=2", "eval.split=none", status=2)
+    assert "set train.steps" in project.train(
+        "train.steps=0", "train.epochs=2", "eval.split=none", status=2
+    )
     project.write(IMPORTS, STREAM)
     assert project.train("train.steps=0", "train.epochs=2", run="counted")["steps"] == 14
     project.write(IMPORTS, STREAM, "Rows.__len__ = lambda self: len(self.rows)")
@@ -181,7 +212,10 @@ def test_endless_random_streams_are_the_same_on_any_ranks(project):
     project.write(IMPORTS, endless)
     settings = "train.reproducible=true", "batch.microbatch=3", "eval.microbatches=5"
     project.train(*settings, "train.steps=9", "model.torch.workers=1", ranks=2)
-    resumed, whole = project.resume("train.steps=20", ranks=4), project.train(*settings, run="whole")
+    resumed, whole = (
+        project.resume("train.steps=20", ranks=4),
+        project.train(*settings, run="whole"),
+    )
     assert hashes(resumed) == hashes(whole) and resumed["eval"] == pytest.approx(whole["eval"])
     assert whole["eval"]["samples"] == 15 and "warning" not in project.log
 
@@ -201,14 +235,20 @@ SHARDS = """
 def test_sharded_streams_are_read_by_one_rank_and_resume_on_any(project):
     project.write(IMPORTS, SHARDS, "del dataset")
     project.train("train.steps=9", "model.torch.workers=2", ranks=3)
-    assert {each.name for each in project.path.glob("rank*")} == {f"rank{i // 2}-read{i}" for i in range(1, 6)}
-    assert project.resume("train.steps=20", "model.torch.workers=0", ranks=2)["eval"]["samples"] == 101
+    assert {each.name for each in project.path.glob("rank*")} == {
+        f"rank{i // 2}-read{i}" for i in range(1, 6)
+    }
+    assert (
+        project.resume("train.steps=20", "model.torch.workers=0", ranks=2)["eval"]["samples"] == 101
+    )
     weights = project.weights()
     project.write(IMPORTS, SHARDS)
     plain = Plain(project)
     rows = list(plain.splits["train"])
     streams = [epochs(DataLoader(rows[i::6], 4, drop_last=True)) for i in range(6)]
-    steps = ([*map(torch.cat, zip(*map(next, streams[step % 2 :: 2])))] for step in itertools.count())
+    steps = (
+        [*map(torch.cat, zip(*map(next, streams[step % 2 :: 2])))] for step in itertools.count()
+    )
     assert_weights(weights, trained_on(plain, steps))
 
 
@@ -245,8 +285,14 @@ def test_a_saved_state_shortens_the_replay_only_if_it_is_right(project, error):
     "message, code",
     [
         ("other samples on this rank", "def sampler(dataset): return range(RANK, 88, 2)"),
-        ("other samples on this rank", "def dataset(split): return iter([*zip(*pairs(split))][RANK::2])"),
-        ("ZeroDivisionError", "def sampler(dataset): return (i + 0 // (i - 1200) for i in range(2000))"),
+        (
+            "other samples on this rank",
+            "def dataset(split): return iter([*zip(*pairs(split))][RANK::2])",
+        ),
+        (
+            "ZeroDivisionError",
+            "def sampler(dataset): return (i + 0 // (i - 1200) for i in range(2000))",
+        ),
         ("but a step takes 12", "def dataset(split): return iter([*zip(*pairs(split))][:5])"),
     ],
     ids=["sampler by rank", "stream by rank", "raises", "short"],

@@ -1,6 +1,8 @@
-"""Searches for departures from the reference of `lockstep check`: draws a recipe and a way to run it, and compares the results.
+"""Searches for departures from the reference of `lockstep check`: draws a recipe and a way to run
+it, and compares the results.
 
-LOCKSTEP_DRAWS=FIRST-LAST selects the seeds; every sixth is a LightningModule. `.ci/run recipes` draws 600.
+LOCKSTEP_DRAWS=FIRST-LAST selects the seeds; every sixth is a LightningModule. `.ci/run recipes`
+draws 600.
 """
 
 import contextlib
@@ -30,11 +32,15 @@ PARTS = runpy.run_path(str(ROOT / "tests/torch/nets/drawn.py"))
 TOLERANCE = 2e-4
 # Faults of release 0.4, as patches that net.py applies to the package.
 FAULTS = {
-    "closure": "patch(own_optimizer.OwnOptimizer, '_step_one', lambda old, self, i, attach, closure: "
-    "old(self, i, attach, lambda: (closure(), self.optimizers[i].zero_grad())[0]))",
+    "closure": (
+        "patch(own_optimizer.OwnOptimizer, '_step_one', lambda old, self, i, attach, closure: "
+        "old(self, i, attach, lambda: (closure(), self.optimizers[i].zero_grad())[0]))"
+    ),
     "modes": "patch(own_optimizer, 'has_modes', lambda *_: False)",
     "stream": "task.Task.steps_per_epoch = property(lambda self: self.epoch_steps)",
-    "collate": "patch(split, 'file_collate', lambda old, script, name, training: old(script, name, True))",
+    "collate": (
+        "patch(split, 'file_collate', lambda old, script, name, training: old(script, name, True))"
+    ),
     "batch_idx": "task.Task.evaluation_batch = property(lambda _: 0, lambda *_: None)",
 }
 # A draw that lacks the feature cannot show its fault, so the test saves the time to run it.
@@ -97,9 +103,12 @@ def draw(seed):
         "microbatch": choose([0, 2, 4]),
         "workers": choose([0, 0, 0, 1]),
         "tail": choose([0, 0, 1, 2, 3]),  # samples in the last batch of a DataLoader
-        "hooks": generator.sample(["dataset", "attribute", "buffer", "gathers", "gathers outputs", "", ""], 2),
+        "hooks": generator.sample(
+            ["dataset", "attribute", "buffer", "gathers", "gathers outputs", "", ""], 2
+        ),
     }
-    if drawn["optimizer"] == "lbfgs":  # with more steps or a changing loss, it amplifies rounding errors
+    if drawn["optimizer"] == "lbfgs":
+        # with more steps or a changing loss, it amplifies rounding errors
         drawn.update(steps=3, stop=1 + seed % 2, clip=0, loss="weighted")
     if drawn["scheduler"] == "plateau":
         drawn["every"] = drawn["every"] or 2
@@ -107,14 +116,22 @@ def draw(seed):
         drawn["samples"] += drawn["tail"] - drawn["samples"] % 10
     if seed % 6 == 0:
         drawn.update(optimizer=["sgd", "adamw", "rmsprop", "nadam", "optimistic"][seed % 5])
-        epoch = drawn["samples"] // BATCH if drawn["data"] == "stream" else -(-drawn["samples"] // 10)
-        drawn.update(steps=3 * epoch, stop=1 + drawn["stop"] % (3 * epoch - 1), every=1 if drawn["every"] == 1 else "epoch")
+        epoch = (
+            drawn["samples"] // BATCH if drawn["data"] == "stream" else -(-drawn["samples"] // 10)
+        )
+        drawn.update(
+            steps=3 * epoch,
+            stop=1 + drawn["stop"] % (3 * epoch - 1),
+            every=1 if drawn["every"] == 1 else "epoch",
+        )
         drawn.update(interval="epoch" if drawn["scheduler"] == "plateau" else drawn["interval"])
     return drawn
 
 
 def settings_of(drawn):
-    every = "eval.every_epochs=1" if drawn["every"] == "epoch" else f"eval.every_steps={drawn['every']}"
+    every = (
+        "eval.every_epochs=1" if drawn["every"] == "epoch" else f"eval.every_steps={drawn['every']}"
+    )
     return [
         every,
         f"train.steps={drawn['steps']}",
@@ -128,7 +145,8 @@ def settings_of(drawn):
 
 
 def evaluations_of_two_runs(project, drawn):
-    """By step: of an uninterrupted run, and then of one that resumes from one of its checkpoints on other ranks."""
+    """By step: of an uninterrupted run, and then of one that resumes from one of its checkpoints on
+    other ranks."""
     project.unset("optimizer", "rate")
     shutil.rmtree(project.path / "run", ignore_errors=True)
     project.train(*settings_of(drawn), ranks=drawn["ranks"][0])
@@ -145,16 +163,26 @@ def evaluations_of_two_runs(project, drawn):
 
 
 def evaluations(project):
-    return {line["step"]: line["eval"] for line in project.read("run/metrics.jsonl") if line["event"] == "evaluation"}
+    return {
+        line["step"]: line["eval"]
+        for line in project.read("run/metrics.jsonl")
+        if line["event"] == "evaluation"
+    }
 
 
 def assert_same(actual, expected, drawn):
     if actual.keys() != expected.keys():
-        raise Departure(f"evaluated after the steps {list(actual)} instead of {list(expected)} in {drawn}")
+        raise Departure(
+            f"evaluated after the steps {list(actual)} instead of {list(expected)} in {drawn}"
+        )
     for step, results in expected.items():
         for name, value in results.items():
-            if (found := actual[step].get(name)) != pytest.approx(value, rel=TOLERANCE, abs=TOLERANCE):
-                raise Departure(f"{name} is {found} instead of {value} after step {step} of {drawn}")
+            if (found := actual[step].get(name)) != pytest.approx(
+                value, rel=TOLERANCE, abs=TOLERANCE
+            ):
+                raise Departure(
+                    f"{name} is {found} instead of {value} after step {step} of {drawn}"
+                )
 
 
 def write_drawn(project, seed, fault=""):
@@ -183,7 +211,13 @@ def test_a_drawn_recipe_agrees_with_the_plain_loop(project, seed):
 
 
 def test_a_stream_whose_epoch_ends_with_the_run_does_not_outlast_it(project):
-    assert {"data": "stream", "scheduler": "plateau", "interval": "epoch", "steps": 3, "samples": 41}.items() <= draw(518).items()
+    assert {
+        "data": "stream",
+        "scheduler": "plateau",
+        "interval": "epoch",
+        "steps": 3,
+        "samples": 41,
+    }.items() <= draw(518).items()
     compare_drawn(project, 518)
 
 
@@ -194,7 +228,8 @@ def test_a_drawn_lightning_module_agrees_with_the_trainer(project, seed):
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_search_finds_a_fault_that_is_put_back(project, fault):
-    with pytest.raises(Departure) as departure, contextlib.closing(project.residents):  # which keep the patch
+    with pytest.raises(Departure) as departure, contextlib.closing(project.residents):
+        # which keep the patch
         for seed in (each for each in range(100) if USES[fault](draw(each))):
             compare_drawn(project, seed, PATCHING.format(FAULTS[fault]))
     print(f"found in draw {seed}: {departure.value}")
@@ -209,7 +244,8 @@ def test_the_guides_plain_loop_equals_the_definition(monkeypatch):
     torch.manual_seed(0)
     exec(files["plain_loop.py"], shown)
 
-    # A DataLoader draws from the global generator, so this run must repeat the draws of the guide's evaluations.
+    # A DataLoader draws from the global generator, so this run must repeat the draws of the guide's
+    # evaluations.
     def batches():
         while True:
             yield from shown["batches"]
@@ -218,5 +254,15 @@ def test_the_guides_plain_loop_equals_the_definition(monkeypatch):
     torch.manual_seed(0)
     task = Task({}, seed=0, steps_per_epoch=len(shown["batches"]), **vars(shown["task"]))
     model = net.model(task)
-    list(loop.train(net, task, model, batches(), {"": lambda: shown["whole_split"]}, every=task.steps_per_epoch, clip=0))
+    list(
+        loop.train(
+            net,
+            task,
+            model,
+            batches(),
+            {"": lambda: shown["whole_split"]},
+            every=task.steps_per_epoch,
+            clip=0,
+        )
+    )
     torch.testing.assert_close(model.state_dict(), shown["model"].state_dict(), rtol=0, atol=0)

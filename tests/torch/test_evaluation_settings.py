@@ -1,4 +1,5 @@
-"""eval.best, train.until, rate_shape plateau, eval.every_epochs, eval.split none and shortened evaluations."""
+"""eval.best, train.until, rate_shape plateau, eval.every_epochs, eval.split none and shortened
+evaluations."""
 
 import json
 import math
@@ -43,9 +44,17 @@ def test_best_checkpoint_follows_the_named_metric(project, mode, step, ranks):
 
 def test_patience_and_target_follow_the_named_metric(project):
     settings = script(project, SCORES)
-    assert project.train(*settings, "eval.best=score=max", "train.patience=3", run="a")["steps"] == 6
-    assert project.train(*settings, "eval.best=score=max", "train.until.score=0", run="b")["steps"] == 3
-    assert project.train(*settings, "eval.best=score=min", "train.until.score=-3", run="c")["steps"] == 5
+    assert (
+        project.train(*settings, "eval.best=score=max", "train.patience=3", run="a")["steps"] == 6
+    )
+    assert (
+        project.train(*settings, "eval.best=score=max", "train.until.score=0", run="b")["steps"]
+        == 3
+    )
+    assert (
+        project.train(*settings, "eval.best=score=min", "train.until.score=-3", run="c")["steps"]
+        == 5
+    )
 
 
 def test_other_criterion_at_resume_restarts_the_comparison(project):
@@ -56,13 +65,18 @@ def test_other_criterion_at_resume_restarts_the_comparison(project):
 
 @pytest.mark.parametrize(
     "setting, message",
-    [("eval.best=scores=max", "loss, "), ("eval.best=score", "score=max"), ("train.until.score=1", "score=max")],
+    [
+        ("eval.best=scores=max", "loss, "),
+        ("eval.best=score", "score=max"),
+        ("train.until.score=1", "score=max"),
+    ],
 )
 def test_unknown_name_or_direction_is_reported_before_training(project, setting, message):
     assert message in project.train(*script(project, SCORES), setting, status=2)
     before_training = project.log.partition("\nstep ")[0]
     assert message in before_training
-    # metrics() may return further names in a real evaluation, so an unknown one is only noted until then.
+    # metrics() may return further names in a real evaluation, so an unknown one is only noted until
+    # then.
     assert (project.path / "run/checkpoints").exists() == ("scores" in setting)
 
 
@@ -120,7 +134,8 @@ def test_trial_reveals_a_crash_in_the_last_partial_batch(project):
 
 def test_no_evaluation(project):
     project.write(
-        NEEDS_FULL_BATCHES, "def dataset(split):\n    return list(zip(*pairs('train'))) if split == 'train' else None"
+        NEEDS_FULL_BATCHES,
+        "def dataset(split):\n    return list(zip(*pairs('train'))) if split == 'train' else None",
     )
     summary = project.train("eval.split=none")
     assert summary["steps"] == 20 and not summary["eval"] and not summary["best"]

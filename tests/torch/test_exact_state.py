@@ -70,7 +70,9 @@ def test_local_steps_do_not_average_integers_over_microbatches(project):
 def test_large_buffers_that_change_late_are_reported(project):
     project.write(LATE)
     project.train("train.steps=12")
-    at_once, before_evaluation = [line for line in project.log.splitlines() if "changed in training" in line]
+    at_once, before_evaluation = [
+        line for line in project.log.splitlines() if "changed in training" in line
+    ]
     assert "2.table" in at_once and "2.absent" in at_once and "2.hidden" in before_evaluation
     assert "2.rewritten" not in project.log and "2.mask" not in project.log
 
@@ -93,4 +95,6 @@ def test_load_balancing_keeps_counters_statistics_and_weights(project):
         assert split[0] < 4 and sum(split) == 8
         return project.weights(f"run-{factor}")
 
-    torch.testing.assert_close(with_growing_margin(balance), project.weights("even"), rtol=1e-4, atol=1e-4)
+    torch.testing.assert_close(
+        with_growing_margin(balance), project.weights("even"), rtol=1e-4, atol=1e-4
+    )

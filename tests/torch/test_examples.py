@@ -1,4 +1,5 @@
-"""Runs a copy of each example, and checks the exported model with PyTorch, timm or transformers alone."""
+"""Runs a copy of each example, and checks the exported model with PyTorch, timm or transformers
+alone."""
 
 import json
 import runpy
@@ -17,9 +18,13 @@ def train(lockstep, tmp_path):
 
     def run(name, steps, *settings, ranks=1):
         copy_example(name, tmp_path)
-        options = [word for setting in (f"device={DEVICE}", *settings) for word in ("--set", setting)]
+        options = [
+            word for setting in (f"device={DEVICE}", *settings) for word in ("--set", setting)
+        ]
         ranks = ranks if DEVICE == "cpu" else 1
-        lockstep("train", f"{name}.yaml", "--steps", steps, "--run-dir", "run", *options, ranks=ranks)
+        lockstep(
+            "train", f"{name}.yaml", "--steps", steps, "--run-dir", "run", *options, ranks=ranks
+        )
         return json.loads((tmp_path / "run/summary.json").read_text())["eval"]
 
     return run
@@ -54,12 +59,17 @@ def test_fno_beats_interpolation(train, lockstep, tmp_path):
     h5py = pytest.importorskip("h5py")
     reported = train("fno", 40, "eval.microbatches=4", ranks=2)
     lockstep("export", "run", "model.pt")
-    model = runpy.run_path(str(tmp_path / "net.py"))["FourierOperator"](channels=4, width=16, modes=12, layers=3)
+    model = runpy.run_path(str(tmp_path / "net.py"))["FourierOperator"](
+        channels=4, width=16, modes=12, layers=3
+    )
     model.load_state_dict(torch.load(tmp_path / "model.pt"))
 
     lockstep("eval", "run", "--predictions", "evaluated.h5")
     with h5py.File(tmp_path / "weather.h5") as file, h5py.File(tmp_path / "evaluated.h5") as subset:
-        training, fields = torch.tensor(file["train/image"][:]), torch.tensor(file["test/image"][subset["sample"][:]])
+        training, fields = (
+            torch.tensor(file["train/image"][:]),
+            torch.tensor(file["test/image"][subset["sample"][:]]),
+        )
     deviation, mean = torch.std_mean(training, (0, 2, 3), keepdim=True)
     fields = (fields - mean) / deviation
     blurred = F.interpolate(F.avg_pool2d(fields, 4), scale_factor=4, mode="bilinear")
@@ -84,27 +94,47 @@ def test_timm_learns_an_image_folder(train, lockstep, tmp_path):
 
     write_photos(tmp_path / "photos/train", 16)
     write_photos(tmp_path / "photos/test", 3)
-    reported = train("timm", 20, "model.torch.args.pretrained=false", "model.torch.args.img_size=32", "batch.global=8")
+    reported = train(
+        "timm",
+        20,
+        "model.torch.args.pretrained=false",
+        "model.torch.args.img_size=32",
+        "batch.global=8",
+    )
     lockstep("export", "run", "model.safetensors")
 
-    model = timm.create_model("resnet18.a1_in1k", num_classes=2, checkpoint_path=tmp_path / "model.safetensors").eval()
+    model = timm.create_model(
+        "resnet18.a1_in1k", num_classes=2, checkpoint_path=tmp_path / "model.safetensors"
+    ).eval()
     transform = timm.data.create_transform(32, interpolation="bicubic", crop_pct=0.95)
-    images, labels = torch.utils.data.default_collate(list(ImageFolder(tmp_path / "photos/test", transform)))
-    assert F.cross_entropy(model(images), labels).item() == pytest.approx(reported["loss"], rel=1e-3)
+    images, labels = torch.utils.data.default_collate(
+        list(ImageFolder(tmp_path / "photos/test", transform))
+    )
+    assert F.cross_entropy(model(images), labels).item() == pytest.approx(
+        reported["loss"], rel=1e-3
+    )
     assert reported["accuracy"] == 1
 
 
 def prompt_tokens(tokenizer, row):
     messages = [{"role": "user", "content": row["prompt"]}]
-    return tokenizer.apply_chat_template(messages, add_generation_prompt=True, return_dict=True, return_tensors="pt")
+    return tokenizer.apply_chat_template(
+        messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+    )
 
 
 def response_loss(model, tokenizer, rows):
-    """The loss of transformers per response token, one conversation at a time and so without padding."""
+    """The loss of transformers per response token, one conversation at a time and so without
+    padding."""
     total = count = 0
     for row in rows:
-        messages = [{"role": "user", "content": row["prompt"]}, {"role": "assistant", "content": row["response"]}]
-        tokens = tokenizer.encode(tokenizer.apply_chat_template(messages, tokenize=False).rstrip(), return_tensors="pt")
+        messages = [
+            {"role": "user", "content": row["prompt"]},
+            {"role": "assistant", "content": row["response"]},
+        ]
+        tokens = tokenizer.encode(
+            tokenizer.apply_chat_template(messages, tokenize=False).rstrip(), return_tensors="pt"
+        )
         labels = tokens.clone()
         labels[:, : prompt_tokens(tokenizer, row).input_ids.shape[1]] = -100
         length = (labels != -100).sum().item()
@@ -117,7 +147,9 @@ def test_lora_export_has_the_reported_loss_in_transformers(train, lockstep, tmp_
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
     try:
-        base = AutoModelForCausalLM.from_pretrained("HuggingFaceTB/SmolLM2-135M-Instruct", dtype=torch.float32)
+        base = AutoModelForCausalLM.from_pretrained(
+            "HuggingFaceTB/SmolLM2-135M-Instruct", dtype=torch.float32
+        )
     except OSError as error:
         pytest.skip(f"cannot download the model: {error}")
     reported = train("lora", 3)["loss"]
@@ -135,7 +167,12 @@ def test_lora_export_has_the_reported_loss_in_transformers(train, lockstep, tmp_
     expected = []
     for row in read_rows(tmp_path / "prompts.jsonl"):
         prompt = prompt_tokens(tokenizer, row)
-        response = tuned.generate(**prompt, max_new_tokens=32, do_sample=False)[0, prompt.input_ids.shape[1] :]
+        response = tuned.generate(**prompt, max_new_tokens=32, do_sample=False)[
+            0, prompt.input_ids.shape[1] :
+        ]
         expected.append(tokenizer.decode(response, skip_special_tokens=True))
-    assert all(expected) and [row["prediction"] for row in read_rows(tmp_path / "responses.jsonl")] == expected
+    assert (
+        all(expected)
+        and [row["prediction"] for row in read_rows(tmp_path / "responses.jsonl")] == expected
+    )
     shutil.rmtree(tmp_path / "tuned")  # pytest would keep its 540 MB

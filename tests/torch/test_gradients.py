@@ -56,12 +56,20 @@ MASKED = """
         y[torch.arange(len(y)) % 11 < 5] = -100  # some microbatches, including the first, have no label
         return torch.utils.data.TensorDataset(x, y)
 """
-SUM_AND_COUNT = "def loss(model, b): return F.cross_entropy(model(b[0]), b[1], reduction='sum'), (b[1] >= 0).sum()"
-BLOCKS = "def model(task): return network(*(nn.Sequential(nn.Linear(16, 16), nn.Tanh()) for _ in range(3)))"
+SUM_AND_COUNT = (
+    "def loss(model, b): return F.cross_entropy(model(b[0]), b[1], reduction='sum'), (b[1] >= "
+    "0).sum()"
+)
+BLOCKS = (
+    "def model(task): return network(*(nn.Sequential(nn.Linear(16, 16), nn.Tanh()) for _ in "
+    "range(3)))"
+)
 
 
 @pytest.mark.basic
-@pytest.mark.parametrize("ranks, setting", [(1, "exchange.overlap=false"), (3, "optimizer.shard=true")])
+@pytest.mark.parametrize(
+    "ranks, setting", [(1, "exchange.overlap=false"), (3, "optimizer.shard=true")]
+)
 def test_unusual_parameters(project, ranks, setting):
     project.write(UNUSUAL)
     summary, plain = project.train("batch.microbatch=2", setting, ranks=ranks), Plain(project)
@@ -83,19 +91,26 @@ def test_branches_that_only_one_rank_takes_are_skipped_in_other_steps(project, o
 @pytest.mark.parametrize("loss", ["", SUM_AND_COUNT], ids=["default", "own"])
 def test_masked_labels_are_averaged_over_the_global_batch(project, loss, reproducible):
     project.write(MASKED, loss)
-    summary, plain = project.train("batch.microbatch=3", f"train.reproducible={reproducible}", ranks=2), Plain(project)
+    summary, plain = (
+        project.train("batch.microbatch=3", f"train.reproducible={reproducible}", ranks=2),
+        Plain(project),
+    )
     assert_weights(project.weights(), plain.train())
     assert summary["final_train_loss"] == pytest.approx(plain.last_loss.item(), rel=1e-5)
     assert summary["eval"]["loss"] == pytest.approx(plain.test_loss(), rel=1e-5)
 
 
 def test_a_mean_over_masked_labels_is_corrected_or_else_reported(project):
-    project.write(MASKED, "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])")
+    project.write(
+        MASKED, "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])"
+    )
     project.train("batch.microbatch=6", run="corrected")
     assert_weights(project.weights("corrected"), Plain(project).train())
     project.train("batch.microbatch=6", "model.torch.check=false")
     assert "return a sum and a count" in project.log
-    assert (project.weights()["0.weight"] - Plain(project).train()[0].weight.cpu()).abs().max() > 1e-3
+    assert (
+        project.weights()["0.weight"] - Plain(project).train()[0].weight.cpu()
+    ).abs().max() > 1e-3
 
 
 def test_soft_training_labels_with_hard_evaluation_labels(project):
@@ -119,7 +134,10 @@ def test_real_targets_use_mse_and_biases_do_not_decay_by_default(project):
     project.train("optimizer.decays=[]")
     plain = Plain(project)
     plain.loss = lambda batch: (plain.model(batch[0])[:, 0] - batch[1]).square().mean()
-    groups = [{"params": [each], "weight_decay": 0.1 * (each.ndim > 1)} for each in plain.model.parameters()]
+    groups = [
+        {"params": [each], "weight_decay": 0.1 * (each.ndim > 1)}
+        for each in plain.model.parameters()
+    ]
     assert_weights(project.weights(), plain.train(optimizer=adamw(groups)))
 
 
@@ -166,7 +184,11 @@ def test_bfloat16_parameters_accumulate_updates_below_their_precision(project):
 def test_accumulation_and_clipping_send_no_more_bytes(project):
     project.write("def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1])")
     sent = project.train(run="once", ranks=2)["wire_bytes_total"]
-    assert project.train("batch.microbatch=2", "train.clip_norm=0.1", ranks=2)["wire_bytes_total"] == sent > 0
+    assert (
+        project.train("batch.microbatch=2", "train.clip_norm=0.1", ranks=2)["wire_bytes_total"]
+        == sent
+        > 0
+    )
     plain = Plain(project)
 
     def clip(*_):
@@ -191,7 +213,8 @@ def test_recompute_runs_blocks_twice_with_the_same_result(project):
 
 
 def test_compiled_blocks_overlap_communication(project):
-    # Inductor would take a minute. The pause in backward lets the communication thread run on a busy machine.
+    # Inductor would take a minute. The pause in backward lets the communication thread run on a
+    # busy machine.
     slow_end = """
         import functools, time
         def backend(graph, inputs):
@@ -211,11 +234,15 @@ def test_compiled_blocks_overlap_communication(project):
         shutil.rmtree(project.path / "run", ignore_errors=True)
         project.write(BLOCKS, slow_end, f"PAUSE_S = {pause_s}")
         project.train(setting, "train.steps=4", "run.trace_steps=3", ranks=2)
-        spans = [each for each in project.read("run/trace/rank-0.json")["traceEvents"] if "dur" in each]
+        spans = [
+            each for each in project.read("run/trace/rank-0.json")["traceEvents"] if "dur" in each
+        ]
         starts = [each["ts"] for each in spans if "bucket" in each["name"]]
         passes = [each for each in spans if each["name"].startswith("backward")]
         assert starts and passes, spans
-        return any(0 < start - each["ts"] < 0.9 * each["dur"] for start in starts for each in passes)
+        return any(
+            0 < start - each["ts"] < 0.9 * each["dur"] for start in starts for each in passes
+        )
 
     def compiled(factor):
         assert overlaps("model.torch.compile=true", 0.1 * factor)
@@ -244,6 +271,8 @@ def test_a_gradient_after_its_all_reduce_is_an_error_unless_overlap_is_off(proje
                 x = checkpoint(model[2], x, use_reentrant=True)
             return F.cross_entropy(model[3](x), batch[1])
     """)
-    assert "exchange.overlap=false" in project.train("exchange.bucket_mib=0.0001", status=2, ranks=2)
+    assert "exchange.overlap=false" in project.train(
+        "exchange.bucket_mib=0.0001", status=2, ranks=2
+    )
     project.resume("exchange.overlap=false", ranks=2)
     assert_weights(project.weights(), Plain(project).train())

@@ -1,4 +1,5 @@
-"""What keeps a GPU busy: how batches arrive, what the host waits for, what is compiled, and PyTorch's flags."""
+"""What keeps a GPU busy: how batches arrive, what the host waits for, what is compiled, and
+PyTorch's flags."""
 
 import re
 
@@ -72,7 +73,10 @@ def test_no_scalar_is_read_between_forward_and_backward(project, loss):
 
 
 def test_a_count_that_the_loss_computes_as_a_tensor_is_read_once(project):
-    own = "def loss(model, b): return F.cross_entropy(model(b[0]), b[1], reduction='sum'), (b[1] >= 0).sum()"
+    own = (
+        "def loss(model, b): return F.cross_entropy(model(b[0]), b[1], reduction='sum'), (b[1] >= "
+        "0).sum()"
+    )
     project.write(READS, own)
     project.train("train.steps=5")
     assert (project.log.count("<pass>"), project.log.count("<read>")) == (5, 5)
@@ -118,11 +122,21 @@ def test_all_of_a_resnet_is_compiled_with_static_shapes(project, ranks, name, co
         def model(task): return torchvision.models.get_model(task.args["name"], num_classes=3)
         def dataset(split): return [(torch.randn(3, 32, 32), i % 3) for i in range(8)]
     """)
-    settings = "batch.global=4", "batch.microbatch=2", "exchange.bucket_mib=25", "checkpoint.best=false"
+    settings = (
+        "batch.global=4",
+        "batch.microbatch=2",
+        "exchange.bucket_mib=25",
+        "checkpoint.best=false",
+    )
     settings += f"model.torch.args.name={name}", "optimizer=sgd", "rate.peak=1e-5"
-    project.train("model.torch.compile=true", "train.steps=3", "eval.every_steps=2", *settings, ranks=ranks)
+    project.train(
+        "model.torch.compile=true", "train.steps=3", "eval.every_steps=2", *settings, ranks=ranks
+    )
     # Training includes the stem, the head and the loss. Evaluation runs all blocks.
-    assert set(re.findall(r"<ran> (.*)", project.log)) == {f"{convolutions} 1 1 0", f"{convolutions - 1} 0 0 0"}
+    assert set(re.findall(r"<ran> (.*)", project.log)) == {
+        f"{convolutions} 1 1 0",
+        f"{convolutions - 1} 0 0 0",
+    }
 
 
 BATCHED = """
@@ -140,7 +154,10 @@ BATCHED = """
 
 
 def test_getitems_reads_whole_microbatches_and_resumes_exactly(project):
-    project.write(BATCHED, "def dataset(split): return torch.utils.data.Subset(Rows(*pairs(split)), range(80))")
+    project.write(
+        BATCHED,
+        "def dataset(split): return torch.utils.data.Subset(Rows(*pairs(split)), range(80))",
+    )
     whole = project.train("rate_shape=constant", run="whole")
     assert "<single>" not in project.log
     project.train("rate_shape=constant", "train.steps=9", "model.torch.workers=2")
@@ -148,7 +165,11 @@ def test_getitems_reads_whole_microbatches_and_resumes_exactly(project):
 
 
 def test_an_inherited_getitems_does_not_bypass_getitem(project):
-    project.write(BATCHED, "def dataset(split): return Doubled(*pairs(split))", "def model(task): return network()")
+    project.write(
+        BATCHED,
+        "def dataset(split): return Doubled(*pairs(split))",
+        "def model(task): return network()",
+    )
     project.train()
     assert_weights(project.weights(), Plain(project).train())
 
@@ -202,8 +223,12 @@ HIGH = "torch.set_float32_matmul_precision('high'); torch.backends.cudnn.benchma
         ("", False, "train.precision=tf32", "high True True"),
     ],
 )
-def test_flags_stay_as_set_unless_the_config_names_a_precision(project, code, varies, setting, flags):
-    (project.path / "net.yaml").write_text(project.config.replace(", tune: false", "").replace(", precision: f32", ""))
+def test_flags_stay_as_set_unless_the_config_names_a_precision(
+    project, code, varies, setting, flags
+):
+    (project.path / "net.yaml").write_text(
+        project.config.replace(", tune: false", "").replace(", precision: f32", "")
+    )
     project.write(f"VARIES = {varies}", "torch.backends.cudnn.allow_tf32 = True", code, FLAGS)
     project.train(setting)
     assert re.findall(r"<flags> (.*)", project.log)[-1] == flags

@@ -55,7 +55,9 @@ def write(project, name, text):
 
 
 def kept(project, run="run"):
-    return sorted(os.path.relpath(path, project.path) for path in project.read(f"{run}/torch.json")["modules"])
+    return sorted(
+        os.path.relpath(path, project.path) for path in project.read(f"{run}/torch.json")["modules"]
+    )
 
 
 @pytest.fixture
@@ -66,7 +68,8 @@ def project(tmp_path, warm_python):
 
 @pytest.fixture
 def spread(project):
-    """A project whose loss equals the plain one as long as every factor is 1. Returns the plain loop's result."""
+    """A project whose loss equals the plain one as long as every factor is 1. Returns the plain
+    loop's result."""
     plain = Plain(project)
     plain.train()
     project.write(NET)
@@ -100,14 +103,18 @@ def test_evaluation_uses_the_trained_modules_and_resume_the_current_ones(project
     assert "changed" not in project.log and "copy" not in project.log
 
     def assert_each_is_reported(log, state):
-        assert all(f"{os.path.normpath(project.path / name)}' {state}" in log for name in MODULES), log
+        assert all(
+            f"{os.path.normpath(project.path / name)}' {state}" in log for name in MODULES
+        ), log
 
     set_factors(project, 3)
     assert project.evaluate()["loss"] == pytest.approx(spread, rel=1e-4)
     assert_each_is_reported(project.log, "has changed")
     assert_each_is_reported(project("export", "run", "out.pt"), "has changed")
     assert_each_is_reported(project("predict", "run", "test", "-o", "out.jsonl"), "has changed")
-    assert project.evaluate("model.torch.file=net.py")["loss"] == pytest.approx(3 * spread, rel=1e-4)
+    assert project.evaluate("model.torch.file=net.py")["loss"] == pytest.approx(
+        3 * spread, rel=1e-4
+    )
 
     resumed = project.resume("train.steps=21")["eval"]["loss"]
     assert resumed > 2 * spread
@@ -121,11 +128,17 @@ def test_evaluation_uses_the_trained_modules_and_resume_the_current_ones(project
 
 def test_a_moved_project_and_a_run_without_modules(project):
     write(project, "blocks.py", "FACTOR = 1\n")
-    project.write("import blocks\ndef loss(model, b): return blocks.FACTOR * F.cross_entropy(model(b[0]), b[1])")
+    project.write(
+        "import blocks\ndef loss(model, b): return blocks.FACTOR * F.cross_entropy(model(b[0]), "
+        "b[1])"
+    )
     loss = project.train()["eval"]["loss"]
     project.path = project.path.rename(project.path.with_name("moved"))
     write(project, "blocks.py", "FACTOR = 2\n")
-    assert project.evaluate()["loss"] == pytest.approx(loss) and "moved/blocks.py' has changed" in project.log
+    assert (
+        project.evaluate()["loss"] == pytest.approx(loss)
+        and "moved/blocks.py' has changed" in project.log
+    )
 
     # Earlier releases kept only the model's file.
     record = project.read("run/torch.json")
@@ -159,15 +172,26 @@ def test_modules_of_workers_and_of_later_steps(project):
     """)
     loss = project.train("model.torch.workers=1")["eval"]["loss"]
     assert kept(project) == ["augment.py", "hidden.py"]
-    assert project.evaluate()["loss"] == pytest.approx(loss) and "augment.py' has changed" in project.log
+    assert (
+        project.evaluate()["loss"] == pytest.approx(loss)
+        and "augment.py' has changed" in project.log
+    )
     assert project.evaluate("model.torch.file=net.py")["loss"] > 2 * loss
 
 
 def test_a_traceback_shows_the_lines_that_ran(project):
-    write(project, "blocks.py", "import os\ndef check():\n    assert 'FAIL' not in os.environ  # as trained\n")
+    write(
+        project,
+        "blocks.py",
+        "import os\ndef check():\n    assert 'FAIL' not in os.environ  # as trained\n",
+    )
     project.write("import blocks\ndef model(task): return blocks.check() or network()")
     project.train("train.steps=1")
-    write(project, "blocks.py", "def check():\n    open(__file__, 'w').write('\\n' * 9)\n    1 / 0  # as started\n")
+    write(
+        project,
+        "blocks.py",
+        "def check():\n    open(__file__, 'w').write('\\n' * 9)\n    1 / 0  # as started\n",
+    )
     log = project("eval", "run", env={"FAIL": "1"}, status=2)
     assert "run/torch-code/blocks.py" in log and "# as trained" in log
     assert "# as started" in project.train(run="other", status=2)
@@ -178,7 +202,9 @@ def test_a_module_beyond_the_size_limit_is_reported(project):
     write(project, "large.py", "#" * (9 << 20))
     project.write("import large, small")
     project.train("train.steps=1")
-    assert "at most 8 MiB" in project.log and os.listdir(project.path / "run/torch-code") == ["small.py"]
+    assert "at most 8 MiB" in project.log and os.listdir(project.path / "run/torch-code") == [
+        "small.py"
+    ]
     write(project, "large.py", "")
     project.evaluate()
     assert "large.py' has changed" in project.log and "the new version" in project.log
@@ -209,23 +235,40 @@ class Queue:
     """Stand-ins for Slurm's commands. sbatch keeps the script, and start() runs it."""
 
     def __init__(self, project):
-        self.project, self.script, commands = project, project.path.parent / "job.sh", project.path.parent / "bin"
+        self.project, self.script, commands = (
+            project,
+            project.path.parent / "job.sh",
+            project.path.parent / "bin",
+        )
         for name, text in dict(
             sbatch=f'cp "${{@: -1}}" "{self.script}"; echo 7',
-            srun='[ $1 != --mpi=list ] || exec echo pmix; while [[ $1 == -* || $1 == 1 ]]; do shift; done; exec "$@"',
+            srun=(
+                "[ $1 != --mpi=list ] || exec echo pmix; while [[ $1 == -* || $1 == 1 ]]; do "
+                'shift; done; exec "$@"'
+            ),
             scontrol='[ "$2" = hostnames ] && echo n1',
             sleep="exec /bin/sleep 0.1",
         ).items():
             write(project, commands / name, f"#!/bin/bash\n{text}\n")
             (commands / name).chmod(0o700)
-        self.env = {"PATH": f"{commands}:{os.environ['PATH']}", "XDG_STATE_HOME": str(project.path.parent)}
+        self.env = {
+            "PATH": f"{commands}:{os.environ['PATH']}",
+            "XDG_STATE_HOME": str(project.path.parent),
+        }
 
     def submit(self, *arguments, command="slurm"):
         return self.project(command, *arguments, "--launcher", "srun", "--submit", env=self.env)
 
     def start(self, **variables):
-        job = dict(SLURM_JOB_ID="7", SLURM_ARRAY_JOB_ID="7", SLURM_JOB_NUM_NODES="1", SLURM_NTASKS_PER_NODE="1")
-        return launch(["bash", self.script], self.project.path, env={**self.env, **job, **variables})
+        job = dict(
+            SLURM_JOB_ID="7",
+            SLURM_ARRAY_JOB_ID="7",
+            SLURM_JOB_NUM_NODES="1",
+            SLURM_NTASKS_PER_NODE="1",
+        )
+        return launch(
+            ["bash", self.script], self.project.path, env={**self.env, **job, **variables}
+        )
 
 
 def test_a_job_trains_what_was_submitted(project, spread):
@@ -242,7 +285,8 @@ def test_a_job_trains_what_was_submitted(project, spread):
     assert "net.py' was removed since the job was submitted" in queue.start(SLURM_RESTART_COUNT="1")
     assert hashes(project.read("run/summary.json")) == hashes(first)
 
-    set_factors(project, 3)  # a new submission takes these, and the run's copies of the files that are still missing
+    # a new submission takes these, and the run's copies of the files that are still missing
+    set_factors(project, 3)
     queue.submit("--run-dir", "run", "--set", "train.steps=21")
     set_factors(project, 1)
     assert "blocks.py' has changed since the run was trained" in queue.start()
@@ -261,12 +305,21 @@ def test_each_member_of_an_array_has_its_own_modules(project):
         write(project, f"{name}/blocks.py", f"FACTOR = {factor}")
     queue = Queue(project)
     queue.submit(
-        "net.yaml", "--run-dir", "sweep", "-s", "train.steps=1", "--array", "model.torch.file=a/net.py,b/net.py"
+        "net.yaml",
+        "--run-dir",
+        "sweep",
+        "-s",
+        "train.steps=1",
+        "--array",
+        "model.torch.file=a/net.py,b/net.py",
     )
     for task, name in enumerate("ab"):
         shutil.rmtree(project.path / name)
         queue.start(SLURM_ARRAY_TASK_ID=str(task))
-    losses = [project.read(str(file))["eval"]["loss"] for file in sorted(project.path.glob("sweep/*/summary.json"))]
+    losses = [
+        project.read(str(file))["eval"]["loss"]
+        for file in sorted(project.path.glob("sweep/*/summary.json"))
+    ]
     assert losses == pytest.approx([2 * plain.test_loss(), 5 * plain.test_loss()], rel=1e-4)
 
 
@@ -287,7 +340,18 @@ def test_a_file_that_only_a_compute_node_can_import_is_kept(project):
 
 def test_the_jobs_of_a_scaling_study_use_the_submitted_code(project):
     queue = Queue(project)
-    queue.submit("net.yaml", "--nodes", "1", "--repeat", "1", "--steps", "30", "--output", "study", command="scale")
+    queue.submit(
+        "net.yaml",
+        "--nodes",
+        "1",
+        "--repeat",
+        "1",
+        "--steps",
+        "30",
+        "--output",
+        "study",
+        command="scale",
+    )
     project.write("1 / 0")
     queue.start()
     assert (project.path / "study/report.html").exists()

@@ -46,9 +46,13 @@ MODULE = """
 
 
 def quiet_trainer(**options):
-    quiet = dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
+    quiet = dict.fromkeys(
+        ["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False
+    )
     environment = environments.LightningEnvironment()  # or it would start MPI to look for one
-    return lightning.Trainer(max_epochs=3, accelerator=DEVICE, devices=1, plugins=environment, **quiet, **options)
+    return lightning.Trainer(
+        max_epochs=3, accelerator=DEVICE, devices=1, plugins=environment, **quiet, **options
+    )
 
 
 @pytest.mark.filterwarnings("ignore")
@@ -56,7 +60,10 @@ def test_weights_and_metrics_equal_those_of_the_trainer(project):
     project.write(MODULE)
     project.unset("optimizer", "rate")
     summary = project.train("train.steps=21", "eval.best=auroc=max", "eval.every_epochs=1", ranks=3)
-    assert "SGD from configure_optimizers() with lr 0.05; schedule CosineAnnealingLR per epoch" in project.log
+    assert (
+        "SGD from configure_optimizers() with lr 0.05; schedule CosineAnnealingLR per epoch"
+        in project.log
+    )
     assert "loss training_step()" in project.log and not project.warnings()
 
     net = runpy.run_path(str(project.path / "net.py"))
@@ -71,7 +78,9 @@ def test_weights_and_metrics_equal_those_of_the_trainer(project):
     trainer.fit(model := seeded("model", None), train, test)
     assert_weights(project.weights(), model)
     for name in "val_loss", "f1", "auroc":
-        assert summary["eval"][name] == pytest.approx(trainer.callback_metrics[name].item(), abs=1e-5)
+        assert summary["eval"][name] == pytest.approx(
+            trainer.callback_metrics[name].item(), abs=1e-5
+        )
 
 
 def test_all_gather_trains_as_on_the_whole_batch(project):
@@ -148,7 +157,9 @@ def test_a_datamodule_hooks_and_logged_values_equal_those_of_the_trainer(project
     project.unset("optimizer", "rate")
     project.train("train.steps=7", ranks=2)
     summary = project.resume("train.steps=15", ranks=3)
-    assert not project.warnings() and [each.name for each in project.path.glob("prepared*")] == ["prepared-by-0"]
+    assert not project.warnings() and [each.name for each in project.path.glob("prepared*")] == [
+        "prepared-by-0"
+    ]
 
     monkeypatch.chdir(project.path)
     net = runpy.run_path("net.py")
@@ -181,10 +192,16 @@ def python_for_check():
 def test_check_compares_with_the_trainer(tmp_path, python_for_check, status):
     project = Project(tmp_path, python_for_check)
     halving = HALVING if status else ""
-    project.write(MODULE, "def network(width, net=network): return net(nn.Dropout(), width=width)", halving)
+    project.write(
+        MODULE, "def network(width, net=network): return net(nn.Dropout(), width=width)", halving
+    )
     project.unset("optimizer", "rate")
     log = project("check", "net.yaml", status=status)
-    assert ("'net.0.bias' before step 3 is off by" if status else "a resume, agree with Lightning's Trainer") in log
+    assert (
+        "'net.0.bias' before step 3 is off by"
+        if status
+        else "a resume, agree with Lightning's Trainer"
+    ) in log
 
 
 def test_a_metric_that_spans_epochs_gets_a_warning(project):
@@ -205,7 +222,9 @@ def test_a_metric_that_spans_epochs_gets_a_warning(project):
     assert "on_validation_epoch_end() updates 'best', which cannot span epochs" in warning
 
 
-def test_the_search_for_generators_finds_those_of_a_datamodule_but_none_of_the_interpreter(tmp_path):
+def test_the_search_for_generators_finds_those_of_a_datamodule_but_none_of_the_interpreter(
+    tmp_path,
+):
     code = """
 import random, sys, types
 from pathlib import Path

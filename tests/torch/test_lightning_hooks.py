@@ -1,4 +1,5 @@
-"""Hooks, loaders and schedulers of a LightningModule give the results of Lightning's own Trainer."""
+"""Hooks, loaders and schedulers of a LightningModule give the results of Lightning's own
+Trainer."""
 
 import runpy
 import textwrap
@@ -48,7 +49,10 @@ PLATEAU = """
 @pytest.fixture
 def project(tmp_path, warm_python):
     project = Project(tmp_path, warm_python)
-    (tmp_path / "net.yaml").write_text(f"model: {{name: torch, torch: {{file: net.py, python: {warm_python}}}}}\nbatch: {{per_rank: 4}}")
+    (tmp_path / "net.yaml").write_text(
+        f"model: {{name: torch, torch: {{file: net.py, python: {warm_python}}}}}\nbatch: "
+        "{per_rank: 4}"
+    )
     return project
 
 
@@ -104,7 +108,9 @@ def test_a_change_that_workers_cannot_repeat_is_an_error(project):
         def on_train_epoch_start(self): Noisy.level = self.current_epoch
     """
     write(project, hook)
-    assert "which the workers cannot repeat" in project.train("train.steps=6", "model.torch.workers=1", status=2)
+    assert "which the workers cannot repeat" in project.train(
+        "train.steps=6", "model.torch.workers=1", status=2
+    )
 
 
 def test_outputs_that_the_validation_hook_gathers(project):
@@ -135,7 +141,9 @@ def test_a_step_that_takes_its_arguments_as_a_tuple_gets_the_batch_index(project
     """
     write(project, steps)
     results = project.train("train.steps=12", ranks=2)["eval"]
-    assert results["val_loss"] == pytest.approx(by_lightning(project)[0].callback_metrics["val_loss"].item(), rel=1e-4)
+    assert results["val_loss"] == pytest.approx(
+        by_lightning(project)[0].callback_metrics["val_loss"].item(), rel=1e-4
+    )
 
 
 def test_a_decorator_of_a_step_gets_the_batch_index_of_a_stream(project):
@@ -182,7 +190,9 @@ def test_a_plateau_scheduler_steps_once_per_epoch(project, monitor):
     train_with_a_resume(project, "eval.every_steps=2")
     trainer, model = by_lightning(project)
     assert_weights(project.weights(), model)
-    rates = [each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"]
+    rates = [
+        each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"
+    ]
     assert rates[-1] == pytest.approx(0.3 if monitor == "mean" else 0.15)
 
 
@@ -198,19 +208,29 @@ class Net(Base):
 @pytest.mark.parametrize("interval, last_rate", [("epoch", 0.3), ("step", 0.075)])
 def test_a_plateau_scheduler_on_a_stream_that_outlasts_the_run(project, interval, last_rate):
     options = '"monitor": MONITOR' + ', "interval": "step", "frequency": 2' * (interval == "step")
-    write(project, ENDLESS + PLATEAU.replace('"monitor": MONITOR', options), 'MONITOR, THRESHOLD = "val_loss", 0.9')
+    write(
+        project,
+        ENDLESS + PLATEAU.replace('"monitor": MONITOR', options),
+        'MONITOR, THRESHOLD = "val_loss", 0.9',
+    )
     project.train("train.steps=8", "eval.every_steps=2", "run.log_every=1", ranks=2)
     assert "the log shows the whole run as one epoch" in project.log
-    assert any("per epoch never steps" in each for each in project.warnings()) == (interval == "epoch")
+    assert any("per epoch never steps" in each for each in project.warnings()) == (
+        interval == "epoch"
+    )
     assert_weights(project.weights(), by_lightning(project, max_steps=8, val_check_interval=2)[1])
-    rates = [each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"]
+    rates = [
+        each["rate"] for each in project.read("run/metrics.jsonl") if each.get("event") == "step"
+    ]
     assert rates[-1] == pytest.approx(last_rate)
 
 
 def test_a_plateau_scheduler_per_epoch_is_rejected_for_a_stream_that_is_too_long_to_count(project):
     write(project, ENDLESS + PLATEAU, 'MONITOR, THRESHOLD = "val_loss", 0.9')
     log = project.train("train.steps=100000", "eval.every_steps=2", status=2)
-    assert "ReduceLROnPlateau per epoch needs epochs" in log and 'set its "interval" to "step"' in log
+    assert (
+        "ReduceLROnPlateau per epoch needs epochs" in log and 'set its "interval" to "step"' in log
+    )
 
 
 def test_batch_norm_gets_two_samples_of_a_small_last_batch(project):
@@ -228,7 +248,10 @@ def test_batch_norm_gets_two_samples_of_a_small_last_batch(project):
 def test_a_hook_that_leaves_out_the_update_is_rejected(project):
     write(project, "class Net(Base):\n    def optimizer_step(self, *arguments): pass")
     error = project.train("train.steps=1", status=2)
-    assert "optimizer_step() does not call its closure" in error and "trainer.fit(net.model(task), ckpt_path=checkpoint)" in error
+    assert (
+        "optimizer_step() does not call its closure" in error
+        and "trainer.fit(net.model(task), ckpt_path=checkpoint)" in error
+    )
 
 
 def test_per_sample_gradients_need_a_single_microbatch(project):
@@ -256,6 +279,8 @@ def test_per_sample_gradients_need_a_single_microbatch(project):
         def configure_optimizers(self): return Clipping(self.parameters(), lr=0.5)
     """
     write(project, clipping)
-    assert "Clipping would see only those of one microbatch" in project.train("train.steps=1", ranks=2, run="two", status=2)
+    assert "Clipping would see only those of one microbatch" in project.train(
+        "train.steps=1", ranks=2, run="two", status=2
+    )
     project.train("train.steps=12")
     torch.testing.assert_close(project.weights(), by_lightning(project)[1].state_dict())

@@ -1,4 +1,5 @@
-"""The closed set of Lightning's features: a hook gives the results of its Trainer, or the run is rejected."""
+"""The closed set of Lightning's features: a hook gives the results of its Trainer, or the run is
+rejected."""
 
 import re
 import shlex
@@ -113,11 +114,15 @@ SUPPORTED = {
 def test_hooks_give_the_results_of_the_trainer(project, hooks):  # noqa: F811
     """On two ranks, with gradient accumulation and a resume."""
     write(project, SUPPORTED[hooks])
-    summary = train_with_a_resume(project, "batch.microbatch=2", "eval.every_epochs=1", "checkpoint.best=false")
+    summary = train_with_a_resume(
+        project, "batch.microbatch=2", "eval.every_epochs=1", "checkpoint.best=false"
+    )
     assert not project.warnings()
     trainer, model = by_lightning(project)
     assert_weights(project.weights(), model)
-    assert summary["eval"]["val_loss"] == pytest.approx(trainer.callback_metrics["val_loss"].item(), rel=1e-5)
+    assert summary["eval"]["val_loss"] == pytest.approx(
+        trainer.callback_metrics["val_loss"].item(), rel=1e-5
+    )
 
 
 def test_hooks_that_print_see_the_values_of_the_trainer(project, capsys):  # noqa: F811
@@ -160,26 +165,48 @@ def net(*methods):
 
 
 NEWER = "lightning.pytorch.core.hooks.ModelHooks.on_warm_up = lambda self, stage: None\n"
-WEIGHTED = "def training_step(self, batch, index): return self.beta * super().training_step(batch, index)"
+WEIGHTED = (
+    "def training_step(self, batch, index): return self.beta * super().training_step(batch, index)"
+)
 REJECTED = {
     "'on_warm_up()' of Net would not be called, but it changes the weights": NEWER
     + net("def on_warm_up(self, stage): self.net[0].bias.data.zero_()"),
-    "'backward()' of Net would not be called, but it changes the gradients": net("def backward(self, loss): (2 * loss).backward()"),
-    "but it changes the mode of a layer": net("def on_validation_model_eval(self): self.net.train()"),
-    "the callback EarlyStopping": net("def configure_callbacks(self): return lightning.pytorch.callbacks.EarlyStopping('val_loss')"),
-    "changes the training loss, which is not supported during validation": net(
-        "def __init__(self): super().__init__(); self.beta = 1.0", WEIGHTED, "def on_validation_epoch_end(self): self.beta /= 2"
+    "'backward()' of Net would not be called, but it changes the gradients": net(
+        "def backward(self, loss): (2 * loss).backward()"
     ),
-    "changes the optimizer or a scheduler, which is not": net("def on_validation_end(self): self.optimizers().param_groups[0]['lr'] /= 2"),
-    "'on_validation_epoch_end()' changes a dataset": net("def on_validation_epoch_end(self): self.samples.level += 1"),
-    "on_train_start() changes the optimizer": net("def on_train_start(self): self.optimizers().param_groups[0]['lr'] = 1"),
-    "setting self.trainer.should_stop": net("def on_train_epoch_end(self): self.trainer.should_stop = True"),
-    "self.trainer.fit_loop is not available": net("def on_train_end(self): self.trainer.fit_loop.reset()"),
+    "but it changes the mode of a layer": net(
+        "def on_validation_model_eval(self): self.net.train()"
+    ),
+    "the callback EarlyStopping": net(
+        "def configure_callbacks(self): return "
+        "lightning.pytorch.callbacks.EarlyStopping('val_loss')"
+    ),
+    "changes the training loss, which is not supported during validation": net(
+        "def __init__(self): super().__init__(); self.beta = 1.0",
+        WEIGHTED,
+        "def on_validation_epoch_end(self): self.beta /= 2",
+    ),
+    "changes the optimizer or a scheduler, which is not": net(
+        "def on_validation_end(self): self.optimizers().param_groups[0]['lr'] /= 2"
+    ),
+    "'on_validation_epoch_end()' changes a dataset": net(
+        "def on_validation_epoch_end(self): self.samples.level += 1"
+    ),
+    "on_train_start() changes the optimizer": net(
+        "def on_train_start(self): self.optimizers().param_groups[0]['lr'] = 1"
+    ),
+    "setting self.trainer.should_stop": net(
+        "def on_train_epoch_end(self): self.trainer.should_stop = True"
+    ),
+    "self.trainer.fit_loop is not available": net(
+        "def on_train_end(self): self.trainer.fit_loop.reset()"
+    ),
     "depends on self.trainer.callback_metrics": net(
         "beta = property(lambda self: self.trainer.callback_metrics.get('val_loss', 1))", WEIGHTED
     ),
     "saves tensors that are not parameters": net(
-        "def on_save_checkpoint(self, saved): saved['average'] = torch.ones(3)", "def on_load_checkpoint(self, saved): pass"
+        "def on_save_checkpoint(self, saved): saved['average'] = torch.ones(3)",
+        "def on_load_checkpoint(self, saved): pass",
     ),
 }
 
@@ -188,15 +215,27 @@ REJECTED = {
 def test_what_would_change_the_result_is_rejected_before_step_1(project, problem):  # noqa: F811
     write(project, REJECTED[problem])
     log = project.train("train.steps=5", status=2)
-    assert problem in log and "trainer.fit(net.model(task), ckpt_path=checkpoint)" in log and "\nsteps " not in log
+    assert (
+        problem in log
+        and "trainer.fit(net.model(task), ckpt_path=checkpoint)" in log
+        and "\nsteps " not in log
+    )
 
 
 STOPPED = {
-    "on_train_batch_end() changes a dataset": net("def on_train_batch_end(self, *_): self.samples.level += 1"),
-    "calls its closure more than once": net("def optimizer_step(self, e, i, optimizer, closure): closure(); optimizer.step(closure)"),
-    "changes the weights before their gradients": net("def on_before_zero_grad(self, _): self.net[0].bias.data.zero_()"),
+    "on_train_batch_end() changes a dataset": net(
+        "def on_train_batch_end(self, *_): self.samples.level += 1"
+    ),
+    "calls its closure more than once": net(
+        "def optimizer_step(self, e, i, optimizer, closure): closure(); optimizer.step(closure)"
+    ),
+    "changes the weights before their gradients": net(
+        "def on_before_zero_grad(self, _): self.net[0].bias.data.zero_()"
+    ),
     "does not set all gradients to None": net("def optimizer_zero_grad(self, *_): pass"),
-    "the ranks train differently": net(WEIGHTED, "def on_train_batch_end(self, outputs, batch, index): self.beta = batch[0].std()"),
+    "the ranks train differently": net(
+        WEIGHTED, "def on_train_batch_end(self, outputs, batch, index): self.beta = batch[0].std()"
+    ),
 }
 
 
@@ -214,14 +253,24 @@ def test_an_unknown_hook_that_only_prints_is_not_rejected(project):  # noqa: F81
 
 
 def test_a_hook_may_mention_in_a_string_what_it_may_not_use(project):  # noqa: F811
-    write(project, net("def on_train_end(self): print('now call trainer.test(), or set trainer.should_stop = True')"))
+    write(
+        project,
+        net(
+            "def on_train_end(self): print('now call trainer.test(), or set trainer.should_stop = "
+            "True')"
+        ),
+    )
     project.train("train.steps=1")
     assert "now call trainer.test()" in project.log
 
 
 def test_the_hooks_of_the_update_need_the_optimizer_of_the_file(project):  # noqa: F811
-    write(project, net("def on_after_backward(self): nn.utils.clip_grad_norm_(self.parameters(), 1)"))
-    assert "would not be called, but it changes the gradients" in project.train("train.steps=1", "optimizer=sgd", status=2)
+    write(
+        project, net("def on_after_backward(self): nn.utils.clip_grad_norm_(self.parameters(), 1)")
+    )
+    assert "would not be called, but it changes the gradients" in project.train(
+        "train.steps=1", "optimizer=sgd", status=2
+    )
 
 
 def test_a_module_prepares_its_data_before_any_rank_sets_up(project):  # noqa: F811
@@ -265,14 +314,25 @@ def test_the_printed_script_trains_with_the_trainer(project):  # noqa: F811
     write(project, manual)
     (project.path / "my model").mkdir()
     (project.path / "net.py").rename(project.path / "my model/net.py")
-    log = project.train("train.epochs=2", "model.torch.args.size.width=5", "model.torch.file=my model/net.py", status=2)
-    path, script, command = re.search(r"save this as (.*?):\n(.*)\n *then start it with `lockstep (.*?)`", log, re.DOTALL).groups()
+    log = project.train(
+        "train.epochs=2",
+        "model.torch.args.size.width=5",
+        "model.torch.file=my model/net.py",
+        status=2,
+    )
+    path, script, command = re.search(
+        r"save this as (.*?):\n(.*)\n *then start it with `lockstep (.*?)`", log, re.DOTALL
+    ).groups()
     (project.path / path).write_text(script)
     launch([PROGRAM, *shlex.split(command)], project.path)
     (steps, first), (_, second) = (torch.load(project.path / f"rank{rank}.pt") for rank in (0, 1))
     assert steps == 2 and first["net.1.weight"].shape == (3, 5)
     torch.testing.assert_close(first, second)
-    checked = launch([PROGRAM, "check", "--steps=1", *shlex.split(command)[1:-1], "--", path], project.path, status=None)
+    checked = launch(
+        [PROGRAM, "check", "--steps=1", *shlex.split(command)[1:-1], "--", path],
+        project.path,
+        status=None,
+    )
     assert re.search("^ok +resume", checked, re.MULTILINE) and "\nverdict" in checked, checked
 
 
@@ -319,10 +379,17 @@ AVERAGES = {
 def test_an_average_that_checkpoints_lack_is_reported(project, name):  # noqa: F811
     write(project, AVERAGES[name])
     project.train("train.steps=4", "eval.every_steps=2", ranks=2)
-    assert project.log.count(f"a resume will lose the copy of the weights in '{name}") == bool(name), project.log
+    assert project.log.count(f"a resume will lose the copy of the weights in '{name}") == bool(
+        name
+    ), project.log
     project("check", "net.yaml", "-n2", "--set=train.epochs=3", status=int(bool(name)))
     if name:
-        assert re.search(f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*may lack.*AveragedModel", project.log, re.MULTILINE)
+        assert re.search(
+            f"^FAILED +comparison: '{name}' before step .* after a resume.*\n.*may "
+            "lack.*AveragedModel",
+            project.log,
+            re.MULTILINE,
+        )
 
 
 def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path):

@@ -38,7 +38,9 @@ class Stream:
 def gpu(monkeypatch):
     """Tensors move to the meta device."""
     compute, recorded, empty = Stream(), [], torch.empty
-    monkeypatch.setattr(torch, "empty", lambda *args, pin_memory=False, **kwargs: empty(*args, **kwargs))
+    monkeypatch.setattr(
+        torch, "empty", lambda *args, pin_memory=False, **kwargs: empty(*args, **kwargs)
+    )
     monkeypatch.setattr(torch.Tensor, "record_stream", lambda _, stream: recorded.append(stream))
     monkeypatch.setattr(torch.cuda, "Stream", Stream)
     monkeypatch.setattr(torch.cuda, "stream", contextlib.nullcontext)
@@ -61,8 +63,12 @@ class Graph:
 
 
 def test_the_compute_stream_waits_for_the_copy_of_a_nested_batch(gpu):
-    moved = gpu.uploader.upload({"images": [torch.ones(2), torch.ones(3)], "graph": Graph(torch.ones(1)), "name": "a"})
-    assert all(each.is_meta for each in (*moved["images"], moved["graph"].x)) and moved["name"] == "a"
+    moved = gpu.uploader.upload(
+        {"images": [torch.ones(2), torch.ones(3)], "graph": Graph(torch.ones(1)), "name": "a"}
+    )
+    assert (
+        all(each.is_meta for each in (*moved["images"], moved["graph"].x)) and moved["name"] == "a"
+    )
     assert gpu.recorded == [gpu.compute] * 2 and gpu.compute.awaited == gpu.uploader.stream.events
     assert not gpu.compute.awaited[0].done
     gpu.uploader.finish()
@@ -110,7 +116,8 @@ def test_cudnn_benchmark_follows_the_file_then_the_shapes(cudnn, tune, chosen, s
 
 
 @pytest.mark.parametrize(
-    "precision, expected", [("f32", ("highest", False)), ("tf32", ("high", True)), ("bf16", ("medium", True))]
+    "precision, expected",
+    [("f32", ("highest", False)), ("tf32", ("high", True)), ("bf16", ("medium", True))],
 )
 def test_only_f32_and_tf32_override_the_files_tf32_flags(cudnn, precision, expected):
     torch.set_float32_matmul_precision("medium")

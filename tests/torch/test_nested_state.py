@@ -1,4 +1,5 @@
-"""Counters that a forward pass changes in containers, classes and closures, and what cannot be saved."""
+"""Counters that a forward pass changes in containers, classes and closures, and what cannot be
+saved."""
 
 import json
 
@@ -81,7 +82,8 @@ def test_a_rule_can_name_a_counter_that_the_first_pass_creates(project):
 
 
 def test_a_checkpoint_without_the_nested_counter_resumes_and_the_note_names_it(project):
-    """Like those of release 0.4.0, it has only the shallow counter, and trials.json has no list of numbers."""
+    """Like those of release 0.4.0, it has only the shallow counter, and trials.json has no list of
+    numbers."""
     project.write(SHALLOW_AND_NESTED.replace('nested["train"]["calls"] += model.training', ""))
     project.train("train.steps=5")
     trials = project.read("run/trials.json")

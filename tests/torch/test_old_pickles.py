@@ -1,4 +1,5 @@
-"""Pickles that name the modules of earlier releases. Each release wrote its file with old_pickles/write.py."""
+"""Pickles that name the modules of earlier releases. Each release wrote its file with
+old_pickles/write.py."""
 
 import pickle
 import sys
@@ -32,21 +33,30 @@ def test_public_names_and_tasks_load(release):
 
 def test_layers_and_process_sets_load():
     stored = load("92be6e0c")
-    assert type(stored["layer"]) is lockstep.SyncBatchNorm and stored["layer"](torch.ones(2, 3)).shape == (2, 3)
+    assert type(stored["layer"]) is lockstep.SyncBatchNorm and stored["layer"](
+        torch.ones(2, 3)
+    ).shape == (2, 3)
     assert stored["process_set"].ranks == [0, 2]
     assert stored["public"]["global_process_set"].process_set_id == 0
     assert stored["compression"].compress(torch.ones(1))[0].dtype == torch.float16
 
 
-@pytest.mark.skipif(torch.__version__ < "2.7", reason="this PyTorch cannot allow a class under another name")
+@pytest.mark.skipif(
+    torch.__version__ < "2.7", reason="this PyTorch cannot allow a class under another name"
+)
 def test_weights_only_loads_a_layer_that_is_allowed_under_its_old_name(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(lockstep.SyncBatchNorm, "__module__", "lockstep._batch_norm")
         torch.save(lockstep.SyncBatchNorm(3), tmp_path / "layer.pt")
-    with torch.serialization.safe_globals([(lockstep.SyncBatchNorm, "lockstep._batch_norm.SyncBatchNorm")]):
+    with torch.serialization.safe_globals(
+        [(lockstep.SyncBatchNorm, "lockstep._batch_norm.SyncBatchNorm")]
+    ):
         assert torch.load(tmp_path / "layer.pt", weights_only=True).num_features == 3
 
 
 def test_the_reader_need_not_import_lockstep(tmp_path):
-    code = "import pickle; print(pickle.loads(b'clockstep._horovod.process_sets\\nProcessSet\\n.')([1]).ranks)"
+    code = (
+        "import pickle; "
+        "print(pickle.loads(b'clockstep._horovod.process_sets\\nProcessSet\\n.')([1]).ranks)"
+    )
     assert launch([sys.executable, "-c", code], tmp_path).strip() == "[1]"

@@ -1,4 +1,5 @@
-"""The torch.optim optimizer and scheduler of net.py give the weights of a plain loop, also across a resume."""
+"""The torch.optim optimizer and scheduler of net.py give the weights of a plain loop, also across a
+resume."""
 
 import pytest
 import torch
@@ -11,7 +12,8 @@ ONE_CYCLE = """
         made = torch.optim.AdamW(groups, eps=1e-3, weight_decay=0.1, fused=task.args.get("fused"))
         return made, torch.optim.lr_scheduler.OneCycleLR(made, [0.03, 0.01], total_steps=task.steps)
 """
-# The first run ends with an exception, so that both runs have the same length, on which the schedule depends.
+# The first run ends with an exception, so that both runs have the same length, on which the
+# schedule depends.
 INTERRUPTED = """
     def loss(model, batch, task=None):
         if task and task.step == 8 and os.path.exists("interrupt"):
@@ -47,7 +49,10 @@ def rates(project):
 def test_one_cycle_with_parameter_groups_resumes_on_other_ranks(project):
     project.write(ONE_CYCLE, INTERRUPTED)
     interrupt_and_resume(project, "run.log_every=1", ranks=2, resumed_ranks=3)
-    assert "AdamW from optimizer() with lr 0.03; schedule OneCycleLR per step; loss loss()" in project.log
+    assert (
+        "AdamW from optimizer() with lr 0.03; schedule OneCycleLR per step; loss loss()"
+        in project.log
+    )
     assert not project.warnings()
     assert max(rates(project)) == pytest.approx(0.03)
     assert_weights(project.weights(), plain_loop(project))
@@ -55,7 +60,9 @@ def test_one_cycle_with_parameter_groups_resumes_on_other_ranks(project):
 
 def test_fused_adamw_gets_clipped_mean_gradients(project):
     project.write(ONE_CYCLE)
-    project.train("model.torch.args.fused=true", "train.clip_norm=0.2", "batch.microbatch=2", ranks=3)
+    project.train(
+        "model.torch.args.fused=true", "train.clip_norm=0.2", "batch.microbatch=2", ranks=3
+    )
     plain = Plain(project)
     optimizer, scheduler = plain.net["optimizer"](plain.model, plain.task)
 
@@ -66,11 +73,18 @@ def test_fused_adamw_gets_clipped_mean_gradients(project):
     assert_weights(project.weights(), plain.train(optimizer=optimizer, after_step=scheduler.step))
 
 
-@pytest.mark.parametrize("setting", ["sync=local_sgd", "sync=diloco", "compress=topk", "sync=delayed", "train.ema=0.9"])
+@pytest.mark.parametrize(
+    "setting", ["sync=local_sgd", "sync=diloco", "compress=topk", "sync=delayed", "train.ema=0.9"]
+)
 def test_resume_is_exact_under_other_rules(project, setting):
     project.write(ONE_CYCLE)
-    settings = setting, "sync.period=4" if "local" in setting or "diloco" in setting else "run.seed=1"
-    whole = project.train(*settings, "checkpoint.every_steps=8", "checkpoint.keep=9", "eval.every_steps=4", ranks=2)
+    settings = (
+        setting,
+        "sync.period=4" if "local" in setting or "diloco" in setting else "run.seed=1",
+    )
+    whole = project.train(
+        *settings, "checkpoint.every_steps=8", "checkpoint.keep=9", "eval.every_steps=4", ranks=2
+    )
     assert whole["eval"]["accuracy"] > 0.6
     for each in (project.path / "run/checkpoints").iterdir():
         if each.is_symlink() or int(each.name.removeprefix("step-")) > 8:
@@ -81,7 +95,9 @@ def test_resume_is_exact_under_other_rules(project, setting):
 
 
 def test_replicas_of_local_sgd_keep_their_own_momentum(project):
-    project.write("def optimizer(model): return torch.optim.SGD(model.parameters(), 0.05, momentum=0.9)")
+    project.write(
+        "def optimizer(model): return torch.optim.SGD(model.parameters(), 0.05, momentum=0.9)"
+    )
     project.train("sync=local_sgd", "sync.period=4", ranks=2)
     replicas = [Plain(project) for _ in range(2)]
     optimizers = [each.net["optimizer"](each.model) for each in replicas]
@@ -90,13 +106,17 @@ def test_replicas_of_local_sgd_keep_their_own_momentum(project):
             optimizer.zero_grad()
             replica.loss(replica.batch("train", step % 7 * BATCH + 6 * rank, 6)).backward()
             optimizer.step()
-        for first, second in zip(*(each.model.parameters() for each in replicas)) if step % 4 == 3 else ():
+        for first, second in (
+            zip(*(each.model.parameters() for each in replicas)) if step % 4 == 3 else ()
+        ):
             second.data.copy_(first.data.add_(second.data).div_(2))
     assert_weights(project.weights(), replicas[0].model)
 
 
 def test_lbfgs_evaluates_the_global_batch_again(project):
-    project.write("def optimizer(model): return torch.optim.LBFGS(model.parameters(), 0.1, max_iter=3)")
+    project.write(
+        "def optimizer(model): return torch.optim.LBFGS(model.parameters(), 0.1, max_iter=3)"
+    )
     project.train("train.steps=2", "batch.microbatch=3", ranks=3)
     assert not project.warnings()
     plain = Plain(project)
@@ -224,8 +244,12 @@ def test_optimizer_of_the_config_wins_with_a_warning(project):
     project.train("optimizer=sgd", "train.steps=2")
     assert "optimizer() is not used, because the config names an optimizer" in project.warnings()[0]
     project.train("train.steps=2", run="own")
-    assert "state of the file's optimizer" in project.resume("optimizer.name=adamw", run="own", status=6)
-    assert "optimizer.shard" in project.train("optimizer.shard=true", run="sharded", ranks=2, status=2)
+    assert "state of the file's optimizer" in project.resume(
+        "optimizer.name=adamw", run="own", status=6
+    )
+    assert "optimizer.shard" in project.train(
+        "optimizer.shard=true", run="sharded", ranks=2, status=2
+    )
 
 
 def test_half_an_update_is_not_saved(project):
@@ -253,7 +277,9 @@ def test_skipped_step_leaves_the_weights_and_advances_the_schedule(project):
     project.train("train.on_nonfinite=skip", f"model.torch.args.fused={DEVICE == 'cuda'}")
     plain = Plain(project)
     optimizer, scheduler = plain.net["optimizer"](plain.model, plain.task)
-    optimizer.register_step_pre_hook(lambda *_: optimizer.zero_grad() if plain.task.step == 3 else None)
+    optimizer.register_step_pre_hook(
+        lambda *_: optimizer.zero_grad() if plain.task.step == 3 else None
+    )
     assert_weights(project.weights(), plain.train(optimizer=optimizer, after_step=scheduler.step))
 
 

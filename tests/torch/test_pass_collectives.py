@@ -1,9 +1,11 @@
-"""Collectives and SyncBatchNorm inside the passes of `lockstep train`, compared with one process on the whole batch."""
+"""Collectives and SyncBatchNorm inside the passes of `lockstep train`, compared with one process on
+the whole batch."""
 
 import pytest
 from harness import Plain, assert_weights, hashes
 
-# `gather` and its relatives are replaced for the plain loop, which therefore runs none of Lockstep's code.
+# `gather` and its relatives are replaced for the plain loop, which therefore runs none of
+# Lockstep's code.
 CONTRASTIVE = """
     if "LOCKSTEP_PARENT_RANK" in os.environ:
         import lockstep
@@ -59,7 +61,8 @@ def failing(condition, place):
 @pytest.mark.parametrize("ranks", [1, 2, pytest.param(3, marks=pytest.mark.basic)])
 def test_gathered_negatives_give_the_steps_of_the_whole_batch(project, ranks):
     project.write(CONTRASTIVE)
-    project.train("eval.every_steps=7", ranks=ranks)  # the ranks evaluate different numbers of microbatches
+    # the ranks evaluate different numbers of microbatches
+    project.train("eval.every_steps=7", ranks=ranks)
     assert "warning" not in project.log
     assert_weights(project.weights(), Plain(project).train())
 
@@ -94,9 +97,14 @@ def test_rank_and_size_are_real_except_in_evaluation(project):
     project.evaluate(ranks=2)
 
 
-@pytest.mark.parametrize("settings", [pytest.param([], marks=pytest.mark.basic), ["model.recompute=blocks"]])
+@pytest.mark.parametrize(
+    "settings", [pytest.param([], marks=pytest.mark.basic), ["model.recompute=blocks"]]
+)
 def test_sync_batch_norm_equals_batch_norm_of_the_whole_batch(project, settings):
-    block = "def network(*middle): return nn.Sequential(nn.Linear(6, 16), nn.Sequential(*middle), nn.Linear(16, 3))"
+    block = (
+        "def network(*middle): return nn.Sequential(nn.Linear(6, 16), nn.Sequential(*middle), "
+        "nn.Linear(16, 3))"
+    )
     project.write(NORMALISED, block if settings else "")
     project.train(*settings, ranks=3)
     actual, plain = project.weights(), Plain(project).train()

@@ -1,4 +1,5 @@
-"""Ordinary recipes give the result of a plain loop: closures, modes, averages, unfreezing, skipping and so on."""
+"""Ordinary recipes give the result of a plain loop: closures, modes, averages, unfreezing, skipping
+and so on."""
 
 import pytest
 import torch
@@ -106,7 +107,9 @@ def test_a_wrapper_resumes_with_what_its_state_dict_leaves_out(project):
 def test_a_closure_is_rejected_with_local_steps(project):
     project.write(SHARP)
     log = project.train("sync=local_sgd", status=2)
-    assert "set sync.name to bulk" in log and "no step was completed" in log and "--resume" not in log
+    assert (
+        "set sync.name to bulk" in log and "no step was completed" in log and "--resume" not in log
+    )
 
 
 def test_an_optimizer_with_modes_is_evaluated_and_exported_after_eval(project):
@@ -146,7 +149,9 @@ def test_an_average_that_a_step_hook_updates_is_saved(project, kind):
             made.register_step_post_hook(lambda *_: model.average.update_parameters(model.net))
             return made
     """
-    project.write(own if kind == "frozen copy" else "Average = torch.optim.swa_utils.AveragedModel", both)
+    project.write(
+        own if kind == "frozen copy" else "Average = torch.optim.swa_utils.AveragedModel", both
+    )
     summary = train_in_two_parts(project)
     plain, optimizer = own_optimizer(project)
     assert_weights(project.weights(), plain.train(optimizer=optimizer))
@@ -195,7 +200,11 @@ def test_an_unforeseen_unfreezing_does_not_advise_a_resume(project):
             return F.cross_entropy(model(batch[0]), batch[1])
     """)
     log = project.train(status=2)
-    assert "'0.bias' became trainable" in log and "start a new run" in log and "resume" not in log.split("hint")[1]
+    assert (
+        "'0.bias' became trainable" in log
+        and "start a new run" in log
+        and "resume" not in log.split("hint")[1]
+    )
 
 
 def test_the_loss_of_a_frozen_average_is_weighted_by_its_denominator(project):
@@ -232,7 +241,10 @@ def test_a_loss_of_none_skips_the_microbatch_or_the_step(project):
 @pytest.mark.parametrize("metric", ["RunningSum()", "MinMaxMetric(torchmetrics.SumMetric())"])
 def test_a_metric_with_a_history_is_rejected_before_step_1(project, metric):
     pytest.importorskip("torchmetrics")
-    project.write(f"import torchmetrics\ndef metrics(model, batch): return dict(x=(torchmetrics.{metric}, batch[1]))")
+    project.write(
+        f"import torchmetrics\ndef metrics(model, batch): return dict(x=(torchmetrics.{metric}, "
+        "batch[1]))"
+    )
     log = project.train(status=2)
     assert "depends on earlier batches or evaluations" in log and "1/20" not in log
 
@@ -252,11 +264,15 @@ def test_several_validation_sets_are_reported_by_name(project):
         for name, each in plain.splits["test"].items():
             batch = [tensor.to(next(plain.model.parameters()).device) for tensor in each.tensors]
             assert result[f"{name}/loss"] == pytest.approx(plain.loss(batch).item(), rel=1e-5)
-            assert result[f"{name}/highest"] == pytest.approx(plain.model(batch[0]).max().item(), rel=1e-5)
+            assert result[f"{name}/highest"] == pytest.approx(
+                plain.model(batch[0]).max().item(), rel=1e-5
+            )
         assert result["loss"] == result["near/loss"] and result["far/samples"] == 101
 
 
-@pytest.mark.parametrize("parameter, trains", [("training", "training"), ("split", "split == 'train'"), ("_=0", "True")])
+@pytest.mark.parametrize(
+    "parameter, trains", [("training", "training"), ("split", "split == 'train'"), ("_=0", "True")]
+)
 def test_mixup_in_collate_does_not_reach_the_evaluation(project, parameter, trains):
     project.write(f"""
         def collate(samples, {parameter}):
@@ -283,7 +299,10 @@ def test_a_collate_that_normalises_over_the_batch_is_left_as_it_is(project):
             return x - x.mean(0), labels
     """)
     project.train("train.steps=1")
-    assert any("collate() mixes samples, and also builds the evaluation" in each for each in project.warnings())
+    assert any(
+        "collate() mixes samples, and also builds the evaluation" in each
+        for each in project.warnings()
+    )
 
 
 def test_a_schedule_per_epoch_advances_when_a_stream_starts_again(project):
@@ -294,7 +313,9 @@ def test_a_schedule_per_epoch_advances_when_a_stream_starts_again(project):
 
 
 def test_a_schedule_per_epoch_is_rejected_for_a_stream_that_is_too_long_to_count(project):
-    project.write(STREAM, "import itertools\ndef dataset(split): return itertools.repeat((torch.ones(6), 1))")
+    project.write(
+        STREAM, "import itertools\ndef dataset(split): return itertools.repeat((torch.ones(6), 1))"
+    )
     log = project.train("train.steps=100000", "eval.split=none", status=2)
     assert "StepLR per epoch needs epochs" in log and "__len__" in log
 
@@ -310,5 +331,7 @@ def test_a_plateau_scheduler_does_not_maximise_an_error(project):
     project.train("train.steps=4", "eval.every_steps=1", "run.log_every=1")
     rates = [line["rate"] for line in project.read("run/metrics.jsonl") if line["event"] == "step"]
     assert rates == pytest.approx([0.1, 0.1, 0.05, 0.025])
-    log = project.train("eval.every_steps=10", "model.torch.args.monitor=typo", run="typo", status=2)
+    log = project.train(
+        "eval.every_steps=10", "model.torch.args.monitor=typo", run="typo", status=2
+    )
     assert "needs 'typo'" in log and "1/20" not in log

@@ -10,7 +10,11 @@ from conftest import DEVICE, launch
 from scripted import DDP_SCRIPT, SCRIPTS
 
 HAS_BACKEND = hasattr(torch.distributed.Backend, "_ensure_backend_registered")
-FRAMEWORKS = {"lightning": "lightning", "accelerate": "accelerate", "trainer": "transformers.trainer"}
+FRAMEWORKS = {
+    "lightning": "lightning",
+    "accelerate": "accelerate",
+    "trainer": "transformers.trainer",
+}
 for module in FRAMEWORKS.values():  # for the fork server
     if importlib.util.find_spec(module.partition(".")[0]):
         importlib.import_module(module)
@@ -33,7 +37,9 @@ def test_ddp_equals_torchrun(scripts, ranks):
         scripts, "parallel.py", "environment", "ddp", "ddp_with_uneven_inputs", "zero", ranks=ranks
     )
     assert not scripts.warnings()
-    assert ("CPU collectives use Lockstep's backend" if HAS_BACKEND else "does not accept backends") in scripts.log
+    assert (
+        "CPU collectives use Lockstep's backend" if HAS_BACKEND else "does not accept backends"
+    ) in scripts.log
     assert scripts.log.count("served by LockstepBackend") == (ranks if HAS_BACKEND else 0)
 
 
@@ -51,7 +57,11 @@ def test_framework_equals_torchrun(scripts, framework, ranks):
     pytest.importorskip(FRAMEWORKS[framework])
     # Without this variable, torchrun's CPU ranks of Accelerate would train alone.
     assert_as_under_torchrun(
-        scripts, "frameworks.py", framework, ranks=ranks, torchrun_env={"ACCELERATE_USE_CPU": "true"}
+        scripts,
+        "frameworks.py",
+        framework,
+        ranks=ranks,
+        torchrun_env={"ACCELERATE_USE_CPU": "true"},
     )
     first, *others = (each["weights"] for each in scripts.saved("ours", ranks))
     torch.testing.assert_close(others, [first] * len(others), rtol=0, atol=0)
@@ -65,7 +75,9 @@ def test_ddp_fsdp2_and_compression_over_nccl(scripts):
     assert "served by ProcessGroupNCCL" in scripts.log and not scripts.warnings()
     lossless = ["--set", "compress.name=topk", "--set", "compress.topk.density=1"]
     scripts.run(*lossless, SCRIPTS / "parallel.py", "compressed", "ddp", ranks=2, env=nccl)
-    torch.testing.assert_close(*(scripts.saved(name, 2)[0]["ddp"] for name in ("compressed", "theirs")))
+    torch.testing.assert_close(
+        *(scripts.saved(name, 2)[0]["ddp"] for name in ("compressed", "theirs"))
+    )
     assert "of the bytes" in scripts.log
 
 
@@ -78,8 +90,16 @@ def test_gloo_serves_on_request(scripts):
 def test_run_directory_has_logs_steps_and_outcome(scripts):
     scripts.write(DDP_SCRIPT, "print('hello from', rank, sys.argv[1:])", "while True: step()")
     scripts.run("--steps", "5", "train.py", "--steps", "9", "--help", ranks=3)
-    assert "hello from 2 ['--steps', '9', '--help']" in (scripts.path / "run/rank-2.log").read_text()
-    assert [each["step"] for each in scripts.read("metrics.jsonl") if each["event"] == "step"] == [1, 2, 3, 4, 5]
+    assert (
+        "hello from 2 ['--steps', '9', '--help']" in (scripts.path / "run/rank-2.log").read_text()
+    )
+    assert [each["step"] for each in scripts.read("metrics.jsonl") if each["event"] == "step"] == [
+        1,
+        2,
+        3,
+        4,
+        5,
+    ]
     outcome, summary = scripts.read("outcome.json"), scripts.read("summary.json")
     assert (outcome["status"], outcome["exit_code"], outcome["step"]) == ("done", 0, 5)
     assert (summary["steps"], summary["ranks"]) == (5, 3)
@@ -89,9 +109,12 @@ def test_module_runs_without_a_launcher_and_with_exit_handlers(scripts):
     (scripts.path / "project").mkdir()
     (scripts.path / "project/sibling.py").write_text("value = 7")
     handler = (
-        "atexit.register(lambda: print('at exit', sibling.value, sys.argv[1:], dist.get_world_size(), step() > 0))"
+        "atexit.register(lambda: print('at exit', sibling.value, sys.argv[1:], "
+        "dist.get_world_size(), step() > 0))"
     )
-    (scripts.path / "project/main.py").write_text(f"{DDP_SCRIPT}\nimport atexit\nfrom . import sibling\n{handler}")
+    (scripts.path / "project/main.py").write_text(
+        f"{DDP_SCRIPT}\nimport atexit\nfrom . import sibling\n{handler}"
+    )
     assert "at exit 7 ['-m', 'x'] 1 True" in scripts.run("-m", "project.main", "-m", "x")
 
 
@@ -131,7 +154,8 @@ def test_workers_with_their_own_port_serve_their_own_store(scripts, start):
 
 @pytest.mark.skipif(not HAS_BACKEND, reason="needs Lockstep's backend")
 def test_thread_of_the_backend_ends_before_the_interpreter(scripts):
-    # The callback keeps that thread inside PyTorch, as a busy machine may. The fork server would not finalise Python.
+    # The callback keeps that thread inside PyTorch, as a busy machine may. The fork server would
+    # not finalise Python.
     scripts.python = sys.executable
     scripts.write(
         """
@@ -160,7 +184,9 @@ def test_thread_of_the_backend_ends_before_the_interpreter(scripts):
         ("2.10.0", "none", "/dev/nvidiactl", "ACCELERATE_USE_CPU=true"),
     ],
 )
-def test_accelerator_counts_only_if_pytorch_is_built_for_it(scripts, version, build, device, expected):
+def test_accelerator_counts_only_if_pytorch_is_built_for_it(
+    scripts, version, build, device, expected
+):
     scripts.write(
         f"""
         import os, types, torch
@@ -204,7 +230,9 @@ def test_store_is_read_while_holding_the_gil(tmp_path):
         print(peek(store, "key"), store.set("key", "[7]") or peek(store, "key"), peek(store, "key"), flush=True)
         os._exit(0)  # the debug allocator rejects how PyTorch 2.4 frees its own types
     """
-    assert "None [7] [7]" in launch([sys.executable, "-c", script], tmp_path, env={"PYTHONMALLOC": "debug"})
+    assert "None [7] [7]" in launch(
+        [sys.executable, "-c", script], tmp_path, env={"PYTHONMALLOC": "debug"}
+    )
 
 
 def test_one_step_is_counted_for_several_and_nested_optimizers(scripts):

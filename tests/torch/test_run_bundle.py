@@ -63,17 +63,27 @@ class Environment:
     def __init__(self, scripts):
         self.scripts, self.site = scripts, scripts.path / "site-packages"
         files = {f"site-packages/{name}": text for name, text in PACKAGE.items()}
-        for name, text in {**files, "own.py": "VALUE = 1", "checkout/editable.py": "VALUE = 1"}.items():
+        for name, text in {
+            **files,
+            "own.py": "VALUE = 1",
+            "checkout/editable.py": "VALUE = 1",
+        }.items():
             (scripts.path / name).parent.mkdir(parents=True, exist_ok=True)
             (scripts.path / name).write_text(text)
-            os.utime(scripts.path / name, (1e9, 1e9))  # Python's own check of a .pyc file has whole seconds
+            # Python's own check of a .pyc file has whole seconds
+            os.utime(scripts.path / name, (1e9, 1e9))
         scripts.write("import sys; sys.dont_write_bytecode = False", SCRIPT)
 
     def start(self, code="", staged=True, ranks=1, cache="cache"):
         """Returns what rank 0 has seen."""
         home = self.scripts.path
-        variables = {"PYTHONPATH": f"{self.site}:{home}/checkout", "XDG_CACHE_HOME": str(home / cache)}
-        self.log = self.scripts.run(*["--stage-python"] * staged, "train.py", code, ranks=ranks, env=variables)
+        variables = {
+            "PYTHONPATH": f"{self.site}:{home}/checkout",
+            "XDG_CACHE_HOME": str(home / cache),
+        }
+        self.log = self.scripts.run(
+            *["--stage-python"] * staged, "train.py", code, ranks=ranks, env=variables
+        )
         results = [json.loads((home / f"seen.{rank}").read_text()) for rank in range(ranks)]
         assert all(seen == results[0][0] for seen, _ in results)
         self.touched = [path for _, paths in results for path in paths]
@@ -97,7 +107,9 @@ def environment(scripts):
 
 
 def test_all_ranks_import_from_the_bundle_and_see_no_difference(environment):
-    assert environment.start(ranks=3) == environment.first and environment.has_served(), environment.touched
+    assert environment.start(ranks=3) == environment.first and environment.has_served(), (
+        environment.touched
+    )
     assert "recorded" not in environment.log and not environment.scripts.warnings()
     assert environment.start(staged=False) == environment.first and "bundle" not in environment.log
 
@@ -131,7 +143,9 @@ CHANGES = {
 def test_a_change_to_the_environment_invalidates_the_bundle(environment, change):
     CHANGES[change](environment.site)
     seen = environment.start()
-    assert f"out of date, because {environment.site}" in environment.log and seen != environment.first
+    assert (
+        f"out of date, because {environment.site}" in environment.log and seen != environment.first
+    )
     assert environment.start() == seen and environment.has_served()
     assert environment.start(staged=False) == seen
 
@@ -155,16 +169,23 @@ def test_a_module_that_is_not_in_the_bundle_comes_from_its_usual_place(environme
     assert environment.start("import shelf.late")["late"] == 2 and environment.has_served()
 
 
-RELOAD = "; importlib.invalidate_caches(); import new; seen['after'] = importlib.reload(shelf.values).VALUE"
+RELOAD = (
+    "; importlib.invalidate_caches(); import new; seen['after'] = "
+    "importlib.reload(shelf.values).VALUE"
+)
 CHANGES_BY_THE_SCRIPT = {
     "pip": "os.system('cd site-packages; touch new.py; echo VALUE = 2 >shelf/values.py')" + RELOAD,
-    "open": "print('VALUE = 2', file=open(shelf.values.__file__, 'w'))" + RELOAD.replace(" import new;", ""),
+    "open": "print('VALUE = 2', file=open(shelf.values.__file__, 'w'))"
+    + RELOAD.replace(" import new;", ""),
 }
 
 
 @pytest.mark.parametrize("change", CHANGES_BY_THE_SCRIPT)
 def test_the_script_sees_its_own_changes_to_the_environment(environment, change):
-    assert environment.start(CHANGES_BY_THE_SCRIPT[change])["after"] == 2 and "from the bundle" in environment.log
+    assert (
+        environment.start(CHANGES_BY_THE_SCRIPT[change])["after"] == 2
+        and "from the bundle" in environment.log
+    )
 
 
 def test_an_edit_by_another_process_during_the_start_is_reported(environment):

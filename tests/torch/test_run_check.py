@@ -1,4 +1,5 @@
-"""`lockstep check -- train.py`: it names each planted fault, accepts correct scripts, and changes no file."""
+"""`lockstep check -- train.py`: it names each planted fault, accepts correct scripts, and changes
+no file."""
 
 import shutil
 import textwrap
@@ -13,7 +14,9 @@ FAULTS = {
     "scheduler": "scheduler: before step 8, StepLR.last_epoch is 0 instead of 7",
     "data": "next batch: step 8 gets the batch of step 1",
     "random": "random state: that of torch is not restored at step 8",
-    "noise": "random state: that of torch is not restored at step 8, and the next batch depends on it",
+    "noise": (
+        "random state: that of torch is not restored at step 8, and the next batch depends on it"
+    ),
     "scaler": "gradient scaler: before step 8, scale is 4 instead of 16",
     "sharded": "sharded state: only rank 0 gets its shard of the optimizer state back",
     "other": "other state: step 8 gives other weights",
@@ -42,18 +45,32 @@ def test_planted_fault_is_named(check, case):
 def test_correct_form_raises_no_alarm(check, case):
     needs_scaler(case)
     lines = check("--", "train.py", case)
-    assert [each.partition(":")[0] for each in lines["ok"]] == ["stop", "resume", "repeat", "continue"], lines["log"]
+    assert [each.partition(":")[0] for each in lines["ok"]] == [
+        "stop",
+        "resume",
+        "repeat",
+        "continue",
+    ], lines["log"]
     assert "bit for bit" in lines["ok"][-1] and lines["verdict"] == ["no problem found"]
 
 
 @pytest.mark.parametrize("path", ["relative", "absolute", "file", "named"])
 def test_existing_checkpoint_is_neither_changed_nor_resumed(check, scripts, tmp_path, path):
     out = {"relative": ["--out", "out"], "absolute": ["--out", tmp_path / "out"]}.get(path, [])
-    scripts.run("--steps", "60" if path == "relative" else "31", "train.py", "optimizer", "--save-every", "30")
+    scripts.run(
+        "--steps",
+        "60" if path == "relative" else "31",
+        "train.py",
+        "optimizer",
+        "--save-every",
+        "30",
+    )
     if path == "relative":  # a finished run
         state = torch.load(tmp_path / "out/last-0.pt")
         torch.save({**state, "step": 10**6}, tmp_path / "out/last-0.pt")
-    lines = check("--ranks=1", *["--checkpoints=out"] * (path == "named"), "--", "train.py", "optimizer", *out)
+    lines = check(
+        "--ranks=1", *["--checkpoints=out"] * (path == "named"), "--", "train.py", "optimizer", *out
+    )
     assert lines["files"] == ["the script does not see the existing 'out/last-0.pt'"]
     assert "resume: the restart loads the checkpoint of step 7" in lines["ok"]
 
@@ -70,7 +87,9 @@ def test_periodic_checkpoint_is_tested_if_the_signal_saves_nothing(check):
 def test_script_that_needs_an_argument_resumes_only_with_on_restart(check):
     script = "--ranks=1", "--", "train.py", "optimizer", "--resume", "never"
     assert check(*script, status=1)["FAILED"] == ["resume: the restart begins at step 0 again"]
-    assert check("--on-restart", "--resume {checkpoint}", *script)["verdict"] == ["no problem found"]
+    assert check("--on-restart", "--resume {checkpoint}", *script)["verdict"] == [
+        "no problem found"
+    ]
 
 
 def test_script_that_is_not_deterministic_is_not_blamed_but_still_verified(check):
@@ -78,12 +97,16 @@ def test_script_that_is_not_deterministic_is_not_blamed_but_still_verified(check
     assert "the script is not deterministic" in lines["skipped"][0]
     assert "equals that at the stop (weights, optimizer state, scheduler)" in lines["ok"][-1]
     for case in "optimizer", "scheduler":
-        assert check("--", "train.py", case, "--unseeded", "--fault", status=1)["FAILED"] == [FAULTS[case]]
+        assert check("--", "train.py", case, "--unseeded", "--fault", status=1)["FAILED"] == [
+            FAULTS[case]
+        ]
 
 
 @pytest.mark.parametrize("example", ["ddp", "fsdp2", "trainer"])
 def test_example_passes(check, example):
-    pytest.importorskip({"ddp": "torch", "fsdp2": "torch.distributed.tensor", "trainer": "transformers"}[example])
+    pytest.importorskip(
+        {"ddp": "torch", "fsdp2": "torch.distributed.tensor", "trainer": "transformers"}[example]
+    )
     assert "bit for bit" in check("--", ROOT / f"examples/scripts/{example}.py")["ok"][-1]
 
 
@@ -150,27 +173,43 @@ def test_wrong_batch_is_named_if_the_optimizer_steps_within_the_forward_pass(che
 
 
 def test_no_trial_lets_cudnn_choose_its_kernels_by_timing(check, tmp_path):
-    tuned = "import torch\ntorch.backends.cudnn.benchmark = True\nassert not torch.backends.cudnn.benchmark\n"
+    tuned = (
+        "import torch\ntorch.backends.cudnn.benchmark = True\nassert not "
+        "torch.backends.cudnn.benchmark\n"
+    )
     (tmp_path / "handler.py").write_text(tuned + textwrap.dedent(HANDLER))
     check("--", "handler.py", 1, 30)
 
 
 def test_average_that_differs_between_the_ranks_from_the_start_is_only_a_warning(check, tmp_path):
     code = (tmp_path / "train.py").read_text()
-    average = "torch.manual_seed(rank); parts['average'] = average = nn.Linear(8, 8)\ntorch.manual_seed(1 + rank)"
+    average = (
+        "torch.manual_seed(rank); parts['average'] = average = nn.Linear(8, 8)\n"
+        "torch.manual_seed(1 + rank)"
+    )
     code = code.replace("torch.manual_seed(1 + rank)", average)
-    code = code.replace("    scheduler.step()", "    scheduler.step(); average.weight.data.mul_(0.9)")
+    code = code.replace(
+        "    scheduler.step()", "    scheduler.step(); average.weight.data.mul_(0.9)"
+    )
     (tmp_path / "train.py").write_text(code)
     lines = check("--", "train.py", "data", status=1)
-    assert not lines["FAILED"] and "those of rank 1 differ from rank 0's before the stop" in lines["warning"][0]
+    assert (
+        not lines["FAILED"]
+        and "those of rank 1 differ from rank 0's before the stop" in lines["warning"][0]
+    )
     assert lines["note"][-1].startswith("the script resumes")
 
 
 def test_pretrained_weights_stay_visible_if_the_optimizer_reloads_its_empty_state(check, tmp_path):
     (tmp_path / "base").mkdir()
     torch.save(torch.nn.Linear(4, 4).state_dict(), tmp_path / "base/model.bin")
-    start = "model.load_state_dict(torch.load('base/model.bin')); optimizer.load_state_dict(optimizer.state_dict())"
-    (tmp_path / "tune.py").write_text(textwrap.dedent(HANDLER).replace("\nstep = 0", f"\n{start}\nstep = 0"))
+    start = (
+        "model.load_state_dict(torch.load('base/model.bin')); "
+        "optimizer.load_state_dict(optimizer.state_dict())"
+    )
+    (tmp_path / "tune.py").write_text(
+        textwrap.dedent(HANDLER).replace("\nstep = 0", f"\n{start}\nstep = 0")
+    )
     assert not check("--ranks=1", "--", "tune.py", 1, 30)["files"]
 
 
@@ -178,27 +217,48 @@ def test_script_that_saves_only_the_dtensors_of_rank_0_is_told_so(check, tmp_pat
     pytest.importorskip("torch.distributed.tensor")
     code = (ROOT / "examples/scripts/fsdp2.py").read_text()
     shards = "[each.to_local() for each in model.parameters()]"
-    code = code.replace("save(state_of(model, optimizer), checkpoint_id=args.out / f\"step-{step}\")", "pass")
-    code = code.replace('print(f"step {step}: loss {loss.item():.5f}")', f"torch.save({shards}, 'last.pt')")
-    load = f"[a.data.copy_(b) for a, b in zip({shards}, torch.load('last.pt'))] if os.path.exists('last.pt') else []"
-    (tmp_path / "fsdp.py").write_text(code.replace("resume(args.out, model, optimizer)", f"7 * bool({load})"))
-    assert check("--", "fsdp.py", status=1)["FAILED"][0].startswith("sharded state: only rank 0 gets its shard")
+    code = code.replace(
+        'save(state_of(model, optimizer), checkpoint_id=args.out / f"step-{step}")', "pass"
+    )
+    code = code.replace(
+        'print(f"step {step}: loss {loss.item():.5f}")', f"torch.save({shards}, 'last.pt')"
+    )
+    load = (
+        f"[a.data.copy_(b) for a, b in zip({shards}, torch.load('last.pt'))] if "
+        "os.path.exists('last.pt') else []"
+    )
+    (tmp_path / "fsdp.py").write_text(
+        code.replace("resume(args.out, model, optimizer)", f"7 * bool({load})")
+    )
+    assert check("--", "fsdp.py", status=1)["FAILED"][0].startswith(
+        "sharded state: only rank 0 gets its shard"
+    )
 
 
 def test_errors_have_the_exit_code_of_the_script_and_say_what_to_pass(check):
     assert "is a script, not a model file" in check("train.py", status=2)["log"]
     assert "go after `--`" in check("train.py", "--epochs", "5", status=2)["log"]
     assert "invalid choice" in check("--ranks=1", "--", "train.py", "wrong", status=2)["log"]
-    assert "--out {tmp}/out" in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
+    assert (
+        "--out {tmp}/out"
+        in check("--", "train.py", "data", "--out", "s3://bucket/run", status=2)["log"]
+    )
 
 
 def test_long_error_message_is_shown_once_without_colours_and_with_its_place(check, tmp_path):
-    (tmp_path / "fails.py").write_text("raise ValueError('\\x1b[1mfirst\\x1b[0m line' + '\\nmore' * 9)")
+    (tmp_path / "fails.py").write_text(
+        "raise ValueError('\\x1b[1mfirst\\x1b[0m line' + '\\nmore' * 9)"
+    )
     log = check("--ranks=1", "--", "fails.py", "argument", status=2)["log"]
     assert log.count("first line") == 1 and 'fails.py", line 1' in log, log
 
 
 def test_unseeded_generator_is_named_only_if_the_script_draws_from_it(check, tmp_path):
-    code = textwrap.dedent(HANDLER).replace("optimizer.step()", "optimizer.step(); model.bias.data += random.random()")
+    code = textwrap.dedent(HANDLER).replace(
+        "optimizer.step()", "optimizer.step(); model.bias.data += random.random()"
+    )
     (tmp_path / "draws.py").write_text("import random, numpy.random" + code)
-    assert "the script draws from random without a fixed seed" in check("-n1", "--", "draws.py", 1, 30)["log"]
+    assert (
+        "the script draws from random without a fixed seed"
+        in check("-n1", "--", "draws.py", 1, 30)["log"]
+    )

@@ -1,4 +1,5 @@
-"""`lockstep check` changes no file and no job, whatever the user's code starts, and ends in time."""
+"""`lockstep check` changes no file and no job, whatever the user's code starts, and ends in
+time."""
 
 import os
 import shutil
@@ -39,7 +40,9 @@ if os.environ["RANK"] == "0":
 
 
 def write_script(directory, start="", handler="pass"):
-    (directory / "train.py").write_text(TRAINING.format(start=textwrap.dedent(start), handler=handler))
+    (directory / "train.py").write_text(
+        TRAINING.format(start=textwrap.dedent(start), handler=handler)
+    )
 
 
 @pytest.fixture
@@ -61,7 +64,9 @@ def view(tmp_path):
     return {"LD_PRELOAD": str(REDIRECT_LIBRARY), "LOCKSTEP_CHECK_DIRECTORY": str(tmp_path / "work")}
 
 
-def test_script_in_an_allocation_starts_programs_but_changes_no_file_and_no_job(check, tmp_path, mocks):
+def test_script_in_an_allocation_starts_programs_but_changes_no_file_and_no_job(
+    check, tmp_path, mocks
+):
     (tmp_path / "kept").write_text("the user's")
     (tmp_path / "extensions").mkdir()
     (tmp_path / "extensions/built").touch()
@@ -71,13 +76,22 @@ def test_script_in_an_allocation_starts_programs_but_changes_no_file_and_no_job(
         assert os.path.exists(os.environ["TORCH_EXTENSIONS_DIR"] + "/built")
         assert subprocess.check_output(["mocks/squeue"]) == b"ran squeue\\n"
         """
-    handler = f"""assert b"ran" not in subprocess.check_output(["{mocks}/sbatch", "job.sh"], env={{}})"""
+    handler = (
+        f"""assert b"ran" not in subprocess.check_output(["{mocks}/sbatch", "job.sh"], env={{}})"""
+    )
     write_script(tmp_path, start, handler)
     allocation = {"SLURM_JOB_ID": "17", "SLURM_JOB_NUM_NODES": "1", "SLURM_JOB_CPUS_PER_NODE": "2"}
-    env = {**allocation, "PATH": f"{mocks}:{os.environ['PATH']}", "TORCH_EXTENSIONS_DIR": f"{tmp_path}/extensions"}
+    env = {
+        **allocation,
+        "PATH": f"{mocks}:{os.environ['PATH']}",
+        "TORCH_EXTENSIONS_DIR": f"{tmp_path}/extensions",
+    }
     lines = check("-n2", "--", "train.py", env=env)
-    assert "jobs: the script called 'sbatch job.sh', which the check did not run" in lines["note"], lines["log"]
-    assert any("train on the same batches" in note for note in lines["note"])  # which is no fault of the restart
+    assert (
+        "jobs: the script called 'sbatch job.sh', which the check did not run" in lines["note"]
+    ), lines["log"]
+    # which is no fault of the restart
+    assert any("train on the same batches" in note for note in lines["note"])
 
 
 @pytest.mark.parametrize(
@@ -134,7 +148,10 @@ CHANGES = """
 
 
 def test_redirected_programs_see_what_they_would_see_without_it(tmp_path, view):
-    names = "a/kept a/kept2 a/replaced a/removed a/moved a/target a/spawned a/b/deep c/x/y e/first f/g/h"
+    names = (
+        "a/kept a/kept2 a/replaced a/removed a/moved a/target a/spawned a/b/deep c/x/y e/first "
+        "f/g/h"
+    )
     for root in tmp_path / "real", tmp_path / "view":
         for name in names.split():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -160,7 +177,17 @@ def test_new_library_loads_and_an_existing_one_keeps_its_search_path(tmp_path, v
     (tmp_path / "private").mkdir()
     loader = '#include <dlfcn.h>\nint loads(void) { return dlopen("libinner.so", RTLD_NOW) != 0; }'
     for source, name in (loader, "libloader.so"), ("int inner;", "private/libinner.so"):
-        command = ["cc", "-shared", "-fPIC", "-x", "c", "-", "-o", name, "-Wl,-rpath,$ORIGIN/private"]
+        command = [
+            "cc",
+            "-shared",
+            "-fPIC",
+            "-x",
+            "c",
+            "-",
+            "-o",
+            name,
+            "-Wl,-rpath,$ORIGIN/private",
+        ]
         subprocess.run(command, input=source, text=True, cwd=tmp_path, check=True)
     assert launch(["sh", "-c", LIBRARIES, sys.executable], tmp_path, env=view) == "42 1\n"
     assert not (tmp_path / "own").exists()
@@ -168,7 +195,9 @@ def test_new_library_loads_and_an_existing_one_keeps_its_search_path(tmp_path, v
 
 @pytest.mark.skipif(not shutil.which("ninja"), reason="needs Ninja")
 @pytest.mark.parametrize("compilations", [0, 1])
-def test_extension_is_compiled_only_if_it_is_missing_and_then_once(check, scripts, tmp_path, compilations):
+def test_extension_is_compiled_only_if_it_is_missing_and_then_once(
+    check, scripts, tmp_path, compilations
+):
     (tmp_path / "op.cpp").write_text('extern "C" int answer() { return 42; }')
     start = f"""
         import torch.utils.cpp_extension
@@ -188,23 +217,39 @@ def test_extension_is_compiled_only_if_it_is_missing_and_then_once(check, script
 
 
 def test_script_without_the_dashes_is_refused_at_its_first_step(check, tmp_path, preloaded_python):
-    (tmp_path / "nets.py").write_text("import torch\ndef make_model(): return torch.nn.Linear(4, 4)")
+    (tmp_path / "nets.py").write_text(
+        "import torch\ndef make_model(): return torch.nn.Linear(4, 4)"
+    )
     (tmp_path / "notes.txt").write_text("the user's")
     write_script(tmp_path, "from nets import make_model\nopen('notes.txt', 'w').close()")
-    lines = check("train.py", "--set", f"model.torch.python={preloaded_python}", python="", status=2)
-    assert "'train.py' is a script, not a model file" in lines["FAILED"][0] and "lockstep check --" in lines["log"]
+    lines = check(
+        "train.py", "--set", f"model.torch.python={preloaded_python}", python="", status=2
+    )
+    assert (
+        "'train.py' is a script, not a model file" in lines["FAILED"][0]
+        and "lockstep check --" in lines["log"]
+    )
 
 
 def test_script_without_an_optimizer_is_ended_after_its_backward_passes(check, tmp_path):
-    (tmp_path / "train.py").write_text("import torch\nwhile True: torch.ones(1, requires_grad=True).backward()")
+    (tmp_path / "train.py").write_text(
+        "import torch\nwhile True: torch.ones(1, requires_grad=True).backward()"
+    )
     (failure,) = check("-n1", "--", "train.py", status=2)["FAILED"]
-    assert failure == "training: the script has made 1024 backward passes without a step of a torch.optim optimizer"
+    assert failure == (
+        "training: the script has made 1024 backward passes without a step of a torch.optim "
+        "optimizer"
+    )
 
 
 def test_script_that_only_prints_is_ended_after_a_quarter_of_the_time_limit(check, tmp_path):
-    (tmp_path / "train.py").write_text("import time\nwhile True: print('waiting', flush=True); time.sleep(0.05)")
+    (tmp_path / "train.py").write_text(
+        "import time\nwhile True: print('waiting', flush=True); time.sleep(0.05)"
+    )
     lines = check("-n1", "--time-limit=0.1", "--", "train.py", status=1)
-    assert lines["FAILED"] == ["training: the script has made no step of a torch.optim optimizer for 1.5 s"]
+    assert lines["FAILED"] == [
+        "training: the script has made no step of a torch.optim optimizer for 1.5 s"
+    ]
 
 
 def test_script_that_trains_on_is_ended_at_the_time_limit(check, tmp_path):
@@ -221,11 +266,19 @@ def test_script_that_trains_on_is_ended_at_the_time_limit(check, tmp_path):
 
 def test_model_file_that_never_loads_is_ended_at_the_time_limit(check, tmp_path, preloaded_python):
     (tmp_path / "net.py").write_text("import time\ntime.sleep(3600)")
-    lines = check("net.py", "--time-limit=0.01", "-s", f"model.torch.python={preloaded_python}", python="", status=1)
+    lines = check(
+        "net.py",
+        "--time-limit=0.01",
+        "-s",
+        f"model.torch.python={preloaded_python}",
+        python="",
+        status=1,
+    )
     assert lines["FAILED"] == ["training: the check has not finished within 0.01 min"]
 
 
-# Executes its arguments under a seccomp filter that makes landlock_create_ruleset() fail with ENOSYS.
+# Executes its arguments under a seccomp filter that makes landlock_create_ruleset() fail with
+# ENOSYS.
 WITHOUT_LANDLOCK = """
 import ctypes, os, struct, sys
 rules = [(0x20, 0, 0, 0), (0x15, 0, 1, 444), (0x06, 0, 0, 0x50026), (0x06, 0, 0, 0x7FFF0000)]
@@ -239,7 +292,9 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 def test_missing_landlock_is_reported_before_the_first_launch(check, tmp_path):
     (tmp_path / "train.py").write_text("raise SystemExit(3)")
-    log = check("-n1", "--", "train.py", status=3, wrapper=[sys.executable, "-Sc", WITHOUT_LANDLOCK])["log"]
+    log = check(
+        "-n1", "--", "train.py", status=3, wrapper=[sys.executable, "-Sc", WITHOUT_LANDLOCK]
+    )["log"]
     assert log.startswith("note      files: Landlock (Linux 5.19) is not available"), log
 
 
@@ -266,17 +321,31 @@ def test_system_call_that_bypasses_the_redirection_is_denied(check, tmp_path):
     [("-u LD_PRELOAD", 3, "exited with status 3"), ("-i", 2, "drops environment variables")],
     ids=["preload", "all"],
 )
-def test_wrapper_that_drops_variables_is_redirected_or_refused(check, tmp_path, options, status, expected):
+def test_wrapper_that_drops_variables_is_redirected_or_refused(
+    check, tmp_path, options, status, expected
+):
     (tmp_path / "wrapper").write_text(f'#!/bin/sh\nexec env {options} "{sys.executable}" "$@"\n')
     (tmp_path / "wrapper").chmod(0o755)
     (tmp_path / "train.py").write_text("open('written', 'w').close()\nraise SystemExit(3)")
-    assert expected in check("-n1", "--", "train.py", status=status, python=tmp_path / "wrapper")["log"]
+    assert (
+        expected
+        in check("-n1", "--", "train.py", status=status, python=tmp_path / "wrapper")["log"]
+    )
 
 
 def test_python_of_the_path_runs_the_ranks(check, tmp_path, preloaded_python):
     """mpirun puts its own directory first in PATH."""
     (tmp_path / "python3").write_text(f'#!/bin/sh\nexec "{preloaded_python}" "$@"\n')
     (tmp_path / "python3").chmod(0o755)
-    (tmp_path / "train.py").write_text("import os, shutil\nraise ValueError(shutil.which('python3'))")
-    log = check("-n2", "--", "train.py", status=2, python="", env={"PATH": f"{tmp_path}:{os.environ['PATH']}"})["log"]
+    (tmp_path / "train.py").write_text(
+        "import os, shutil\nraise ValueError(shutil.which('python3'))"
+    )
+    log = check(
+        "-n2",
+        "--",
+        "train.py",
+        status=2,
+        python="",
+        env={"PATH": f"{tmp_path}:{os.environ['PATH']}"},
+    )["log"]
     assert f"ValueError: {tmp_path}/python3" in log

@@ -1,4 +1,5 @@
-"""`lockstep check -- train.py` sees the tensors that a script keeps, and hides existing checkpoints as a whole."""
+"""`lockstep check -- train.py` sees the tensors that a script keeps, and hides existing checkpoints
+as a whole."""
 
 import shutil
 import sys
@@ -10,7 +11,10 @@ from scripted import SCRIPTS
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 from lockstep._run.frameworks import how_to_save  # noqa: E402
 
-LOST = "weights outside the optimizer: the restart does not restore the moving average 'average.shadow'"
+LOST = (
+    "weights outside the optimizer: the restart does not restore the moving average "
+    "'average.shadow'"
+)
 FORMS = ["list", "long", "dict", "flat", "library"]
 
 
@@ -29,9 +33,14 @@ def test_moving_average_that_is_not_restored_is_named(check, form):
 def test_restored_average_and_logs_raise_no_alarm_after_an_earlier_run(check, scripts, form):
     scripts.run("train.py", "--form", form)
     lines = check("-n2" if form == "dict" else "-n1", "--", "train.py", "--form", form)
-    assert lines["files"] == ["the script does not see the existing 'out/CKPT+2031-05-06+07-08-40'"], lines["log"]
+    assert lines["files"] == [
+        "the script does not see the existing 'out/CKPT+2031-05-06+07-08-40'"
+    ], lines["log"]
     assert "bit for bit" in lines["ok"][-1] and lines["verdict"] == ["no problem found"]
-    assert "variables: a restart changes 'confusion', 'initial', 'losses', 'own' and 1 more" in lines["note"][-2]
+    assert (
+        "variables: a restart changes 'confusion', 'initial', 'losses', 'own' and 1 more"
+        in lines["note"][-2]
+    )
     assert lines["skipped"][-1].startswith("other state: Python numbers")
     assert any(each.startswith("launch 1, until the stop: ") for each in lines["running"])
 
@@ -42,7 +51,9 @@ def test_tensor_that_training_depends_on_is_among_the_suspects(check):
 
 
 def test_average_of_a_script_that_is_not_deterministic_is_judged_only_if_it_is_reset(check):
-    assert check("-n1", "--", "train.py", "--unseeded", "--lose", "average", status=1)["FAILED"] == [LOST]
+    assert check("-n1", "--", "train.py", "--unseeded", "--lose", "average", status=1)[
+        "FAILED"
+    ] == [LOST]
     log = check("-n1", "--", "train.py", "--unseeded")["log"]
     assert "not compared: 'average.shadow'" in log and "(not reproducible)" in log
 
@@ -50,7 +61,8 @@ def test_average_of_a_script_that_is_not_deterministic_is_judged_only_if_it_is_r
 def test_average_that_is_saved_as_the_weights_is_named_together_with_later_faults(check):
     lines = check("-n1", "--", "train.py", "--swap", "--lose", "position", status=1)
     assert lines["FAILED"] == [
-        "weights: the restart continues from the moving average 'average.shadow', not from the weights",
+        "weights: the restart continues from the moving average 'average.shadow', not from the "
+        "weights",
         "next batch: step 8 gets the batch of step 1",
     ], lines["log"]
     assert "a job can run" not in lines["log"]
@@ -64,12 +76,23 @@ def test_existing_directory_with_an_unknown_name_is_hidden_as_a_whole(check, scr
     assert lines["files"] == ["the script does not see the existing 'out/saved_40'"], lines["log"]
 
 
-def test_pattern_hides_its_matches_and_selects_the_checkpoint_of_the_restart(check, scripts, tmp_path):
+def test_pattern_hides_its_matches_and_selects_the_checkpoint_of_the_restart(
+    check, scripts, tmp_path
+):
     code = (SCRIPTS / "resumable.py").read_text()
-    (tmp_path / "train.py").write_text(code.replace('".tmp"), own)', '".tmp"), args.out / f"step_{step}.pt")'))
+    (tmp_path / "train.py").write_text(
+        code.replace('".tmp"), own)', '".tmp"), args.out / f"step_{step}.pt")')
+    )
     scripts.run("--steps=31", "train.py", "optimizer", "--save-every=30")
     shutil.copy(tmp_path / "out/step_30.pt", tmp_path / "out/pretrained.pt")
-    lines = check("-n1", "--checkpoints=out/step_*.pt", "--on-restart=--resume {checkpoint}", "--", "train.py", "data")
+    lines = check(
+        "-n1",
+        "--checkpoints=out/step_*.pt",
+        "--on-restart=--resume {checkpoint}",
+        "--",
+        "train.py",
+        "data",
+    )
     assert lines["files"] == ["the script does not see the existing 'out/step_30.pt'"]
 
 
@@ -95,7 +118,9 @@ while step < 30:
 def test_declared_periodic_save_in_any_format_is_tested_and_reported_first(check, tmp_path):
     (tmp_path / "train.py").write_text(DECLARING)
     lines = check("-n1", "--", "train.py")
-    assert lines["ok"][0] == "resume: the restart loads the periodic checkpoint of step 10", lines["log"]
+    assert lines["ok"][0] == "resume: the restart loads the periodic checkpoint of step 10", lines[
+        "log"
+    ]
     assert lines["log"].index("bit for bit") < lines["log"].index("note      stop")
     assert lines["note"][-1].startswith("the script resumes exactly")
 
@@ -142,6 +167,8 @@ def test_advice_for_accelerate_removes_the_note(check, tmp_path):
     pytest.importorskip("accelerate")
     (tmp_path / "train.py").write_text(ACCELERATE.format(condition="step % 5 == 4", then="pass"))
     assert "call accelerator.save_state() on every rank" in check("-n1", "--", "train.py")["log"]
-    (tmp_path / "train.py").write_text(ACCELERATE.format(condition="lockstep.should_stop()", then="break"))
+    (tmp_path / "train.py").write_text(
+        ACCELERATE.format(condition="lockstep.should_stop()", then="break")
+    )
     lines = check("-n1", "--", "train.py")
     assert "bit for bit" in lines["ok"][-1] and "stop signal" not in lines["log"]

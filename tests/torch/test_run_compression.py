@@ -12,7 +12,9 @@ weights = [(each.full_tensor() if hasattr(each, "full_tensor") else each).detach
 torch.save((losses, weights), f"{sys.argv[1]}.{rank}")
 """
 DOUBLE = "torch.manual_seed(0); torch.set_default_dtype(torch.float64)"
-AS_ON_GPUS = "import lockstep._run.distributed.device_exchange as exchange; exchange.DEVICE_TYPES.add('cpu')"
+AS_ON_GPUS = (
+    "import lockstep._run.distributed.device_exchange as exchange; exchange.DEVICE_TYPES.add('cpu')"
+)
 HSDP = """
 import lockstep
 from torch.distributed.device_mesh import init_device_mesh
@@ -29,9 +31,13 @@ torch.manual_seed(rank)
 
 
 def train(scripts, name, *settings, ranks):
-    scripts.run(*[word for each in settings for word in ("--set", each)], "train.py", name, ranks=ranks)
+    scripts.run(
+        *[word for each in settings for word in ("--set", each)], "train.py", name, ranks=ranks
+    )
     (losses, weights), *others = scripts.saved(name, ranks)
-    torch.testing.assert_close([each[1] for each in others], [weights] * len(others), rtol=0, atol=0)
+    torch.testing.assert_close(
+        [each[1] for each in others], [weights] * len(others), rtol=0, atol=0
+    )
     return losses, weights
 
 
@@ -43,7 +49,11 @@ def percent_sent(scripts):
     "model, ranks",
     [
         pytest.param("", 3, marks=pytest.mark.basic),
-        ("model = DDP(net, bucket_cap_mb=0.001, gradient_as_bucket_view=True, find_unused_parameters=True)", 2),
+        (
+            "model = DDP(net, bucket_cap_mb=0.001, gradient_as_bucket_view=True, "
+            "find_unused_parameters=True)",
+            2,
+        ),
         (HSDP, 4),
     ],
     ids=["ddp", "buckets", "hsdp"],
@@ -53,21 +63,31 @@ def test_compressors_save_bytes_and_keep_the_replicas_equal(scripts, model, rank
     exact_losses, exact = train(scripts, "exact", ranks=ranks)
     assert "of the bytes" not in scripts.log
 
-    # Top-k with all elements loses nothing, so this checks the scale and the place of every gradient.
+    # Top-k with all elements loses nothing, so this checks the scale and the place of every
+    # gradient.
     _, dense = train(scripts, "dense", "compress.name=topk", "compress.topk.density=1", ranks=ranks)
     torch.testing.assert_close(dense, exact, rtol=1e-4, atol=1e-5)
     assert "so it saves nothing" in scripts.warnings()[0]
 
-    losses, weights = train(scripts, "low", "compress.name=powersgd", "compress.powersgd.rank=4", ranks=ranks)
+    losses, weights = train(
+        scripts, "low", "compress.name=powersgd", "compress.powersgd.rank=4", ranks=ranks
+    )
     assert percent_sent(scripts) < 20 and not scripts.warnings()
     assert not torch.allclose(weights[0], exact[0], atol=1e-4)
     assert losses[-1] - exact_losses[-1] < (exact_losses[0] - exact_losses[-1]) / 3
 
 
-@pytest.mark.parametrize("layout, ranks", [pytest.param("one node", 3, marks=pytest.mark.basic), ("two nodes", 4)])
+@pytest.mark.parametrize(
+    "layout, ranks", [pytest.param("one node", 3, marks=pytest.mark.basic), ("two nodes", 4)]
+)
 def test_compressors_for_gpus_agree_with_those_of_the_library(scripts, layout, ranks):
     settings = "--set", "compress.name=int8", "--set", "compress.rules=['h?a*=none']"
-    assert scripts.run(*settings, SCRIPTS / "device_compression.py", layout, ranks=ranks).count("compared") == ranks
+    assert (
+        scripts.run(*settings, SCRIPTS / "device_compression.py", layout, ranks=ranks).count(
+            "compared"
+        )
+        == ranks
+    )
 
 
 RESUMES = """
@@ -79,7 +99,11 @@ if os.path.exists(saved := f"{sys.argv[1]}.{rank}"):
 
 @pytest.mark.parametrize(
     "model, ranks",
-    [(RESUMES, 3), ("model = DDP(net, gradient_as_bucket_view=True, static_graph=True)", 2), (HSDP, 4)],
+    [
+        (RESUMES, 3),
+        ("model = DDP(net, gradient_as_bucket_view=True, static_graph=True)", 2),
+        (HSDP, 4),
+    ],
     ids=["resumed", "static", "hsdp"],
 )
 def test_script_trains_alike_with_the_compressors_for_gpus(scripts, model, ranks):
@@ -112,9 +136,13 @@ def test_infinite_gradient_reaches_all_ranks_and_training_recovers(scripts):
     "script, warning",
     [
         ("import torch", "int8 is not applied"),
-        (DDP_SCRIPT.replace("torch.manual_seed(0)", DOUBLE) + "for _ in range(5): step()", "without dense fp32"),
         (
-            DDP_SCRIPT + "from torch.distributed.algorithms.ddp_comm_hooks.debugging_hooks import noop_hook\n"
+            DDP_SCRIPT.replace("torch.manual_seed(0)", DOUBLE) + "for _ in range(5): step()",
+            "without dense fp32",
+        ),
+        (
+            DDP_SCRIPT
+            + "from torch.distributed.algorithms.ddp_comm_hooks.debugging_hooks import noop_hook\n"
             "model.register_comm_hook(None, noop_hook)\nfor _ in range(5): step()",
             "the script registers its own DDP hook",
         ),
@@ -131,18 +159,25 @@ def test_compressor_that_is_not_applied_says_so(scripts, script, warning):
 def test_unused_compressor_is_reported_once_in_the_first_steps(scripts):
     scripts.write(
         DDP_SCRIPT.replace("DDP(net)", "net"),
-        "for each in net.parameters(): each.register_post_accumulate_grad_hook(lambda it: dist.all_reduce(it.grad))",
+        "for each in net.parameters(): each.register_post_accumulate_grad_hook(lambda it: "
+        "dist.all_reduce(it.grad))",
         "for _ in range(4): step()",
         "print('still training')",
     )
     scripts.run("--set", "compress.name=powersgd", ranks=2)
-    assert "powersgd is not applied" in (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
+    assert (
+        "powersgd is not applied"
+        in (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
+    )
     assert len(scripts.warnings()) == 1
 
 
 @pytest.mark.parametrize(
     "device, calls",
-    [("cpu", "send backward send finish"), ("cuda", "backward synchronize send send finish synchronize")],
+    [
+        ("cpu", "send backward send finish"),
+        ("cuda", "backward synchronize send send finish synchronize"),
+    ],
 )
 def test_exchange_on_a_gpu_never_overlaps_other_nccl_calls(scripts, device, calls):
     scripts.write(

@@ -64,7 +64,9 @@ def limit_for(scripts, stops):
     scripts.write(RESUMING, LOOP.format(stops=stops))
     scripts.run()
     assert not scripts.warnings()
-    assert re.search(r"used [\d.]+ of \d+ cores, .* of memory, \dm\d\ds\nlockstep: cost 0 GPU-hours", scripts.log)
+    assert re.search(
+        r"used [\d.]+ of \d+ cores, .* of memory, \dm\d\ds\nlockstep: cost 0 GPU-hours", scripts.log
+    )
     weights = torch.load(scripts.path / "out/last.pt")["model"]
     (scripts.path / "out/last.pt").unlink()
     return limit_above(scripts.read(".usage/node-0.json"), 200), weights
@@ -72,12 +74,18 @@ def limit_for(scripts, stops):
 
 def test_a_leaking_script_is_warned_and_restarted_before_its_limit(scripts, lockstep):
     limit, weights = limit_for(scripts, stops="lockstep.should_stop()")
-    log = scripts.run("-n", 1, "--max-restarts", 20, "--checkpoints", "out", "--set", limit, "train.py", "leak")
-    rate = re.search(r"grows by .* \(([\d.]+) (.)iB per step\), mostly in the ranks.* will reach the limit", log)
+    log = scripts.run(
+        "-n", 1, "--max-restarts", 20, "--checkpoints", "out", "--set", limit, "train.py", "leak"
+    )
+    rate = re.search(
+        r"grows by .* \(([\d.]+) (.)iB per step\), mostly in the ranks.* will reach the limit", log
+    )
     assert float(rate[1]) / (1024 if rate[2] == "K" else 1) == pytest.approx(1, rel=0.35)
     assert "stopped by the memory limit" in log and "restart 1 of 20" in log
     assert len(re.findall(r"used .* in \d+ launches", log)) == log.count("GPU-hours") == 1
-    torch.testing.assert_close(torch.load(scripts.path / "out/last.pt")["model"], weights, rtol=0, atol=0)
+    torch.testing.assert_close(
+        torch.load(scripts.path / "out/last.pt")["model"], weights, rtol=0, atol=0
+    )
     assert re.search(r"Memory +[\d.]+ .iB of [\d.]+ .iB, peak", lockstep("watch", "run", "--once"))
     assert "GPU-hours" in lockstep("report", "run")
     assert "Host memory" in (scripts.path / "run/report.html").read_text()
@@ -85,7 +93,9 @@ def test_a_leaking_script_is_warned_and_restarted_before_its_limit(scripts, lock
 
 @pytest.mark.parametrize("case", ["cannot save", "turned off"])
 def test_a_script_is_not_stopped_if_that_cannot_help(scripts, case):
-    limit, _ = limit_for(scripts, stops="False" if case == "cannot save" else "lockstep.should_stop()")
+    limit, _ = limit_for(
+        scripts, stops="False" if case == "cannot save" else "lockstep.should_stop()"
+    )
     settings = ["--set", limit, "--set", f"run.memory_stop={str(case == 'cannot save').lower()}"]
     log = scripts.run("--max-restarts", 1, *settings, "train.py", "leak")
     assert log.count("The run is not stopped, because") == 1 and "restart 1" not in log
@@ -192,7 +202,9 @@ def test_a_broken_connection_before_the_signal_still_counts_as_a_killed_worker(s
     assert "is killed by signal" in scripts.run(status=137)
 
 
-@pytest.mark.parametrize("order", ["kill()", "threading.Timer(0.2, kill).start(); batches._data_queue.get = broken"])
+@pytest.mark.parametrize(
+    "order", ["kill()", "threading.Timer(0.2, kill).start(); batches._data_queue.get = broken"]
+)
 def test_a_killed_worker_is_noticed_without_the_signal_handler_of_pytorch(scripts, order):
     scripts.write(f"""
         import os, signal, threading, torch
@@ -239,22 +251,40 @@ def test_a_killed_worker_of_a_model_file_causes_a_restart(project):
     [("raise ValueError", 2, 3), ("sys.exit(75)", 75, 1), ("sys.exit(3 * (launch == 0))", 0, 2)],
 )
 def test_max_restarts_limits_all_restarts_as_under_torchrun(scripts, ending, status, launches):
-    scripts.write(RESUMING, "train(); save(); print('launch', launch, os.environ['TORCHELASTIC_MAX_RESTARTS'])", ending)
+    scripts.write(
+        RESUMING,
+        "train(); save(); print('launch', launch, os.environ['TORCHELASTIC_MAX_RESTARTS'])",
+        ending,
+    )
     log = scripts.run("--max_restarts=2", "--checkpoints", "out", status=status)
-    assert re.findall(r"^launch (\d) 2$", log, re.MULTILINE) == [str(each) for each in range(launches)]
+    assert re.findall(r"^launch (\d) 2$", log, re.MULTILINE) == [
+        str(each) for each in range(launches)
+    ]
 
 
 @pytest.mark.parametrize("call", ["save()", "open('out/last.pt', 'wb', buffering=0).write(b'1')"])
 def test_a_failed_save_names_the_full_disk(scripts, call):
-    scripts.write(RESUMING, "train(); os.mkdir('out'); os.symlink('/dev/full', 'out/last.pt')", call)
+    scripts.write(
+        RESUMING, "train(); os.mkdir('out'); os.symlink('/dev/full', 'out/last.pt')", call
+    )
     log = scripts.run("--checkpoints", "out", status=2)
-    expected = "no disk space is left on /dev/full, to which 'out/last.pt' leads" if call == "save()" else "disk space"
+    expected = (
+        "no disk space is left on /dev/full, to which 'out/last.pt' leads"
+        if call == "save()"
+        else "disk space"
+    )
     assert re.search("hint: .*" + expected, log)
 
 
 def test_an_exceeded_quota_is_named_through_the_error_of_a_framework(scripts):
-    scripts.write("import errno, os", "raise ValueError from OSError(errno.EDQUOT, os.strerror(errno.EDQUOT), 'a.pt')")
-    assert re.search(r"hint: your disk quota is exceeded on the file system /.*, which holds 'a.pt'", scripts.run(status=2))
+    scripts.write(
+        "import errno, os",
+        "raise ValueError from OSError(errno.EDQUOT, os.strerror(errno.EDQUOT), 'a.pt')",
+    )
+    assert re.search(
+        r"hint: your disk quota is exceeded on the file system /.*, which holds 'a.pt'",
+        scripts.run(status=2),
+    )
 
 
 def test_another_failed_save_does_not_blame_the_disk(scripts):

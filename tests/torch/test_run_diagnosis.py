@@ -1,4 +1,5 @@
-"""The phases and the verdict of a script. Its clock is virtual, so no result depends on the machine's speed."""
+"""The phases and the verdict of a script. Its clock is virtual, so no result depends on the
+machine's speed."""
 
 import importlib
 import os
@@ -14,7 +15,8 @@ from scripted import DDP_SCRIPT
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 
-# A pass takes 10 ms forward and 20 ms backward, and a batch takes `load_ms`. Reading the clock takes a nanosecond.
+# A pass takes 10 ms forward and 20 ms backward, and a batch takes `load_ms`. Reading the clock
+# takes a nanosecond.
 VIRTUAL = """
 import gc, os, torch, torch.distributed as dist
 from torch import nn
@@ -76,8 +78,9 @@ def train(batches, after_step=lambda step: None):
 """
 FRAMEWORKS = {
     "ddp": PLAIN + "train(loader(15, load_ms))",
-    "fsdp2": PLAIN.replace("DDP(Net())", "fsdp.fully_shard(Net(), mesh=device_mesh.init_device_mesh('cpu', (2,)))")
-    .replace("dist.init", "from torch.distributed import device_mesh, fsdp\ndist.init")
+    "fsdp2": PLAIN.replace(
+        "DDP(Net())", "fsdp.fully_shard(Net(), mesh=device_mesh.init_device_mesh('cpu', (2,)))"
+    ).replace("dist.init", "from torch.distributed import device_mesh, fsdp\ndist.init")
     + "train(loader(15, load_ms))",
     "accelerate": """
         from accelerate import Accelerator
@@ -115,7 +118,11 @@ def phases(scripts, rank):
 
 
 def about(**expected):
-    return pytest.approx({"data": 2, "forward": 10, "backward": 20, "wait": 0, "optimizer": 1, "other": 0} | expected, abs=0.01)
+    return pytest.approx(
+        {"data": 2, "forward": 10, "backward": 20, "wait": 0, "optimizer": 1, "other": 0}
+        | expected,
+        abs=0.01,
+    )
 
 
 def verdict(scripts):
@@ -125,15 +132,22 @@ def verdict(scripts):
     return found["cause"], found["rank"]
 
 
-@pytest.mark.parametrize("framework", [pytest.param("ddp", marks=pytest.mark.basic), *list(FRAMEWORKS)[1:]])
+@pytest.mark.parametrize(
+    "framework", [pytest.param("ddp", marks=pytest.mark.basic), *list(FRAMEWORKS)[1:]]
+)
 def test_phases_of_each_rank_name_the_one_that_waits_for_data(scripts, framework):
     scripts.write(VIRTUAL, "load_ms = 50 if rank else 2", FRAMEWORKS[framework])
     scripts.run(ranks=2)
     assert phases(scripts, 0) == about() and phases(scripts, 1) == about(data=50)
     assert scripts.read("summary.json")["phases_ms"] == about(data=26)
-    assert verdict(scripts) == ("data", 1) and "num_workers of the DataLoader from 0 to 2" in scripts.log
+    assert (
+        verdict(scripts) == ("data", 1)
+        and "num_workers of the DataLoader from 0 to 2" in scripts.log
+    )
     assert phases(scripts, 1)["wait"] > 0
-    assert scripts.read("status.json")["evaluation_s"] == pytest.approx(0.024 * (framework == "lightning"), abs=1e-4)
+    assert scripts.read("status.json")["evaluation_s"] == pytest.approx(
+        0.024 * (framework == "lightning"), abs=1e-4
+    )
 
 
 def test_accumulation_evaluation_and_checkpoints_of_a_healthy_run(scripts):
@@ -161,14 +175,23 @@ def test_accumulation_evaluation_and_checkpoints_of_a_healthy_run(scripts):
     scripts.run(ranks=2)
     status = scripts.read("status.json")
     assert phases(scripts, 0) == about(data=4, forward=20, backward=40)
-    assert verdict(scripts) in [("healthy", None), ("busy_cores", None)]  # the latter on a loaded machine
+    # the latter on a loaded machine
+    assert verdict(scripts) in [("healthy", None), ("busy_cores", None)]
     assert [status["evaluation_s"], status["checkpoint_s"]] == pytest.approx([0.072, 0.4], abs=1e-4)
-    assert (status["step"], status["checkpoint"]["step"], status["checkpoint"]["path"]) == (100, 40, "state.pt")
+    assert (status["step"], status["checkpoint"]["step"], status["checkpoint"]["path"]) == (
+        100,
+        40,
+        "state.pt",
+    )
 
 
 CAUSES = {
     "logging": ("train(loader(15), lambda _: spend(30 * (rank == 0)))", "slow_rank", 0),
-    "checkpoints": ("train(loader(15), lambda step: rank or step % 5 or torch.save(SlowToSave(), 'a'))", "checkpoints", 0),
+    "checkpoints": (
+        "train(loader(15), lambda step: rank or step % 5 or torch.save(SlowToSave(), 'a'))",
+        "checkpoints",
+        0,
+    ),
     "unequal": ("train(loader(15, size=4 + 8 * rank))", "unequal_batches", 1),
     "garbage": (
         "gc.disable()\n"
@@ -177,7 +200,11 @@ CAUSES = {
         "garbage_collection",
         1,
     ),
-    "own_loader": ("train({'x': torch.randn(4, 4)} for _ in range(15) if spend(50))", "other", None),
+    "own_loader": (
+        "train({'x': torch.randn(4, 4)} for _ in range(15) if spend(50))",
+        "other",
+        None,
+    ),
 }
 
 
@@ -192,7 +219,8 @@ def test_other_causes(scripts, name):
 
 @pytest.mark.parametrize("backend", ["lockstep", "gloo"])
 def test_waits_are_found_in_every_phase(scripts, backend):
-    """Here each wait takes 1 ms: for DDP's buffers, for its gradients, and for the script's own collective."""
+    """Here each wait takes 1 ms: for DDP's buffers, for its gradients, and for the script's own
+    collective."""
     scripts.write(
         VIRTUAL,
         PLAIN,
@@ -203,7 +231,8 @@ def test_waits_are_found_in_every_phase(scripts, backend):
         """,
     )
     scripts.run("--cpu-backend", backend, ranks=2)
-    assert phases(scripts, 0) == about(wait=4)  # the collective's start counts apart from its wait()
+    # the collective's start counts apart from its wait()
+    assert phases(scripts, 0) == about(wait=4)
     assert scripts.read("summary.json")["exposed_comm_ms"] == pytest.approx(4, abs=0.01)
 
 
@@ -247,14 +276,19 @@ def test_the_remedy_for_communication_follows_where_ranks_wait(scripts, own_ms, 
         """,
     )
     scripts.run(ranks=2)
-    assert phases(scripts, 0) == about(wait=33 + own_ms) and verdict(scripts) == ("communication", None)
+    assert phases(scripts, 0) == about(wait=33 + own_ms) and verdict(scripts) == (
+        "communication",
+        None,
+    )
     assert remedy in scripts.log
 
 
 def test_a_job_that_compresses_is_not_advised_to_compress(scripts):
     scripts.write(
         VIRTUAL,
-        PLAIN.replace("DDP(Net())", "DDP(net)").replace("model =", "net = Net()\nnet.layers.append(nn.Linear(4, 8192))\nmodel ="),
+        PLAIN.replace("DDP(Net())", "DDP(net)").replace(
+            "model =", "net = Net()\nnet.layers.append(nn.Linear(4, 8192))\nmodel ="
+        ),
         """
         from lockstep._base.exchange import Exchange
         call = Exchange.call
@@ -272,7 +306,9 @@ def test_only_float32_gradients_are_worth_compressing(scripts, dtype):
     scripts.write(
         VIRTUAL,
         f"torch.set_default_dtype(torch.{dtype})",
-        PLAIN.replace("DDP(Net())", "DDP(net)").replace("model =", "net = Net()\nnet.layers.append(nn.Linear(4, 65536))\nmodel ="),
+        PLAIN.replace("DDP(Net())", "DDP(net)").replace(
+            "model =", "net = Net()\nnet.layers.append(nn.Linear(4, 65536))\nmodel ="
+        ),
         """
         switch = timeline.Timeline.switch
         timeline.Timeline.switch = lambda self, to: spend(300 * (self.activity == timeline.WAIT)) * 0 or switch(self, to)
@@ -305,7 +341,9 @@ def test_a_failure_on_one_rank_ends_only_the_diagnosis(scripts):
     )
     scripts.run(ranks=2)
     assert verdict(scripts) == ("unknown", None) and scripts.read("summary.json")["steps"] == 20
-    assert scripts.warnings() == ["lockstep: warning: the diagnosis has failed on rank 1: RuntimeError('not loaded')"]
+    assert scripts.warnings() == [
+        "lockstep: warning: the diagnosis has failed on rank 1: RuntimeError('not loaded')"
+    ]
 
 
 def test_a_work_in_python_can_still_call_its_base_class(scripts):
@@ -369,7 +407,16 @@ int nvmlDeviceGetCurrentClocksThrottleReasons(void* device, unsigned long long* 
 
 @pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
 def test_status_has_the_load_that_nvml_reports(scripts):
-    build = ["cc", "-shared", "-fPIC", "-Wl,-soname,libnvidia-ml.so.1", "-xc", "-", "-o", scripts.path / "libnvidia-ml.so.1"]
+    build = [
+        "cc",
+        "-shared",
+        "-fPIC",
+        "-Wl,-soname,libnvidia-ml.so.1",
+        "-xc",
+        "-",
+        "-o",
+        scripts.path / "libnvidia-ml.so.1",
+    ]
     subprocess.run(build, input=NVML, text=True, check=True)
     scripts.write(
         DDP_SCRIPT,
@@ -382,7 +429,9 @@ def test_status_has_the_load_that_nvml_reports(scripts):
         """,
     )
     scripts.python = sys.executable  # the fork server has read the library path already
-    scripts.run(ranks=2, env={"LD_LIBRARY_PATH": f"{scripts.path}:{os.environ.get('LD_LIBRARY_PATH', '')}"})
+    scripts.run(
+        ranks=2, env={"LD_LIBRARY_PATH": f"{scripts.path}:{os.environ.get('LD_LIBRARY_PATH', '')}"}
+    )
     gpus = [each["gpu"] for each in scripts.read("status.json")["ranks"]]
     assert gpus == [{"utilisation": 0.75, "throttled": ["power", "thermal"]}, None]
 
@@ -390,10 +439,14 @@ def test_status_has_the_load_that_nvml_reports(scripts):
 def test_a_long_run_keeps_a_bounded_number_of_step_ends(monkeypatch, tmp_path):
     saves = importlib.import_module("lockstep._run.restart.saves")
     monkeypatch.setattr(saves, "MOST_STEP_ENDS", 64)
-    record = saves.Saves(saves.Place(str(tmp_path)), SimpleNamespace(command=["train.py"], checkpoints="out"))
+    record = saves.Saves(
+        saves.Place(str(tmp_path)), SimpleNamespace(command=["train.py"], checkpoints="out")
+    )
     monkeypatch.setattr(saves, "now", lambda: record.steps + 0.25)
     for _ in range(1000):
         record.after_step()
-    assert len(record.step_ends) <= 64 and record.step_ends[0] == 1.25 and record.lost_steps(0) == 1000
+    assert (
+        len(record.step_ends) <= 64 and record.step_ends[0] == 1.25 and record.lost_steps(0) == 1000
+    )
     record.checkpoints = lambda since: [SimpleNamespace(path=tmp_path, modified_ns=990_500_000_000)]
     assert record.lost_steps(0) == 10

@@ -1,4 +1,5 @@
-"""The checkpoint finder: directories without a record, the formats of files, and drawn histories."""
+"""The checkpoint finder: directories without a record, the formats of files, and drawn
+histories."""
 
 import errno
 import json
@@ -24,12 +25,25 @@ from lockstep._run.restart.resumption import resume_path  # noqa: E402
 
 WEIGHTS = serialised({"weight": torch.ones(4)})
 FULL = serialised({"weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
-OTHER_MODEL = serialised({"head.weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}})
+OTHER_MODEL = serialised(
+    {"head.weight": torch.ones(4), "optimizer": {"state": {}, "param_groups": []}}
+)
 TRAINING_STATE = serialised({"iter": 8, "optimizers": [{"state": {}, "param_groups": []}]})
-WITH_HISTORY = serialised({"weight": torch.ones(4), "optimizer": {"param_groups": []}, "losses": [{} for _ in range(210_000)]})
+WITH_HISTORY = serialised(
+    {
+        "weight": torch.ones(4),
+        "optimizer": {"param_groups": []},
+        "losses": [{} for _ in range(210_000)],
+    }
+)
 AT_4, AT_8 = (contents_at(step, adam=True, counts=True).full for step in (4, 8))
 SAFE = contents_at(1, adam=True, counts=True).safetensors
-TRAINER = {"model.safetensors": SAFE, "training_args.bin": WEIGHTS, "optimizer.pt": FULL, "trainer_state.json": b"{}"}
+TRAINER = {
+    "model.safetensors": SAFE,
+    "training_args.bin": WEIGHTS,
+    "optimizer.pt": FULL,
+    "trainer_state.json": b"{}",
+}
 ACCELERATE = {"model.safetensors": SAFE, "optimizer.bin": FULL, "random_states_0.pkl": WEIGHTS}
 SHARDED = {"__0_0.distcp": b"shard", ".metadata": pickle.dumps({})}
 OWN = {"model.pt": WEIGHTS, "optimizer.pt": FULL}
@@ -40,9 +54,13 @@ def inside(directory, files, count=None):
     return {f"{directory}/{name}": data for name, data in list(files.items())[:count]}
 
 
-# The files from oldest to newest, and the checkpoint to resume from. Release 0.5.0 chose the same in the first group.
+# The files from oldest to newest, and the checkpoint to resume from. Release 0.5.0 chose the same
+# in the first group.
 LAYOUTS = {
-    "only_logs": ({"train.log": b"x", "args.json": b"{}", "epoch_log.txt": b"1", "wandb/last.pt": WEIGHTS}, None),
+    "only_logs": (
+        {"train.log": b"x", "args.json": b"{}", "epoch_log.txt": b"1", "wandb/last.pt": WEIGHTS},
+        None,
+    ),
     "status_of_a_run": ({"ckpt-1/status.json": b"{}"}, None),
     "by_age": ({"epoch-9.pt": FULL, "epoch-10.pt": FULL, "summary.csv": b"1"}, "epoch-10.pt"),
     "truncated": ({"1.pt": FULL, "2.pt": FULL[:-30], "3.pt": b"", "4.pt.tmp": FULL}, "1.pt"),
@@ -52,30 +70,63 @@ LAYOUTS = {
     "exported_weights": ({"checkpoint.pth": FULL, "model.pth": WEIGHTS}, "checkpoint.pth"),
     "best": ({"last.pt": WEIGHTS, "best.pt": WEIGHTS, "state.json": b"{}"}, "last.pt"),
     "separate_optimizer": (OWN, "model.pt"),
-    "directory_per_launch": ({"a/last.ckpt": FULL, "b/last.ckpt": FULL, "c/x.log": b"x"}, "b/last.ckpt"),
-    "trainer": ({**inside("checkpoint-4", TRAINER), **inside("checkpoint-8", TRAINER, 3), **TRAINER}, "checkpoint-4"),
+    "directory_per_launch": (
+        {"a/last.ckpt": FULL, "b/last.ckpt": FULL, "c/x.log": b"x"},
+        "b/last.ckpt",
+    ),
+    "trainer": (
+        {**inside("checkpoint-4", TRAINER), **inside("checkpoint-8", TRAINER, 3), **TRAINER},
+        "checkpoint-4",
+    ),
     "accelerate": ({**inside("saved", ACCELERATE), **inside("step_8", ACCELERATE, 2)}, "saved"),
     "sharded": ({**inside("4", SHARDED), **inside("8", SHARDED, 1)}, "4"),
-    "own_directories": ({**inside("step-4", OWN), **inside("step-8", OWN), **inside("step-9", OWN, 1)}, "step-8"),
-    "sharded_in_parts": ({**inside("step_4/model", SHARDED), **inside("step_4/optim", SHARDED)}, "step_4"),
+    "own_directories": (
+        {**inside("step-4", OWN), **inside("step-8", OWN), **inside("step-9", OWN, 1)},
+        "step-8",
+    ),
+    "sharded_in_parts": (
+        {**inside("step_4/model", SHARDED), **inside("step_4/optim", SHARDED)},
+        "step_4",
+    ),
     "prefixed_directory": ({"gpt_step_8/state.pt": AT_8}, "gpt_step_8"),
-    "prefixed_directories": ({**inside("my_epoch_1", OWN), **inside("my_epoch_2", OWN)}, "my_epoch_2"),
+    "prefixed_directories": (
+        {**inside("my_epoch_1", OWN), **inside("my_epoch_2", OWN)},
+        "my_epoch_2",
+    ),
     "numbered_weights": ({"net_1.pth": WEIGHTS, "net_2.pth": WEIGHTS}, "net_2.pth"),
     "named_array": ({"checkpoint.npy": array(4)}, "checkpoint.npy"),
-    "state_beside_weights": ({"models/net_g_8.pth": WEIGHTS, "states/8.state": TRAINING_STATE}, "states/8.state"),
+    "state_beside_weights": (
+        {"models/net_g_8.pth": WEIGHTS, "states/8.state": TRAINING_STATE},
+        "states/8.state",
+    ),
     "adapters": ({"ckpt_lora.pt": serialised({"lora_A": torch.ones(4)})}, "ckpt_lora.pt"),
-    "pickled_module": ({"net-snapshot-8.pkl": pickle.dumps({"G": torch.nn.Linear(1, 1)})}, "net-snapshot-8.pkl"),
+    "pickled_module": (
+        {"net-snapshot-8.pkl": pickle.dumps({"G": torch.nn.Linear(1, 1)})},
+        "net-snapshot-8.pkl",
+    ),
     "long_history": ({"model.pt": WEIGHTS, "run.pt": WITH_HISTORY}, "run.pt"),
     "ring_of_two": ({"ckpt_1.pt": AT_4, "ckpt_0.pt": AT_8}, "ckpt_0.pt"),
     # That release chose another, or none.
     "empty_marker": ({"checkpoint-8/state.pt": FULL, "checkpoint-8/DONE": b""}, "checkpoint-8"),
     "experiment_with_a_number": ({"resnet_epochs90/last.pt": FULL}, "resnet_epochs90/last.pt"),
     "experiment_with_another_step": ({"lr_step30/ckpt.pt": AT_8}, "lr_step30/ckpt.pt"),
-    "directory_in_an_experiment": (inside("bs32_epochs3/checkpoint-8", TRAINER), "bs32_epochs3/checkpoint-8"),
-    "best_of_the_same_step": ({"checkpoint.pth": AT_8, "best_checkpoint.pth": AT_8}, "checkpoint.pth"),
-    "unfinished_part": ({**inside("step_4/model", SHARDED), **inside("step_8/model", SHARDED, 1)}, "step_4"),
+    "directory_in_an_experiment": (
+        inside("bs32_epochs3/checkpoint-8", TRAINER),
+        "bs32_epochs3/checkpoint-8",
+    ),
+    "best_of_the_same_step": (
+        {"checkpoint.pth": AT_8, "best_checkpoint.pth": AT_8},
+        "checkpoint.pth",
+    ),
+    "unfinished_part": (
+        {**inside("step_4/model", SHARDED), **inside("step_8/model", SHARDED, 1)},
+        "step_4",
+    ),
     "step_in_an_epoch": ({"epoch_1/step_8/state.pt": FULL}, "epoch_1/step_8"),
-    "average_beside_a_pair": ({"model4.pt": WEIGHTS, "opt4.pt": FULL, "model8.pt": WEIGHTS, "ema_8.pt": WEIGHTS}, "model4.pt"),
+    "average_beside_a_pair": (
+        {"model4.pt": WEIGHTS, "opt4.pt": FULL, "model8.pt": WEIGHTS, "ema_8.pt": WEIGHTS},
+        "model4.pt",
+    ),
     "hidden_directory": ({".checkpoints/last.pt": FULL}, ".checkpoints/last.pt"),
     "unfinished_temporary_file": ({"last.pt.tmp": FULL[:99]}, None),
     "outputs_by_epoch": ({"last.pt": FULL, "epoch_3/predictions.npy": array(9)}, "last.pt"),
@@ -127,13 +178,19 @@ def test_a_pattern_settles_the_choice(tmp_path, layout, pattern, expected):
 @pytest.mark.parametrize(
     "files, pattern",
     [
-        ({"ep4.pth": AT_4, "ep8.pth": AT_8, "norm.npy": array(4), "ep4_keep.pth": AT_4}, "'out/ep*[0-9].pth'"),
-        ({"ep4.pth": AT_4, "ep8.pth": AT_8, "ep1.pth": AT_4}, None),  # a new run, or a copy: no pattern can tell
+        (
+            {"ep4.pth": AT_4, "ep8.pth": AT_8, "norm.npy": array(4), "ep4_keep.pth": AT_4},
+            "'out/ep*[0-9].pth'",
+        ),
+        # a new run, or a copy: no pattern can tell
+        ({"ep4.pth": AT_4, "ep8.pth": AT_8, "ep1.pth": AT_4}, None),
         ({"class_weights.npy": array(4)}, None),
         ({"unet.pth": WEIGHTS}, "out/unet.pth"),
     ],
 )
-def test_the_error_suggests_a_pattern_only_if_it_gives_the_furthest_checkpoint(tmp_path, monkeypatch, files, pattern):
+def test_the_error_suggests_a_pattern_only_if_it_gives_the_furthest_checkpoint(
+    tmp_path, monkeypatch, files, pattern
+):
     monkeypatch.chdir(tmp_path)
     assert chosen_in(tmp_path / "out", files) == ERROR
     with pytest.raises(LockstepError) as raised:
@@ -166,12 +223,20 @@ def write_hdf5(path):
 WRITERS = {
     "zip.pt": lambda path: torch.save(torch.nn.Linear(2, 2).state_dict(), path),
     "module.pt": lambda path: torch.save(torch.nn.Linear(2, 2), path),
-    "old.pt": lambda path: torch.save(torch.nn.Linear(2, 2).half(), path, _use_new_zipfile_serialization=False),
-    "two.pkl": lambda path: path.write_bytes(pickle.dumps({"weight": numpy.ones(4), "name": "a.b."}, 2)),
-    "five.pkl": lambda path: path.write_bytes(pickle.dumps({"weight": numpy.ones(4), "name": "a.b."}, 5)),
+    "old.pt": lambda path: torch.save(
+        torch.nn.Linear(2, 2).half(), path, _use_new_zipfile_serialization=False
+    ),
+    "two.pkl": lambda path: path.write_bytes(
+        pickle.dumps({"weight": numpy.ones(4), "name": "a.b."}, 2)
+    ),
+    "five.pkl": lambda path: path.write_bytes(
+        pickle.dumps({"weight": numpy.ones(4), "name": "a.b."}, 5)
+    ),
     "a.npy": lambda path: numpy.save(path, numpy.ones(4)),
     "a.npz": lambda path: numpy.savez(path, weight=numpy.ones(4)),
-    "a.safetensors": lambda path: pytest.importorskip("safetensors.torch").save_file({"weight": torch.ones(4)}, path),
+    "a.safetensors": lambda path: pytest.importorskip("safetensors.torch").save_file(
+        {"weight": torch.ones(4)}, path
+    ),
     "a.h5": write_hdf5,
 }
 
@@ -191,11 +256,16 @@ def test_reading_a_pickle_calls_nothing_in_it(tmp_path):
             return Path.touch, (tmp_path / "called",)
 
     torch.save({"step": 7, "marker": Marker()}, tmp_path / "a.pt")
-    assert list(contents.read(tmp_path / "a.pt").counters.values()) == [7] and not (tmp_path / "called").exists()
+    assert (
+        list(contents.read(tmp_path / "a.pt").counters.values()) == [7]
+        and not (tmp_path / "called").exists()
+    )
 
 
 @pytest.mark.parametrize("count", [100, 1000])
-def test_drawn_histories_give_the_newest_complete_checkpoint_or_an_error(tmp_path, warm_python, count):
+def test_drawn_histories_give_the_newest_complete_checkpoint_or_an_error(
+    tmp_path, warm_python, count
+):
     directory = Path(__file__).parent
     log = launch([warm_python, directory / "saved_histories.py", 0, count], directory)
     totals = json.loads(log.splitlines()[-1])

@@ -1,4 +1,5 @@
-"""A script's job runs the code that was submitted, and a sweep gives each task its own arguments."""
+"""A script's job runs the code that was submitted, and a sweep gives each task its own
+arguments."""
 
 import json
 import os
@@ -27,7 +28,12 @@ class Submitted(Job):
 
     def __init__(self, scripts):
         super().__init__(scripts)
-        self.write({"bin/sbatch": '#!/bin/bash\ncat "${@: -1}" >job.sh; echo 7', "helper.py": "VALUE = 'old'"})
+        self.write(
+            {
+                "bin/sbatch": '#!/bin/bash\ncat "${@: -1}" >job.sh; echo 7',
+                "helper.py": "VALUE = 'old'",
+            }
+        )
         (self.path / "bin/sbatch").chmod(0o700)
 
     def write(self, files):
@@ -42,7 +48,9 @@ class Submitted(Job):
 
     def git(self, *arguments):
         identity = "-c", "user.name=Test", "-c", "user.email=test@example.invalid"
-        return subprocess.check_output(["git", *identity, *arguments], cwd=self.path, text=True).strip()
+        return subprocess.check_output(
+            ["git", *identity, *arguments], cwd=self.path, text=True
+        ).strip()
 
     def kept(self, run="runs/train-7"):
         copy = self.path / run / "torch-code"
@@ -76,7 +84,12 @@ def test_edits_in_the_queue_and_between_starts_change_nothing(job):
     log = job.start(status=0)
     assert "saw old old old old old new VALUE = 'old'" in log
     for name in "train.py", "helper.py", "conf/a.yaml":
-        assert log.count(f"'{name}' has changed since the job was submitted: using the submitted version") == 1
+        assert (
+            log.count(
+                f"'{name}' has changed since the job was submitted: using the submitted version"
+            )
+            == 1
+        )
 
     for name in "train.py", "helper.py", "conf/a.yaml", "plugins/first.py":
         (job.path / name).unlink()
@@ -124,7 +137,9 @@ def test_files_that_the_run_writes_are_not_frozen(job):
     job.write({"state.yaml": "of another job"})
     log = job.start(status=0)
     assert "saw none none none" in log and "warning: the script overwrites" in log
-    assert [each.read_text() for each in job.path.glob("runs/train-7/.written/*-state.yaml")] == ["of another job"]
+    assert [each.read_text() for each in job.path.glob("runs/train-7/.written/*-state.yaml")] == [
+        "of another job"
+    ]
     log = job.start(status=0)
     assert "saw start 0 start 0 start 0" in log and "changed" not in log
 
@@ -139,11 +154,22 @@ def test_links_package_data_and_new_arguments_are_frozen(job, tmp_path_factory):
     (job.path / "conf").symlink_to(outside)
     (job.path / "current").symlink_to("v1")
     configs = "v1/package/a.yaml", "conf/b.yaml", "beside/c.yaml"
-    job.write({"v1/train.py": SCRIPT + textwrap.dedent(ending), "v1/helper.py": "", "v1/package/__init__.py": ""})
-    job.write({**dict.fromkeys(configs, "old"), "beside/mean.pt": "", "v2/train.py": "print('saw new')"})
+    job.write(
+        {
+            "v1/train.py": SCRIPT + textwrap.dedent(ending),
+            "v1/helper.py": "",
+            "v1/package/__init__.py": "",
+        }
+    )
+    job.write(
+        {**dict.fromkeys(configs, "old"), "beside/mean.pt": "", "v2/train.py": "print('saw new')"}
+    )
     job.submit("--", "current/train.py")
     job.write(dict.fromkeys(configs, "new"))
-    assert "warning: 'beside/c.yaml' has changed since the submission, and is not frozen" in job.start(status=0)
+    assert (
+        "warning: 'beside/c.yaml' has changed since the submission, and is not frozen"
+        in job.start(status=0)
+    )
     job.write({"later.yaml": "old"})
     job.submit("--run-dir", "runs/train-7", "--", "current/train.py", "later.yaml")
     job.write({"later.yaml": "new"})
@@ -176,16 +202,29 @@ def test_a_module_with_a_library_outside_its_project_is_frozen(job, tmp_path_fac
     (outside / "link").symlink_to("real")
     monkeypatch.setenv("PYTHONPATH", str(outside / "link"))
     library = outside / "real/library"
-    script = "import library; from library import fast\nprint('saw old', library.VALUE)\nimport project.late"
-    job.write({"project/__init__.py": "", "project/__main__.py": script, library / "__init__.py": "VALUE = 'old'"})
+    script = (
+        "import library; from library import fast\nprint('saw old', library.VALUE)\nimport "
+        "project.late"
+    )
+    job.write(
+        {
+            "project/__init__.py": "",
+            "project/__main__.py": script,
+            library / "__init__.py": "VALUE = 'old'",
+        }
+    )
     job.write({library / "fast.py": "", library / "other.abi3.so": ""})
     assert "warning: compiled modules cannot be frozen" in job.submit("--", "-m", "project")
-    job.write({"project/__main__.py": "", library / "__init__.py": "VALUE = 'new'", "project/late.py": ""})
+    job.write(
+        {"project/__main__.py": "", library / "__init__.py": "VALUE = 'new'", "project/late.py": ""}
+    )
     log = job.start(status=0)
     assert "saw old old" in log and "warning: the job has no copy of 'project/late.py'" in log
 
 
-def test_the_commit_and_the_packages_are_recorded_but_no_data_or_outputs(job, tmp_path_factory, monkeypatch):
+def test_the_commit_and_the_packages_are_recorded_but_no_data_or_outputs(
+    job, tmp_path_factory, monkeypatch
+):
     site = tmp_path_factory.mktemp("site")
     (site / "thing-1.0.dist-info").mkdir()
     monkeypatch.setenv("PYTHONPATH", str(site))
@@ -193,7 +232,14 @@ def test_the_commit_and_the_packages_are_recorded_but_no_data_or_outputs(job, tm
     job.git("init", "-q")
     job.git("add", "train.py", "helper.py", "ds.json")
     job.git("commit", "-qm", "Start")
-    others = "venv/pyvenv.cfg", "venv/a.py", "logs/0/hparams.yaml", "logs/0/a.ckpt", "out/a.yaml", ".cache/a.py"
+    others = (
+        "venv/pyvenv.cfg",
+        "venv/a.py",
+        "logs/0/hparams.yaml",
+        "logs/0/a.ckpt",
+        "out/a.yaml",
+        ".cache/a.py",
+    )
     job.write({**dict.fromkeys(others, ""), "helper.py": "VALUE = 'new'\n", "labels.json": "[]"})
     job.write({"large.yaml": "- 1\n" * 100_000})
     job.submit("--checkpoints", "out", "--", "train.py", "--labels=labels.json")
@@ -213,7 +259,9 @@ def test_the_commit_and_the_packages_are_recorded_but_no_data_or_outputs(job, tm
 
 def test_too_much_code_is_an_error_only_if_the_script_imports_it(job):
     job.write({"train.py": SCRIPT, "table.py": f"TABLE = '{os.urandom(2 << 20).hex()}'"})
-    assert "1 file(s) that no import statement leads to are not frozen" in job.submit("--", "train.py")
+    assert "1 file(s) that no import statement leads to are not frozen" in job.submit(
+        "--", "train.py"
+    )
     job.write({"train.py": "import table"})
     error = job.submit("--", "train.py", status=2)
     assert "the largest files are 'table.py' (4.0 MiB)" in error and "--freeze off" in error
@@ -240,14 +288,33 @@ def test_values_of_a_sweep_stay_data_and_the_report_ranks_its_tasks(job):
     values = ["$(touch hit) `id` *", "it's, {lr} \\ \n{run}"]
     job.write({"train.py": SWEPT})
     options = "--array", "lr=0.1,0.4", "--array", f'text={values[0]},"{values[1]}"'
-    job.submit(*options, "--array", "note=it's \"so\"", "--on-restart", "{note} {checkpoint}", "--", "train.py", "{lr}", "${lr}:{text}", "{run}")
+    job.submit(
+        *options,
+        "--array",
+        'note=it\'s "so"',
+        "--on-restart",
+        "{note} {checkpoint}",
+        "--",
+        "train.py",
+        "{lr}",
+        "${lr}:{text}",
+        "{run}",
+    )
     assert "#SBATCH --array=0-3" in (job.path / "job.sh").read_text()
     for task in 0, 1, 1, 3:
         job.start_task(task)
     runs = sorted((job.path / "runs/train-7").glob("lr-*"))
     saved = [torch.load(run / "last.pt")["arguments"] for run in runs]
-    assert saved[0] == ["0.1", "${lr}:" + values[0], str(runs[0])] and not (job.path / "hit").exists()
-    assert saved[1] == ["0.1", "${lr}:" + values[1], str(runs[1]), 'it\'s "so"', str(runs[1] / "last.pt")]
+    assert (
+        saved[0] == ["0.1", "${lr}:" + values[0], str(runs[0])] and not (job.path / "hit").exists()
+    )
+    assert saved[1] == [
+        "0.1",
+        "${lr}:" + values[1],
+        str(runs[1]),
+        'it\'s "so"',
+        str(runs[1] / "last.pt"),
+    ]
 
     def lockstep(*arguments):
         return launch([PROGRAM, *arguments], job.path, env=job.env)
@@ -255,7 +322,9 @@ def test_values_of_a_sweep_stay_data_and_the_report_ranks_its_tasks(job):
     assert "Best: lr-0.4_text-it_s" in lockstep("report", "runs/train-7")
     assert "Best: lr-0.1_" in lockstep("report", "runs/train-7", "--rank-by", "eval_loss")
     assert "sweep runs/train-7: 3 done, 1 queued" in lockstep("watch", "7")
-    assert "all tasks of a sweep run the same code" in job.submit("--run-dir", runs[2], "--reload-recipe", status=2)
+    assert "all tasks of a sweep run the same code" in job.submit(
+        "--run-dir", runs[2], "--reload-recipe", status=2
+    )
     job.submit("--run-dir", runs[2])
     assert "#SBATCH --array=0-0" in (job.path / "job.sh").read_text()
     assert f"restart 0: {runs[2]} from last.pt" in job.start_task(0)

@@ -1,4 +1,5 @@
-"""The choice of the interpreter, and the processes that a check leaves. tests/manual has the usual installations."""
+"""The choice of the interpreter, and the processes that a check leaves. tests/manual has the usual
+installations."""
 
 import os
 import subprocess
@@ -25,9 +26,15 @@ def test_active_environment_is_used_if_the_python_on_path_lacks_pytorch(tmp_path
     """As after `/usr/bin/mpirun`, which puts /usr/bin first."""
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "bare"], check=True)
     (tmp_path / "train.py").write_text("import sys; print('prefix', sys.prefix)")
-    env = {"PATH": f"{tmp_path}/bare/bin:{os.environ['PATH']}", "VIRTUAL_ENV": sys.prefix, "CONDA_PREFIX": ""}
+    env = {
+        "PATH": f"{tmp_path}/bare/bin:{os.environ['PATH']}",
+        "VIRTUAL_ENV": sys.prefix,
+        "CONDA_PREFIX": "",
+    }
     assert f"prefix {sys.prefix}\n" in launch([PROGRAM, "run", "train.py"], tmp_path, env=env)
-    chosen = launch([PROGRAM, "run", "--python", "bare/bin/python3", "train.py"], tmp_path, status=2, env=env)
+    chosen = launch(
+        [PROGRAM, "run", "--python", "bare/bin/python3", "train.py"], tmp_path, status=2, env=env
+    )
     assert "bare/bin/python3' cannot import PyTorch" in chosen
 
 

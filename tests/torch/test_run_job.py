@@ -56,15 +56,31 @@ class Job:
 
     def generate(self, ending):
         self.scripts.write(SCRIPT, ending)
-        options = ["--checkpoints", "out", "--on-restart", "--resume {checkpoint}", "--launcher", "srun"]
-        launch([PROGRAM, "slurm", *options, "-o", "job.sh", "--", "train.py"], self.path, env=self.env)
+        options = [
+            "--checkpoints",
+            "out",
+            "--on-restart",
+            "--resume {checkpoint}",
+            "--launcher",
+            "srun",
+        ]
+        launch(
+            [PROGRAM, "slurm", *options, "-o", "job.sh", "--", "train.py"], self.path, env=self.env
+        )
 
     def unpack(self, name):
         with tarfile.open(ROOT / "tests/compat/1a2e608a-jobs.tar.xz") as archive:
-            (self.path / "job.sh").write_bytes(archive.extractfile(f"1a2e608a/jobs/{name}.sh").read())
+            (self.path / "job.sh").write_bytes(
+                archive.extractfile(f"1a2e608a/jobs/{name}.sh").read()
+            )
 
     def start(self, status):
-        slurm = dict(SLURM_JOB_ID="7", SLURM_JOB_NODELIST="n1", SLURM_JOB_NUM_NODES="1", SLURM_NTASKS_PER_NODE="1")
+        slurm = dict(
+            SLURM_JOB_ID="7",
+            SLURM_JOB_NODELIST="n1",
+            SLURM_JOB_NUM_NODES="1",
+            SLURM_NTASKS_PER_NODE="1",
+        )
         slurm["SLURM_RESTART_COUNT"] = str(self.starts)
         self.starts += 1
         command = ["bash", "-c", "JOB_PROCESS=$$ exec bash job.sh"]
@@ -94,7 +110,9 @@ def test_a_json_log_is_no_progress(job):
     """)
     for status in 75, 75, 75, 78:
         log = job.start(status)
-    assert "latest checkpoint: epoch_1.pth" in log and "no new checkpoint after three launches" in log
+    assert (
+        "latest checkpoint: epoch_1.pth" in log and "no new checkpoint after three launches" in log
+    )
 
 
 def test_doubt_about_the_checkpoint_ends_the_job(job):

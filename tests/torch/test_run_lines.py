@@ -1,4 +1,5 @@
-"""The verdict names the user's slow line and costly settings. Slow lines sleep, ever longer if the machine is busy."""
+"""The verdict names the user's slow line and costly settings. Slow lines sleep, ever longer if the
+machine is busy."""
 
 import pytest
 from conftest import with_growing_margin
@@ -10,7 +11,9 @@ def first_line(verdict, directory):
     """Its file and its text."""
     assert verdict["lines"], verdict
     line = verdict["lines"][0]
-    return line["file"], (directory / line["file"]).read_text().splitlines()[line["line"] - 1].strip()
+    return line["file"], (directory / line["file"]).read_text().splitlines()[
+        line["line"] - 1
+    ].strip()
 
 
 @pytest.mark.basic
@@ -29,12 +32,23 @@ def test_a_loader_of_the_scripts_own_is_named_with_its_time(scripts, lockstep):
         scripts.run(ranks=2)
         summary = scripts.read("summary.json")
         verdict = summary["verdict"]
-        assert verdict["cause"] == "other" and first_line(verdict, scripts.path) == ("train.py", f"time.sleep({0.05 * factor})")
+        assert verdict["cause"] == "other" and first_line(verdict, scripts.path) == (
+            "train.py",
+            f"time.sleep({0.05 * factor})",
+        )
         assert verdict["lines"][0]["ms"] == pytest.approx(50 * factor, rel=0.25)
-        return f"train.py:{verdict['lines'][0]['line']} in get_batch(), {verdict['lines'][0]['ms']:.1f} ms per step"
+        return (
+            f"train.py:{verdict['lines'][0]['line']} in get_batch(), "
+            f"{verdict['lines'][0]['ms']:.1f} ms per step"
+        )
 
     expected = with_growing_margin(attempt)
-    for text in scripts.log, lockstep("watch", "run"), lockstep("report", "run"), (scripts.path / "run/report.html").read_text():
+    for text in (
+        scripts.log,
+        lockstep("watch", "run"),
+        lockstep("report", "run"),
+        (scripts.path / "run/report.html").read_text(),
+    ):
         assert expected in " ".join(text.split())
 
 
@@ -54,7 +68,9 @@ def test_a_line_that_holds_the_gil_on_one_rank_outweighs_one_that_is_sampled_mor
         )
         scripts.run(ranks=2)
         verdict = scripts.read("summary.json")["verdict"]
-        assert (verdict["cause"], verdict["rank"]) == ("slow_rank", 1) and "usleep" in first_line(verdict, scripts.path)[1]
+        assert (verdict["cause"], verdict["rank"]) == ("slow_rank", 1) and "usleep" in first_line(
+            verdict, scripts.path
+        )[1]
 
     with_growing_margin(attempt)
 
@@ -81,11 +97,21 @@ SLOW_PARTS = {
 @pytest.mark.parametrize("cause", SLOW_PARTS)
 def test_a_model_file_gets_the_same_verdict(project, cause):
     def attempt(factor):
-        project.write(f"import time\nSECONDS = {0.08 * factor}\ntorch.autograd.set_detect_anomaly(True)", SLOW_PARTS[cause])
-        verdict = project.train("train.steps=20", "model.torch.workers=0", "eval.split=none", run=f"run{factor}")["verdict"]
+        project.write(
+            f"import time\nSECONDS = {0.08 * factor}\ntorch.autograd.set_detect_anomaly(True)",
+            SLOW_PARTS[cause],
+        )
+        verdict = project.train(
+            "train.steps=20", "model.torch.workers=0", "eval.split=none", run=f"run{factor}"
+        )["verdict"]
         file, text = first_line(verdict, project.path)
-        assert (verdict["cause"], file) == (cause, "net.py") and text.startswith("time.sleep(SECONDS")
-        assert "Slowest line" in project.log and "Costly settings: autograd's anomaly detection" in project.log
+        assert (verdict["cause"], file) == (cause, "net.py") and text.startswith(
+            "time.sleep(SECONDS"
+        )
+        assert (
+            "Slowest line" in project.log
+            and "Costly settings: autograd's anomaly detection" in project.log
+        )
 
     with_growing_margin(attempt)
 
@@ -109,7 +135,11 @@ def test_costly_settings_are_observations_without_a_gain(scripts, lockstep):
     )
     scripts.run()
     verdict = scripts.read("summary.json")["verdict"]
-    assert (verdict["cause"], verdict["gain"], len(verdict["observations"])) == ("settings", None, 2)
+    assert (verdict["cause"], verdict["gain"], len(verdict["observations"])) == (
+        "settings",
+        None,
+        2,
+    )
     for text in scripts.log, lockstep("watch", "run"), lockstep("report", "run"):
         assert "anomaly" in text and "float64" in text and "gain" not in text
 
@@ -169,6 +199,8 @@ def test_no_collection_starts_while_the_frames_of_another_thread_are_walked(scri
 @pytest.mark.parametrize("cpus", [2, 8])
 def test_more_workers_than_a_job_has_cpus_for_need_cpus_per_rank(scripts, cpus):
     scripts.write(VIRTUAL, "load_ms = 50", FRAMEWORKS["ddp"])
-    scripts.run(env={"SLURM_JOB_ID": "7", "SLURM_CPUS_PER_TASK": str(cpus), "SLURM_JOB_CPUS_PER_NODE": "8"})
+    scripts.run(
+        env={"SLURM_JOB_ID": "7", "SLURM_CPUS_PER_TASK": str(cpus), "SLURM_JOB_CPUS_PER_NODE": "8"}
+    )
     assert "num_workers of the DataLoader from 0 to 2" in scripts.log
     assert ("--cpus-per-rank 3" in scripts.log) == (cpus == 2)

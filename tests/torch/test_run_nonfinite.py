@@ -1,4 +1,5 @@
-"""`lockstep run` reports where the weights became NaN, ends the job if they stay so, and resumes from before that."""
+"""`lockstep run` reports where the weights became NaN, ends the job if they stay so, and resumes
+from before that."""
 
 import json
 import re
@@ -8,7 +9,12 @@ import torch
 from scripted import DDP_SCRIPT, SCRIPTS
 
 STOP = "--set", "run.on_nonfinite=stop"
-MODULES = {"ddp": "torch", "fsdp": "torch.distributed.fsdp", "lightning": "lightning", "trainer": "transformers"}
+MODULES = {
+    "ddp": "torch",
+    "fsdp": "torch.distributed.fsdp",
+    "lightning": "lightning",
+    "trainer": "transformers",
+}
 # One rank. It saves to the given pattern after every step, and step 6 has a corrupt sample.
 SAVING = """
 import os, sys, time, torch
@@ -32,7 +38,10 @@ def assert_origin(scripts, source):
     assert (found["step"], found["ranks"]) == (12, [] if source == "overflow" else [1]), scripts.log
     if source not in ("overflow", "bit"):
         assert found["indices"] == json.loads(re.search(r"planted in (\[.*\])", scripts.log)[1])
-        assert f"began in the {'gradient' if source == 'backward' else 'loss'} of rank 1" in scripts.log
+        assert (
+            f"began in the {'gradient' if source == 'backward' else 'loss'} of rank 1"
+            in scripts.log
+        )
         assert f"had the dataset indices {str(found['indices'])[1:-1]}\n" in scripts.log
 
 
@@ -50,11 +59,17 @@ def test_the_step_the_rank_and_the_batch_are_named(scripts, framework, source):
 def test_stop_ends_the_job_at_once(scripts):
     scripts.run(*STOP, SCRIPTS / "nonfinite.py", "ddp", "backward", ranks=3, status=7)
     outcome = scripts.read("outcome.json")
-    assert "in step 12, which began in the gradient of rank 1" in outcome["error"] and outcome["step"] <= 13
+    assert (
+        "in step 12, which began in the gradient of rank 1" in outcome["error"]
+        and outcome["step"] <= 13
+    )
 
 
 def test_the_job_ends_when_the_weights_have_stayed_bad_for_long(scripts):
-    shorten = "import gc\n[each for each in gc.get_objects() if type(each).__name__ == 'Watch'][0].patience_s = 1"
+    shorten = (
+        "import gc\n[each for each in gc.get_objects() if type(each).__name__ == "
+        "'Watch'][0].patience_s = 1"
+    )
     scripts.write(SAVING, shorten, "train(range(1, 8))", "time.sleep(3600)")
     assert "unless they recover within 10 minutes" in scripts.run(status=7)
 
@@ -70,7 +85,9 @@ def test_a_restart_avoids_the_checkpoints_after_the_bad_step(scripts):
     scripts.write(SAVING, "sys.argv[1:] or train(range(1, 10))")
     scripts.run(*RESUME, status=7)
     for run in "run", "run", "other":
-        assert re.search(r"found the checkpoint \S+/out/step-5.pt", scripts.run(*RESUME, "--run-dir", run))
+        assert re.search(
+            r"found the checkpoint \S+/out/step-5.pt", scripts.run(*RESUME, "--run-dir", run)
+        )
         assert "step-9.pt: it was saved after the weights had become NaN" in scripts.log
 
 
@@ -147,4 +164,7 @@ def test_a_script_that_loads_ahead_gets_both_batches(scripts):
             optimizer.step()
         """,
     )
-    assert "dataset indices 10, 11\n  or, if the script loads one batch ahead, 8, 9\n" in scripts.run(status=7)
+    assert (
+        "dataset indices 10, 11\n  or, if the script loads one batch ahead, 8, 9\n"
+        in scripts.run(status=7)
+    )

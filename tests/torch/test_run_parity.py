@@ -1,4 +1,5 @@
-"""Small scripts end with the same status, output and files under `lockstep run` as under torchrun."""
+"""Small scripts end with the same status, output and files under `lockstep run` as under
+torchrun."""
 
 import re
 import textwrap
@@ -69,12 +70,14 @@ if __name__ == "__main__":
 
 
 class Case(NamedTuple):
-    """Output counts if it is in angle brackets. Each case shows something: output, a failure or the file `result`."""
+    """Output counts if it is in angle brackets. Each case shows something: output, a failure or the
+    file `result`."""
 
     script: str
     ranks: int = 1
     status: object = None  # Lockstep's documented exit code, where that is not the script's
-    warm: bool = False  # torchrun may use the fork server, which has PyTorch but other streams and exit handling
+    # torchrun may use the fork server, which has PyTorch but other streams and exit handling
+    warm: bool = False
 
 
 CASES = {
@@ -84,19 +87,27 @@ CASES = {
     "exit_float": Case("sys.exit(0.0)"),
     "exit_negative": Case("sys.exit(-1)"),
     "exit_256": Case("say('before'); sys.exit(256)"),
-    "exit_message_of_one_rank": Case(GROUP + "dist.barrier(); sys.exit('<why>' if rank else 1)", ranks=2),
-    "exit_at_once": Case("atexit.register(say, 'never'); print('<partial', end='>'); os._exit(0)", ranks=2),
+    "exit_message_of_one_rank": Case(
+        GROUP + "dist.barrier(); sys.exit('<why>' if rank else 1)", ranks=2
+    ),
+    "exit_at_once": Case(
+        "atexit.register(say, 'never'); print('<partial', end='>'); os._exit(0)", ranks=2
+    ),
     "stop_then_message": Case(GROUP + STOP + "sys.exit('<could not save>')"),
     "stop_then_failure": Case(GROUP + STOP + "sys.exit(3)", warm=True),
     "stop_then_143": Case(GROUP + STOP + "sys.exit(143)", status=75, warm=True),
     "143_without_stop": Case("sys.exit(143)"),
     "thread_outlives_failure": Case("threading.Timer(0.3, say, ['saved']).start(); sys.exit(3)"),
-    "except_hook": Case("sys.excepthook = lambda kind, *_: say(kind.__name__)\n" + GROUP + "1 / 0", status=2),
+    "except_hook": Case(
+        "sys.excepthook = lambda kind, *_: say(kind.__name__)\n" + GROUP + "1 / 0", status=2
+    ),
     "fork_returns": Case(FORK.format("pass"), ranks=2),
     "fork_exits": Case(FORK.format("sys.exit(75)")),
     "fork_exits_with_message": Case(FORK.format("sys.exit('<child failed>')")),
     "fork_raises": Case(FORK.format("raise ValueError('<' + 'in the child>'.upper())")),
-    "fork_leaves_store": Case(FORK.format("sys.exit()") + GROUP + "dist.barrier(); say('met')", ranks=2),
+    "fork_leaves_store": Case(
+        FORK.format("sys.exit()") + GROUP + "dist.barrier(); say('met')", ranks=2
+    ),
     "streams": Case(
         """
         say(sys.stdout.name, sys.stdout.mode, sys.stderr.fileno(), sys.stdout is sys.__stdout__, repr(sys.stdin.read()))
@@ -106,7 +117,9 @@ CASES = {
         os.write(1, b"d>\\n")
         """
     ),
-    "incomplete_line": Case("print('<dots', end='>'); time.sleep(1); os.write(1, b'<later>')", ranks=2),
+    "incomplete_line": Case(
+        "print('<dots', end='>'); time.sleep(1); os.write(1, b'<later>')", ranks=2
+    ),
     "subprocesses": Case(
         """
         command = ["sh", "-c", 'echo "<$RANK $WORLD_SIZE>"; exit 3']
@@ -118,8 +131,14 @@ CASES = {
             say(child.wait())
         """
     ),
-    **{f"multiprocessing_{each}": Case(PROCESSES.format(each)) for each in ("fork", "spawn", "forkserver")},
-    **{f"workers_{each}": Case(WORKERS.format(each), warm=each == "fork") for each in ("fork", "spawn")},
+    **{
+        f"multiprocessing_{each}": Case(PROCESSES.format(each))
+        for each in ("fork", "spawn", "forkserver")
+    },
+    **{
+        f"workers_{each}": Case(WORKERS.format(each), warm=each == "fork")
+        for each in ("fork", "spawn")
+    },
     "wait_timeout": Case(
         GROUP
         + textwrap.dedent("""
@@ -190,13 +209,20 @@ def observe(scripts, log, ranks):
     return output if ranks == 1 else sorted(output), text
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.basic] * (name in BASIC)) for name in CASES])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.basic] * (name in BASIC)) for name in CASES]
+)
 def test_script_behaves_as_under_torchrun(scripts, name):
     case = CASES[name]
     scripts.write(START, case.script)
     (scripts.path / "torchrun.py").write_text(TORCHRUN)
     worker = ["--no-python", scripts.python] if case.warm else []
-    options = [f"--nproc-per-node={case.ranks}", "--standalone", "--local-addr=127.0.0.1", "--monitor-interval=0.1"]
+    options = [
+        f"--nproc-per-node={case.ranks}",
+        "--standalone",
+        "--local-addr=127.0.0.1",
+        "--monitor-interval=0.1",
+    ]
     log = launch([scripts.python, "torchrun.py", *options, *worker, "train.py"], scripts.path)
     status = int(found[1]) if (found := re.search(r"worker status (\d+)", log)) else 0
     expected = observe(scripts, log, case.ranks)

@@ -1,4 +1,5 @@
-"""What `lockstep run` replaces is declared, can be turned off, and leaves the script's own mechanisms alone."""
+"""What `lockstep run` replaces is declared, can be turned off, and leaves the script's own
+mechanisms alone."""
 
 import json
 import sys
@@ -43,7 +44,11 @@ def test_all_patches_are_declared_and_those_that_measure_can_be_turned_off(scrip
     assert {"save", "signal", "backward", "train", "allreduce"} <= found <= supervising | measuring
     assert "final_train_loss" in scripts.read("summary.json")
     scripts.run("--measure", "off", ranks=2)
-    assert {"save", "signal"} <= set(json.loads((scripts.path / "found").read_text())[0]) <= supervising
+    assert (
+        {"save", "signal"}
+        <= set(json.loads((scripts.path / "found").read_text())[0])
+        <= supervising
+    )
     summary = scripts.read("summary.json")
     assert summary["steps"] == 3 and "step_ms" in summary and "final_train_loss" not in summary
     assert scripts.read("status.json")["step"] == 3 and not scripts.warnings()
@@ -52,8 +57,12 @@ def test_all_patches_are_declared_and_those_that_measure_can_be_turned_off(scrip
 BREAKS = {
     "the diagnosis": "from lockstep._run.timing.timeline import Timeline; Timeline.end_step = fail",
     "the loss": "from lockstep._run.progress import loss; loss._scalar = fail",
-    "the samples per second": "from lockstep._run.progress import samples; samples.batch_epoch = fail",
-    "the script's saves": "from lockstep._run.restart.finder import Finder; Finder.candidates = fail",
+    "the samples per second": (
+        "from lockstep._run.progress import samples; samples.batch_epoch = fail"
+    ),
+    "the script's saves": (
+        "from lockstep._run.restart.finder import Finder; Finder.candidates = fail"
+    ),
 }
 
 

@@ -1,4 +1,5 @@
-"""The loss, samples per second and total steps that `lockstep run` records, compared with the script's own."""
+"""The loss, samples per second and total steps that `lockstep run` records, compared with the
+script's own."""
 
 import json
 import struct
@@ -248,7 +249,9 @@ def test_loss_on_a_gpu_is_read_only_after_its_copy_has_arrived(monkeypatch):
             return on_host
 
     on_host, event = torch.zeros(()), SimpleNamespace(query=lambda: False)
-    monkeypatch.setattr(torch.cuda, "current_stream", lambda _: SimpleNamespace(record_event=lambda: event))
+    monkeypatch.setattr(
+        torch.cuda, "current_stream", lambda _: SimpleNamespace(record_event=lambda: event)
+    )
     losses = _loss.Loss(SimpleNamespace(others=(), count=2))
     losses.before_backward(torch.tensor(3.0).as_subclass(OnGpu), None)
     value = losses.take(None)

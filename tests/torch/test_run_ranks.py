@@ -39,7 +39,10 @@ def torchrun_spellings():
         value = "1" if action.default is None or action.dest == "nnodes" else str(action.default)
         value = "node" if action.dest == "numa_binding" else value
         if action.dest not in NOT_FOR_A_RUN:
-            yield from ((action.dest, [name] + [value] * (action.nargs != 0)) for name in action.option_strings)
+            yield from (
+                (action.dest, [name] + [value] * (action.nargs != 0))
+                for name in action.option_strings
+            )
 
 
 def test_every_option_of_the_installed_torchrun_is_known(tmp_path):
@@ -47,6 +50,8 @@ def test_every_option_of_the_installed_torchrun_is_known(tmp_path):
     for name, words in torchrun_spellings():
         command = [PROGRAM, "run", "--python", "echo", *words, "train.py"]
         output = launch(command, tmp_path, status=2 if name in REJECTED else 0)
-        assert "is not supported" in output if name in REJECTED else output.endswith(" train.py\n"), words
+        assert (
+            "is not supported" in output if name in REJECTED else output.endswith(" train.py\n")
+        ), words
     with pytest.raises(AssertionError, match="did you mean --nproc-per-node"):
         launch([PROGRAM, "run", "--nprocs-per-node=2", "train.py"], tmp_path)

@@ -50,7 +50,9 @@ def test_an_unreadable_record_is_an_error_only_for_its_own_run(recorded, damage)
     assert_is_not_trusted(recorded)
 
 
-def test_the_record_of_another_user_counts_only_in_the_run_that_the_user_has_named(recorded, monkeypatch):
+def test_the_record_of_another_user_counts_only_in_the_run_that_the_user_has_named(
+    recorded, monkeypatch
+):
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     new = recorded.with_name("new")
     assert Record.read(recorded).launch == 3 and not list(records_beside(new))

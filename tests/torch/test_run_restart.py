@@ -1,4 +1,5 @@
-"""`lockstep run --on-restart`: when the arguments are added, when the script is not started, and what a stop loses."""
+"""`lockstep run --on-restart`: when the arguments are added, when the script is not started, and
+what a stop loses."""
 
 import json
 import os
@@ -19,7 +20,12 @@ def test_arguments_are_added_only_if_there_is_a_checkpoint(scripts):
         torch.save(optimizer.state_dict(), f"my out/last.pt{'.tmp' * rank}")
         """,
     )
-    command = ["--checkpoints", "my out", "--on-restart", """--resume {checkpoint} "p='{checkpoint}'" ${x}"""]
+    command = [
+        "--checkpoints",
+        "my out",
+        "--on-restart",
+        """--resume {checkpoint} "p='{checkpoint}'" ${x}""",
+    ]
     assert "no complete checkpoint" in scripts.run(*command, "train.py", "first", ranks=2)
     assert scripts.saved("arguments", 2) == [["first"]] * 2
     scripts.run(*command, "train.py", "first", ranks=2)
@@ -34,7 +40,8 @@ def test_a_path_for_hydra_is_quoted(scripts):
     assert f"\nckpt_path='{scripts.path}/epoch=1.ckpt'\n" in log
 
 
-# It trains to the step in its first argument, and is killed there if that is odd. A test supplies save().
+# It trains to the step in its first argument, and is killed there if that is odd. A test supplies
+# save().
 RESUMING_SCRIPT = """
 import os, signal, sys, torch, lockstep
 torch.seed()
@@ -59,7 +66,16 @@ def train():
 def resume(scripts, steps, *options, status=None, place="out"):
     """Returns the path that the script got, "" for none, and None if it was not started."""
     status = 9 * (steps % 2) if status is None else status
-    scripts.run("--checkpoints", place, "--on-restart", "{checkpoint}", *options, "train.py", steps, status=status)
+    scripts.run(
+        "--checkpoints",
+        place,
+        "--on-restart",
+        "{checkpoint}",
+        *options,
+        "train.py",
+        steps,
+        status=status,
+    )
     lines = [line for line in scripts.log.splitlines() if line.startswith("ARGUMENTS")]
     return lines[0].removeprefix("ARGUMENTS").strip() if lines else None
 
@@ -81,7 +97,9 @@ def test_a_damaged_only_checkpoint_ends_the_job_until_the_user_decides(scripts):
 
 
 def test_start_from_a_path_holds_until_the_run_has_saved(scripts):
-    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(state(), f'out/step_{step}.pt')", "train()")
+    scripts.write(
+        RESUMING_SCRIPT, "save = lambda step: write(state(), f'out/step_{step}.pt')", "train()"
+    )
     resume(scripts, 8)
     assert resume(scripts, 0, "--start-from", "out/step_5.pt", status=6) is None
     assert [resume(scripts, steps, "--start-from", "out/step_4.pt") for steps in (1, 2, 0)] == [
@@ -114,15 +132,38 @@ def test_files_from_before_the_first_step_are_no_checkpoints_and_no_progress(scr
 
 
 def test_a_pattern_settles_an_unusual_name_and_a_mistake_in_it_is_noticed(scripts):
-    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(model.weight, f'out/w{step}.pt')", "train()")
+    scripts.write(
+        RESUMING_SCRIPT, "save = lambda step: write(model.weight, f'out/w{step}.pt')", "train()"
+    )
     assert resume(scripts, 4, place="out/w*.pt") == ""
     assert resume(scripts, 0, place="out/w*.pt") == "out/w4.pt"
-    assert resume(scripts, 0, place="outs", status=6) is None and "out/w4.pt: it looks like" in scripts.log
-    scripts.write(RESUMING_SCRIPT, "save = lambda step: write(state(), f'other/step_{step}.pt')", "train()")
+    assert (
+        resume(scripts, 0, place="outs", status=6) is None
+        and "out/w4.pt: it looks like" in scripts.log
+    )
+    scripts.write(
+        RESUMING_SCRIPT, "save = lambda step: write(state(), f'other/step_{step}.pt')", "train()"
+    )
     for mistake in "other/step-*.pt", "others":
-        assert resume(scripts, 2, "--run-dir", mistake[-2:] + "_run", "--start-from", "scratch", place=mistake) == ""
-        assert resume(scripts, 2, "--run-dir", mistake[-2:] + "_run", place=mistake, status=6) is None
-        assert "other/step_2.pt: it looks like a checkpoint, but --checkpoints does not cover it" in scripts.log
+        assert (
+            resume(
+                scripts,
+                2,
+                "--run-dir",
+                mistake[-2:] + "_run",
+                "--start-from",
+                "scratch",
+                place=mistake,
+            )
+            == ""
+        )
+        assert (
+            resume(scripts, 2, "--run-dir", mistake[-2:] + "_run", place=mistake, status=6) is None
+        )
+        assert (
+            "other/step_2.pt: it looks like a checkpoint, but --checkpoints does not cover it"
+            in scripts.log
+        )
 
 
 def test_a_declared_save_comes_first_whatever_its_format(scripts):
@@ -148,12 +189,17 @@ def test_without_the_option_the_saves_that_were_seen_count(scripts):
     save = "def save(step): write(state(), 'out/a.tmp'); os.rename('out/a.tmp', 'out/a.pt')"
     scripts.write(RESUMING_SCRIPT, save, "train()")
     scripts.run("--on-restart", "{checkpoint}", "train.py", 4)
-    assert scripts.read("status.json")["checkpoint"]["path"] == "out/a.pt" and progress(scripts) == 2
+    assert (
+        scripts.read("status.json")["checkpoint"]["path"] == "out/a.pt" and progress(scripts) == 2
+    )
     assert "ARGUMENTS out/a.pt" in scripts.run("--on-restart", "{checkpoint}", "train.py", 0)
 
 
 def test_a_script_without_optimizer_steps_makes_progress_when_its_state_changes(scripts):
-    scripts.write("import os, sys; os.makedirs('out', exist_ok=True); open('out/done.json', 'w').write(sys.argv[1])")
+    scripts.write(
+        "import os, sys; os.makedirs('out', exist_ok=True); open('out/done.json', "
+        "'w').write(sys.argv[1])"
+    )
     counts = []
     for done in 1, 2, 2:
         scripts.run("--checkpoints", "out", "train.py", json.dumps({"items": done}))
@@ -161,7 +207,9 @@ def test_a_script_without_optimizer_steps_makes_progress_when_its_state_changes(
     assert counts == [1, 2, 2]
 
 
-def test_a_launch_that_is_stuck_before_its_first_step_makes_no_progress_and_can_start_again(scripts):
+def test_a_launch_that_is_stuck_before_its_first_step_makes_no_progress_and_can_start_again(
+    scripts,
+):
     scripts.write(
         RESUMING_SCRIPT,
         """
@@ -186,7 +234,10 @@ def test_weights_that_the_script_overwrites_stay_its_checkpoint_after_a_kill(scr
 
 @pytest.mark.parametrize(
     "directory, killed_at, reason",
-    [("out", 4, "it was overwritten only in part"), ("out/step_{step}", 2, "it may have been writing this first save")],
+    [
+        ("out", 4, "it was overwritten only in part"),
+        ("out/step_{step}", 2, "it may have been writing this first save"),
+    ],
     ids=["in_place", "first_save"],
 )
 def test_a_kill_between_two_files_of_a_save_is_noticed(scripts, directory, killed_at, reason):
@@ -234,18 +285,28 @@ REPEATING = {
     "seeded": "build(0); train('out/last.pt')",
     "seeded_with_new_names": "build(0); train(f'out/model_{start}.pt')",
     "unseeded": "build(); train('out/last.pt')",
-    "watched": "build(); open('run/metrics.jsonl').read(); open('run/outcome.json').read(); train('out/last.pt')",
+    "watched": (
+        "build(); open('run/metrics.jsonl').read(); open('run/outcome.json').read(); "
+        "train('out/last.pt')"
+    ),
     "directory_per_launch": "build(); train(f'out/2026-01-01/10-00-0{start}/epoch={start}.ckpt')",
     "pretrained": "build(0); torch.seed(); model[2].reset_parameters(); train('out/last.pt')",
 }
 PROGRESSING = {
     "seeded": "build(0); load('out/last.pt'); train('out/last.pt')",
     "unseeded": "build(); load('out/last.pt'); train('out/last.pt')",
-    "from_elsewhere": "build(); load('.kept/a'); train('out/a.pt'); os.system('mkdir -p .kept; cp out/a.pt .kept/a')",
+    "from_elsewhere": (
+        "build(); load('.kept/a'); train('out/a.pt'); os.system('mkdir -p .kept; cp out/a.pt "
+        ".kept/a')"
+    ),
     "first_start_too_short": "build(0); train('out/last.pt' if start else 'out/predictions.pt')",
-    "trial_first": "build(0); train('', end=0); old = optimizer; build(0); load('out/a.pt'); train('out/a.pt')",
+    "trial_first": (
+        "build(0); train('', end=0); old = optimizer; build(0); load('out/a.pt'); train('out/a.pt')"
+    ),
     "one_model_per_start": "build(); train(f'out/fold{start}/last.pt')",
-    "models_with_one_name": "build(); start and open('out/n').read(); train('out/a.pt'); open('out/n', 'w').write('1')",
+    "models_with_one_name": (
+        "build(); start and open('out/n').read(); train('out/a.pt'); open('out/n', 'w').write('1')"
+    ),
     "same_weights_other_data": "build(0); torch.manual_seed(start); train(f'out/fold{start}.pt')",
 }
 
@@ -278,7 +339,9 @@ def test_a_stop_says_to_repeat_the_command_only_if_that_resumes(scripts, path):
     scripts.write(STOPPED_SCRIPT, f"build(0); sys.argv[1:] and load(sys.argv[1]); train('{path}')")
     command = ["--checkpoints", "out", "--on-restart", "{checkpoint}"]
     assert ("out/last.pt, repeat the command" in scripts.run(*command, status=75)) == bool(path)
-    assert ("out/last.pt to the script's arguments" in scripts.run(*command, status=75)) == bool(path)
+    assert ("out/last.pt to the script's arguments" in scripts.run(*command, status=75)) == bool(
+        path
+    )
     assert "repeat the command" not in scripts.run("--checkpoints", "out", status=75)
 
 
@@ -288,9 +351,18 @@ def test_crashing_starts_that_repeat_each_other_are_reported_in_the_fourth(scrip
 
 
 LOSSES = {
-    "never": ("train('')", "5 steps are lost, because the script saved no checkpoint in this launch"),
-    "earlier": ("train('out/last.pt')", "2 steps are lost, because the script saved no checkpoint when it was stopped"),
-    "numpy": ("import numpy; train('out/last.npy', lambda path: numpy.save(path, 1))", "2 steps are lost"),
+    "never": (
+        "train('')",
+        "5 steps are lost, because the script saved no checkpoint in this launch",
+    ),
+    "earlier": (
+        "train('out/last.pt')",
+        "2 steps are lost, because the script saved no checkpoint when it was stopped",
+    ),
+    "numpy": (
+        "import numpy; train('out/last.npy', lambda path: numpy.save(path, 1))",
+        "2 steps are lost",
+    ),
     "interrupted": ("train('out/last.pt', end=signal.SIGINT)", "2 steps are lost"),
     "at_the_stop": ("train(''); torch.save(model, '.elsewhere.pt')", None),
     "numpy_at_the_stop": ("import numpy; train(''); numpy.save('out/last.npy', 1)", None),

@@ -32,14 +32,23 @@ def test_unchanged_script(scale, lockstep, tmp_path):
     said = scale("--ranks 1,3 -- train.py --record launches", env={"OMP_NUM_THREADS": ""})
     assert (tmp_path / "launches").read_text() == "1 6 1\n3 6 1\n"
     one, three = rows(tmp_path)
-    assert float(three["speedup"]) == pytest.approx(3 * float(one["step_ms"]) / float(three["step_ms"]), rel=1e-4)
-    assert [three[key] for key in ("mode", "nodes", "global_batch", "samples_per_s")] == ["weak", "1", "", ""]
+    assert float(three["speedup"]) == pytest.approx(
+        3 * float(one["step_ms"]) / float(three["step_ms"]), rel=1e-4
+    )
+    assert [three[key] for key in ("mode", "nodes", "global_batch", "samples_per_s")] == [
+        "weak",
+        "1",
+        "",
+        "",
+    ]
     assert "input sizes agree" in said and "invalid" not in said and "alone" not in said
     assert "samples/s" not in lockstep("report", "study")
     lockstep("forecast", "study", "--ranks", "3,8", "--json", "forecast.json")
     measured, larger = json.loads((tmp_path / "forecast.json").read_text())["rows"]
     assert measured["step_ms"] >= 0.999 * float(three["step_ms"]) and larger["global_batch"] is None
-    assert "needs the script's batch size" in lockstep("forecast", "study", "--mode", "strong", status=2)
+    assert "needs the script's batch size" in lockstep(
+        "forecast", "study", "--mode", "strong", status=2
+    )
 
     said = scale("--ranks 1,3 --mode strong -- train.py --record launches")
     assert "The speed-ups are invalid" in said and "round 1/1" not in said
@@ -53,7 +62,9 @@ def test_divided_batch_is_strong_scaling(scale, tmp_path):
     said = scale("--ranks 1,2 -- -m train --accumulate 4 --compile")
     one, two = rows(tmp_path)
     assert two["mode"] == "strong" and "invalid" not in said
-    assert float(two["speedup"]) == pytest.approx(float(one["step_ms"]) / float(two["step_ms"]), rel=1e-4)
+    assert float(two["speedup"]) == pytest.approx(
+        float(one["step_ms"]) / float(two["step_ms"]), rel=1e-4
+    )
 
 
 def test_placeholders_and_sweep(scale, tmp_path):
@@ -79,7 +90,10 @@ def test_script_without_steps_ends_the_study(scale, tmp_path):
 def test_ranks_that_train_alone(scale, tmp_path):
     scale("--ranks 2 --cpu-backend gloo -- train.py --alone")
     assert "each rank trained alone" in (tmp_path / "study/speedup.svg").read_text()
-    assert json.loads((tmp_path / "study/scaling.json").read_text())["points"][0]["algorithm"] == "gloo"
+    assert (
+        json.loads((tmp_path / "study/scaling.json").read_text())["points"][0]["algorithm"]
+        == "gloo"
+    )
 
 
 @pytest.mark.parametrize(
@@ -111,7 +125,10 @@ def test_report_of_a_continued_run(lockstep, warm_python, tmp_path):
     assert "optimizer steps 21" in said and "script train.py" in said and "median step time" in said
     page = (tmp_path / "run/report.html").read_text()
     assert "Step time" in page and "Learning rate" in page
-    assert not any(claim in said + page for claim in ("samples/s", "samples<")) and "training loss" in said
+    assert (
+        not any(claim in said + page for claim in ("samples/s", "samples<"))
+        and "training loss" in said
+    )
     shutil.copytree(tmp_path / "run", tmp_path / "other")
     assert "step_ms of other equals" in lockstep("report", "run", "other", "--compare")
 
@@ -140,7 +157,12 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
 
     monkeypatch.setattr(torch.cuda, "Event", Event)
     monkeypatch.setattr(torch.cuda, "current_stream", lambda device: None)
-    groups = [{"params": [SimpleNamespace(device=torch.device("cuda", 0))], "lr": torch.ones((), device="meta")}]
+    groups = [
+        {
+            "params": [SimpleNamespace(device=torch.device("cuda", 0))],
+            "lr": torch.ones((), device="meta"),
+        }
+    ]
     world = SimpleNamespace(place=SimpleNamespace(rank=0, size=1), call=lambda *_: None)
     options = SimpleNamespace(name="train", steps=0, tensorboard=False)
     log = step_log.StepLog(tmp_path, world, options, step_log.Progress(None, 0, 0))

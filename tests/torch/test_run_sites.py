@@ -1,4 +1,5 @@
-"""`lockstep run` on mocks of a GPU cluster: its MPI library, its two sockets, and its Slurm variables."""
+"""`lockstep run` on mocks of a GPU cluster: its MPI library, its two sockets, and its Slurm
+variables."""
 
 import os
 import subprocess
@@ -8,7 +9,10 @@ from pathlib import Path
 import pytest
 from conftest import PROGRAM, launch
 
-SHOW_CPUS = '#!/bin/sh\necho "rank ${OMPI_COMM_WORLD_LOCAL_RANK:-${MPI_LOCALRANKID:-0}}: $(taskset -pc $$ | cut -d" " -f6)"\n'
+SHOW_CPUS = (
+    '#!/bin/sh\necho "rank ${OMPI_COMM_WORLD_LOCAL_RANK:-${MPI_LOCALRANKID:-0}}: $(taskset -pc $$ '
+    '| cut -d" " -f6)"\n'
+)
 CHOOSES_GPUS = """
 import ctypes, os
 os.environ["CUDA_VISIBLE_DEVICES"] = "2,3"
@@ -26,14 +30,19 @@ def write_files(root, files):
 
 def with_mounts(directory, *targets):
     """The words before a command that sees `directory`/TARGET in place of each /TARGET."""
-    if subprocess.run(["unshare", "--map-root-user", "--mount", "true"], capture_output=True).returncode:
+    if subprocess.run(
+        ["unshare", "--map-root-user", "--mount", "true"], capture_output=True
+    ).returncode:
         pytest.skip("this user may not create a mount namespace")
     mounts = "".join(f"mount --bind {directory}/{each} /{each} && " for each in targets)
     return ["unshare", "--map-root-user", "--mount", "sh", "-c", mounts + 'exec "$@"', "sh"]
 
 
 def compile_library(path, source):
-    subprocess.run(["cc", "-shared", "-fPIC", f"-Wl,-soname,{path.name}", "-xc", source, "-ldl", "-o", path], check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", f"-Wl,-soname,{path.name}", "-xc", source, "-ldl", "-o", path],
+        check=True,
+    )
     return str(path)
 
 
@@ -43,7 +52,9 @@ def site_mpi(tmp_path):
 
 
 @pytest.mark.parametrize("modules", [None, "all"])
-def test_mpi_does_not_start_cuda_before_the_script_or_the_script_is_told(scripts, site_mpi, modules):
+def test_mpi_does_not_start_cuda_before_the_script_or_the_script_is_told(
+    scripts, site_mpi, modules
+):
     scripts.python = sys.executable
     scripts.write(CHOOSES_GPUS)
     log = scripts.run(env={"LD_PRELOAD": site_mpi, **({"UCX_MODULES": modules} if modules else {})})
@@ -52,39 +63,83 @@ def test_mpi_does_not_start_cuda_before_the_script_or_the_script_is_told(scripts
 
 
 @pytest.mark.parametrize("has_gtl", [False, True])
-def test_gpu_support_of_cray_mpich_stays_on_only_with_its_library(lockstep, tmp_path, site_mpi, has_gtl):
+def test_gpu_support_of_cray_mpich_stays_on_only_with_its_library(
+    lockstep, tmp_path, site_mpi, has_gtl
+):
     gtl = compile_library(tmp_path / "libmpi_gtl_cuda.so.0", os.devnull) if has_gtl else ""
     variables = {"LD_PRELOAD": f"{site_mpi} {gtl}", "MPICH_GPU_SUPPORT_ENABLED": "1"}
-    assert ("GPU support is on" in lockstep("bench", "allreduce", "-b", "4", "-e", "4", env=variables)) == has_gtl
+    assert (
+        "GPU support is on" in lockstep("bench", "allreduce", "-b", "4", "-e", "4", env=variables)
+    ) == has_gtl
 
 
-@pytest.mark.parametrize("gpus, threads", [({}, 3), ({"SLURM_GPUS_ON_NODE": "1"}, 3), ({"SLURM_GPUS_ON_NODE": "4"}, 1)])
+@pytest.mark.parametrize(
+    "gpus, threads", [({}, 3), ({"SLURM_GPUS_ON_NODE": "1"}, 3), ({"SLURM_GPUS_ON_NODE": "4"}, 1)]
+)
 def test_cpus_of_a_gpu_rank_are_left_to_its_workers(scripts, gpus, threads):
     scripts.write("import os; print('threads:', os.environ['OMP_NUM_THREADS'])")
-    command = ["env", "-u", "OMP_NUM_THREADS", PROGRAM, "run", "--python", scripts.python, "train.py"]
-    assert f"threads: {threads}\n" in launch(command, scripts.path, env={"SLURM_CPUS_PER_TASK": "3", **gpus})
+    command = [
+        "env",
+        "-u",
+        "OMP_NUM_THREADS",
+        PROGRAM,
+        "run",
+        "--python",
+        scripts.python,
+        "train.py",
+    ]
+    assert f"threads: {threads}\n" in launch(
+        command, scripts.path, env={"SLURM_CPUS_PER_TASK": "3", **gpus}
+    )
 
 
 @pytest.fixture
 def two_sockets(tmp_path):
-    """Each has one CPU, and GPU 0 is on the second. Returns the CPUs, and a function that gives those of the ranks."""
+    """Each has one CPU, and GPU 0 is on the second. Returns the CPUs, and a function that gives
+    those of the ranks."""
     cpus = sorted(os.sched_getaffinity(0))[:2]
     if len(cpus) < 2:
         pytest.skip("this machine has one CPU")
     packages = [f"sys/devices/system/cpu/cpu{each}/topology/physical_package_id" for each in cpus]
     files = {"show.sh": SHOW_CPUS, "train.py": "", "sys/devices/system/node/online": "0-1"}
-    files["nvidia-smi"] = "#!/bin/sh\necho '00000000:CA:00.0, GPU-a1, NVIDIA H100\n00000000:DB:00.0, GPU-b2, NVIDIA H100'"
+    files["nvidia-smi"] = (
+        "#!/bin/sh\necho '00000000:CA:00.0, GPU-a1, NVIDIA H100\n00000000:DB:00.0, GPU-b2, NVIDIA "
+        "H100'"
+    )
     for node, gpu in enumerate(["0000:db:00.0", "0000:ca:00.0"]):
         files[f"sys/devices/system/node/node{node}/cpulist"] = str(cpus[node])
         files[f"sys/bus/pci/devices/{gpu}/numa_node"] = files[packages[node]] = str(node)
     write_files(tmp_path, files)
-    inside = [*with_mounts(tmp_path, "sys/devices/system/node", "sys/bus/pci", *packages), "taskset", "-c"]
+    inside = [
+        *with_mounts(tmp_path, "sys/devices/system/node", "sys/bus/pci", *packages),
+        "taskset",
+        "-c",
+    ]
 
     def run(*options, **variables):
-        visible = [] if "CUDA_VISIBLE_DEVICES" in variables else ["env", "-u", "CUDA_VISIBLE_DEVICES"]  # CTest sets it
-        command = [*inside, "{},{}".format(*cpus), *visible, PROGRAM, "run", "--python", "./show.sh", *options, "train.py"]
-        log = launch(command, tmp_path, env={"PATH": f"{tmp_path}:{os.environ['PATH']}", **variables})
-        return [line.partition(": ")[2] for line in sorted(log.splitlines()) if line.startswith(("rank", "lockstep"))]
+        # CTest sets it
+        visible = (
+            [] if "CUDA_VISIBLE_DEVICES" in variables else ["env", "-u", "CUDA_VISIBLE_DEVICES"]
+        )
+        command = [
+            *inside,
+            "{},{}".format(*cpus),
+            *visible,
+            PROGRAM,
+            "run",
+            "--python",
+            "./show.sh",
+            *options,
+            "train.py",
+        ]
+        log = launch(
+            command, tmp_path, env={"PATH": f"{tmp_path}:{os.environ['PATH']}", **variables}
+        )
+        return [
+            line.partition(": ")[2]
+            for line in sorted(log.splitlines())
+            if line.startswith(("rank", "lockstep"))
+        ]
 
     return [str(each) for each in cpus], run
 

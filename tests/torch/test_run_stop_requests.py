@@ -30,7 +30,11 @@ def assert_stopped_together(log, ranks):
     "request_, reason, script",
     [
         ("", "SIGUSR1", "import lockstep; train(lockstep.should_stop)"),
-        ("TERM\n", "SIGTERM", "got = []; signal.signal(signal.SIGTERM, lambda *_: got.append(1)); train(lambda: got)"),
+        (
+            "TERM\n",
+            "SIGTERM",
+            "got = []; signal.signal(signal.SIGTERM, lambda *_: got.append(1)); train(lambda: got)",
+        ),
     ],
     ids=["should_stop", "handler"],
 )
@@ -43,9 +47,13 @@ def test_change_of_the_stop_file_stops_all_ranks(scripts, request_, reason, scri
 
 def test_should_stop_reads_the_stop_file_without_the_command(scripts):
     (scripts.path / "stop").touch()
-    start = "import os, time, lockstep; lockstep.init(); rank = lockstep.rank(); step = lambda: None"
+    start = (
+        "import os, time, lockstep; lockstep.init(); rank = lockstep.rank(); step = lambda: None"
+    )
     scripts.write(start, TRAIN, "train(lockstep.should_stop); lockstep.shutdown()")
-    assert_stopped_together(launch([scripts.python, "train.py"], scripts.path, ranks=2, env=STOP_FILE), 2)
+    assert_stopped_together(
+        launch([scripts.python, "train.py"], scripts.path, ranks=2, env=STOP_FILE), 2
+    )
 
 
 def test_duplicate_signals_call_each_handler_once(scripts):

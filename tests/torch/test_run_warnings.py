@@ -1,4 +1,5 @@
-"""Ranks whose weights differ on purpose get no warning. test_run_supervision.py has the mistakes that do."""
+"""Ranks whose weights differ on purpose get no warning. test_run_supervision.py has the mistakes
+that do."""
 
 import pytest
 from scripted import DDP_SCRIPT
@@ -31,7 +32,8 @@ for _ in range(6):
 CORRECT = {
     "averager": PLAIN + AVERAGER.format(0),
     "by_hand": PLAIN + BY_HAND.format("pass"),
-    "logs_its_loss": PLAIN + BY_HAND.format("dist.all_reduce(torch.tensor(loss)); time.sleep(0.1 * (index < 9))"),
+    "logs_its_loss": PLAIN
+    + BY_HAND.format("dist.all_reduce(torch.tensor(loss)); time.sleep(0.1 * (index < 9))"),
     "no_sync": DDP_SCRIPT + "(local := model.no_sync()).__enter__()" + BY_HAND.format("pass"),
     "post_local": DDP_SCRIPT + POST_LOCAL + AVERAGER.format(3),
     "only_at_the_end": PLAIN + BY_HAND.format("pass").replace("% 10", "% 20"),
@@ -44,7 +46,9 @@ def test_correct_script_gets_no_warning(scripts, name):
     scripts.write(CORRECT[name])
     scripts.run(ranks=2)
     assert not scripts.warnings()
-    assert ("unless the script uses local SGD" in scripts.log) == ("have averaged their weights" in scripts.log)
+    assert ("unless the script uses local SGD" in scripts.log) == (
+        "have averaged their weights" in scripts.log
+    )
 
 
 def test_ranks_that_never_average_get_a_note_at_once_and_a_warning_later(scripts):

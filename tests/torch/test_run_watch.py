@@ -35,10 +35,15 @@ def generate(path, ranks=1024, step=1000, status="running", age_s=0):
     path.mkdir(parents=True, exist_ok=True)
     now = time.time() - age_s
     gpu = dict(utilisation=0.9, throttled=[])
-    each = [dict(rank=r, host=f"n{r // 8}", phases_ms=PHASES, caused_ms=0, gpu=gpu) for r in range(ranks)]
+    each = [
+        dict(rank=r, host=f"n{r // 8}", phases_ms=PHASES, caused_ms=0, gpu=gpu)
+        for r in range(ranks)
+    ]
     each[-1].update(host=MARKUP, caused_ms=9, gpu=dict(utilisation=0.5, throttled=["power"]))
     files = {
-        "outcome.json": dict(status=status, reason="" if status == "running" else MARKUP, launch="a"),
+        "outcome.json": dict(
+            status=status, reason="" if status == "running" else MARKUP, launch="a"
+        ),
         "script.json": dict(command=["train.py"], restarts=2),
         "status.json": dict(
             step=step,
@@ -49,7 +54,9 @@ def generate(path, ranks=1024, step=1000, status="running", age_s=0):
             loss_history=[[1 + i * step // 128, 0.25 + 2 / (1 + i)] for i in range(128)],
             phases_ms=PHASES,
             ranks=each,
-            verdict=dict(cause="slow_rank", gain=0.18, text=f"{MARKUP} is slow.", remedy="Exclude that node."),
+            verdict=dict(
+                cause="slow_rank", gain=0.18, text=f"{MARKUP} is slow.", remedy="Exclude that node."
+            ),
             checkpoint=dict(step=900, path="out/last.pt", time_s=now - 600),
             deadline_s=now + 7200,
         ),
@@ -58,7 +65,9 @@ def generate(path, ranks=1024, step=1000, status="running", age_s=0):
     for name, content in files.items():
         (path / name).write_text(json.dumps(content) + "\n")
         os.utime(path / name, (now, now))
-    (path / "rank-0.log").write_text(f"{MARKUP}\n{'漢' * 150}\n 10%\r\x1b[32m 90%\x1b[0m\n", encoding="utf-8")
+    (path / "rank-0.log").write_text(
+        f"{MARKUP}\n{'漢' * 150}\n 10%\r\x1b[32m 90%\x1b[0m\n", encoding="utf-8"
+    )
 
 
 @pytest.fixture
@@ -68,8 +77,19 @@ def watch(tmp_path):
     (tmp_path / "bin/env").symlink_to("/usr/bin/env")
 
     def run(*arguments, columns=80, status=0):
-        env = {**os.environ, "PATH": str(tmp_path / "bin"), "COLUMNS": str(columns), "LC_ALL": "C.UTF-8"}
-        ended = subprocess.run([PROGRAM, "watch", *arguments], cwd=tmp_path, env=env, capture_output=True, timeout=HUNG_S)
+        env = {
+            **os.environ,
+            "PATH": str(tmp_path / "bin"),
+            "COLUMNS": str(columns),
+            "LC_ALL": "C.UTF-8",
+        }
+        ended = subprocess.run(
+            [PROGRAM, "watch", *arguments],
+            cwd=tmp_path,
+            env=env,
+            capture_output=True,
+            timeout=HUNG_S,
+        )
         assert ended.returncode == status, ended.stderr
         return (ended.stderr if status else ended.stdout).decode()
 
@@ -85,9 +105,25 @@ def test_screen_of_1024_ranks_fits_and_has_no_control_characters(watch, tmp_path
     assert {each for each in screen if unicodedata.category(each)[0] == "C"} == {"\n"}
     if columns < 80:
         return
-    expected = ["running", "1024 ranks on 129 hosts", "step 1000 of 4000 (25 %)", "ETA 2m30s", "640 samples/s", "0.25"]
-    expected += ["wait 12.0 ms (24 %)", "slow_rank", "Exclude that node", "lowest 50 %", "power", "step 900"]
-    assert [each for each in [*expected, "2 restarts", "m left", " 90%"] if each not in screen] == []
+    expected = [
+        "running",
+        "1024 ranks on 129 hosts",
+        "step 1000 of 4000 (25 %)",
+        "ETA 2m30s",
+        "640 samples/s",
+        "0.25",
+    ]
+    expected += [
+        "wait 12.0 ms (24 %)",
+        "slow_rank",
+        "Exclude that node",
+        "lowest 50 %",
+        "power",
+        "step 900",
+    ]
+    assert [
+        each for each in [*expected, "2 restarts", "m left", " 90%"] if each not in screen
+    ] == []
     assert re.search(r"throttled.*\n 1023 <script>", screen) and "10%" not in screen
 
 
@@ -100,11 +136,14 @@ def test_length_of_the_logs_does_not_matter(watch, tmp_path):
             file.seek(1 << 40)  # reading this hole would take longer than the timeout
             file.write(f"\n{last}\n")
     screen = watch("run", "--total-steps", "3007")
-    assert all(each in screen for each in ("step 7 of 3007", "ETA 1m00s", "1.5", "20.0 ms per step"))
+    assert all(
+        each in screen for each in ("step 7 of 3007", "ETA 1m00s", "1.5", "20.0 ms per step")
+    )
 
 
 @pytest.mark.parametrize(
-    "options, state", [(dict(age_s=3600), "probably killed"), (dict(status="failed"), "failed"), ({}, "starting")]
+    "options, state",
+    [(dict(age_s=3600), "probably killed"), (dict(status="failed"), "failed"), ({}, "starting")],
 )
 def test_run_that_makes_no_steps_has_no_eta(watch, tmp_path, options, state):
     generate(tmp_path / "run", ranks=2, **options)
@@ -116,8 +155,21 @@ def test_run_that_makes_no_steps_has_no_eta(watch, tmp_path, options, state):
 
 def test_damaged_files(watch, tmp_path):
     generate(tmp_path / "run", ranks=2)
-    absurd = dict(step=-5, total_steps=0, step_ms=1e308, ranks=[1, {}], loss_history=[[1, 1e308], [2, -1e308], 3])
-    for text in "", "\0" * 100, "[1]", '{"step": 3, "st', json.dumps(absurd), json.dumps({**absurd, "step": 2**62}):
+    absurd = dict(
+        step=-5,
+        total_steps=0,
+        step_ms=1e308,
+        ranks=[1, {}],
+        loss_history=[[1, 1e308], [2, -1e308], 3],
+    )
+    for text in (
+        "",
+        "\0" * 100,
+        "[1]",
+        '{"step": 3, "st',
+        json.dumps(absurd),
+        json.dumps({**absurd, "step": 2**62}),
+    ):
         for file in (tmp_path / "run").iterdir():
             file.write_text(text)
         assert watch("run").startswith("Run ")
@@ -129,7 +181,9 @@ def test_damaged_files(watch, tmp_path):
 
 def test_job_id(watch, tmp_path):
     def slurm(state, reason="None"):
-        text = SCONTROL.format(state=state, reason=reason, end=int(time.time()) + 140, home=tmp_path)
+        text = SCONTROL.format(
+            state=state, reason=reason, end=int(time.time()) + 140, home=tmp_path
+        )
         (tmp_path / "bin/scontrol").write_text(text)
         (tmp_path / "bin/scontrol").chmod(0o755)
 
@@ -137,7 +191,9 @@ def test_job_id(watch, tmp_path):
     assert "queued (Priority)" in watch("4711")
     assert "cannot find job 12" in watch("12", status=2)
     generate(tmp_path / "my run", ranks=2, step=100000)
-    (tmp_path / "job.log").write_text("lockstep: job 4711 on n[1-2], restart 0: my run from the beginning\n")
+    (tmp_path / "job.log").write_text(
+        "lockstep: job 4711 on n[1-2], restart 0: my run from the beginning\n"
+    )
     slurm("RUNNING")
     assert "the time limit comes before the ETA" in watch("4711", columns=200)
     slurm("NODE_FAIL")
@@ -182,7 +238,9 @@ def test_report_shows_the_diagnosis_as_text_and_figures(lockstep, tmp_path):
     said = lockstep("report", "run")
     assert "slow_rank" in said and "Division of a step" in said and not {"\x1b", "\x9b"} & set(said)
     page = (tmp_path / "run/report.html").read_text(encoding="utf-8")
-    assert "<script>" not in page and "rank 1023 on &#60;script" in page and "throttled: power" in page
+    assert (
+        "<script>" not in page and "rank 1023 on &#60;script" in page and "throttled: power" in page
+    )
     assert len(page) < 50_000 and "\u202e" not in page
 
 
@@ -192,4 +250,6 @@ def test_real_run(scripts, watch):
     scripts.run(ranks=2)
     screen = watch("run")
     loss = re.findall(r"own loss (\S+)", screen)[-1]
-    assert re.search(rf"Run +done.*2 ranks(?s:.*)step 12\b(?s:.*)Loss +{loss}\b(?s:.*)1 restart\b", screen)
+    assert re.search(
+        rf"Run +done.*2 ranks(?s:.*)step 12\b(?s:.*)Loss +{loss}\b(?s:.*)1 restart\b", screen
+    )

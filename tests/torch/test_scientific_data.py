@@ -1,4 +1,5 @@
-"""Sample files, forecasts, augmented masks and mask folders, end to end and against NumPy and Pillow."""
+"""Sample files, forecasts, augmented masks and mask folders, end to end and against NumPy and
+Pillow."""
 
 import json
 
@@ -43,16 +44,23 @@ def write_deepcam(folder, count, grid=(8, 12)):
 def test_augmented_sample_files_resume_exactly_on_any_number_of_ranks(lockstep, tmp_path):
     masks = write_deepcam(tmp_path, 13)
     (tmp_path / "r.yaml").write_text(
-        MODEL + "batch: {global: 6, microbatch: 2}\ntrain: {steps: 30}\nrate: {peak: 0.1}\nrate_shape: constant\n"
-        "data: {files: [data-*.h5], sample_axes: 0, target: labels_0, layout: channels_last, crop: padded, "
-        "estimate_statistics: true, crop_padding: 3, flip_axes: [0], shift_axes: [-1], threads: 2}\n"
+        MODEL
+        + (
+            "batch: {global: 6, microbatch: 2}\ntrain: {steps: 30}\nrate: {peak: 0.1}\n"
+            "rate_shape: constant\n"
+            "data: {files: [data-*.h5], sample_axes: 0, target: labels_0, layout: channels_last, "
+            "crop: padded, estimate_statistics: true, crop_padding: 3, flip_axes: [0], "
+            "shift_axes: [-1], threads: 2}\n"
+        )
     )
     lockstep("train", "r.yaml", "--run-dir", "whole", ranks=3)
     lockstep("train", "r.yaml", "--run-dir", "cut", *settings("train.steps=7"), ranks=3)
     lockstep("train", "r.yaml", "--run-dir", "cut", "--resume", ranks=3)
     lockstep("train", "r.yaml", "--run-dir", "alone")
     lockstep("train", "r.yaml", "--run-dir", "plain", *settings("data.shift_axes=[]"))
-    whole, cut, alone, plain = (summary(tmp_path / run) for run in ("whole", "cut", "alone", "plain"))
+    whole, cut, alone, plain = (
+        summary(tmp_path / run) for run in ("whole", "cut", "alone", "plain")
+    )
     assert whole["parameter_hash"] == cut["parameter_hash"]
     assert whole["eval"]["loss"] == pytest.approx(alone["eval"]["loss"], rel=1e-5)
     assert whole["eval"]["loss"] != pytest.approx(plain["eval"]["loss"], rel=1e-5)
@@ -75,10 +83,17 @@ def test_a_forecast_is_evaluated_and_predicted_in_physical_units(lockstep, tmp_p
     for name, steps in {"a": slice(0, 9), "b": slice(9, 18), "held": slice(18, 23)}.items():
         write(tmp_path / f"{name}.h5", z=z[steps], time=times[steps])
     (tmp_path / "r.yaml").write_text(
-        MODEL + "loss: mse\nbatch: {global: 5}\ntrain: {steps: 200}\nrate: {peak: 0.05}\neval: {files: [held.h5]}\n"
-        "data: {files: [a.h5, b.h5], target: z, lead: 3, mean: [280], deviation: [5], crop: padded, crop_padding: 2}\n"
+        MODEL
+        + (
+            "loss: mse\nbatch: {global: 5}\ntrain: {steps: 200}\nrate: {peak: 0.05}\neval: "
+            "{files: [held.h5]}\n"
+            "data: {files: [a.h5, b.h5], target: z, lead: 3, mean: [280], deviation: [5], crop: "
+            "padded, crop_padding: 2}\n"
+        )
     )
-    assert "15 pairs from 18 time steps in 1 series" in lockstep("train", "r.yaml", "--run-dir", "run")
+    assert "15 pairs from 18 time steps in 1 series" in lockstep(
+        "train", "r.yaml", "--run-dir", "run"
+    )
     lockstep("eval", "run", "--predictions", "e.h5")
     np.testing.assert_allclose(read(tmp_path / "e.h5", "target"), z[21:], atol=1e-3)
     lockstep("predict", "run", "held.h5", "--output", "p.h5")
@@ -90,13 +105,19 @@ def test_area_weights_follow_the_evaluation_crop(lockstep, tmp_path):
     z = np.random.default_rng(0).normal(size=(5, 1, 7, 6)).astype("f4")
     write(tmp_path / "a.h5", z=z, lat=latitudes)
     (tmp_path / "r.yaml").write_text(
-        MODEL + "loss: mse\nmetric: {name: rmse, rmse: {by_area: true}}\nbatch: {global: 2}\ntrain: {steps: 1}\n"
-        "data: {files: [a.h5], target: z, lead: 1, crop_size: [3, 4]}\n"
+        MODEL
+        + (
+            "loss: mse\nmetric: {name: rmse, rmse: {by_area: true}}\nbatch: {global: 2}\ntrain: "
+            "{steps: 1}\n"
+            "data: {files: [a.h5], target: z, lead: 1, crop_size: [3, 4]}\n"
+        )
     )
     lockstep("train", "r.yaml", "--run-dir", "run")
     lockstep("eval", "run", "--predictions", "e.h5")
     errors = (read(tmp_path / "e.h5", "prediction") - z[1:, :, 2:5, 1:5]) ** 2
-    expected = np.sqrt(np.average(errors.mean(axis=(0, 1, 3)), weights=np.cos(np.radians(latitudes[2:5]))))
+    expected = np.sqrt(
+        np.average(errors.mean(axis=(0, 1, 3)), weights=np.cos(np.radians(latitudes[2:5])))
+    )
     assert summary(tmp_path / "run")["eval"]["rmse"] == pytest.approx(expected, rel=1e-5)
 
 
@@ -114,13 +135,37 @@ def indexed(labels):
 COLOURS = np.array([[0, 0, 0], [0, 128, 0], [128, 0, 0]], "u1")
 ENCODINGS = {
     "palette": (indexed, [0, 1, 2], 3),
-    "grey with void": (lambda labels: Image.fromarray(np.array([0, 1, 255], "u1")[labels]), [0, 1, 255], 2),
-    "black and white": (lambda labels: Image.fromarray(np.array([0, 255, 255], "u1")[labels]), [0, 1, 1], 2),
+    "grey with void": (
+        lambda labels: Image.fromarray(np.array([0, 1, 255], "u1")[labels]),
+        [0, 1, 255],
+        2,
+    ),
+    "black and white": (
+        lambda labels: Image.fromarray(np.array([0, 255, 255], "u1")[labels]),
+        [0, 1, 1],
+        2,
+    ),
     "one bit": (lambda labels: Image.fromarray(labels > 0), [0, 1, 1], 2),
-    "sixteen bits": (lambda labels: Image.fromarray(np.array([0, 1, 300], "u2")[labels]), [0, 1, 300], 301),
+    "sixteen bits": (
+        lambda labels: Image.fromarray(np.array([0, 1, 300], "u2")[labels]),
+        [0, 1, 300],
+        301,
+    ),
     "colours": (lambda labels: Image.fromarray(COLOURS[labels]), [0, 1, 2], 3),
 }
-IMPORT = ["data", "import", "images", "--input", "images", "--masks", "masks", "--output", "o.h5", "--size", "5"]
+IMPORT = [
+    "data",
+    "import",
+    "images",
+    "--input",
+    "images",
+    "--masks",
+    "masks",
+    "--output",
+    "o.h5",
+    "--size",
+    "5",
+]
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
@@ -134,7 +179,9 @@ def test_masks_are_cropped_and_resized_like_pillow(lockstep, tmp_path, encoding)
         save(tmp_path / f"masks/{split}/{i % 3}_mask.png", encode(labels))
         side = min(height, width)
         box = ((width - side) / 2, (height - side) / 2, (width + side) / 2, (height + side) / 2)
-        expected[split].append(np.array(stored)[np.array(indexed(labels).resize((5, 5), Image.NEAREST, box))])
+        expected[split].append(
+            np.array(stored)[np.array(indexed(labels).resize((5, 5), Image.NEAREST, box))]
+        )
     lockstep(*IMPORT)
     with h5py.File(tmp_path / "o.h5") as file:
         assert file.attrs["classes"] == classes
@@ -150,8 +197,12 @@ def test_masks_follow_the_orientation_of_their_image(lockstep, tmp_path, upright
     save(tmp_path / "images/a.png", Image.fromarray((100 * labels).astype("u1")), exif=exif)
     save(tmp_path / "masks/a.png", indexed(np.rot90(labels, -1) if upright else labels))
     lockstep(*IMPORT)
-    np.testing.assert_array_equal(read(tmp_path / "o.h5", "train/mask")[0], np.rot90(labels, -1)[1:6])
-    np.testing.assert_array_equal(read(tmp_path / "o.h5", "train/image")[0, 0], 100 * np.rot90(labels, -1)[1:6])
+    np.testing.assert_array_equal(
+        read(tmp_path / "o.h5", "train/mask")[0], np.rot90(labels, -1)[1:6]
+    )
+    np.testing.assert_array_equal(
+        read(tmp_path / "o.h5", "train/image")[0, 0], 100 * np.rot90(labels, -1)[1:6]
+    )
 
 
 def test_missing_and_unsuitable_masks_are_named(lockstep, tmp_path):

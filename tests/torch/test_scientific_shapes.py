@@ -24,7 +24,8 @@ def in_own_directory(tmp_path, monkeypatch):
 def train(lockstep, tmp_path):
     def run(data, *options, model=CONV, loss="mse", files="a.h5", **how):
         (tmp_path / "r.yaml").write_text(
-            f"model: {model}\nloss: {loss}\ndevice: cpu\nbatch: {{global: 2}}\ntrain: {{steps: 1}}\n"
+            f"model: {model}\nloss: {loss}\ndevice: cpu\nbatch: {{global: 2}}\ntrain: {{steps: "
+            "1}\n"
             f"data: {{files: [{files}], {data}}}\n"
         )
         return lockstep("train", "r.yaml", "--run-dir", "run", *options, **how)
@@ -58,9 +59,14 @@ def test_a_volume_target_is_not_reordered_as_an_image(lockstep, train, layout, g
 
 @pytest.mark.parametrize("sample, channels", [((3, 4, 5), 1), ((2, 3, 4, 5), 2), ((2, 7), 2)])
 def test_targets_are_normalised_per_channel(lockstep, train, tmp_path, sample, channels):
-    y = noise(4, *sample) + 100 * np.arange(sample[0], dtype="f4").reshape(-1, *[1] * (len(sample) - 1))
+    y = noise(4, *sample) + 100 * np.arange(sample[0], dtype="f4").reshape(
+        -1, *[1] * (len(sample) - 1)
+    )
     write("a.h5", x=noise(4, 2, *sample[-3:]) if len(sample) > 2 else noise(4, *sample), y=y)
-    train(f"normalise_target: true, layout: channels_first, spatial_axes: {3 if len(sample) > 2 else 1}")
+    train(
+        "normalise_target: true, layout: channels_first, spatial_axes: "
+        f"{3 if len(sample) > 2 else 1}"
+    )
     stored = json.loads((tmp_path / "run/samples.json").read_text())["facts"]["target_mean"]
     expected = y.reshape(4, channels, -1).mean(axis=(0, 2))
     np.testing.assert_allclose(json.loads(f"[{stored}]"), expected, atol=1e-3)
@@ -76,7 +82,9 @@ def test_a_forecast_does_not_use_the_statistics_of_another_tensor(lockstep, trai
         assert "mean_of" in file.attrs
         if not recorded:
             del file.attrs["mean_of"]
-    assert "computed for 'x', not for 'y'" in train("input: y, target: y, lead: 1", status=CONFIG_ERROR)
+    assert "computed for 'x', not for 'y'" in train(
+        "input: y, target: y, lead: 1", status=CONFIG_ERROR
+    )
     train("input: y, target: y, lead: 1, estimate_statistics: true")
 
 
@@ -94,7 +102,9 @@ def test_evaluation_ignores_the_statistics_of_its_own_file(train, tmp_path):
     assert loss_on("b.h5") == loss_on("plain.h5")
 
 
-@pytest.mark.parametrize("data", ["sample_axes: 0", "series: continuous", "sample_axes: 0, stage_in: ."])
+@pytest.mark.parametrize(
+    "data", ["sample_axes: 0", "series: continuous", "sample_axes: 0, stage_in: ."]
+)
 def test_time_steps_are_in_natural_order(lockstep, train, tmp_path, data):
     for step in range(12):
         write(f"t{step}.h5", z=np.full((1, 2, 2), step, "f4"))
@@ -110,7 +120,9 @@ def test_evaluating_a_forecast_needs_its_input(lockstep, train):
     write("a.h5", field=noise(5, 1, 4, 4), z=noise(5, 1, 4, 4))
     write("b.h5", z=noise(5, 1, 4, 4))
     train("target: z, lead: 1")
-    assert "has no input 'field'" in lockstep("eval", "run", "--set", "eval.files=[b.h5]", status=DATA_ERROR)
+    assert "has no input 'field'" in lockstep(
+        "eval", "run", "--set", "eval.files=[b.h5]", status=DATA_ERROR
+    )
 
 
 def test_coarse_fields_are_predicted_as_in_evaluation(lockstep, train):
@@ -123,10 +135,14 @@ def test_coarse_fields_are_predicted_as_in_evaluation(lockstep, train):
     np.testing.assert_allclose(read("p.h5", "prediction"), read("e.h5", "prediction"), atol=1e-5)
 
 
-@pytest.mark.parametrize("data, values", [("shape: [1, 8, 8]", 64), ("shape: [1, 8, 8]", 16), ("spatial_axes: 1", 32)])
+@pytest.mark.parametrize(
+    "data, values", [("shape: [1, 8, 8]", 64), ("shape: [1, 8, 8]", 16), ("spatial_axes: 1", 32)]
+)
 def test_flat_and_coarse_fields_are_not_left_unmoved(train, data, values):
     write("a.h5", x=noise(5, 64), y=noise(5, values))
-    assert "cannot be cropped, flipped" in train(f"flip: true, {data}", model="mlp", status=CONFIG_ERROR)
+    assert "cannot be cropped, flipped" in train(
+        f"flip: true, {data}", model="mlp", status=CONFIG_ERROR
+    )
     write("a.h5", x=noise(5, 64), y=noise(5, values, 1, 1, 1))
     train(f"flip: true, {data}", model="mlp")
 
@@ -138,9 +154,14 @@ def test_flips_accept_multi_label_targets(train):
 
 @pytest.mark.parametrize(
     "sample, data, cure",
-    [((2, 2, 2, 2), "layout: channels_last", "data.layout=channels_first"), ((1, 8, 8), "downsample: 2, size: 4", "data.size=0")],
+    [
+        ((2, 2, 2, 2), "layout: channels_last", "data.layout=channels_first"),
+        ((1, 8, 8), "downsample: 2, size: 4", "data.size=0"),
+    ],
 )
-def test_older_runs_stop_at_settings_that_they_ignored(lockstep, train, tmp_path, sample, data, cure):
+def test_older_runs_stop_at_settings_that_they_ignored(
+    lockstep, train, tmp_path, sample, data, cure
+):
     write("a.h5", field=noise(4, *sample), y=noise(4, 3))
     train(data, model=UNET if "size" in data else "mlp")
     lockstep("eval", "run")
@@ -158,14 +179,22 @@ def test_older_runs_stop_at_settings_that_they_ignored(lockstep, train, tmp_path
     "model, per_pixel, classes",
     [(CNN, False, 3), ("resnet", False, 0), (UNET, True, 3), (UNET, True, 0), (CONV, True, 3)],
 )
-def test_spatial_axes_alone_select_the_convolutions(lockstep, train, sample, grid, model, per_pixel, classes):
+def test_spatial_axes_alone_select_the_convolutions(
+    lockstep, train, sample, grid, model, per_pixel, classes
+):
     y = noise(4, *(grid if per_pixel else ()))
     write("a.h5", x=noise(4, *sample), y=np.digitize(y, [-0.5, 0.5]) if classes else y)
-    train(f"spatial_axes: {len(grid)}, classes: {classes}", model=model, loss="softmax_cross_entropy" if classes else "mse")
+    train(
+        f"spatial_axes: {len(grid)}, classes: {classes}",
+        model=model,
+        loss="softmax_cross_entropy" if classes else "mse",
+    )
     lockstep("predict", "run", "a.h5", "--output", "p.h5")
     assert read("p.h5", "class" if classes else "prediction").shape == y.shape
 
 
 def test_masks_of_volumes_suggest_spatial_axes(train):
     write("a.h5", x=noise(4, 5, 6, 7), y=np.digitize(noise(4, 5, 6, 7), [-0.5, 0.5]))
-    assert "data.spatial_axes" in train("classes: 3", model=UNET, loss="softmax_cross_entropy", status=DATA_ERROR)
+    assert "data.spatial_axes" in train(
+        "classes: 3", model=UNET, loss="softmax_cross_entropy", status=DATA_ERROR
+    )

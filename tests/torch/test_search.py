@@ -76,13 +76,16 @@ def test_a_number_is_found_once_and_can_be_replaced(load, source, path, read):
 
 def test_numbers_keep_the_names_and_the_order_that_checkpoints_store(load):
     module = load(
-        "import types; a = 1; b = {'x': 1, 2: 1.0}; alias = b; c = 1; d = types.SimpleNamespace(y=1); e = [1]"
+        "import types; a = 1; b = {'x': 1, 2: 1.0}; alias = b; c = 1; d = "
+        "types.SimpleNamespace(y=1); e = [1]"
     )
     assert list(numbers(module)) == ["a", "b.x", "b.2", "c", "d.y", "e.0"]
 
 
 def test_data_and_libraries_hold_no_counters(load):
-    module = load("import math, queue; q = queue.Queue(); labels = [0] * 1000; shape = (1, 2); flag = True")
+    module = load(
+        "import math, queue; q = queue.Queue(); labels = [0] * 1000; shape = (1, 2); flag = True"
+    )
     assert not numbers(module)
 
 
@@ -102,14 +105,24 @@ def test_all_parts_of_a_concatenation_are_searched(parts):
 @pytest.mark.parametrize("parts, objects", [(5000, 50), (25_000, 0)])
 def test_the_first_parts_are_searched_completely_before_a_limit_is_reached(parts, objects):
     def part():
-        return types.SimpleNamespace(transforms=[*(object() for _ in range(objects)), [[random.Random(0)]]])
+        return types.SimpleNamespace(
+            transforms=[*(object() for _ in range(objects)), [[random.Random(0)]]]
+        )
 
     assert f"dataset.0.transforms.{objects}.0.0" in generators([part() for _ in range(parts)])
 
 
 def test_long_containers_and_deques_do_not_renumber_other_generators():
-    dataset = {"long": [Part()] * 300, "deque": collections.deque([random.Random()]), "deep": [[[Part()]]]}
-    assert generators(dataset) == ["dataset.deep.0.0.0.rng", "dataset.long.0.rng", "dataset.deque.0"]
+    dataset = {
+        "long": [Part()] * 300,
+        "deque": collections.deque([random.Random()]),
+        "deep": [[[Part()]]],
+    }
+    assert generators(dataset) == [
+        "dataset.deep.0.0.0.rng",
+        "dataset.long.0.rng",
+        "dataset.deque.0",
+    ]
 
 
 @pytest.mark.parametrize("sample", [("a.png", 1), types.SimpleNamespace(label=1)])
@@ -143,5 +156,12 @@ def test_the_users_code_is_what_is_not_installed():
     for file in "/a/net/net.py", "/a/shared/layers.py", "/a/net/my-packages/x.py":
         assert is_users_code(file, "/a/net")
     own = sys.modules[Search.__module__].__file__
-    for file in random.__file__, torch.__file__, own, "/a/net/.venv/site-packages/x.py", "<frozen os>", "":
+    for file in (
+        random.__file__,
+        torch.__file__,
+        own,
+        "/a/net/.venv/site-packages/x.py",
+        "<frozen os>",
+        "",
+    ):
         assert not is_users_code(file, "/a/net")

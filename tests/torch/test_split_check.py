@@ -1,4 +1,5 @@
-"""A loss that depends on how the batch is divided is corrected or reported, and others raise no alarm."""
+"""A loss that depends on how the batch is divided is corrected or reported, and others raise no
+alarm."""
 
 import pytest
 import torch
@@ -6,12 +7,20 @@ from harness import BATCH, Plain, assert_weights, hashes
 
 LOGITS = "logits, labels = model(batch[0]), batch[1]"
 CORRECTED = {
-    "class weights": "F.cross_entropy(logits, labels, torch.tensor([1.0, 20, 3], device=labels.device))",
-    "ignored class and a penalty": "F.cross_entropy(logits, labels, ignore_index=1) + model[0].weight.square().sum() / 9",
-    "division by a mask": "(logits.square().sum(1) * (labels > 0)).sum() / (labels > 0).sum().clamp(min=1e-9)",
+    "class weights": (
+        "F.cross_entropy(logits, labels, torch.tensor([1.0, 20, 3], device=labels.device))"
+    ),
+    "ignored class and a penalty": (
+        "F.cross_entropy(logits, labels, ignore_index=1) + model[0].weight.square().sum() / 9"
+    ),
+    "division by a mask": (
+        "(logits.square().sum(1) * (labels > 0)).sum() / (labels > 0).sum().clamp(min=1e-9)"
+    ),
     "selected rows": "logits[labels > 0].square().mean()",
     "sum": "F.cross_entropy(logits, labels, reduction='sum')",
-    "loss and accuracy": "F.cross_entropy(logits, labels), (logits.argmax(1) == labels).float().mean()",
+    "loss and accuracy": (
+        "F.cross_entropy(logits, labels), (logits.argmax(1) == labels).float().mean()"
+    ),
     "mean and count": "F.cross_entropy(logits, labels, ignore_index=1), (labels != 1).sum()",
 }
 
@@ -21,11 +30,19 @@ def with_loss(expression):
 
 
 def levels(project, topic):
-    return [each["level"] for each in project.read("run/checks.json")["findings"] if each["topic"] == topic]
+    return [
+        each["level"]
+        for each in project.read("run/checks.json")["findings"]
+        if each["topic"] == topic
+    ]
 
 
 @pytest.mark.parametrize(
-    "kind", [pytest.param(each, marks=[pytest.mark.basic] * (each == "class weights")) for each in CORRECTED]
+    "kind",
+    [
+        pytest.param(each, marks=[pytest.mark.basic] * (each == "class weights"))
+        for each in CORRECTED
+    ],
 )
 def test_corrected_loss_trains_as_on_one_device(project, kind):
     project.write(with_loss(CORRECTED[kind]))
@@ -62,10 +79,19 @@ def test_class_that_is_absent_from_the_checked_batch_is_weighted_too(project):
 @pytest.mark.parametrize(
     "expression, remedy",
     [
-        ("F.cross_entropy(logits @ logits.T, torch.arange(len(logits)).to(labels))", "lockstep.allgather()"),
+        (
+            "F.cross_entropy(logits @ logits.T, torch.arange(len(logits)).to(labels))",
+            "lockstep.allgather()",
+        ),
         ("logits.square().sum() + 0.05 * model[0].weight.square().sum()", "return a mean"),
-        ("logits.var(0).sum() * (1 + torch.distributed.is_initialized())", "torch.distributed is not initialised"),
-        ("F.cross_entropy(logits, labels, ignore_index=1) + logits.square().mean()", "means over different things"),
+        (
+            "logits.var(0).sum() * (1 + torch.distributed.is_initialized())",
+            "torch.distributed is not initialised",
+        ),
+        (
+            "F.cross_entropy(logits, labels, ignore_index=1) + logits.square().mean()",
+            "means over different things",
+        ),
     ],
 )
 def test_loss_that_cannot_be_corrected_gets_a_warning(project, expression, remedy):
@@ -73,7 +99,10 @@ def test_loss_that_cannot_be_corrected_gets_a_warning(project, expression, remed
     project.train("train.steps=1")
     (warning,) = project.warnings()
     assert (
-        "loss() " in warning and "depends on the microbatch size" in warning and " %" in warning and remedy in warning
+        "loss() " in warning
+        and "depends on the microbatch size" in warning
+        and " %" in warning
+        and remedy in warning
     )
 
 
@@ -92,7 +121,11 @@ def test_noise_dropout_and_batch_norm_raise_no_alarm_and_hide_no_fault(project):
             block = nn.Sequential(nn.Linear(16, 16), nn.BatchNorm1d(16), nn.Dropout(0.5))
             return network(block, Noisy(), nn.BatchNorm1d(16, track_running_stats=False))
     """
-    project.write(net, "def dataset(split): return torch.utils.data.TensorDataset(*(x[:84] for x in pairs(split)))")
+    project.write(
+        net,
+        "def dataset(split): return torch.utils.data.TensorDataset(*(x[:84] for x in "
+        "pairs(split)))",
+    )
     project.train("train.steps=1", "model.recompute=blocks")
     assert levels(project, "loss") == ["ok"] and not project.warnings()
     project.write(net, with_loss("(logits - logits.mean(0)).square().mean()"))
@@ -128,7 +161,9 @@ def test_corrected_loss_keeps_its_count_when_a_term_is_added_and_metrics_have_no
 def test_denominator_that_torch_compile_hides_gets_a_warning(project):
     if not hasattr(torch.compiler, "set_stance"):
         pytest.skip("this PyTorch cannot run compiled functions eagerly")
-    project.write(with_loss(CORRECTED["class weights"]), "loss = torch.compile(loss, backend='aot_eager')")
+    project.write(
+        with_loss(CORRECTED["class weights"]), "loss = torch.compile(loss, backend='aot_eager')"
+    )
     project.train("train.steps=1")
     assert "a sum and a count" in project.warnings()[0]
 
@@ -231,7 +266,9 @@ def test_default_loss_is_chosen_from_the_whole_split(project):
     project.train(ranks=2)
     assert "loss binary_cross_entropy (chosen by Lockstep)" in project.log
     plain = Plain(project)
-    plain.loss = lambda batch: torch.nn.functional.binary_cross_entropy_with_logits(plain.model(batch[0]), batch[1])
+    plain.loss = lambda batch: torch.nn.functional.binary_cross_entropy_with_logits(
+        plain.model(batch[0]), batch[1]
+    )
     assert_weights(project.weights(), plain.train())
 
 
@@ -244,4 +281,8 @@ def test_functions_that_look_like_hooks_get_a_warning(project):
         collate = collate_fn
     """)
     project.train("train.steps=1")
-    assert [each.split("'")[1] for each in project.warnings()] == ["get_optimizer", "criterion", "compute_metrics"]
+    assert [each.split("'")[1] for each in project.warnings()] == [
+        "get_optimizer",
+        "criterion",
+        "compute_metrics",
+    ]

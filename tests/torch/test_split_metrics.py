@@ -1,4 +1,5 @@
-"""Metrics of the whole evaluation split, compared with their values for one batch that holds all of it."""
+"""Metrics of the whole evaluation split, compared with their values for one batch that holds all of
+it."""
 
 import contextlib
 import math
@@ -33,11 +34,16 @@ def whole_split(project):
     """The file's metrics() on one batch."""
     plain = trained(project)
     values = plain.net["metrics"](plain.model, plain.batch())
-    return {name: float(each[0] / each[1] if isinstance(each, tuple) else each) for name, each in values.items()}
+    return {
+        name: float(each[0] / each[1] if isinstance(each, tuple) else each)
+        for name, each in values.items()
+    }
 
 
 def assert_values(result, expected, tolerance=1e-5):
-    assert {name: result[name] for name in expected} == pytest.approx(expected, rel=tolerance, abs=1e-7)
+    assert {name: result[name] for name in expected} == pytest.approx(
+        expected, rel=tolerance, abs=1e-7
+    )
 
 
 def findings(project):
@@ -67,13 +73,21 @@ def test_a_function_gets_the_tensors_and_lists_of_the_whole_split_in_order(proje
     )
     results = [project.train("train.steps=5", ranks=3)["eval"]]
     assert "warning" not in project.log and results[0]["step"] == 5
-    results.append(project.evaluate("batch.global=300", ranks=3))  # the third rank has no microbatch
+    # the third rank has no microbatch
+    results.append(project.evaluate("batch.global=300", ranks=3))
     plain = trained(project)
     values = plain.net["metrics"](plain.model, plain.batch(), type("Task", (), {"step": 5}))
     expected = {name: values[name][0](*values[name][1:]) for name in ("auc", "lists")}
     for result in results:
-        assert_values(result, {"auc": expected["auc"].item(), "lists/trend": expected["lists"]["trend"].item()})
-        assert result["lists/count"] == 101**2 and result["lists/undefined"] == "nan" and "lists/text" not in result
+        assert_values(
+            result,
+            {"auc": expected["auc"].item(), "lists/trend": expected["lists"]["trend"].item()},
+        )
+        assert (
+            result["lists/count"] == 101**2
+            and result["lists/undefined"] == "nan"
+            and "lists/text" not in result
+        )
 
 
 def test_an_error_in_the_function_ends_all_ranks(project):
@@ -192,7 +206,9 @@ def test_an_evaluation_finds_what_the_untrained_model_hides(project):
         """,
     )
     result = project.train("train.steps=5", ranks=3)["eval"]
-    assert [level for level, _ in findings(project)] == ["ok"] and "'f1' is not a mean" in project.log
+    assert [level for level, _ in findings(project)] == [
+        "ok"
+    ] and "'f1' is not a mean" in project.log
     assert_values(result, whole_split(project))
     assert result["f1"] > 0.5
 
@@ -206,7 +222,8 @@ def test_the_check_needs_no_pass_of_its_own(project):
         def metrics(model, batch): return {"largest": model(batch[0]).max()}
     """)
     project.train("train.steps=1")
-    assert project.log.count("evaluation pass") == 2 * (1 + math.ceil(101 / 12))  # loss() and metrics()
+    # loss() and metrics()
+    assert project.log.count("evaluation pass") == 2 * (1 + math.ceil(101 / 12))
 
 
 @pytest.mark.parametrize("precision", ["f32", "bf16"])
@@ -266,13 +283,20 @@ def test_a_value_that_cannot_be_corrected_gets_one_warning(project, code, messag
 
 
 def test_a_last_batch_that_fails_is_reported_before_training(project):
-    project.write("def metrics(model, batch): return {'value': model(batch[0]).squeeze().argmax(1).float().mean()}")
-    assert "metrics() raised IndexError for a batch of 1" in project.train("batch.global=10", "train.steps=1", status=2)
+    project.write(
+        "def metrics(model, batch): return {'value': "
+        "model(batch[0]).squeeze().argmax(1).float().mean()}"
+    )
+    assert "metrics() raised IndexError for a batch of 1" in project.train(
+        "batch.global=10", "train.steps=1", status=2
+    )
 
 
 def mean_iou(said, true):
     classes = torch.cat([said, true]).unique()
-    return sum(((said == c) & (true == c)).sum() / ((said == c) | (true == c)).sum() for c in classes) / len(classes)
+    return sum(
+        ((said == c) & (true == c)).sum() / ((said == c) | (true == c)).sum() for c in classes
+    ) / len(classes)
 
 
 def pairwise_auc(scores, positive):
@@ -297,7 +321,10 @@ BUILTIN = {
         """,
         lambda output, y: mean_iou((output > 0.5).flatten().long(), y.flatten().long()),
     ),
-    "auroc": ("", lambda output, y: sum(pairwise_auc(output.softmax(1)[:, c], y == c) for c in range(3)) / 3),
+    "auroc": (
+        "",
+        lambda output, y: sum(pairwise_auc(output.softmax(1)[:, c], y == c) for c in range(3)) / 3,
+    ),
     "mae": (
         """
         def dataset(split): return [(x, x[:3] ** 2) for x in torch.randn(29, 6)]
@@ -306,7 +333,8 @@ BUILTIN = {
         lambda output, y: 2 * (output - y).abs().mean(),
     ),
     "perplexity": (
-        "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], label_smoothing=0.2)",
+        "def loss(model, batch): return F.cross_entropy(model(batch[0]), batch[1], "
+        "label_smoothing=0.2)",
         lambda output, y: F.cross_entropy(output, y).exp(),
     ),
 }
@@ -321,18 +349,22 @@ def test_built_in_metrics_work_with_a_dataset_and_select_the_best_checkpoint(pro
     plain = Plain(project)
     x, y = plain.batch()
     expected = {name: reference(plain.train(3)(x), y).item(), "loss": plain.test_loss()}
-    assert_values(result, expected, 2e-3 if name == "auroc" else 1e-4)  # the built-in AUROC uses histograms
+    # the built-in AUROC uses histograms
+    assert_values(result, expected, 2e-3 if name == "auroc" else 1e-4)
     assert next(iter(result)) == name
     if name == "mae":
         assert_values(project.evaluate("batch.global=60", ranks=3), expected, 1e-4)
 
 
 def test_a_built_in_metric_that_does_not_fit_is_rejected_before_training(project):
-    assert "metric 'rmse' cannot compare an output of shape [12, 3]" in project.train("metric=rmse", status=2)
+    assert "metric 'rmse' cannot compare an output of shape [12, 3]" in project.train(
+        "metric=rmse", status=2
+    )
 
 
 def test_a_transformers_style_batch_and_a_model_with_parts_are_replayed(project):
-    """The loss in the output cannot be split into rows, so the model has to compute the parts for that metric."""
+    """The loss in the output cannot be split into rows, so the model has to compute the parts for
+    that metric."""
     project.write(
         SORTED,
         """
@@ -361,4 +393,6 @@ def test_a_transformers_style_batch_and_a_model_with_parts_are_replayed(project)
     result = project.train("train.steps=20", ranks=3)["eval"]
     (warning,) = [line for line in project.log.splitlines() if "warning" in line]
     assert "'cube' is not a mean" in warning
-    assert_values(result, {name: value for name, value in whole_split(project).items() if name != "cube"})
+    assert_values(
+        result, {name: value for name, value in whole_split(project).items() if name != "cube"}
+    )

@@ -70,7 +70,8 @@ RANDOM_AND_STATEFUL = (
     STATEFUL,
     RANDOM,
     "from torch.nn.utils import spectral_norm",
-    "def model(task): return network(nn.Dropout(), Stateful(), nn.BatchNorm1d(16), spectral_norm(nn.Linear(16, 16)))",
+    "def model(task): return network(nn.Dropout(), Stateful(), nn.BatchNorm1d(16), "
+    "spectral_norm(nn.Linear(16, 16)))",
 )
 PAUSING = """
     import itertools, pathlib, signal, time
@@ -144,7 +145,9 @@ def test_normalisation_layers_equal_pytorch_on_one_rank(project):
 
 def test_statistics_are_averaged_over_microbatches_unless_overridden(project):
     project.write("def model(task): return nn.Sequential(nn.BatchNorm1d(6), network())")
-    project.train("train.steps=1", "batch.microbatch=3", 'model.torch.buffers=["*_mean=first"]', ranks=2)
+    project.train(
+        "train.steps=1", "batch.microbatch=3", 'model.torch.buffers=["*_mean=first"]', ranks=2
+    )
     weights, x = project.weights(), Plain(project).batch("train", 0, 12)[0].view(4, 3, 6).cpu()
     torch.testing.assert_close(weights["0.running_var"], 0.9 + 0.1 * x.var(1).mean(0))
     torch.testing.assert_close(weights["0.running_mean"], 0.1 * x[0].mean(0))
@@ -178,7 +181,9 @@ def test_ema_averages_weights_but_not_integers(project):
     plain.train(optimizer=optimizer)
     weights = project.weights()
     torch.testing.assert_close(weights["0.weight"], average.cpu())
-    assert weights["2.large"].item() == plain.model[2].large.item() and weights["2._extra_state"] == {"calls": 20}
+    assert weights["2.large"].item() == plain.model[2].large.item() and weights[
+        "2._extra_state"
+    ] == {"calls": 20}
     assert project.evaluate() == pytest.approx(summary["eval"])
 
 
@@ -187,8 +192,12 @@ def test_reproducible_mode_gives_the_same_bits_on_any_ranks_and_workers(project)
     project.write(*RANDOM_AND_STATEFUL)
     settings = "train.reproducible=true", "batch.microbatch=3", "data.shuffle=true"
     alone = project.train(*settings, run="alone")
-    project.train(*settings, "train.steps=9", "eval.every_steps=4", "model.torch.workers=2", ranks=2)
-    assert hashes(project.resume("train.steps=20", "model.torch.workers=0", ranks=4)) == hashes(alone)
+    project.train(
+        *settings, "train.steps=9", "eval.every_steps=4", "model.torch.workers=2", ranks=2
+    )
+    assert hashes(project.resume("train.steps=20", "model.torch.workers=0", ranks=4)) == hashes(
+        alone
+    )
     assert hashes(project.train(*settings, "run.seed=2", run="other")) != hashes(alone)
 
 
@@ -228,14 +237,17 @@ def test_order_and_random_numbers_differ_between_samples_ranks_and_epochs(projec
 )
 def test_compressors_and_rules_learn_and_resume(project, settings):
     project.write(RANDOM)
-    whole = project.train(*settings.split(), "rate.peak=0.003", "checkpoint.every_steps=10", ranks=2)
+    whole = project.train(
+        *settings.split(), "rate.peak=0.003", "checkpoint.every_steps=10", ranks=2
+    )
     assert whole["eval"]["accuracy"] > 0.65
     assert project.evaluate() == pytest.approx(whole["eval"], rel=1e-5)
     (project.path / "run/checkpoints/step-20").rename(project.path / "removed")
     (project.path / "run/summary.json").unlink()
     resumed = project.resume(ranks=2)
     assert "10 to 20" in project.log
-    assert hashes(resumed) == hashes(whole) or "bounded_staleness" in settings  # which depends on timing
+    # which depends on timing
+    assert hashes(resumed) == hashes(whole) or "bounded_staleness" in settings
 
 
 @pytest.mark.basic
@@ -262,8 +274,12 @@ def test_workers_end_with_a_killed_rank(project):
 
 
 def test_a_signal_while_python_starts_stops_the_run_cleanly(project):
-    (project.path / "sitecustomize.py").write_text("import os, signal\nos.kill(os.getpid(), signal.SIGUSR1)\n")
-    project.train(f"model.torch.python={sys.executable}", status=75, env={"PYTHONPATH": str(project.path)})
+    (project.path / "sitecustomize.py").write_text(
+        "import os, signal\nos.kill(os.getpid(), signal.SIGUSR1)\n"
+    )
+    project.train(
+        f"model.torch.python={sys.executable}", status=75, env={"PYTHONPATH": str(project.path)}
+    )
     assert project.read("run/outcome.json")["reason"] == "SIGUSR1"
 
 

@@ -1,4 +1,5 @@
-"""After `kill -9` of a rank, a survivor saves under compression and relaxed rules, and the run resumes from there."""
+"""After `kill -9` of a rank, a survivor saves under compression and relaxed rules, and the run
+resumes from there."""
 
 import json
 import re
@@ -42,16 +43,42 @@ FOREVER = 1_000_000
 
 def kill(project, victim, *settings):
     """Trains on three ranks until `victim` kills itself, and returns the log."""
-    version = subprocess.run(["mpirun", "--version"], capture_output=True, text=True, check=True).stdout
+    version = subprocess.run(
+        ["mpirun", "--version"], capture_output=True, text=True, check=True
+    ).stdout
     if "HYDRA" in version:
         recovery = ["-disable-auto-cleanup"]
     else:
-        recovery = ["--enable-recovery"] if re.search(r"\) [1-4]\.", version) else ["--runtime-options", "recoverable"]
-    command = [PROGRAM, "train", "net.yaml", "--run-dir", "run", *overrides([f"train.steps={FOREVER}", *settings])]
+        recovery = (
+            ["--enable-recovery"]
+            if re.search(r"\) [1-4]\.", version)
+            else ["--runtime-options", "recoverable"]
+        )
+    command = [
+        PROGRAM,
+        "train",
+        "net.yaml",
+        "--run-dir",
+        "run",
+        *overrides([f"train.steps={FOREVER}", *settings]),
+    ]
     (project.path / f"kill-{victim}").touch()
     # With these options, the launcher's exit code means nothing.
     log = launch(
-        ["sh", "-c", '"$@"; true', "sh", "mpirun", "--bind-to", "none", "-n", 3, *recovery, *command], project.path
+        [
+            "sh",
+            "-c",
+            '"$@"; true',
+            "sh",
+            "mpirun",
+            "--bind-to",
+            "none",
+            "-n",
+            3,
+            *recovery,
+            *command,
+        ],
+        project.path,
     )
     (project.path / f"kill-{victim}").unlink()
     return log
@@ -71,8 +98,18 @@ def survive(project, victim, *settings):
     ("victim", "own_optimizer", "settings", "steps"),
     [
         (0, False, [COMPRESS.format("powersgd")], range(6, 8)),
-        (1, True, [COMPRESS.format("int8"), "sync={name: diloco, period: 3, diloco: {momentum: 0.3}}"], range(3, 9)),
-        (0, True, ["sync={name: hybrid, hybrid: {asynchronous: true, sizes: [2, 1], staleness: 1}}"], range(3, 20)),
+        (
+            1,
+            True,
+            [COMPRESS.format("int8"), "sync={name: diloco, period: 3, diloco: {momentum: 0.3}}"],
+            range(3, 9),
+        ),
+        (
+            0,
+            True,
+            ["sync={name: hybrid, hybrid: {asynchronous: true, sizes: [2, 1], staleness: 1}}"],
+            range(3, 20),
+        ),
         # Local steps send nothing, yet the survivors stop long before the end of the period.
         (2, False, [f"sync={{name: local_sgd, period: {FOREVER}}}"], range(1, FOREVER // 2)),
     ],
@@ -91,10 +128,15 @@ def test_survivor_saves_and_the_run_resumes(project, victim, own_optimizer, sett
 
 @pytest.mark.parametrize(
     ("settings", "saved_step"),
-    [(["sync={name: local_sgd, period: 5}"], 5), (["sync={name: slowmo, period: 5}", "checkpoint={every_steps: 6, background: false}"], 6)],
+    [
+        (["sync={name: local_sgd, period: 5}"], 5),
+        (["sync={name: slowmo, period: 5}", "checkpoint={every_steps: 6, background: false}"], 6),
+    ],
     ids=["local_sgd", "newer_checkpoint"],
 )
-def test_local_steps_are_repeated_so_the_run_equals_an_undisturbed_one(project, settings, saved_step):
+def test_local_steps_are_repeated_so_the_run_equals_an_undisturbed_one(
+    project, settings, saved_step
+):
     project.write(KILL_IN_STEP_7)
     settings = [*settings, "train.ema=0.9"]
     log = kill(project, 1, *settings)

@@ -44,4 +44,6 @@ def test_the_ranks_of_a_test_are_strict(lockstep, tmp_path, warm_python):
         "with swallowed():\n"
         "    listing(None)\n"
     )
-    assert "would have been ignored" in lockstep("run", "--python", warm_python, "script.py", ranks=2, status=2)
+    assert "would have been ignored" in lockstep(
+        "run", "--python", warm_python, "script.py", ranks=2, status=2
+    )

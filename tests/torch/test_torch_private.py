@@ -1,4 +1,5 @@
-"""Each private name of PyTorch in _base/torch_private.py has a test here, and no other module uses such a name."""
+"""Each private name of PyTorch in _base/torch_private.py has a test here, and no other module uses
+such a name."""
 
 import ast
 import inspect
@@ -24,11 +25,16 @@ CUDA_BUILD = torch.version.cuda is not None
 # The other private names that modules use without defining them.
 NOT_PYTORCH = {
     "Lockstep": "_base _loop _reference _run _train",
-    "Python": "_asdict _current_frames _exit _fields _frozen_importlib _getframe _inheriting _inst _obj _replace "
-    "_args_from_interpreter_flags _run_exitfuncs _run_module_as_main _shutdown",
+    "Python": (
+        "_asdict _current_frames _exit _fields _frozen_importlib _getframe _inheriting _inst _obj "
+        "_replace _args_from_interpreter_flags _run_exitfuncs _run_module_as_main _shutdown"
+    ),
     "Lightning": "_trainer",
     "NumPy": "_bit_generator _frombuffer _rand _reconstruct",
-    "torchmetrics": "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions _update_count",
+    "torchmetrics": (
+        "_computed _defaults _enable_compute_groups _groups _groups_checked _reductions "
+        "_update_count"
+    ),
     "pathlib": "_normal_accessor",
     "pickles": "_load_from_bytes",
     "webdataset": "_shuffle",
@@ -36,15 +42,20 @@ NOT_PYTORCH = {
 
 
 def private_names(tree):
-    """Attributes, imports and strings with one leading underscore. Strings may be arguments of getattr()."""
-    fragments = {part for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
+    """Attributes, imports and strings with one leading underscore. Strings may be arguments of
+    getattr()."""
+    fragments = {
+        part for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values
+    }
     for node in set(ast.walk(tree)) - fragments:
         names = []
         if isinstance(node, ast.Attribute):
             names = [node.attr]
         elif isinstance(node, ast.Import) or (isinstance(node, ast.ImportFrom) and not node.level):
             names = re.findall(r"\w+", ast.unparse(node))
-        elif isinstance(node, ast.Constant) and re.fullmatch(r"(torch\.[\w.]*|_[\w.]+)", str(node.value)):
+        elif isinstance(node, ast.Constant) and re.fullmatch(
+            r"(torch\.[\w.]*|_[\w.]+)", str(node.value)
+        ):
             names = node.value.split(".")
         yield from (name for name in names if re.match("_[A-Za-z]", name))
 
@@ -55,21 +66,40 @@ def own_names(tree):
             yield node.name
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             yield node.id
-        elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and ast.unparse(node.value) == "self":
+        elif (
+            isinstance(node, ast.Attribute)
+            and isinstance(node.ctx, ast.Store)
+            and ast.unparse(node.value) == "self"
+        ):
             yield node.attr
 
 
 def unknown_names(source):
     tree = ast.parse(source)
-    return set(private_names(tree)) - set(own_names(tree)) - set(" ".join(NOT_PYTORCH.values()).split())
+    return (
+        set(private_names(tree))
+        - set(own_names(tree))
+        - set(" ".join(NOT_PYTORCH.values()).split())
+    )
 
 
 def test_no_other_module_uses_private_names():
     package = MODULE.parents[1]
-    sources = {path.relative_to(package): path.read_text() for path in package.rglob("*.py") if path not in HOMES}
-    methods = set(re.findall(r"def (_\w+)\(self", "".join(sources.values())))  # another module may inherit them
-    found = [f"{path}: {name}" for path, source in sources.items() for name in unknown_names(source) - methods]
-    assert sources and not found, "\n".join(["move these to torch_private.py, or list them in NOT_PYTORCH:", *found])
+    sources = {
+        path.relative_to(package): path.read_text()
+        for path in package.rglob("*.py")
+        if path not in HOMES
+    }
+    # another module may inherit them
+    methods = set(re.findall(r"def (_\w+)\(self", "".join(sources.values())))
+    found = [
+        f"{path}: {name}"
+        for path, source in sources.items()
+        for name in unknown_names(source) - methods
+    ]
+    assert sources and not found, "\n".join(
+        ["move these to torch_private.py, or list them in NOT_PYTORCH:", *found]
+    )
 
 
 def test_every_declared_patch_names_an_attribute():
@@ -81,7 +111,11 @@ def test_every_declared_patch_names_an_attribute():
     sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
     assert len(sharding) >= 3  # under their old names or their new ones
     optional += tuple(set(patches.SHARDING_COLLECTIVES) - set(sharding))
-    assert all(patches.attribute(name) for name in patches.DECLARED if not any(each in name for each in optional))
+    assert all(
+        patches.attribute(name)
+        for name in patches.DECLARED
+        if not any(each in name for each in optional)
+    )
 
 
 @pytest.mark.parametrize(
@@ -102,7 +136,9 @@ def test_the_search_finds_private_names(source):
 
 
 def test_every_name_of_the_module_is_tested():
-    defined = set(re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", MODULE.read_text(), re.M))
+    defined = set(
+        re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", MODULE.read_text(), re.M)
+    )
     files = Path(__file__).parent.glob("test_torch_private*.py")
     tested = set(re.findall(r"\bprivate\.(\w+)", "".join(each.read_text() for each in files)))
     assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
@@ -117,7 +153,9 @@ def test_operations_on_lists():
     private.foreach_copy_(targets, sources)
     private.foreach_add_(targets, sources)
     assert private.flatten_dense_tensors(targets).tolist() == [2, 2, 4]
-    assert [each.tolist() for each in private.unflatten_dense_tensors(torch.arange(3), targets)] == [[0, 1], [[2]]]
+    assert [
+        each.tolist() for each in private.unflatten_dense_tensors(torch.arange(3), targets)
+    ] == [[0, 1], [[2]]]
     private.foreach_zero_(targets)
     assert not any(each.any() for each in targets)
 
@@ -136,7 +174,9 @@ def test_scopes_without_autograd_and_autocast():
         assert (weight @ weight).dtype == torch.float32
 
 
-@pytest.mark.parametrize("name", ["dropout", "dropout_", "feature_dropout", "alpha_dropout", "feature_alpha_dropout"])
+@pytest.mark.parametrize(
+    "name", ["dropout", "dropout_", "feature_dropout", "alpha_dropout", "feature_alpha_dropout"]
+)
 def test_dropout_calls_the_kernels(name, monkeypatch):
     monkeypatch.setitem(vars(private.VF), name, lambda *_: name)
     function = getattr(F, "dropout2d" if name == "feature_dropout" else name.rstrip("_"))
@@ -157,7 +197,9 @@ def test_cudnn_benchmark(monkeypatch):
 
 def test_cublas_workspaces(monkeypatch):
     calls = []
-    monkeypatch.setattr(torch._C, "_cuda_clearCublasWorkspaces", lambda: calls.append(1), raising=CUDA_BUILD)
+    monkeypatch.setattr(
+        torch._C, "_cuda_clearCublasWorkspaces", lambda: calls.append(1), raising=CUDA_BUILD
+    )
     private.clear_cublas_workspaces()
     assert calls
 
@@ -178,7 +220,13 @@ def test_dispatch_mode_sees_overloads():
 
 def test_names_of_autograd_nodes():
     x = torch.ones(2, 3, requires_grad=True)
-    results = {"Mean": x.mean(), "Sum": x.sum(), "Div": x / 2, "Stack": torch.stack([x, x]), "Sigmoid": x.sigmoid()}
+    results = {
+        "Mean": x.mean(),
+        "Sum": x.sum(),
+        "Div": x / 2,
+        "Stack": torch.stack([x, x]),
+        "Sigmoid": x.sigmoid(),
+    }
     assert [private.node_name(each.grad_fn) for each in results.values()] == list(results)
 
 
@@ -188,7 +236,10 @@ def test_saved_fields_of_autograd_nodes():
     assert private.saved_field((x / torch.tensor(4.0)).grad_fn, "other") == 4
     assert private.saved_field(F.mse_loss(x, x.detach()).grad_fn, "self").shape == (2, 3)
     loss = F.cross_entropy(x, torch.tensor([0, 2]), weight=torch.full((3,), 5.0), ignore_index=2)
-    fields = [private.saved_field(loss.grad_fn, name) for name in ("reduction", "ignore_index", "total_weight")]
+    fields = [
+        private.saved_field(loss.grad_fn, name)
+        for name in ("reduction", "ignore_index", "total_weight")
+    ]
     assert fields == [1, 2, 5] and private.saved_field(loss.grad_fn, "weight").shape == (3,)
 
 
@@ -197,7 +248,9 @@ def test_saved_fields_of_autograd_nodes():
 
 def test_callbacks_after_backward_run_in_order():
     order, x = [], torch.ones(1, requires_grad=True)
-    x.register_hook(lambda _: order.append("node") or private.after_backward(lambda: order.append("second")))
+    x.register_hook(
+        lambda _: order.append("node") or private.after_backward(lambda: order.append("second"))
+    )
     (loss := x.sum()).register_hook(lambda _: private.after_backward(lambda: order.append("first")))
     loss.backward()
     assert order == ["node", "first", "second"]
@@ -205,7 +258,9 @@ def test_callbacks_after_backward_run_in_order():
 
 def test_keywords_in_a_global_hook():
     found = []
-    with nn.modules.module.register_module_forward_pre_hook(lambda *_: found.append(private.keywords_of_hooked_call())):
+    with nn.modules.module.register_module_forward_pre_hook(
+        lambda *_: found.append(private.keywords_of_hooked_call())
+    ):
         nn.Identity()(input=3)
     assert found == [{"input": 3}]
 
@@ -237,7 +292,10 @@ def test_key_of_extra_state():
 
 
 def test_batch_norm():
-    assert all(issubclass(each, private.BatchNorm) for each in (nn.BatchNorm1d, nn.BatchNorm3d, nn.SyncBatchNorm))
+    assert all(
+        issubclass(each, private.BatchNorm)
+        for each in (nn.BatchNorm1d, nn.BatchNorm3d, nn.SyncBatchNorm)
+    )
     with pytest.raises(ValueError):
         private.check_input_dim(nn.SyncBatchNorm(1), torch.ones(1))
 
@@ -271,7 +329,9 @@ def test_grad_scaler_calls_back_before_it_decides(monkeypatch):
         pass
 
     calls = []
-    private.watch_grad_scaler(Watched, lambda optimizer, flags: calls.append([each.fill_(1) for each in flags]))
+    private.watch_grad_scaler(
+        Watched, lambda optimizer, flags: calls.append([each.fill_(1) for each in flags])
+    )
     weight = nn.Parameter(torch.ones(1))
     optimizer = Watched([weight], lr=1)
     if hasattr(torch.amp, "GradScaler"):
@@ -282,7 +342,9 @@ def test_grad_scaler_calls_back_before_it_decides(monkeypatch):
         scaler = torch.cuda.amp.GradScaler(enabled=False)
         weight.sum().backward()
         vars(scaler).update(_enabled=True, _scale=torch.ones(1), _growth_tracker=torch.zeros(1))
-        scaler._per_optimizer_states = {id(optimizer): {"stage": None, "found_inf_per_device": {"cpu": torch.zeros(1)}}}
+        scaler._per_optimizer_states = {
+            id(optimizer): {"stage": None, "found_inf_per_device": {"cpu": torch.zeros(1)}}
+        }
     scaler.step(optimizer)
     assert set(map(len, calls)) == {1} and weight.item() == 1  # the flag has made it skip the step
 
@@ -307,7 +369,9 @@ def world(monkeypatch):
 
 
 def test_rendezvous_calls_the_store_factory(monkeypatch):
-    monkeypatch.setattr(sys.modules["torch.distributed.rendezvous"], private.STORE_FACTORY, lambda *given: given[:2])
+    monkeypatch.setattr(
+        sys.modules["torch.distributed.rendezvous"], private.STORE_FACTORY, lambda *given: given[:2]
+    )
     store, _, _ = next(dist.rendezvous("tcp://127.0.0.1:1", rank=0, world_size=1))
     assert store == ("127.0.0.1", 1)
 
@@ -324,7 +388,11 @@ def test_process_group(world):
 def test_a_group_without_nccl_has_no_nccl_state(world, monkeypatch):
     """gpu/test_gpu_failures.py tests these with NCCL."""
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
-    assert (private.nccl_trace(), private.nccl_timeouts(), private.nccl_has_failed()) == (None, set(), False)
+    assert (private.nccl_trace(), private.nccl_timeouts(), private.nccl_has_failed()) == (
+        None,
+        set(),
+        False,
+    )
 
 
 def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):
@@ -336,7 +404,9 @@ def test_ddp_broadcasts_its_buffers_through_a_function(world, monkeypatch):
 
 def test_ddp_registers_its_hook_through_a_function(world, monkeypatch):
     model, calls = nn.parallel.DistributedDataParallel(nn.Linear(1, 1)), []
-    monkeypatch.setattr(dist, private.REGISTER_COMM_HOOK, lambda *arguments: calls.append(arguments))
+    monkeypatch.setattr(
+        dist, private.REGISTER_COMM_HOOK, lambda *arguments: calls.append(arguments)
+    )
     model.register_comm_hook("state", hook := lambda state, bucket: None)
     assert calls == [(model.reducer, "state", hook)]
 
@@ -364,7 +434,9 @@ if RECENT:
         assert private.group_backend(group, torch.device("cpu")) is backend
         base = private.Backend.__base__
         assert base._get_sequence_number_for_group(backend) == 5  # through C++
-        assert all(hasattr(base, name) for name in vars(private.Backend) if re.match("_[a-z]", name))
+        assert all(
+            hasattr(base, name) for name in vars(private.Backend) if re.match("_[a-z]", name)
+        )
 
     def test_fsdp2(world):
         from torch.distributed.device_mesh import init_device_mesh
@@ -376,9 +448,13 @@ if RECENT:
         assert private.is_fsdp_layer(fully_shard(layer, mesh=mesh))
         assert private.fsdp_ranks(nn.Sequential(layer)) == [0]
         [(group, [record])] = private.fsdp_parameter_groups(layer)
-        assert group is mesh.get_group("replicate") and private.fsdp_parameter(record) is layer.weight
+        assert (
+            group is mesh.get_group("replicate") and private.fsdp_parameter(record) is layer.weight
+        )
         gradients = []
-        private.after_fsdp_backward(layer, lambda: gradients.append(private.fsdp_parameter(record).grad))
+        private.after_fsdp_backward(
+            layer, lambda: gradients.append(private.fsdp_parameter(record).grad)
+        )
         layer(torch.ones(2)).sum().backward()
         assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
 

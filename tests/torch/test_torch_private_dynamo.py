@@ -21,7 +21,11 @@ def test_compiled_wrapper():
     module.forward = lambda x: x + 1
     compiled = torch.compile(module, backend=lambda graph, _: graphs.append(graph) or graph)
     compiled(torch.ones(1))
-    assert graphs and private.is_dynamo_imported() and private.compiled_wrapper_class() is type(compiled)
+    assert (
+        graphs
+        and private.is_dynamo_imported()
+        and private.compiled_wrapper_class() is type(compiled)
+    )
     assert private.original_module(compiled) is module
     assert next(compiled.named_parameters())[0] == private.COMPILED_PREFIX + "weight"
 
@@ -30,7 +34,9 @@ def test_uncompiled_function_is_not_traced():
     importlib.import_module("torch._dynamo").reset()  # PyTorch 2.1 warns about a second backend
     graphs = []
     function = private.uncompiled(lambda x: x + 1)
-    assert torch.compile(lambda x: function(x), backend=lambda graph, _: graphs.append(graph) or graph)(torch.ones(1))
+    assert torch.compile(
+        lambda x: function(x), backend=lambda graph, _: graphs.append(graph) or graph
+    )(torch.ones(1))
     assert not graphs
 
 
@@ -79,7 +85,9 @@ def test_callback_before_compiling():
     dynamo, calls = importlib.import_module("torch._dynamo"), []
     dynamo.reset()
     private.before_compiling(lambda: calls.append("callback"))
-    torch.compile(lambda x: x - 1, backend=lambda graph, _: calls.append("backend") or graph)(torch.ones(1))
+    torch.compile(lambda x: x - 1, backend=lambda graph, _: calls.append("backend") or graph)(
+        torch.ones(1)
+    )
     dynamo.reset()
     assert calls == ["callback", "backend"] or not RECENT
 

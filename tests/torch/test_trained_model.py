@@ -50,7 +50,9 @@ def test_predict_chooses_the_activation_from_the_targets(project, case):
     project.write(CLASSES, *code)
     project.train("train.steps=1", "rate.peak=1e-9")
     plain = Plain(project)
-    torch.testing.assert_close(predictions(project), activation(plain.model(plain.batch()[0])).detach().cpu())
+    torch.testing.assert_close(
+        predictions(project), activation(plain.model(plain.batch()[0])).detach().cpu()
+    )
     assert message in project.log
 
 
@@ -83,11 +85,17 @@ def test_entries_of_a_state_dict_that_are_not_tensors_load_and_export(project):
     loss = project.train("train.steps=2")["eval"]["loss"]
     assert project.evaluate()["loss"] == pytest.approx(loss)
     weights, plain = project.weights(), Plain(project)
-    assert weights["version"] == 3 and weights["_metadata"]["width"] == 16 and "activation" not in weights
+    assert (
+        weights["version"] == 3
+        and weights["_metadata"]["width"] == 16
+        and "activation" not in weights
+    )
     torch.testing.assert_close(weights["0.weight"], plain.train(2)[0].weight.detach().cpu())
     project("export", "run", "run.h5")
     for file in "run.pt", "run.h5":
-        again = project.train("train.steps=1", "rate.peak=1e-9", f"init.weights={file}", run="from-" + file)
+        again = project.train(
+            "train.steps=1", "rate.peak=1e-9", f"init.weights={file}", run="from-" + file
+        )
         assert again["eval"]["loss"] == pytest.approx(loss)
     del weights["0.bias"]
     torch.save(weights, project.path / "part.pt")

@@ -39,7 +39,9 @@ SPEECH = """
 """
 
 
-@pytest.mark.parametrize("net", [SEGMENTATION, SPEECH], ids=["ignored pixels", "mean over utterances"])
+@pytest.mark.parametrize(
+    "net", [SEGMENTATION, SPEECH], ids=["ignored pixels", "mean over utterances"]
+)
 def test_weights_equal_those_of_one_device(project, net):
     project.write("import transformers", net)
     summary, plain = project.train("train.steps=4", "batch.microbatch=2", ranks=2), Plain(project)

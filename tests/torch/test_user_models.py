@@ -1,4 +1,5 @@
-"""Habits of real model files: detectors, bare tensors as samples, mode switches and composed datasets."""
+"""Habits of real model files: detectors, bare tensors as samples, mode switches and composed
+datasets."""
 
 import numpy
 import pytest
@@ -31,7 +32,9 @@ def test_a_torchvision_detector_has_a_validation_loss_and_predicts_boxes(project
     plain.train(2).training = True
     assert reported == pytest.approx(plain.test_loss(), rel=1e-4)
     project("predict", "run", "test", "-o", "out.jsonl")
-    assert [set(row["prediction"]) for row in project.read("out.jsonl")] == [{"boxes", "scores", "labels"}] * 24
+    assert [set(row["prediction"]) for row in project.read("out.jsonl")] == [
+        {"boxes", "scores", "labels"}
+    ] * 24
 
 
 def test_metrics_that_end_with_train_do_not_enable_dropout_in_evaluation(project):

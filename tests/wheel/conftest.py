@@ -23,8 +23,15 @@ def run(tmp_path):
 
     def execute(*command, status=0, **variables):
         environment = {**os.environ, **{name: str(value) for name, value in variables.items()}}
-        options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        done = subprocess.run(list(map(str, command)), cwd=tmp_path, env=environment, timeout=300, **options)
+        options = {
+            "stdin": subprocess.DEVNULL,
+            "stdout": subprocess.PIPE,
+            "stderr": subprocess.STDOUT,
+            "text": True,
+        }
+        done = subprocess.run(
+            list(map(str, command)), cwd=tmp_path, env=environment, timeout=300, **options
+        )
         assert status is None or done.returncode == status, done.stdout
         return done.stdout
 

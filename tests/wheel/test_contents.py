@@ -34,9 +34,17 @@ ALLOWED = {
     "yaml-cpp": ("MIT", "libyaml-cpp"),
     "zstd": ("BSD-3-Clause", "libzstd"),
 }
-OWN = {"lockstep", "liblockstep", "liblockstep_core", "liblockstep_loader", "liblockstep_redirect", "libomitted"}
+OWN = {
+    "lockstep",
+    "liblockstep",
+    "liblockstep_core",
+    "liblockstep_loader",
+    "liblockstep_redirect",
+    "libomitted",
+}
 SYSTEM = {"ld-linux-x86-64", "libc", "libdl", "libgcc_s", "libm", "libpthread", "librt", "libmpi"}
-NEWEST = {"GLIBC": (2, 28), "GCC": (7, 0, 0), "GOMP": (4, 5), "OMP": (4, 5)}  # manylinux_2_28; PyTorch 2.1's libgomp
+# manylinux_2_28; PyTorch 2.1's libgomp
+NEWEST = {"GLIBC": (2, 28), "GCC": (7, 0, 0), "GOMP": (4, 5), "OMP": (4, 5)}
 
 
 def stem(name):
@@ -56,7 +64,11 @@ def files():
 @pytest.fixture(scope="module")
 def binaries(files):
     """As installed."""
-    return [PREFIX / name.split(".data/data/")[1] for name, content in files.items() if content.startswith(b"\x7fELF")]
+    return [
+        PREFIX / name.split(".data/data/")[1]
+        for name, content in files.items()
+        if content.startswith(b"\x7fELF")
+    ]
 
 
 def test_wheel_is_small_and_serves_every_python():
@@ -70,18 +82,33 @@ def test_libraries_are_those_of_the_allow_list(binaries):
 
 
 def test_each_package_has_its_allowed_licence_and_the_text(files):
-    notices = {name.split("/third-party/")[1]: text for name, text in files.items() if "/third-party/" in name}
-    rows = [line.split("\t") for line in notices["README.txt"].decode().splitlines() if "\t" in line]
-    assert {name: (licence, *map(stem, sonames.split())) for name, _, licence, sonames in rows} == ALLOWED
-    assert {name.split("/")[0] for name, text in notices.items() if "/" in name and len(text) > 500} == set(ALLOWED)
+    notices = {
+        name.split("/third-party/")[1]: text
+        for name, text in files.items()
+        if "/third-party/" in name
+    }
+    rows = [
+        line.split("\t") for line in notices["README.txt"].decode().splitlines() if "\t" in line
+    ]
+    assert {
+        name: (licence, *map(stem, sonames.split())) for name, _, licence, sonames in rows
+    } == ALLOWED
+    assert {
+        name.split("/")[0] for name, text in notices.items() if "/" in name and len(text) > 500
+    } == set(ALLOWED)
 
 
 def test_binaries_need_only_glibc_2_28_and_mpi(binaries):
     bundled = {binary.name for binary in binaries}
     for binary in binaries:
         dynamic = readelf("--dynamic", binary)
-        assert {stem(name) for name in set(re.findall(r"NEEDED.*\[(.*)\]", dynamic)) - bundled} <= SYSTEM, binary
-        assert all(re.fullmatch(r"\$ORIGIN[^:]*", path) for path in re.findall(r"R(?:UN)?PATH.*\[(.*)\]", dynamic))
+        assert {
+            stem(name) for name in set(re.findall(r"NEEDED.*\[(.*)\]", dynamic)) - bundled
+        } <= SYSTEM, binary
+        assert all(
+            re.fullmatch(r"\$ORIGIN[^:]*", path)
+            for path in re.findall(r"R(?:UN)?PATH.*\[(.*)\]", dynamic)
+        )
         needs = readelf("--version-info", binary).partition("Version needs section")[2]
         for family, version in re.findall(r"Name: (GLIBC|GCC|G?OMP)_(\S+)", needs):
             assert tuple(map(int, version.split("."))) <= NEWEST[family], (binary, family, version)
@@ -98,5 +125,17 @@ def test_bundled_symbols_cannot_clash_with_those_of_pytorch(binaries):
 
 def test_process_with_pytorch_has_one_openmp_runtime(run):
     for modules in ("import torch; library()", "library(); import torch"):
-        code = f"from lockstep._base.library import library; {modules}; print(open('/proc/self/maps').read())"
-        assert len(set(re.findall(r"/\S*/lib[gi]?omp[^/\s]*$", run("python3", "-c", code), re.MULTILINE))) == 1
+        code = (
+            f"from lockstep._base.library import library; {modules}; "
+            "print(open('/proc/self/maps').read())"
+        )
+        assert (
+            len(
+                set(
+                    re.findall(
+                        r"/\S*/lib[gi]?omp[^/\s]*$", run("python3", "-c", code), re.MULTILINE
+                    )
+                )
+            )
+            == 1
+        )

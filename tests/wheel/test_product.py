@@ -1,4 +1,5 @@
-"""Training, rescue and the C API with each MPI library, and the data formats of the bundled libraries."""
+"""Training, rescue and the C API with each MPI library, and the data formats of the bundled
+libraries."""
 
 import json
 import re
@@ -31,7 +32,16 @@ def test_survivor_saves_and_the_run_resumes(run, tmp_path, mpi):
     mpirun = [launchers(mpi) / "mpirun", "--bind-to", "none"]
     train = [PROGRAM, "train", *TINY, "--set", "run.log_every=1"]
     rank = ["sh", "-c", KILL_RANK_1, "sh", *train, "--set", "train.epochs=100000"]
-    log = run(*mpirun, "-n", 2, *RECOVERY[mpi], *rank, status=None, OMPI_MCA_pml="ob1", OMPI_MCA_btl="self,tcp")
+    log = run(
+        *mpirun,
+        "-n",
+        2,
+        *RECOVERY[mpi],
+        *rank,
+        status=None,
+        OMPI_MCA_pml="ob1",
+        OMPI_MCA_btl="self,tcp",
+    )
     saved = re.search(r"run/checkpoints/step-(\d+) contains all", log)
     assert saved and int(saved[1]) >= 20 and LIBRARIES[mpi] in log, log
 
@@ -42,8 +52,19 @@ def test_survivor_saves_and_the_run_resumes(run, tmp_path, mpi):
 
 @pytest.mark.parametrize("mpi", ["openmpi", "mpich"])
 def test_cpp_example_links_with_the_library_of_its_abi(run, mpi):
-    options = [f"-DLockstep_DIR={PREFIX}/lib/cmake/Lockstep", f"-DMPI_CXX_COMPILER=/usr/bin/mpicxx.{mpi}"]
-    run("cmake", "-S", PREFIX / "share/lockstep/examples/cpp", "-B", "build", *options, PATH="/usr/bin:/bin")
+    options = [
+        f"-DLockstep_DIR={PREFIX}/lib/cmake/Lockstep",
+        f"-DMPI_CXX_COMPILER=/usr/bin/mpicxx.{mpi}",
+    ]
+    run(
+        "cmake",
+        "-S",
+        PREFIX / "share/lockstep/examples/cpp",
+        "-B",
+        "build",
+        *options,
+        PATH="/usr/bin:/bin",
+    )
     run("cmake", "--build", "build")
     assert "y = 3.00 x -1.00" in run(launchers(mpi) / "mpirun", "-n", 2, "build/fit_line")
 
@@ -53,7 +74,9 @@ def test_images_are_imported(run, tmp_path, suffix):
     for label, colour in enumerate([(200, 40, 40), (40, 40, 200)]):
         (tmp_path / f"images/train/{label}").mkdir(parents=True)
         options = {"compression": "tiff_adobe_deflate"} if suffix == "tiff" else {}
-        Image.new("RGB", (8, 8), colour).save(tmp_path / f"images/train/{label}/a.{suffix}", **options)
+        Image.new("RGB", (8, 8), colour).save(
+            tmp_path / f"images/train/{label}/a.{suffix}", **options
+        )
     run(PROGRAM, "data", "import", "images", "--input", "images", "--output", "out.h5", "--size", 8)
     with h5py.File(tmp_path / "out.h5") as file:
         pixels = file["train/image"][:]

@@ -1,1 +1,2 @@
-"""What own loops, `lockstep train` and `lockstep run` share: the library, the job and its collectives."""
+"""What own loops, `lockstep train` and `lockstep run` share: the library, the job and its
+collectives."""

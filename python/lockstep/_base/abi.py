@@ -1,4 +1,5 @@
-"""The structs of include/lockstep/model.h and trainer/external/python.h, and tensors over raw addresses.
+"""The structs of include/lockstep/model.h and trainer/external/python.h, and tensors over raw
+addresses.
 
 Each class mirrors the C struct with the corresponding name, whose header documents its fields.
 """
@@ -7,7 +8,18 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from ctypes import CFUNCTYPE, POINTER, Structure, c_char, c_char_p, c_double, c_float, c_int, c_int32, c_int64
+from ctypes import (
+    CFUNCTYPE,
+    POINTER,
+    Structure,
+    c_char,
+    c_char_p,
+    c_double,
+    c_float,
+    c_int,
+    c_int32,
+    c_int64,
+)
 from ctypes import addressof, c_size_t, c_uint8, c_uint32, c_uint64, c_void_p
 from types import SimpleNamespace
 
@@ -29,14 +41,20 @@ CPU = torch.device("cpu")
 
 
 def tensor_at(
-    address: int, shape: Sequence[int], device: torch.device = CPU, dtype: torch.dtype = torch.float32
+    address: int,
+    shape: Sequence[int],
+    device: torch.device = CPU,
+    dtype: torch.dtype = torch.float32,
 ) -> torch.Tensor:
-    """A tensor over memory that Lockstep owns, with a storage of its own. It must not outlive that memory."""
+    """A tensor over memory that Lockstep owns, with a storage of its own. It must not outlive that
+    memory."""
     size = math.prod(shape) * dtype.itemsize
     if size == 0:
         return torch.empty(tuple(shape), dtype=dtype, device=device)
     if device.type == "cpu":
-        return torch.frombuffer((c_char * size).from_address(address), dtype=dtype).view(tuple(shape))
+        return torch.frombuffer((c_char * size).from_address(address), dtype=dtype).view(
+            tuple(shape)
+        )
     interface = {"shape": (size,), "typestr": "|u1", "data": (address, False), "version": 2}
     raw = torch.as_tensor(SimpleNamespace(__cuda_array_interface__=interface), device=device)
     return raw.view(dtype).view(tuple(shape))
@@ -173,7 +191,12 @@ class Model(Structure):
 
 
 class Frontend(Structure):
-    _fields_ = [("program", c_char_p), ("call", Call), ("model", POINTER(Model)), ("data", POINTER(Data))]
+    _fields_ = [
+        ("program", c_char_p),
+        ("call", Call),
+        ("model", POINTER(Model)),
+        ("data", POINTER(Data)),
+    ]
 
 
 def parameter(name: str, shape: Sequence[int], flags: int = 0, momentum: float = 0) -> Parameter:

@@ -1,7 +1,9 @@
-"""nn.SyncBatchNorm over Lockstep's collectives, on CPUs and GPUs, with one collective in each direction.
+"""nn.SyncBatchNorm over Lockstep's collectives, on CPUs and GPUs, with one collective in each
+direction.
 
-Ranks all-gather their counts, means and variances, and combine them as in Chan et al. (1979), which avoids the
-cancellation of a sum of squares. The rest is PyTorch's batch norm with fixed statistics, and a gradient term for them.
+Ranks all-gather their counts, means and variances, and combine them as in Chan et al. (1979), which
+avoids the cancellation of a sum of squares. The rest is PyTorch's batch norm with fixed statistics,
+and a gradient term for them.
 """
 
 from __future__ import annotations
@@ -23,7 +25,8 @@ _pytorch_forward = nn.SyncBatchNorm.forward
 
 
 def _global_statistics(x: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
-    """The count, mean and biased variance of each channel, in at least fp32. A rank may have no samples."""
+    """The count, mean and biased variance of each channel, in at least fp32. A rank may have no
+    samples."""
     channels = x.shape[1]
     mine = x.new_zeros((3, channels), dtype=torch.promote_types(x.dtype, torch.float32))
     if x.numel():
@@ -57,14 +60,24 @@ class _Normalise(torch.autograd.Function):
     @staticmethod
     @once_differentiable
     def backward(context: Any, dy: torch.Tensor) -> Any:
-        """With y = w z + b and the normalised input z: dx = w / std * (dy - mean(dy) - z mean(dy z))."""
+        """With y = w z + b and the normalised input z: dx = w / std * (dy - mean(dy) - z mean(dy
+        z))."""
         x, weight = context.saved_tensors
         count, mean, variance = context.statistics
         eps = context.eps
         inverse_std = (variance + eps).rsqrt()
         if x.numel():
             dx, dw, db = torch.ops.aten.native_batch_norm_backward(
-                dy, x, weight, mean, variance, mean, inverse_std, train=False, eps=eps, output_mask=[True] * 3
+                dy,
+                x,
+                weight,
+                mean,
+                variance,
+                mean,
+                inverse_std,
+                train=False,
+                eps=eps,
+                output_mask=[True] * 3,
             )
         else:
             dx, dw, db = dy, torch.zeros_like(weight), torch.zeros_like(weight)
@@ -89,7 +102,9 @@ def _synchronised(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
             assert layer.running_mean is not None and layer.running_var is not None
             assert layer.num_batches_tracked is not None
             layer.num_batches_tracked.add_(1)
-            momentum = 1 / int(layer.num_batches_tracked) if layer.momentum is None else layer.momentum
+            momentum = (
+                1 / int(layer.num_batches_tracked) if layer.momentum is None else layer.momentum
+            )
             unbiased = variance * (count / (count - 1).clamp_(min=1))
             for running, new in (layer.running_mean, mean), (layer.running_var, unbiased):
                 running.copy_(running.to(new.dtype).lerp(new, momentum))
@@ -101,12 +116,13 @@ def _synchronised(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
 class SyncBatchNorm(nn.SyncBatchNorm):
     """Batch normalisation with the statistics of all ranks, on CPUs and GPUs.
 
-    It takes the arguments of `torch.nn.SyncBatchNorm`. Unlike that class, it communicates through Lockstep even if
-    `torch.distributed` is initialised.
+    It takes the arguments of `torch.nn.SyncBatchNorm`. Unlike that class, it communicates through
+    Lockstep even if `torch.distributed` is initialised.
     """
 
     def forward(self, input: torch.Tensor) -> torch.Tensor:
-        """Returns the normalised input. In training mode, it is collective, and so is its backward pass.
+        """Returns the normalised input. In training mode, it is collective, and so is its backward
+        pass.
 
         In evaluation mode, on one rank and before `init()`, it is ordinary batch normalisation.
         """

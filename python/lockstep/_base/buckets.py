@@ -1,6 +1,7 @@
 """One bucket of an exchange: consecutive gradients in fp32, with padding between them.
 
-Operations cover a whole bucket, because a PyTorch call per gradient costs more host time than a small all-reduce.
+Operations cover a whole bucket, because a PyTorch call per gradient costs more host time than a
+small all-reduce.
 """
 
 from __future__ import annotations
@@ -17,7 +18,11 @@ VALUES_PER_CALL = 1 << 15  # on the CPU, a pass over this many takes about as lo
 
 
 def _is_like(gradient: torch.Tensor, flat: torch.Tensor) -> bool:
-    return (gradient.dtype, gradient.device, gradient.layout) == (flat.dtype, flat.device, flat.layout)
+    return (gradient.dtype, gradient.device, gradient.layout) == (
+        flat.dtype,
+        flat.device,
+        flat.layout,
+    )
 
 
 def _real(gradient: torch.Tensor) -> torch.Tensor:
@@ -28,18 +33,26 @@ def _real(gradient: torch.Tensor) -> torch.Tensor:
 class Bucket:
     """Copies gradients into and out of `flat`, which is memory of the library."""
 
-    def __init__(self, parameters: Mapping[str, torch.Tensor], addresses: Sequence[int], device: torch.device) -> None:
+    def __init__(
+        self, parameters: Mapping[str, torch.Tensor], addresses: Sequence[int], device: torch.device
+    ) -> None:
         """`addresses` are those of the parameters' gradients on `device`."""
         self.names = list(parameters)
         starts = [(address - addresses[0]) // torch.float32.itemsize for address in addresses]
-        sizes = [2 * each.numel() if each.is_complex() else each.numel() for each in parameters.values()]
+        sizes = [
+            2 * each.numel() if each.is_complex() else each.numel() for each in parameters.values()
+        ]
         ends = [start + size for start, size in zip(starts, sizes)]
-        self.ranges = {name: slice(start, end) for name, start, end in zip(self.names, starts, ends)}
+        self.ranges = {
+            name: slice(start, end) for name, start, end in zip(self.names, starts, ends)
+        }
         self.flat = abi.tensor_at(addresses[0], (ends[-1],), device)
         self.views: dict[str, torch.Tensor] = {}
         for name, each in parameters.items():
             view = self.flat[self.ranges[name]]
-            self.views[name] = (view.view(torch.complex64) if each.is_complex() else view).view(each.shape)
+            self.views[name] = (view.view(torch.complex64) if each.is_complex() else view).view(
+                each.shape
+            )
         # With the type and device of the gradients, so that concatenating them needs no conversion.
         gaps = [start - end for start, end in zip(starts[1:], ends)] + [0]
         self.zeros = parameters[self.names[0]].detach().real.new_zeros(max(gaps) + 1)
@@ -50,17 +63,22 @@ class Bucket:
             self.parts += [index, len(gaps) + index] if gap else [index]
 
     def pack(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
-        """A new tensor in the layout of `flat`, on the parameters' device. A missing gradient counts as zeros."""
+        """A new tensor in the layout of `flat`, on the parameters' device. A missing gradient
+        counts as zeros."""
         device = self.zeros.device
         with torch_private.without_autograd(), torch_private.without_autocast():
-            # Inspecting the gradients takes longer than copying them, so first try them as they are.
-            with contextlib.suppress(TypeError, RuntimeError):  # one is missing, sparse or on another device
+            # Inspecting the gradients takes longer than copying them, so first try them as they
+            # are.
+            with contextlib.suppress(TypeError, RuntimeError):
+                # one is missing, sparse or on another device
                 flat = self.concatenate(gradients)
                 if flat.device == device and flat.layout is torch.strided and not flat.is_complex():
                     return flat
             return self.concatenate(
                 [
-                    self.zeros[:1].expand(place.stop - place.start) if each is None else _real(each).to(device)
+                    self.zeros[:1].expand(place.stop - place.start)
+                    if each is None
+                    else _real(each).to(device)
                     for each, place in zip(gradients, self.ranges.values())
                 ]
             )
@@ -71,7 +89,8 @@ class Bucket:
         return flat.clone() if len(self.parts) == 1 else flat  # a single tensor is not copied
 
     def unpack(self, gradients: Mapping[str, torch.Tensor], factor: float | torch.Tensor) -> None:
-        """Writes the bucket times `factor` into those of its gradients that are given. It becomes undefined."""
+        """Writes the bucket times `factor` into those of its gradients that are given. It becomes
+        undefined."""
         names = [name for name in self.names if name in gradients]
         if self.flat.is_cpu and self.flat.numel() > len(names) * VALUES_PER_CALL:
             if all(_is_like(gradients[name], self.flat) for name in names):
@@ -83,5 +102,11 @@ class Bucket:
         # Some versions of PyTorch convert all tensors as if they had the type of the first.
         types = {gradients[name].dtype for name in names}
         for dtype in types:
-            group = names if len(types) == 1 else [name for name in names if gradients[name].dtype == dtype]
-            torch_private.foreach_copy_([gradients[name] for name in group], [self.views[name] for name in group])
+            group = (
+                names
+                if len(types) == 1
+                else [name for name in names if gradients[name].dtype == dtype]
+            )
+            torch_private.foreach_copy_(
+                [gradients[name] for name in group], [self.views[name] for name in group]
+            )

@@ -1,4 +1,5 @@
-"""Differentiable collectives on PyTorch tensors. A gradient is that of the sum of all ranks' losses."""
+"""Differentiable collectives on PyTorch tensors. A gradient is that of the sum of all ranks'
+losses."""
 
 from __future__ import annotations
 
@@ -21,7 +22,8 @@ from .torch_private import uncompiled
 
 
 class Channel:
-    """Where the library takes the tensors of a device: on that GPU if it was built with CUDA, else on the host."""
+    """Where the library takes the tensors of a device: on that GPU if it was built with CUDA, else
+    on the host."""
 
     def __init__(self, device: torch.device, group: Group | None = None) -> None:
         self.group = group or job()
@@ -35,7 +37,8 @@ class Channel:
 
     @contextlib.contextmanager
     def ordered(self) -> Iterator[None]:
-        """Library calls in this block behave as if they were enqueued on the current CUDA stream."""
+        """Library calls in this block behave as if they were enqueued on the current CUDA
+        stream."""
         if self.stream is None:
             yield
             return
@@ -46,8 +49,13 @@ class Channel:
 
     def copy(self, tensor: torch.Tensor, dtype: torch.dtype | None = None) -> torch.Tensor:
         if tensor.layout != torch.strided or tensor.is_quantized:
-            raise LockstepError("this collective needs a dense tensor", "use broadcast_object() or allgather_object()")
-        return torch.empty(tensor.shape, dtype=dtype or tensor.dtype, device=self.device).copy_(tensor.detach())
+            raise LockstepError(
+                "this collective needs a dense tensor",
+                "use broadcast_object() or allgather_object()",
+            )
+        return torch.empty(tensor.shape, dtype=dtype or tensor.dtype, device=self.device).copy_(
+            tensor.detach()
+        )
 
     def buffer(self, data: torch.Tensor) -> object:
         return byref(Buffer(data.data_ptr(), data.numel(), DTYPE_CODES[data.dtype], self.gpu))
@@ -61,7 +69,12 @@ class _Differentiable(torch.autograd.Function):
     """Applies `function` in the forward pass and `adjoint` in the backward pass."""
 
     @staticmethod
-    def forward(context: Any, tensor: torch.Tensor, function: Callable[..., Any], adjoint: Callable[..., Any]) -> Any:
+    def forward(
+        context: Any,
+        tensor: torch.Tensor,
+        function: Callable[..., Any],
+        adjoint: Callable[..., Any],
+    ) -> Any:
         context.adjoint = adjoint
         return function(tensor)
 
@@ -75,7 +88,10 @@ differentiable: Callable[..., torch.Tensor] = _Differentiable.apply
 
 def describe(tensor: torch.Tensor) -> str:
     if not isinstance(tensor, torch.Tensor):
-        raise LockstepError(f"expected a tensor, but got {type(tensor).__name__}", "convert it with torch.as_tensor()")
+        raise LockstepError(
+            f"expected a tensor, but got {type(tensor).__name__}",
+            "convert it with torch.as_tensor()",
+        )
     return f"{tensor.dtype} {list(tensor.shape)}"
 
 
@@ -94,10 +110,13 @@ def _even_rows(count: int, ranks: int) -> list[int]:
 
 
 def gather_blocks(mine: torch.Tensor, rows: int, group: Group, tag: str) -> torch.Tensor:
-    """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the host."""
+    """Stacks the tensors of all ranks, each padded to so many rows. The result may be on the
+    host."""
     channel = Channel(mine.device, group)
     place = group.visible_place()
-    blocks = torch.empty((place.size, rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device)
+    blocks = torch.empty(
+        (place.size, rows, *mine.shape[1:]), dtype=mine.dtype, device=channel.device
+    )
     blocks[place.rank, : len(mine)] = mine
     channel.call("allgather", _as_bytes(blocks[place.rank]), c_void_p(blocks.data_ptr()), tag=tag)
     return blocks
@@ -108,13 +127,17 @@ def _gather_rows(mine: torch.Tensor, rows: list[int], group: Group, tag: str) ->
     return torch.cat([block[:count] for block, count in zip(blocks, rows)]).to(mine.device)
 
 
-def exchange_rows(mine: torch.Tensor, sent: list[int], received: list[int], group: Group, tag: str) -> torch.Tensor:
+def exchange_rows(
+    mine: torch.Tensor, sent: list[int], received: list[int], group: Group, tag: str
+) -> torch.Tensor:
     """An all-to-all with so many rows to and from each rank. The result may be on the host."""
     channel = Channel(mine.device, group)
     source = channel.copy(mine)
     target = source.new_empty((sum(received), *mine.shape[1:]))
     sends, receives = (_part_sizes(rows, mine, mine.itemsize) for rows in (sent, received))
-    channel.call("alltoall", _as_bytes(source), sends, channel.buffer(_as_bytes(target)), receives, tag=tag)
+    channel.call(
+        "alltoall", _as_bytes(source), sends, channel.buffer(_as_bytes(target)), receives, tag=tag
+    )
     return source if group.alone else target
 
 
@@ -126,7 +149,9 @@ def reduce_sparse(tensor: torch.Tensor | None, op: ReduceOp, group: Group) -> to
     return total if op is Sum else total / group.visible_place().size
 
 
-def _fold_scatter(data: torch.Tensor, rows: list[int], op: ReduceOp, group: Group, tag: str) -> torch.Tensor:
+def _fold_scatter(
+    data: torch.Tensor, rows: list[int], op: ReduceOp, group: Group, tag: str
+) -> torch.Tensor:
     """A reduce-scatter with Min, Max or Product. It sends as many bytes as that of a sum."""
     mine = rows[group.visible_place().rank]
     parts = exchange_rows(data, rows, [mine] * len(rows), group, tag)
@@ -160,16 +185,29 @@ def _reduce(tensor: torch.Tensor, how: Reduction, group: Group, scatter: bool) -
     return how.after(total, place.size, tensor.dtype).to(tensor.device)
 
 
-def _fold_gradient(tensor: torch.Tensor, total: torch.Tensor, how: Reduction, group: Group) -> torch.Tensor:
-    """Differentiates Min, Max or Product on the inputs of all ranks. `total` is the sum of the output gradients."""
-    inputs = gather_blocks(tensor[None], 1, group, f"the gradient of {how}")[:, 0].to(tensor.device).requires_grad_()
+def _fold_gradient(
+    tensor: torch.Tensor, total: torch.Tensor, how: Reduction, group: Group
+) -> torch.Tensor:
+    """Differentiates Min, Max or Product on the inputs of all ranks. `total` is the sum of the
+    output gradients."""
+    inputs = (
+        gather_blocks(tensor[None], 1, group, f"the gradient of {how}")[:, 0]
+        .to(tensor.device)
+        .requires_grad_()
+    )
     with torch.enable_grad():
         output = FOLDS[how.op](inputs * how.prescale, 0) * how.postscale
-    return torch.autograd.grad(output, inputs, total.to(output.dtype))[0][group.visible_place().rank]
+    return torch.autograd.grad(output, inputs, total.to(output.dtype))[0][
+        group.visible_place().rank
+    ]
 
 
 def reduce_with_gradient(
-    tensor: torch.Tensor, how: Reduction, group: Group, compression: Any = None, scatter: bool = False
+    tensor: torch.Tensor,
+    how: Reduction,
+    group: Group,
+    compression: Any = None,
+    scatter: bool = False,
 ) -> torch.Tensor:
     """An all-reduce, or with `scatter` a reduce-scatter."""
     describe(tensor)
@@ -185,12 +223,18 @@ def reduce_with_gradient(
 
     def adjoint(gradient: torch.Tensor) -> torch.Tensor:
         if scatter:
-            total = _gather(gradient, _even_rows(count, ranks), group, "the gradient of reducescatter")
+            total = _gather(
+                gradient, _even_rows(count, ranks), group, "the gradient of reducescatter"
+            )
         else:
             total = reduce_with_gradient(gradient, how if saved is None else Reduction(Sum), group)
         if saved is not None:
             return _fold_gradient(saved, total, how, group)
-        return total * (how.prescale * how.postscale / (ranks if how.op is Average else 1)) if scatter else total
+        return (
+            total * (how.prescale * how.postscale / (ranks if how.op is Average else 1))
+            if scatter
+            else total
+        )
 
     reduced = differentiable(sent, lambda x: _reduce(x, how, group, scatter), adjoint)
     return codec.decompress(reduced, context)  # type: ignore[no-any-return]
@@ -207,7 +251,9 @@ def _gather(tensor: torch.Tensor, rows: list[int], group: Group, tag: str) -> to
     return differentiable(
         tensor,
         lambda x: _gather_rows(x, rows, group, tag),
-        lambda x: reduce_with_gradient(x, Reduction(Sum), group).split(rows)[group.visible_place().rank],
+        lambda x: reduce_with_gradient(x, Reduction(Sum), group).split(rows)[
+            group.visible_place().rank
+        ],
     )
 
 

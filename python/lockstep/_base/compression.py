@@ -24,8 +24,9 @@ class Compressor(str):
 class Compression:
     """Horovod's values for the `compression` argument.
 
-    A collective also accepts your own object with Horovod's `compress()` and `decompress()` methods.
-    `DistributedOptimizer` does not, but it accepts the names of Lockstep's other compressors.
+    A collective also accepts your own object with Horovod's `compress()` and `decompress()`
+    methods. `DistributedOptimizer` does not, but it accepts the names of Lockstep's other
+    compressors.
     """
 
     none = Compressor("none")
@@ -35,10 +36,14 @@ class Compression:
 
 
 def compressor(compression: Any) -> Any:
-    """For a single collective, which also takes the script's own object with compress() and decompress()."""
+    """For a single collective, which also takes the script's own object with compress() and
+    decompress()."""
     if hasattr(compression, "compress"):
         return compression
     if compression not in (None, "none", "fp16"):
-        hint = "use Compression.fp16; the other compressors keep state, so only DistributedOptimizer has them"
+        hint = (
+            "use Compression.fp16; the other compressors keep state, so only DistributedOptimizer "
+            "has them"
+        )
         raise ArgumentError(f"compression={compression!r} is not supported in a collective", hint)
     return Compressor(compression or "none")

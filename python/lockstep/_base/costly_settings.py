@@ -1,7 +1,8 @@
-"""Reads the settings that slow down a run without showing in any phase. trainer/bottleneck/remedies.cpp words them.
+"""Reads the settings that slow down a run without showing in any phase.
+trainer/bottleneck/remedies.cpp words them.
 
-The autograd graph shows what the model computes with, wherever the user has enabled autocast: under it, a cast lies
-between a parameter and its matrix multiplication.
+The autograd graph shows what the model computes with, wherever the user has enabled autocast: under
+it, a cast lies between a parameter and its matrix multiplication.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ def _leaves(loss: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]
                 seen.add(source)
                 pending.append(source)
             if type(node).__name__ in MULTIPLICATIONS:
-                factor = source.next_functions[0][0] if type(source).__name__ == "TBackward0" else source
+                factor = (
+                    source.next_functions[0][0] if type(source).__name__ == "TBackward0" else source
+                )
                 if type(factor).__name__ == "AccumulateGrad":
                     multiplied[factor] = factor.variable
     return leaves, list(multiplied.values())
@@ -40,8 +43,11 @@ def _lacks_tf32(device: torch.device) -> bool:
     """Whether this GPU has TF32, but matrix multiplications may not use it."""
     if torch.version.hip or torch.cuda.get_device_capability(device) < (8, 0):
         return False
-    flags = torch.backends.cuda.matmul  # from 2.9 on, reading allow_tf32 raises if the script has set fp32_precision
-    return bool(flags.fp32_precision != "tf32" if torch.__version__ >= "2.9" else not flags.allow_tf32)
+    # from 2.9 on, reading allow_tf32 raises if the script has set fp32_precision
+    flags = torch.backends.cuda.matmul
+    return bool(
+        flags.fp32_precision != "tf32" if torch.__version__ >= "2.9" else not flags.allow_tf32
+    )
 
 
 def costly_settings(loss: object) -> list[str]:
@@ -54,7 +60,9 @@ def costly_settings(loss: object) -> list[str]:
     found = {
         "anomaly_detection": torch.is_anomaly_enabled(),
         "float64": sum(each.numel() for each in leaves if each.dtype == torch.float64) > notable,
-        "no_tf32": sum(each.numel() for each in in_float32) > notable and _lacks_tf32(in_float32[0].device),
-        "launch_blocking": os.environ.get("CUDA_LAUNCH_BLOCKING") == "1" and any(each.is_cuda for each in leaves),
+        "no_tf32": sum(each.numel() for each in in_float32) > notable
+        and _lacks_tf32(in_float32[0].device),
+        "launch_blocking": os.environ.get("CUDA_LAUNCH_BLOCKING") == "1"
+        and any(each.is_cuda for each in leaves),
     }
     return [name for name, applies in found.items() if applies]

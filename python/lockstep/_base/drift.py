@@ -1,4 +1,5 @@
-"""When and how replicas are compared, in own loops and under `lockstep run`. Each route moves the values itself."""
+"""When and how replicas are compared, in own loops and under `lockstep run`. Each route moves the
+values itself."""
 
 from __future__ import annotations
 
@@ -14,10 +15,15 @@ def next_check(step: int, longest_interval: int) -> int:
 
 
 def is_comparable(tensor: torch.Tensor) -> bool:
-    """Dense and with data. Not a DTensor, which FSDP2 and tensor parallelism keep consistent themselves."""
+    """Dense and with data. Not a DTensor, which FSDP2 and tensor parallelism keep consistent
+    themselves."""
     if torch.nn.parameter.is_lazy(tensor) or type(tensor.data) is not torch.Tensor:
         return False
-    return tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized) and tensor.numel() > 0
+    return (
+        tensor.layout == torch.strided
+        and not (tensor.is_meta or tensor.is_quantized)
+        and tensor.numel() > 0
+    )
 
 
 def tolerance_of(tensor: torch.Tensor) -> float:

@@ -38,16 +38,23 @@ def _real_shape(tensor: torch.Tensor) -> list[int]:
 def _free_abandoned(group: Group) -> None:
     """Freeing is collective, so the garbage collector cannot do it."""
     exchanges = list(group.exchanges)
-    for exchange, *abandoned in zip(exchanges, *group.allgather_object([each.owner() is None for each in exchanges])):
+    for exchange, *abandoned in zip(
+        exchanges, *group.allgather_object([each.owner() is None for each in exchanges])
+    ):
         if all(abandoned):
             exchange.free()
 
 
 class Exchange:
-    """All-reduces buckets in order. Once `owner` is gone on all ranks, the group's next new Exchange frees it."""
+    """All-reduces buckets in order. Once `owner` is gone on all ranks, the group's next new
+    Exchange frees it."""
 
     def __init__(
-        self, owner: object, parameters: Mapping[str, torch.Tensor], settings: Mapping[str, object], group: Group
+        self,
+        owner: object,
+        parameters: Mapping[str, torch.Tensor],
+        settings: Mapping[str, object],
+        group: Group,
     ) -> None:
         self.group = group
         _free_abandoned(self.group)
@@ -66,14 +73,21 @@ class Exchange:
         device = self.channel.device
         self.overlap = bool(info.overlap)
         self.compresses = bool(info.nonfinite)
-        self.nonfinite = abi.tensor_at(info.nonfinite, (), device, torch.int64) if self.compresses else 0
+        self.nonfinite = (
+            abi.tensor_at(info.nonfinite, (), device, torch.int64) if self.compresses else 0
+        )
         self.ends: list[int] = info.bucket_ends[: info.bucket_count]  # as indices into `names`
         self.buckets = [
-            Bucket({name: parameters[name] for name in self.names[first:end]}, info.gradients[first:end], device)
+            Bucket(
+                {name: parameters[name] for name in self.names[first:end]},
+                info.gradients[first:end],
+                device,
+            )
             for first, end in zip([0, *self.ends], self.ends)
         ]
         self.views = {name: view for bucket in self.buckets for name, view in bucket.views.items()}
-        # What error feedback released for parameters without a gradient, times the learning rate. It is sent again.
+        # What error feedback released for parameters without a gradient, times the learning rate.
+        # It is sent again.
         self.deferred: dict[str, torch.Tensor] = {}
 
     def call(self, function: str, *arguments: object) -> None:
@@ -81,12 +95,16 @@ class Exchange:
             check(getattr(library(), "lockstep_exchange_" + function)(self.handle, *arguments))
 
     def host_detour(self) -> str:
-        """The predicate of a warning if the gradients are on a device that the library cannot use, otherwise empty."""
+        """The predicate of a warning if the gradients are on a device that the library cannot use,
+        otherwise empty."""
         if self.buckets[0].zeros.device == self.channel.device:
             return ""
         megabytes = 2 * sum(bucket.flat.nbytes for bucket in self.buckets) / 1e6
         amount = f"{megabytes:,.0f}" if megabytes >= 100 else f"{megabytes:.3g}"
-        return f"copies the gradients to the host and back, {amount} MB per rank and step, and sends them without NCCL"
+        return (
+            f"copies the gradients to the host and back, {amount} MB per rank and step, and sends "
+            "them without NCCL"
+        )
 
     def wait_for_readers(self) -> None:
         """PyTorch's kernels may still read the buckets."""
@@ -111,16 +129,23 @@ class Exchange:
         self.call("ready", c_int64(self.ends[index]), c_float(rate))
 
     def finish(self, gradients: Mapping[str, torch.Tensor], divisor: int, rate: float) -> None:
-        """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them all NaN."""
+        """Writes the results into `gradients`. With compression, NaN or Inf on any rank makes them
+        all NaN."""
         self.group.calls += 1
         self.call("finish")
         finite: Any = self.nonfinite == 0
         factor: Any = 1 / divisor
         if self.compresses:
-            factor = torch.where(finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan)
+            factor = torch.where(
+                finite, torch.full_like(finite, factor, dtype=torch.float32), math.nan
+            )
         if self.compresses and rate > 0:
-            for name in [name for name in self.names if name not in gradients or name in self.deferred]:
-                released = self.views[name] * (0 if name in gradients else rate / self.group.place.size)
+            for name in [
+                name for name in self.names if name not in gradients or name in self.deferred
+            ]:
+                released = self.views[name] * (
+                    0 if name in gradients else rate / self.group.place.size
+                )
                 self.deferred[name] = torch.where(finite, released, self.deferred.get(name, 0))
         for bucket in self.buckets:
             bucket.unpack(gradients, factor)
@@ -133,12 +158,18 @@ class Exchange:
             mine[tensor.contents.name.decode()] = tensor.contents.view().clone()
 
         self.call("save", abi.OnTensor(with_status(visit)), None)
-        tensors = {name: tensor for each in self.group.allgather_object(mine) for name, tensor in each.items()}
+        tensors = {
+            name: tensor
+            for each in self.group.allgather_object(mine)
+            for name, tensor in each.items()
+        }
         deferred = {name: tensor.cpu() for name, tensor in self.deferred.items()}
         return {"order": list(self.names), "tensors": tensors, "deferred": deferred}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        host = {name.encode(): tensor.cpu().contiguous() for name, tensor in state["tensors"].items()}
+        host = {
+            name.encode(): tensor.cpu().contiguous() for name, tensor in state["tensors"].items()
+        }
         tensors = [
             abi.Tensor(
                 name=name,
@@ -151,4 +182,6 @@ class Exchange:
         ]
         self.call("load", (abi.Tensor * len(tensors))(*tensors), c_int64(len(tensors)))
         if self.compresses:
-            self.deferred = {name: each.to(self.channel.device) for name, each in state["deferred"].items()}
+            self.deferred = {
+                name: each.to(self.channel.device) for name, each in state["deferred"].items()
+            }

@@ -1,6 +1,7 @@
 """Recognises the errors of an exhausted resource: memory, a worker that was killed, or a full disk.
 
-PyTorch's own messages name neither the cause nor a remedy. This module collects the facts, and liblockstep words them.
+PyTorch's own messages name neither the cause nor a remedy. This module collects the facts, and
+liblockstep words them.
 """
 
 from __future__ import annotations
@@ -25,11 +26,15 @@ from .library import DEVICE, LockstepError, check, library
 
 KILLED = 128 + signal.SIGKILL  # the exit code of a killed rank, after which a job relaunches
 KILLED_WORKER = re.compile(r"DataLoader worker \(pid (\d+)\) is killed by signal: Killed")
-# Without its handler of SIGCHLD, as on another thread or under a framework, a DataLoader does not know the signal.
+# Without its handler of SIGCHLD, as on another thread or under a framework, a DataLoader does not
+# know the signal.
 LOST_WORKER = re.compile(r"DataLoader worker \(pid\(s\) (\d+)[\d, ]*\) exited unexpectedly")
-SHARED_MEMORY = re.compile(r"out of shared memory|unable to (allocate shared memory|write to file </torch_)")
+SHARED_MEMORY = re.compile(
+    r"out of shared memory|unable to (allocate shared memory|write to file </torch_)"
+)
 GPU_MEMORY = re.compile(r"CUDA (error: )?out of memory|CUBLAS_STATUS_ALLOC_FAILED")
-FAILED_WRITE = re.compile(r"unexpected pos \d+ vs \d+|PytorchStreamWriter failed")  # they lack the errno
+# they lack the errno
+FAILED_WRITE = re.compile(r"unexpected pos \d+ vs \d+|PytorchStreamWriter failed")
 SIZE = r"([\d.]+) (bytes|KiB|MiB|GiB)"
 UNITS = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 DISK_NOTE = "lockstep_disk"  # an attribute of the error of a save
@@ -58,9 +63,12 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def classify(raised: BaseException) -> tuple[int | None, str] | None:
-    """The exit code, or None to keep the usual one, and the hint. Returns None for all other errors."""
+    """The exit code, or None to keep the usual one, and the hint. Returns None for all other
+    errors."""
     causes = list(_causes(raised))
-    if _is_gpu_memory(raised) or (raised.__cause__ is not None and _is_gpu_memory(raised.__cause__)):
+    if _is_gpu_memory(raised) or (
+        raised.__cause__ is not None and _is_gpu_memory(raised.__cause__)
+    ):
         return DEVICE, _gpu_hint(next(filter(_is_gpu_memory, causes)))
     if isinstance(raised, MemoryError) or "can't allocate memory" in str(raised).partition("\n")[0]:
         return DEVICE, _smaller_batch()
@@ -69,7 +77,10 @@ def classify(raised: BaseException) -> tuple[int | None, str] | None:
         return KILLED if is_script else None, killed_worker_hint(int(found[1]))
     if SHARED_MEMORY.search(texts):
         state = full_disk("/dev/shm") or "shared memory, in /dev/shm, has probably run out"
-        return None, f"{state}; enlarge it (docker run --shm-size), or lower num_workers or prefetch_factor"
+        return (
+            None,
+            f"{state}; enlarge it (docker run --shm-size), or lower num_workers or prefetch_factor",
+        )
     if found := LOST_WORKER.search(texts):
         hint = _explain(worker=int(found[1]))
         return (KILLED if is_script and hint.startswith("the kernel has killed") else None), hint
@@ -90,13 +101,19 @@ def killed_worker_hint(process: int) -> str:
 
 
 def full_disk(path: str, number: int = 0) -> str:
-    """Says which file system is full or over quota, if that of `path` is. `number` is the errno, if it is known."""
+    """Says which file system is full or over quota, if that of `path` is. `number` is the errno, if
+    it is known."""
     return _explain(path=os.fsencode(path).decode(errors="replace"), errno=number)
 
 
 def note_failed_save(error: Exception, destination: object) -> str:
-    """Call it at once, since the script may remove the partial file. `destination` is a path or a file."""
-    path = destination if isinstance(destination, (str, os.PathLike)) else getattr(destination, "name", None)
+    """Call it at once, since the script may remove the partial file. `destination` is a path or a
+    file."""
+    path = (
+        destination
+        if isinstance(destination, (str, os.PathLike))
+        else getattr(destination, "name", None)
+    )
     if not isinstance(path, (str, os.PathLike)) or not isinstance(error, (OSError, RuntimeError)):
         return ""
     text = full_disk(os.fsdecode(path), next(filter(None, map(_disk_errno, _causes(error))), 0))
@@ -106,7 +123,9 @@ def note_failed_save(error: Exception, destination: object) -> str:
 
 def _disk_errno(error: BaseException) -> int:
     """Libraries such as safetensors keep only the system's text."""
-    return next((each for each in (errno.ENOSPC, errno.EDQUOT) if os.strerror(each) in str(error)), 0)
+    return next(
+        (each for each in (errno.ENOSPC, errno.EDQUOT) if os.strerror(each) in str(error)), 0
+    )
 
 
 def _disk_of(error: BaseException) -> str:
@@ -114,14 +133,20 @@ def _disk_of(error: BaseException) -> str:
         return str(vars(error)[DISK_NOTE])
     if not (number := _disk_errno(error)) and not FAILED_WRITE.search(str(error)):
         return ""
-    if isinstance(error, OSError) and isinstance(path := error.filename2 or error.filename, (str, os.PathLike)):
+    if isinstance(error, OSError) and isinstance(
+        path := error.filename2 or error.filename, (str, os.PathLike)
+    ):
         return full_disk(os.fsdecode(path), number)
     # A failed write does not name its file, and the partial file may be gone.
-    places = list(dict.fromkeys([*save_places, ".", tempfile.tempdir or os.environ.get("TMPDIR", "/tmp")]))
+    places = list(
+        dict.fromkeys([*save_places, ".", tempfile.tempdir or os.environ.get("TMPDIR", "/tmp")])
+    )
     found = next(filter(None, map(full_disk, places)), "")
     if found or not number:
         return found
-    free = ", ".join(f"'{each}' has {_free_mib(each)} MiB" for each in places if os.path.isdir(each))
+    free = ", ".join(
+        f"'{each}' has {_free_mib(each)} MiB" for each in places if os.path.isdir(each)
+    )
     problem = "exceeded your disk quota" if number == errno.EDQUOT else "run out of disk space"
     return f"a write has {problem}; {free} free now"
 
@@ -132,11 +157,14 @@ def _free_mib(directory: str) -> int:
 
 
 def _is_gpu_memory(error: BaseException) -> bool:
-    return isinstance(error, torch.cuda.OutOfMemoryError) or bool(GPU_MEMORY.search(str(error).partition("\n")[0]))
+    return isinstance(error, torch.cuda.OutOfMemoryError) or bool(
+        GPU_MEMORY.search(str(error).partition("\n")[0])
+    )
 
 
 def between_steps(completed: int) -> None:
-    """Notes PyTorch's GPU memory after 2, 4, 8, ... steps of this launch, to recognise a leak later."""
+    """Notes PyTorch's GPU memory after 2, 4, 8, ... steps of this launch, to recognise a leak
+    later."""
     global _first_step
     _first_step = min(_first_step, completed - 1)
     steps = completed - _first_step
@@ -151,11 +179,15 @@ def _size_in(text: str, pattern: str) -> int | None:
 
 
 def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> int:
-    """Counts each storage once. Those that cannot be resized belong to liblockstep, which counts them itself."""
+    """Counts each storage once. Those that cannot be resized belong to liblockstep, which counts
+    them itself."""
     total = 0
     for tensor in tensors:
-        with contextlib.suppress(RuntimeError, AttributeError):  # no tensor, or one without a storage
-            storage = (tensor.to_local() if hasattr(type(tensor), "to_local") else tensor).untyped_storage()
+        with contextlib.suppress(RuntimeError, AttributeError):
+            # no tensor, or one without a storage
+            storage = (
+                tensor.to_local() if hasattr(type(tensor), "to_local") else tensor
+            ).untyped_storage()
             if storage.device == device and storage.resizable() and storage.data_ptr() not in seen:
                 seen.add(storage.data_ptr())
                 total += storage.nbytes()
@@ -163,34 +195,56 @@ def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> i
 
 
 def _model_state(device: torch.device) -> list[int]:
-    """The bytes of all weights, gradients and optimizer states that this process has on the device."""
+    """The bytes of all weights, gradients and optimizer states that this process has on the
+    device."""
     parameters, buffers, states = [], [], []
     for each in gc.get_objects():
-        if issubclass(type(each), torch.nn.Module) and "training" in vars(each):  # it has been initialised
+        if issubclass(type(each), torch.nn.Module) and "training" in vars(each):
+            # it has been initialised
             parameters += each.parameters(recurse=False)
             buffers += each.buffers(recurse=False)
         elif issubclass(type(each), torch.optim.Optimizer) and "state" in vars(each):
-            parameters += [parameter for group in each.param_groups for parameter in group["params"]]
-            states += [value for state in each.state.values() if isinstance(state, dict) for value in state.values()]
+            parameters += [
+                parameter for group in each.param_groups for parameter in group["params"]
+            ]
+            states += [
+                value
+                for state in each.state.values()
+                if isinstance(state, dict)
+                for value in state.values()
+            ]
     gradients = [each.grad for each in parameters if each.is_leaf]
     seen: set[int] = set()
     with torch.no_grad():
-        return [_bytes_of(tensors, device, seen) for tensors in (parameters + buffers, gradients, states)]
+        return [
+            _bytes_of(tensors, device, seen)
+            for tensors in (parameters + buffers, gradients, states)
+        ]
 
 
 def _gpu_hint(error: BaseException) -> str:
-    """Some tensors were freed while the error was raised, but the allocator still reserves their memory."""
+    """Some tensors were freed while the error was raised, but the allocator still reserves their
+    memory."""
     if not torch.cuda.is_initialized():
         return _smaller_batch()
     text = str(error)
-    index = int(found[1]) if (found := re.search(r"GPU (\d+)[ ;]", text)) else torch.cuda.current_device()
+    index = (
+        int(found[1])
+        if (found := re.search(r"GPU (\d+)[ ;]", text))
+        else torch.cuda.current_device()
+    )
     try:
         free, total = torch.cuda.mem_get_info(index)
         reserved = torch.cuda.memory_reserved(index)
         state = _model_state(torch.device("cuda", index))
     except (RuntimeError, AttributeError, TypeError):  # there may be no room even for a context
-        return f"check with nvidia-smi that no other process fills the GPU; otherwise {_smaller_batch()}"
-    modules = {frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)}
+        return (
+            "check with nvidia-smi that no other process fills the GPU; otherwise "
+            f"{_smaller_batch()}"
+        )
+    modules = {
+        frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)
+    }
     in_use = _in_use.get(index, [0])
     hint = _explain(
         device=index,
@@ -199,7 +253,8 @@ def _gpu_hint(error: BaseException) -> str:
         requested=_size_in(text, "Tried to allocate {}") or 0,
         of_torch=[*state, max(reserved - sum(state), 0)],
         # A closure runs the passes inside the optimizer's step.
-        in_optimizer="torch.optim.optimizer" in modules and not modules & {"torch.nn.modules.module", "torch.autograd"},
+        in_optimizer="torch.optim.optimizer" in modules
+        and not modules & {"torch.nn.modules.module", "torch.autograd"},
         unusable=_size_in(text, "{} is reserved by PyTorch but unallocated") or 0,
         leaked=in_use[-1] - in_use[0],
         is_script=is_script,

@@ -18,13 +18,22 @@ def numpy_random() -> Any:
 
 def global_generators() -> list[Any]:
     numpy = numpy_random()
-    return [torch.default_generator, vars(random)["_inst"], *([numpy.mtrand._rand] if numpy else [])]
+    return [
+        torch.default_generator,
+        vars(random)["_inst"],
+        *([numpy.mtrand._rand] if numpy else []),
+    ]
 
 
 def find_generators(home: Path, *, libraries: bool = True, **roots: Any) -> list[Find]:
-    """All except the global ones, in an order that is the same in every process. The arguments are those of Search."""
+    """All except the global ones, in an order that is the same in every process. The arguments are
+    those of Search."""
     numpy = numpy_random()
-    kinds = (torch.Generator, random.Random, *((numpy.Generator, numpy.RandomState) if numpy else ()))
+    kinds = (
+        torch.Generator,
+        random.Random,
+        *((numpy.Generator, numpy.RandomState) if numpy else ()),
+    )
     finds = Search(str(home), libraries=libraries).find(kinds, roots, skip=global_generators())
     return [each for each in finds if not isinstance(each.value, random.SystemRandom)]
 

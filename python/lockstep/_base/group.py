@@ -1,4 +1,5 @@
-"""A group of ranks: its connection, its collectives on Python objects, and its pending asynchronous calls."""
+"""A group of ranks: its connection, its collectives on Python objects, and its pending asynchronous
+calls."""
 
 from __future__ import annotations
 
@@ -38,7 +39,10 @@ class Place(NamedTuple):
 
 
 def setting_list(settings: Mapping[str, object]) -> ctypes.Array[c_char_p]:
-    texts = [f"{key}={value if isinstance(value, str) else json.dumps(value)}" for key, value in settings.items()]
+    texts = [
+        f"{key}={value if isinstance(value, str) else json.dumps(value)}"
+        for key, value in settings.items()
+    ]
     return (c_char_p * (len(texts) + 1))(*(text.encode() for text in texts))
 
 
@@ -47,7 +51,8 @@ def _bytes_of(data: Any) -> object:
 
 
 class Group:
-    """Ranks that communicate with each other: a lockstep_context and its lockstep_comm. One thread at a time."""
+    """Ranks that communicate with each other: a lockstep_context and its lockstep_comm. One thread
+    at a time."""
 
     def __init__(self, place: Place, process: int) -> None:
         """Only `process` may communicate. It is 0 in a spawned worker."""
@@ -57,7 +62,8 @@ class Group:
         self.comm = c_void_p()
         self.exchanges: list[Any] = []
         self.requests = Requests(self)
-        self.groups: dict[int, Group | None] = {}  # subgroups that close with this one; None if this rank is outside
+        # subgroups that close with this one; None if this rank is outside
+        self.groups: dict[int, Group | None] = {}
         self.parent_ranks: list[int] | None = None  # of a subgroup
         self.calls = 0  # collectives that this rank has begun, for hang reports
         self.optimizers = 0
@@ -66,9 +72,14 @@ class Group:
     @classmethod
     def connect(cls: type[G], context: c_void_p, settings: Mapping[str, object]) -> G:
         """Collective. Takes ownership of `context`."""
-        group = cls(Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)), os.getpid())
+        group = cls(
+            Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)),
+            os.getpid(),
+        )
         try:
-            check(library().lockstep_comm_create(context, setting_list(settings), byref(group.comm)))
+            check(
+                library().lockstep_comm_create(context, setting_list(settings), byref(group.comm))
+            )
         except LockstepError:
             library().lockstep_finalize(context)
             raise
@@ -78,7 +89,11 @@ class Group:
     def subgroup(self, ranks: Sequence[int], settings: Mapping[str, object]) -> Group:
         """Collective over `ranks` only. They may be all ranks, for use by another thread."""
         context = c_void_p()
-        check(library().lockstep_init_group(self.context, (c_int * len(ranks))(*ranks), len(ranks), byref(context)))
+        check(
+            library().lockstep_init_group(
+                self.context, (c_int * len(ranks))(*ranks), len(ranks), byref(context)
+            )
+        )
         group = Group.connect(context, settings)
         group.parent_ranks = list(ranks)
         return group
@@ -90,7 +105,8 @@ class Group:
         self.call("comm_free")
         self.comm = c_void_p()
         self.closed = True
-        for group in filter(None, self.groups.values()):  # all ranks have created them in the same order
+        for group in filter(None, self.groups.values()):
+            # all ranks have created them in the same order
             group.close()
         library().lockstep_finalize(self.context)
         self.context = c_void_p()
@@ -111,17 +127,23 @@ class Group:
 
     def require_active(self) -> None:
         if self.closed:
-            raise LockstepError("the process set has been removed, or lockstep.shutdown() has been called")
+            raise LockstepError(
+                "the process set has been removed, or lockstep.shutdown() has been called"
+            )
         if self.process != os.getpid():
             kind = "forked" if self.process else "spawned"
-            raise LockstepError(f"a {kind} process cannot communicate", "call collectives outside DataLoader workers")
+            raise LockstepError(
+                f"a {kind} process cannot communicate",
+                "call collectives outside DataLoader workers",
+            )
 
     def call(self, function: str, *arguments: object) -> None:
         while not self.attempt(function, *arguments):
             self.requests.join_round(blocked=True)
 
     def attempt(self, function: str, *arguments: object) -> bool:
-        """Returns False on all ranks if only some of them have started a round of asynchronous collectives."""
+        """Returns False on all ranks if only some of them have started a round of asynchronous
+        collectives."""
         self.require_active()
         if function not in LOCAL_CALLS:
             self.calls += 1
@@ -139,7 +161,9 @@ class Group:
             return root_rank
         if root_rank not in self.parent_ranks:
             hint = "root_rank is a value of rank(), not an index into the set"
-            raise ArgumentError(f"root rank {root_rank} is not in the process set {self.parent_ranks}", hint)
+            raise ArgumentError(
+                f"root rank {root_rank} is not in the process set {self.parent_ranks}", hint
+            )
         return self.parent_ranks.index(root_rank)
 
     def gather_integers(self, value: int, tag: str) -> list[int]:
@@ -198,11 +222,13 @@ class Request:
 
 
 class Requests:
-    """Matches the asynchronous calls of a group by name, so that its ranks may make them in different orders.
+    """Matches the asynchronous calls of a group by name, so that its ranks may make them in
+    different orders.
 
-    A request is only recorded until a rank waits for it. That rank then starts a round: the ranks exchange the names
-    of their requests, and run those that all of them have. A rank that is in another collective sees the round as a
-    mismatch, takes part in it, and repeats its call. So there is no thread, and no second communicator on a GPU.
+    A request is only recorded until a rank waits for it. That rank then starts a round: the ranks
+    exchange the names of their requests, and run those that all of them have. A rank that is in
+    another collective sees the round as a mismatch, takes part in it, and repeats its call. So
+    there is no thread, and no second communicator on a GPU.
     """
 
     def __init__(self, group: Group) -> None:
@@ -215,13 +241,17 @@ class Requests:
         self.group.require_active()
         if name is None:
             self.unnamed[kind] += 1
-        request = Request(f"{kind} number {self.unnamed[kind]}" if name is None else f"{kind} '{name}'", work)
+        request = Request(
+            f"{kind} number {self.unnamed[kind]}" if name is None else f"{kind} '{name}'", work
+        )
         if not self.group.defers:
             self.group.call("barrier", (kind if name is None else request.key).encode())
             request.result = work()
             request.work = None
         elif self.pending.setdefault(request.key, request) is not request:
-            raise ArgumentError(f"{request.key} is still pending", "synchronize it first, or use another name")
+            raise ArgumentError(
+                f"{request.key} is still pending", "synchronize it first, or use another name"
+            )
         return request
 
     def wait(self, request: Request) -> None:
@@ -244,7 +274,10 @@ class Requests:
         if not common and all(stuck for stuck, _ in offers):
             rank, key = next((rank, keys[0]) for rank, (_, keys) in enumerate(offers) if keys)
             other = next(rank for rank, (_, keys) in enumerate(offers) if key not in keys)
-            message = f"mismatched collectives: rank {rank} has called the asynchronous {key}, but rank {other} has not"
+            message = (
+                f"mismatched collectives: rank {rank} has called the asynchronous {key}, but rank "
+                f"{other} has not"
+            )
             raise LockstepError(message, "all ranks must make the same calls with the same names")
         for key in offers[0][1]:
             if key in common:

@@ -1,4 +1,5 @@
-"""Finds the tensors that the user's code holds in its own variables, where no state_dict() has them."""
+"""Finds the tensors that the user's code holds in its own variables, where no state_dict() has
+them."""
 
 from __future__ import annotations
 
@@ -23,7 +24,9 @@ FEWEST_ELEMENTS, LEAST_COSINE = 16, 0.8
 
 
 def _is_searched(kind: type) -> bool:
-    return issubclass(kind, nn.Module) or str(kind.__module__).partition(".")[0] not in CLOSED_PACKAGES
+    return (
+        issubclass(kind, nn.Module) or str(kind.__module__).partition(".")[0] not in CLOSED_PACKAGES
+    )
 
 
 def _entries(value: Any) -> list[Any]:
@@ -35,8 +38,11 @@ def _entries(value: Any) -> list[Any]:
     return []
 
 
-def held_tensors(home: str, roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> Iterator[tuple[Find, list[torch.Tensor]]]:
-    """Yields each single tensor, and each container with its tensors, which the search skips in a long one."""
+def held_tensors(
+    home: str, roots: Mapping[str, Any], skip: Iterable[Any] = ()
+) -> Iterator[tuple[Find, list[torch.Tensor]]]:
+    """Yields each single tensor, and each container with its tensors, which the search skips in a
+    long one."""
     for find in Search(home, opens=_is_searched).find((torch.Tensor, *CONTAINERS), roots, skip):
         if issubclass(type(find.value), torch.Tensor):
             is_entry = find.parent is not None and issubclass(type(find.parent.value), CONTAINERS)
@@ -54,7 +60,11 @@ def name_of(find: Find) -> str:
 
 
 def _sample(tensor: torch.Tensor) -> torch.Tensor:
-    return tensor.detach().reshape(-1)[:: tensor.numel() // SAMPLED_ELEMENTS | 1].to("cpu", torch.float64, copy=True)
+    return (
+        tensor.detach()
+        .reshape(-1)[:: tensor.numel() // SAMPLED_ELEMENTS | 1]
+        .to("cpu", torch.float64, copy=True)
+    )
 
 
 def _resembles(one: torch.Tensor, other: torch.Tensor) -> bool:
@@ -62,11 +72,13 @@ def _resembles(one: torch.Tensor, other: torch.Tensor) -> bool:
 
 
 def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict[str, torch.Tensor]:
-    """By name, a sample of each unregistered copy of trainable weights, such as a moving average in a dict.
+    """By name, a sample of each unregistered copy of trainable weights, such as a moving average in
+    a dict.
 
-    It searches `roots`, the model and its Lightning callbacks. It leaves out optimizers, which save their own state, and
-    the places in which weight normalisation and pruning keep weights that each pass computes again: a tensor that is
-    itself an attribute of a layer, and the list of a recurrent layer.
+    It searches `roots`, the model and its Lightning callbacks. It leaves out optimizers, which save
+    their own state, and the places in which weight normalisation and pruning keep weights that each
+    pass computes again: a tensor that is itself an attribute of a layer, and the list of a
+    recurrent layer.
     """
     weights = collections.defaultdict(list)
     for each in model.parameters():
@@ -81,13 +93,27 @@ def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict
     layers = {id(vars(each)): each for each in model.modules()}
     copies = {}
     for find, tensors in held_tensors(home, {"self": model, **callbacks, **roots}, [trainer]):
-        in_optimizer = any(issubclass(type(each.value), torch.optim.Optimizer) for each in find.route())
+        in_optimizer = any(
+            issubclass(type(each.value), torch.optim.Optimizer) for each in find.route()
+        )
         layer = layers.get(id(find.holder))
-        if in_optimizer or isinstance(layer, nn.RNNBase) or (layer is not None and isinstance(find.value, torch.Tensor)):
+        if (
+            in_optimizer
+            or isinstance(layer, nn.RNNBase)
+            or (layer is not None and isinstance(find.value, torch.Tensor))
+        ):
             continue
         with swallowed(RuntimeError, ValueError):
-            shaped = [each for each in tensors if each.shape in weights and each.is_floating_point()]
-            shaped = [each for each in shaped if each.grad_fn is None and each.data_ptr() not in registered]
+            shaped = [
+                each for each in tensors if each.shape in weights and each.is_floating_point()
+            ]
+            shaped = [
+                each
+                for each in shaped
+                if each.grad_fn is None and each.data_ptr() not in registered
+            ]
             if shaped and any(_resembles(shaped[0], weight) for weight in weights[shaped[0].shape]):
-                copies[name_of(find).removesuffix("._parameters")] = torch.cat(list(map(_sample, shaped)))
+                copies[name_of(find).removesuffix("._parameters")] = torch.cat(
+                    list(map(_sample, shaped))
+                )
     return copies

@@ -20,7 +20,8 @@ class Job(Group):
         super().__init__(place, process)
         self.settings: dict[str, object] = {}  # of the connection
         self.places: list[Place] = []  # of all ranks, if they are on several nodes
-        self.overwritten: list[Any] = []  # initial weights, until the first step; see _loop/replicas.py
+        # initial weights, until the first step; see _loop/replicas.py
+        self.overwritten: list[Any] = []
 
     @property
     def synchronises_norm(self) -> bool:
@@ -46,7 +47,11 @@ default_settings: dict[str, str] = {}  # of init(): those of `lockstep run --set
 def current() -> Job | None:
     """A worker that multiprocessing has spawned belongs to the job of its parent."""
     global _current
-    if _current is None and PARENT in os.environ and (workers := sys.modules.get("multiprocessing")):
+    if (
+        _current is None
+        and PARENT in os.environ
+        and (workers := sys.modules.get("multiprocessing"))
+    ):
         # A worker has no parent_process() yet while it imports the main module.
         if workers.parent_process() or getattr(workers.current_process(), "_inheriting", False):
             _current = Job(Place(*json.loads(os.environ[PARENT])), 0)
@@ -68,8 +73,8 @@ def begin(new: Job) -> None:
 def shutdown() -> None:
     """Collective. Waits for all ranks, without a timeout, and disconnects them.
 
-    It runs automatically when the process exits. It does nothing before `init()`, in a `DataLoader` worker and under
-    `lockstep train`.
+    It runs automatically when the process exits. It does nothing before `init()`, in a `DataLoader`
+    worker and under `lockstep train`.
     """
     global _current
     if _current is not None and _current.context and _current.active:
@@ -81,7 +86,8 @@ def shutdown() -> None:
 def is_initialized() -> bool:
     """Returns whether this process belongs to a job.
 
-    That is the case between `init()` and `shutdown()`, also in `DataLoader` workers, and always under `lockstep train`.
+    That is the case between `init()` and `shutdown()`, also in `DataLoader` workers, and always
+    under `lockstep train`.
     """
     return current() is not None
 
@@ -89,7 +95,8 @@ def is_initialized() -> bool:
 def rank() -> int:
     """Returns the rank of this process, from 0 to `size() - 1`.
 
-    Under `lockstep train`, each rank evaluates as if it were alone, so the result is 0 during an evaluation.
+    Under `lockstep train`, each rank evaluates as if it were alone, so the result is 0 during an
+    evaluation.
     """
     return job().visible_place().rank
 
@@ -102,18 +109,22 @@ def size() -> int:
 def _local_place() -> Place:
     if not (place := job().visible_place()).local_size:
         hint = "use rank() here; the command selects the GPU of each rank itself"
-        raise LockstepError("local_rank() and local_size() are not known before the ranks have connected", hint)
+        raise LockstepError(
+            "local_rank() and local_size() are not known before the ranks have connected", hint
+        )
     return place
 
 
 def local_rank() -> int:
     """Returns the index of this rank among the ranks of its node. Use it to select a GPU.
 
-    Under `lockstep train`, it raises `LockstepError` if several ranks have been launched but have not connected yet.
+    Under `lockstep train`, it raises `LockstepError` if several ranks have been launched but have
+    not connected yet.
     """
     return _local_place().local_rank
 
 
 def local_size() -> int:
-    """Returns the number of ranks on this node. It raises `LockstepError` in the same case as `local_rank()`."""
+    """Returns the number of ranks on this node. It raises `LockstepError` in the same case as
+    `local_rank()`."""
     return _local_place().local_size

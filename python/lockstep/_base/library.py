@@ -9,15 +9,18 @@ import os
 from pathlib import Path
 
 LIBRARY = "lib/liblockstep.so.1"
-LOADER = "lib/lockstep/liblockstep_loader.so"  # of the binary wheel, which has one library per MPI ABI
-CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED, UNFIT = 2, 3, 4, 5, 6, 7, 77  # include/lockstep/status.h
+# of the binary wheel, which has one library per MPI ABI
+LOADER = "lib/lockstep/liblockstep_loader.so"
+# include/lockstep/status.h
+CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED, UNFIT = 2, 3, 4, 5, 6, 7, 77
 
 
 class LockstepError(RuntimeError):
-    """The error that Lockstep raises, for example after a timeout or when the ranks call different collectives.
+    """The error that Lockstep raises, for example after a timeout or when the ranks call different
+    collectives.
 
-    Its text is the message followed by the hint. Many errors about an invalid argument are also a `ValueError`, as in
-    Horovod.
+    Its text is the message followed by the hint. Many errors about an invalid argument are also a
+    `ValueError`, as in Horovod.
     """
 
     def __init__(self, message: str, hint: str = "", status: int = CONFIG) -> None:
@@ -38,16 +41,22 @@ class ArgumentError(LockstepError, ValueError):
 
 
 def find_library() -> Path | None:
-    candidates = (parent / name for parent in Path(os.path.abspath(__file__)).parents for name in (LIBRARY, LOADER))
+    candidates = (
+        parent / name
+        for parent in Path(os.path.abspath(__file__)).parents
+        for name in (LIBRARY, LOADER)
+    )
     return next(filter(Path.exists, candidates), None)
 
 
 def preload_runtime() -> None:
-    """Loads the libstdc++ and OpenSSL of a conda build, before other modules load the system's older ones."""
+    """Loads the libstdc++ and OpenSSL of a conda build, before other modules load the system's
+    older ones."""
     path = find_library()
     if path is None:
         return
-    with contextlib.suppress(OSError):  # other builds have no list, and library() reports what is missing
+    with contextlib.suppress(OSError):
+        # other builds have no list, and library() reports what is missing
         for dependency in path.with_name("lockstep-preload.txt").read_text().splitlines():
             try:
                 ctypes.CDLL(os.path.basename(dependency), os.RTLD_NOLOAD)  # never a second copy
@@ -59,8 +68,10 @@ preload_runtime()
 
 
 def load_mpi(loader: Path) -> str:
-    """Lets the loader choose and load an MPI library, and returns the path of the liblockstep for its ABI."""
-    load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load  # global: see packaging/wheel/loader.cpp
+    """Lets the loader choose and load an MPI library, and returns the path of the liblockstep for
+    its ABI."""
+    # global: see packaging/wheel/loader.cpp
+    load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load
     load.restype = ctypes.c_char_p
     problem, hint = ctypes.c_char_p(), ctypes.c_char_p()
     path = load(ctypes.byref(problem), ctypes.byref(hint))
@@ -71,20 +82,30 @@ def load_mpi(loader: Path) -> str:
 
 @functools.lru_cache(maxsize=None)
 def library() -> ctypes.CDLL:
-    """Loads it with RTLD_LOCAL, so that its HDF5 and oneDNN do not clash with those of Python packages."""
+    """Loads it with RTLD_LOCAL, so that its HDF5 and oneDNN do not clash with those of Python
+    packages."""
     path = find_library()
     if path is None:
-        hint = "install Lockstep with pip, or add share/lockstep/python of its prefix or build directory to PYTHONPATH"
-        raise LockstepError(f"there is no {LIBRARY} in any parent directory of '{Path(__file__).parent}'", hint)
+        hint = (
+            "install Lockstep with pip, or add share/lockstep/python of its prefix or build "
+            "directory to PYTHONPATH"
+        )
+        raise LockstepError(
+            f"there is no {LIBRARY} in any parent directory of '{Path(__file__).parent}'", hint
+        )
     try:
         loaded = ctypes.CDLL(load_mpi(path) if path.match(LOADER) else str(path))
     except OSError as error:
         hint = (
-            "with a conda build, import lockstep before other packages; otherwise "
-            "build Lockstep in this Python environment, with no newer libstdc++, CUDA or cuDNN than PyTorch loads"
+            "with a conda build, import lockstep before other packages; otherwise build Lockstep "
+            "in this Python environment, with no newer libstdc++, CUDA or cuDNN than PyTorch loads"
         )
         raise LockstepError(f"cannot load '{path}': {error}", hint) from None
-    for function in loaded.lockstep_version, loaded.lockstep_error_message, loaded.lockstep_error_hint:
+    for function in (
+        loaded.lockstep_version,
+        loaded.lockstep_error_message,
+        loaded.lockstep_error_hint,
+    ):
         function.restype = ctypes.c_char_p
     return loaded
 
@@ -93,4 +114,6 @@ def check(status: int) -> None:
     """Raises the error of a library function that did not return LOCKSTEP_OK."""
     if status != 0:
         message = library().lockstep_error_message().decode(errors="replace")
-        raise LockstepError(message, library().lockstep_error_hint().decode(errors="replace"), status)
+        raise LockstepError(
+            message, library().lockstep_error_hint().decode(errors="replace"), status
+        )

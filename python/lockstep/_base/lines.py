@@ -1,9 +1,11 @@
-"""Samples the stacks of the threads that train, to find the user's slow lines (trainer/bottleneck/lines.h).
+"""Samples the stacks of the threads that train, to find the user's slow lines
+(trainer/bottleneck/lines.h).
 
-A thread takes the samples, so the script keeps its signals and timers. It needs the GIL, and gets it late if a call
-holds it. A sample therefore stands for all the time since the one before, and api/sampler_turn.cpp keeps the main
-thread at that call until it is taken. What remains of the bias is at most the interpreter's switch interval of 5 ms,
-which a line that holds the GIL loses to the next one that releases it.
+A thread takes the samples, so the script keeps its signals and timers. It needs the GIL, and gets
+it late if a call holds it. A sample therefore stands for all the time since the one before, and
+api/sampler_turn.cpp keeps the main thread at that call until it is taken. What remains of the bias
+is at most the interpreter's switch interval of 5 ms, which a line that holds the GIL loses to the
+next one that releases it.
 """
 
 from __future__ import annotations
@@ -27,7 +29,8 @@ from .library import library
 from .swallowed import swallowed
 from .user_code import is_below, is_users_code
 
-# A sample delays the training by about 0.2 ms. The interval grows once a short run would have enough samples.
+# A sample delays the training by about 0.2 ms. The interval grows once a short run would have
+# enough samples.
 SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.05, 0.1, 100
 MOST_SAMPLES = 4096  # that wait for a report
 DEEPEST_STACK = 256
@@ -63,7 +66,8 @@ def report(samples: Iterable[tuple[int, Sample]], settings: list[str]) -> dict[s
 
 @functools.lru_cache(maxsize=4096)
 def _shown_name(file: str, home: str) -> str:
-    """Empty unless the user has written the file. torch.compile writes its code into a temporary directory."""
+    """Empty unless the user has written the file. torch.compile writes its code into a temporary
+    directory."""
     if "/torchinductor_" in file or not is_users_code(file, home):
         return ""
     name = os.path.relpath(file, home) if is_below(file, home) else file
@@ -74,8 +78,9 @@ def _shown_name(file: str, home: str) -> str:
 def other_frames() -> Iterator[dict[int, FrameType]]:
     """sys._current_frames(), without the calling thread. Walk the frames only inside the block.
 
-    Before Python 3.12, creating a frame object can start a collection, which lets other threads run. Inside that call,
-    this deadlocks (CPython's gh-106883). Inside f_back, the frame can end meanwhile, and the process crashes.
+    Before Python 3.12, creating a frame object can start a collection, which lets other threads
+    run. Inside that call, this deadlocks (CPython's gh-106883). Inside f_back, the frame can end
+    meanwhile, and the process crashes.
     """
     with _FRAMES_LOCK:  # or one caller could enable the collector for another
         pauses = sys.version_info < (3, 12) and gc.isenabled()
@@ -83,7 +88,8 @@ def other_frames() -> Iterator[dict[int, FrameType]]:
             gc.disable()
         try:
             frames = sys._current_frames()
-            del frames[threading.get_ident()]  # it refers to `frames`, so only a collection would free them all
+            # it refers to `frames`, so only a collection would free them all
+            del frames[threading.get_ident()]
             yield frames
         finally:
             if pauses:
@@ -99,7 +105,8 @@ def _stack_of(frame: FrameType | None) -> Stack:
 
 
 class LineSampler:
-    """Calls `receive` on its own thread. It keeps no frame, which would keep the frame's tensors alive."""
+    """Calls `receive` on its own thread. It keeps no frame, which would keep the frame's tensors
+    alive."""
 
     def __init__(self, receive: Callable[[Sample, Stack], None]) -> None:
         self.receive = receive
@@ -108,7 +115,9 @@ class LineSampler:
 
     def start(self, home: str, thread: int | None = None) -> None:
         """Samples that thread, or else all others. `home` is the directory of the user's file."""
-        sampling = threading.Thread(target=self._run, args=(home, thread), name="lockstep lines", daemon=True)
+        sampling = threading.Thread(
+            target=self._run, args=(home, thread), name="lockstep lines", daemon=True
+        )
         with contextlib.suppress(RuntimeError):  # the limit on threads has been reached
             sampling.start()
             self.thread = sampling
@@ -123,7 +132,9 @@ class LineSampler:
         await_sample = library().lockstep_private_await_sample
         began = last = perf_counter()
         while True:
-            interval_s = min(max((last - began) / ENOUGH_SAMPLES, SHORTEST_INTERVAL_S), LONGEST_INTERVAL_S)
+            interval_s = min(
+                max((last - began) / ENOUGH_SAMPLES, SHORTEST_INTERVAL_S), LONGEST_INTERVAL_S
+            )
             await_sample(ctypes.c_double(interval_s * jitter.uniform(0.5, 1.5)), GIL_FUNCTIONS)
             if self.stopped:
                 return
@@ -143,6 +154,14 @@ class LineSampler:
         for depth, (code, line) in enumerate(stack):
             if name := _shown_name(code.co_filename, home):
                 files = [each.co_filename for each, _ in stack]
-                in_model = MODULE_FILE in files or any(each.startswith(TORCH_FILES) for each in files[:depth])
-                return Sample(seconds, name, line, code.co_name.encode(errors="replace").decode(), not in_model)
+                in_model = MODULE_FILE in files or any(
+                    each.startswith(TORCH_FILES) for each in files[:depth]
+                )
+                return Sample(
+                    seconds,
+                    name,
+                    line,
+                    code.co_name.encode(errors="replace").decode(),
+                    not in_model,
+                )
         return Sample(seconds)

@@ -12,7 +12,8 @@ from typing import Any, Literal
 
 from .library import COMMUNICATION, CONFIG, DEVICE, UNFIT, LockstepError, library
 
-# The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose the error code.
+# The messages of kHardwareFaults in core/cuda/check.cpp. Older releases of PyTorch do not expose
+# the error code.
 HARDWARE_FAULT = re.compile(
     r"CUDA error: (uncorrectable (ECC|NVLink)|.*busy or unavailable|.*valid Grid license"
     r"|system not yet initialized|system has unsupported display driver|unknown error)"
@@ -20,14 +21,17 @@ HARDWARE_FAULT = re.compile(
 # Likewise kPeerFailure and kContextLosses.
 PEER_FAILURE = re.compile(r"CUDA error: Invalid access of peer GPU memory")
 CONTEXT_LOSS = re.compile(
-    r"CUDA error: (an illegal (memory access|instruction)|unspecified launch failure|the launch timed out"
-    r"|hardware stack error|misaligned address|operation not supported on global/shared|invalid program counter)"
+    r"CUDA error: (an illegal (memory access|instruction)|unspecified launch failure|the launch "
+    r"timed out|hardware stack error|misaligned address|operation not supported on "
+    r"global/shared|invalid program counter)"
 )
 OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + "/"
 
 notes: list[str] = []
-recipe: dict[str, str] = {}  # for the start-up summary; see Workload::recipe() in trainer/run/workload.h
-findings: list[dict[str, str]] = []  # the results of the checks before step 1, which `lockstep check` prints
+# for the start-up summary; see Workload::recipe() in trainer/run/workload.h
+recipe: dict[str, str] = {}
+# the results of the checks before step 1, which `lockstep check` prints
+findings: list[dict[str, str]] = []
 
 
 def note(text: str) -> None:
@@ -83,17 +87,27 @@ def with_traceback(error: BaseException, status: int, context: str = "") -> Lock
     if exhausted := exhaustion.classify(error):
         status, hint = exhausted[0] or status, exhausted[1]
     elif HARDWARE_FAULT.search(summary):
-        status, hint = UNFIT, "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node"
+        status, hint = (
+            UNFIT,
+            "the GPU is faulty or unavailable: check nvidia-smi, or exclude this node",
+        )
     elif PEER_FAILURE.search(summary):
-        status, hint = COMMUNICATION, "another GPU has probably failed: check nvidia-smi, then resume the run"
+        status, hint = (
+            COMMUNICATION,
+            "another GPU has probably failed: check nvidia-smi, then resume the run",
+        )
     elif CONTEXT_LOSS.search(summary):
         summary += " (the CUDA context is lost)"  # a Slurm job relaunches once
-        status, hint = DEVICE, "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
+        status, hint = (
+            DEVICE,
+            "resume the run; if the error recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1",
+        )
     return LockstepError(f"{context}{summary}\n{text}", hint, status)
 
 
 def with_status(function: Callable[..., object]) -> Callable[..., int]:
-    """Makes a C callback of `function`. Without this, ctypes would print an exception and carry on."""
+    """Makes a C callback of `function`. Without this, ctypes would print an exception and carry
+    on."""
 
     @functools.wraps(function)
     def callback(*arguments: Any) -> int:

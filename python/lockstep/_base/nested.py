@@ -48,10 +48,15 @@ def cloned(batch: Any) -> Any:
 
 
 def moved(value: Any, device: torch.device | str | None = None, copy: bool = True) -> Any:
-    """With detached tensors, on `device` or where they are. Without `copy`, they may share memory with `value`."""
+    """With detached tensors, on `device` or where they are. Without `copy`, they may share memory
+    with `value`."""
 
     def move(leaf: Any) -> Any:
-        return leaf.detach().to(device or leaf.device, copy=copy) if isinstance(leaf, torch.Tensor) else leaf
+        return (
+            leaf.detach().to(device or leaf.device, copy=copy)
+            if isinstance(leaf, torch.Tensor)
+            else leaf
+        )
 
     return map_leaves(move, value)
 

@@ -10,7 +10,8 @@ _MISSING = object()
 
 @contextlib.contextmanager
 def replaced(owner: object, name: str, value: object) -> Iterator[None]:
-    """Affects all threads. An attribute that `owner` only inherited is inherited again afterwards."""
+    """Affects all threads. An attribute that `owner` only inherited is inherited again
+    afterwards."""
     before = vars(owner).get(name, _MISSING)
     setattr(owner, name, value)
     try:

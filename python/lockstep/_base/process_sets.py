@@ -1,4 +1,5 @@
-"""Horovod's process sets, which are subsets of the ranks, and their collectives that need no PyTorch."""
+"""Horovod's process sets, which are subsets of the ranks, and their collectives that need no
+PyTorch."""
 
 from __future__ import annotations
 
@@ -12,17 +13,19 @@ from .job import current, job, rank, size
 from .library import ArgumentError
 
 T = TypeVar("T")
-_ids = itertools.count(1)  # not per job, so that a set from before shutdown() is not found afterwards
+# not per job, so that a set from before shutdown() is not found afterwards
+_ids = itertools.count(1)
 _NOT_ADDED = -1
 _ALONE = -2  # the key of the group that has only this rank
 
 
 class ProcessSet:
-    """A subset of the ranks, for the `process_set` argument of the collectives and of `DistributedOptimizer`.
+    """A subset of the ranks, for the `process_set` argument of the collectives and of
+    `DistributedOptimizer`.
 
-    `ranks_or_comm` is a list of ranks, or an mpi4py communicator that contains this rank. Anything else raises
-    `ValueError`. Register the set with `add_process_set()` or `init()` before you use it. A set can be copied and
-    pickled, so a model may hold one.
+    `ranks_or_comm` is a list of ranks, or an mpi4py communicator that contains this rank. Anything
+    else raises `ValueError`. Register the set with `add_process_set()` or `init()` before you use
+    it. A set can be copied and pickled, so a model may hold one.
     """
 
     def __init__(self, ranks_or_comm: Any) -> None:
@@ -34,21 +37,29 @@ class ProcessSet:
             try:
                 self._ranks = sorted(set(map(operator.index, ranks_or_comm)))
             except TypeError:
-                raise ArgumentError("a ProcessSet needs a list of ranks or an mpi4py communicator") from None
+                raise ArgumentError(
+                    "a ProcessSet needs a list of ranks or an mpi4py communicator"
+                ) from None
 
     @property
     def process_set_id(self) -> int | None:
         """The ID of the set, or None if it is not registered. The global set has the ID 0."""
         running = current()
-        return self._id if self._id == 0 or (running is not None and self._id in running.groups) else None
+        return (
+            self._id
+            if self._id == 0 or (running is not None and self._id in running.groups)
+            else None
+        )
 
     @property
     def ranks(self) -> list[int] | None:
-        """The sorted ranks of the set. For a communicator, it is None until the set is registered."""
+        """The sorted ranks of the set. For a communicator, it is None until the set is
+        registered."""
         return list(range(size())) if self._id == 0 and current() is not None else self._ranks
 
     def included(self) -> bool | None:
-        """Returns whether this rank is in the set, or None if the ranks of the set are not known yet."""
+        """Returns whether this rank is in the set, or None if the ranks of the set are not known
+        yet."""
         return None if (ranks := self.ranks) is None else rank() in ranks
 
     def size(self) -> int | None:
@@ -65,9 +76,13 @@ class ProcessSet:
     def _group(self) -> Group:
         running = job()
         if self.process_set_id is None:
-            raise ArgumentError(f"{self} has not been added", "call add_process_set() on all ranks first")
+            raise ArgumentError(
+                f"{self} has not been added", "call add_process_set() on all ranks first"
+            )
         if (group := running.groups[self._id] if self._id else running) is None:
-            raise ArgumentError(f"rank {rank()} is not in {self}", "make the call only if process_set.included()")
+            raise ArgumentError(
+                f"rank {rank()} is not in {self}", "make the call only if process_set.included()"
+            )
         return group
 
     def __repr__(self) -> str:
@@ -80,11 +95,12 @@ global_process_set._id = 0
 
 
 def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
-    """Collective over all ranks, including those outside the set. Registers a process set and returns it.
+    """Collective over all ranks, including those outside the set. Registers a process set and
+    returns it.
 
-    `process_set` is a `ProcessSet` or a list of ranks. A set that is already registered is returned without
-    communication. Raises `ValueError` if a rank does not exist, and `LockstepError` under `lockstep train`, which has
-    no process sets.
+    `process_set` is a `ProcessSet` or a list of ranks. A set that is already registered is returned
+    without communication. Raises `ValueError` if a rank does not exist, and `LockstepError` under
+    `lockstep train`, which has no process sets.
     """
     added = process_set if isinstance(process_set, ProcessSet) else ProcessSet(process_set)
     running = job()
@@ -93,13 +109,20 @@ def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
     running.require_subgroups()
     worker = running.process == 0  # it imports the script again, but does not communicate
     if added.mpi_comm is not None:
-        added._ranks = sorted(added.mpi_comm.allgather(rank())) if added.mpi_comm and not worker else []
+        added._ranks = (
+            sorted(added.mpi_comm.allgather(rank())) if added.mpi_comm and not worker else []
+        )
     ranks = added._ranks or []
     if ranks and not 0 <= ranks[0] <= ranks[-1] < size():
-        raise ArgumentError(f"the ranks of a process set must be between 0 and {size() - 1}, but are {ranks}")
+        raise ArgumentError(
+            f"the ranks of a process set must be between 0 and {size() - 1}, but are {ranks}"
+        )
     group = None
     if not worker:
-        running.call("barrier", f"add_process_set({ranks if added.mpi_comm is None else 'a communicator'})".encode())
+        running.call(
+            "barrier",
+            f"add_process_set({ranks if added.mpi_comm is None else 'a communicator'})".encode(),
+        )
     if rank() in ranks and worker:
         group = Group(Place(ranks.index(rank()), len(ranks)), process=0)
     elif rank() in ranks:
@@ -112,7 +135,8 @@ def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
 def remove_process_set(process_set: ProcessSet) -> bool:
     """Collective over the ranks of the set. Unregisters the set and frees its connection.
 
-    Returns True if the set was removed, and False for the global set and for a set that is not registered.
+    Returns True if the set was removed, and False for the global set and for a set that is not
+    registered.
     """
     if not (key := process_set.process_set_id):
         return False
@@ -124,14 +148,20 @@ def remove_process_set(process_set: ProcessSet) -> bool:
 
 def group_of(process_set: ProcessSet | None) -> Group:
     if process_set is not None and not hasattr(process_set, "process_set_id"):
-        raise ArgumentError(f"{process_set!r} is not a ProcessSet", "pass the result of add_process_set()")
+        raise ArgumentError(
+            f"{process_set!r} is not a ProcessSet", "pass the result of add_process_set()"
+        )
     return job() if process_set is None else process_set._group()
 
 
 def optimizer_group(process_set: ProcessSet | None) -> Group:
     """As in Horovod, the optimizer of a rank outside the set works alone."""
     running = job()
-    if not isinstance(process_set, ProcessSet) or process_set.process_set_id is None or process_set.included():
+    if (
+        not isinstance(process_set, ProcessSet)
+        or process_set.process_set_id is None
+        or process_set.included()
+    ):
         return group_of(process_set)
     if (alone := running.groups.get(_ALONE)) is None:
         alone = running.groups[_ALONE] = running.subgroup([rank()], {})
@@ -149,12 +179,17 @@ def barrier(process_set: ProcessSet | None = None) -> None:
     group.call("barrier", None)
 
 
-def broadcast_object(obj: T, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None) -> T:
+def broadcast_object(
+    obj: T, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+) -> T:
     """Collective. Returns the `obj` of `root_rank` on all ranks. That object must be picklable."""
     group = group_of(process_set)
     return group.broadcast_object(obj, group.index_of(root_rank))
 
 
-def allgather_object(obj: T, name: str | None = None, process_set: ProcessSet | None = None) -> list[T]:
-    """Collective. Returns a list with the `obj` of every rank, in rank order. The objects must be picklable."""
+def allgather_object(
+    obj: T, name: str | None = None, process_set: ProcessSet | None = None
+) -> list[T]:
+    """Collective. Returns a list with the `obj` of every rank, in rank order. The objects must be
+    picklable."""
     return group_of(process_set).allgather_object(obj)

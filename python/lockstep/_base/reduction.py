@@ -26,11 +26,16 @@ class ReduceOp(enum.Enum):
 Average, Sum, Min, Max, Product, Adasum = ReduceOp
 """The reduction operations, for the `op` argument.
 
-`Min` and `Max` do not support complex or sparse tensors, and `Product` does not support sparse ones. `Adasum` exists
-only so that Horovod scripts can refer to it: passing it as `op` raises `ValueError`.
+`Min` and `Max` do not support complex or sparse tensors, and `Product` does not support sparse
+ones. `Adasum` exists only so that Horovod scripts can refer to it: passing it as `op` raises
+`ValueError`.
 """
 # The library itself only adds.
-FOLDS: dict[ReduceOp, Callable[..., torch.Tensor]] = {Min: torch.amin, Max: torch.amax, Product: torch.prod}
+FOLDS: dict[ReduceOp, Callable[..., torch.Tensor]] = {
+    Min: torch.amin,
+    Max: torch.amax,
+    Product: torch.prod,
+}
 
 
 def is_integer(tensor: torch.Tensor) -> bool:
@@ -39,7 +44,9 @@ def is_integer(tensor: torch.Tensor) -> bool:
 
 def chosen_op(average: bool | None, op: ReduceOp | None) -> ReduceOp:
     if average is not None and (op is not None or not isinstance(average, int)):
-        raise ArgumentError("average must be a bool, and cannot be combined with op", "pass only op=...")
+        raise ArgumentError(
+            "average must be a bool, and cannot be combined with op", "pass only op=..."
+        )
     if op is not None:
         return op
     return Average if average is None or average else Sum
@@ -49,8 +56,8 @@ def _truncated(values: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
     result = values.to(torch.int64).to(dtype)
     if (result != values).any():
         warnings.warn(
-            f"a reduction was truncated or has overflowed, because it keeps the type {dtype} as in Horovod; convert "
-            "the tensor to a floating-point or wider type first",
+            f"a reduction was truncated or has overflowed, because it keeps the type {dtype} as "
+            "in Horovod; convert the tensor to a floating-point or wider type first",
             stacklevel=1,
         )
     return result
@@ -63,17 +70,24 @@ class Reduction:
     op: ReduceOp
     prescale: float = 1.0
     postscale: float = 1.0
-    widens_integers: bool = False  # to int64 for a sum and float64 for an average; otherwise they keep their type
+    # to int64 for a sum and float64 for an average; otherwise they keep their type
+    widens_integers: bool = False
     compressed: bool = False  # 16-bit floats are sent as they are, not as fp32
 
     def __post_init__(self) -> None:
         if self.op is Adasum:
-            raise ArgumentError("Lockstep has no Adasum", "use op=lockstep.Average, and scale the learning rate")
+            raise ArgumentError(
+                "Lockstep has no Adasum", "use op=lockstep.Average, and scale the learning rate"
+            )
         if not isinstance(self.op, ReduceOp):
-            raise ArgumentError(f"op={self.op!r} is not supported", "use lockstep.Average, Sum, Min, Max or Product")
+            raise ArgumentError(
+                f"op={self.op!r} is not supported", "use lockstep.Average, Sum, Min, Max or Product"
+            )
 
     def __str__(self) -> str:
-        scaled = f" scaled by {float(self.prescale)} and {float(self.postscale)}" if self.scales else ""
+        scaled = (
+            f" scaled by {float(self.prescale)} and {float(self.postscale)}" if self.scales else ""
+        )
         return f"{self.op}{scaled}"
 
     @property
@@ -81,7 +95,9 @@ class Reduction:
         return self.prescale != 1 or self.postscale != 1
 
     def require_support(self, tensor: torch.Tensor) -> None:
-        if (tensor.is_sparse and self.op in FOLDS) or (tensor.is_complex() and self.op in (Min, Max)):
+        if (tensor.is_sparse and self.op in FOLDS) or (
+            tensor.is_complex() and self.op in (Min, Max)
+        ):
             kind = "sparse" if tensor.is_sparse else "complex"
             raise ArgumentError(f"{self.op.name} does not support {kind} tensors")
 

@@ -1,9 +1,10 @@
-"""Finds values of given types among the objects that some roots refer to, without running any code of the user.
+"""Finds values of given types among the objects that some roots refer to, without running any code
+of the user.
 
-The search is breadth-first and follows attributes, slots, classes, containers, closures and the globals that functions
-name. Its order and its paths are the same in every process. Seeds derive from the order and checkpoints store the
-paths, so both must stay as they are: a new kind of reference has to be followed *late*, after all others, as the
-entries of long containers are.
+The search is breadth-first and follows attributes, slots, classes, containers, closures and the
+globals that functions name. Its order and its paths are the same in every process. Seeds derive
+from the order and checkpoints store the paths, so both must stay as they are: a new kind of
+reference has to be followed *late*, after all others, as the entries of long containers are.
 """
 
 from __future__ import annotations
@@ -66,7 +67,11 @@ class Find(NamedTuple):
                 return self.key.__get__(self.holder)
             if isinstance(self.holder, type):
                 return vars(self.holder)[self.key]
-            return dict.get(self.holder, self.key) if isinstance(self.holder, dict) else self.holder[self.key]
+            return (
+                dict.get(self.holder, self.key)
+                if isinstance(self.holder, dict)
+                else self.holder[self.key]
+            )
         return None
 
     def set(self, value: Any) -> None:
@@ -98,14 +103,24 @@ def _entries(container: Any) -> Iterator[Reference]:
 def _holds_samples(container: Any) -> bool:
     """Whether its first entry is plain data, such as (path, label)."""
     first = next(_entries(container))[1]
-    fields = [each[1] for each in itertools.islice(_entries(first), LONG)] if _container_type(first) else [first]
-    return bool(fields) and all(issubclass(type(each), LEAVES) or type(each).__module__ == "numpy" for each in fields)
+    fields = (
+        [each[1] for each in itertools.islice(_entries(first), LONG)]
+        if _container_type(first)
+        else [first]
+    )
+    return bool(fields) and all(
+        issubclass(type(each), LEAVES) or type(each).__module__ == "numpy" for each in fields
+    )
 
 
 def _attributes(value: Any) -> Iterator[Reference]:
     with contextlib.suppress(AttributeError):
         attributes = object.__getattribute__(value, "__dict__")
-        yield from ((f"{name}", each, attributes, name) for name, each in attributes.items() if name != "__builtins__")
+        yield from (
+            (f"{name}", each, attributes, name)
+            for name, each in attributes.items()
+            if name != "__builtins__"
+        )
     for kind in type(value).__mro__:
         if "__slots__" in vars(kind):
             for name, slot in vars(kind).items():
@@ -126,22 +141,31 @@ def _names_in(code: types.CodeType) -> list[str]:
 class Search:
     """Searches the objects of the user's classes and modules, and any containers and submodules.
 
-    With `libraries`, it searches objects of all classes, but of a module only what a function names.
+    With `libraries`, it searches objects of all classes, but of a module only what a function
+    names.
     """
 
-    def __init__(self, home: str, *, libraries: bool = False, opens: Callable[[type], bool] = lambda _: False) -> None:
-        """`home` is the directory of the user's script. `opens` selects more classes whose objects are searched."""
+    def __init__(
+        self, home: str, *, libraries: bool = False, opens: Callable[[type], bool] = lambda _: False
+    ) -> None:
+        """`home` is the directory of the user's script. `opens` selects more classes whose objects
+        are searched."""
         self.home = home
         self.libraries = libraries
         self.opens = opens
 
-    def find(self, kinds: tuple[type, ...], roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> Iterator[Find]:
-        """Yields each object of these types once, but a number once per place. Paths start with the keys of `roots`."""
+    def find(
+        self, kinds: tuple[type, ...], roots: Mapping[str, Any], skip: Iterable[Any] = ()
+    ) -> Iterator[Find]:
+        """Yields each object of these types once, but a number once per place. Paths start with the
+        keys of `roots`."""
         seen = {id(each): each for each in skip}
         pending: collections.deque[Find] = collections.deque()
         postponed: list[tuple[Find, int]] = []  # long containers and deques, with their sizes
 
-        def visit(references: Iterable[Reference], parent: Find | None, late: bool) -> Iterator[Find]:
+        def visit(
+            references: Iterable[Reference], parent: Find | None, late: bool
+        ) -> Iterator[Find]:
             for reference in list(references):
                 value = reference[1]
                 if not issubclass(type(value), LEAVES):
@@ -160,25 +184,30 @@ class Search:
                 with_entries = 0 < size <= LONG and base is not collections.deque
                 if size and not with_entries:
                     postponed.append((find, size))
-                elif size and find.late and base is list:  # thousands of short lists of samples would end the search
+                elif size and find.late and base is list:
+                    # thousands of short lists of samples would end the search
                     with_entries = not _holds_samples(find.value)
                 if not (self.libraries and issubclass(type(find.value), kinds)):
                     yield from visit(self._references(find.value, with_entries), find, find.late)
 
-        yield from visit(((name, root, None, None) for name, root in roots.items()), None, late=False)
+        yield from visit(
+            ((name, root, None, None) for name, root in roots.items()), None, late=False
+        )
         yield from descend()
         remaining = MOST_LATE_ENTRIES
         for find, size in postponed:  # it grows meanwhile
             if not _holds_samples(find.value):
                 count = size if size <= remaining else min(LONG, remaining)
                 remaining -= count
-                # One entry at a time, so that the first ones are searched completely before a limit is reached.
+                # One entry at a time, so that the first ones are searched completely before a limit
+                # is reached.
                 for entry in list(itertools.islice(_entries(find.value), count)):
                     yield from visit([entry], find, late=True)
                     yield from descend()
 
     def numbers(self, roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> list[Find]:
-        """The ints and floats that can be replaced, with distinct paths, grouped by the member of a root above them."""
+        """The ints and floats that can be replaced, with distinct paths, grouped by the member of a
+        root above them."""
         by_path: dict[str, Find] = {}
         places = set()
         nested = 0
@@ -190,9 +219,18 @@ class Search:
             if type(find.value) in (int, float) and find.holder is not None and place not in places:
                 places.add(place)
                 by_path.setdefault(find.path, find)
-        members = [(root, each[0]) for root, value in roots.items() for each in self._references(value, False)]
-        order: dict[tuple[str, ...], int] = {member: position for position, member in enumerate(members)}
-        return sorted(by_path.values(), key=lambda find: order.get(tuple(each.name for each in find.route()[:2]), -1))
+        members = [
+            (root, each[0])
+            for root, value in roots.items()
+            for each in self._references(value, False)
+        ]
+        order: dict[tuple[str, ...], int] = {
+            member: position for position, member in enumerate(members)
+        }
+        return sorted(
+            by_path.values(),
+            key=lambda find: order.get(tuple(each.name for each in find.route()[:2]), -1),
+        )
 
     def _is_users(self, module: Any) -> bool:
         """`module` is a module or its name."""
@@ -214,14 +252,23 @@ class Search:
         elif issubclass(kind, type):
             if self.libraries or self._is_users(value.__module__):
                 yield from ((base.__name__, base, None, None) for base in value.__bases__)
-                yield from ((name, each, value, name) for name, each in vars(value).items() if name != "__init__")
+                yield from (
+                    (name, each, value, name)
+                    for name, each in vars(value).items()
+                    if name != "__init__"
+                )
         else:
             yield "__class__", kind, None, None
             if issubclass(kind, functools.partial):
                 yield from _fixed(value, "func", "args", "keywords")
             elif with_entries:
                 yield from _entries(value)
-            if self.libraries or issubclass(kind, NAMESPACES) or self._is_users(kind.__module__) or self.opens(kind):
+            if (
+                self.libraries
+                or issubclass(kind, NAMESPACES)
+                or self._is_users(kind.__module__)
+                or self.opens(kind)
+            ):
                 yield from _attributes(value)
             elif issubclass(kind, nn.Module):
                 yield from ((name, child, None, None) for name, child in own_modules(value).items())
@@ -231,17 +278,25 @@ class Search:
         for name, cell in zip(code.co_freevars, function.__closure__ or ()):
             with contextlib.suppress(ValueError):  # not assigned yet
                 yield name, cell.cell_contents, cell, vars(types.CellType)["cell_contents"]
-        yield from ((f"default{i}", each, None, None) for i, each in enumerate(function.__defaults__ or ()))
+        yield from (
+            (f"default{i}", each, None, None) for i, each in enumerate(function.__defaults__ or ())
+        )
         if not self.libraries:
             yield from _attributes(function)
         # The globals of Python's own environment lead to too many objects.
-        in_environment = code.co_filename.startswith(ENVIRONMENT) or "site-packages" in code.co_filename
-        if not ((self.libraries and not in_environment) or is_users_code(code.co_filename, self.home)):
+        in_environment = (
+            code.co_filename.startswith(ENVIRONMENT) or "site-packages" in code.co_filename
+        )
+        if not (
+            (self.libraries and not in_environment) or is_users_code(code.co_filename, self.home)
+        ):
             return
         names = _names_in(code)
         for name in names:
             value = function.__globals__.get(name)
             if self.libraries and issubclass(type(value), types.ModuleType):
-                yield from ((f"{name}.{each}", vars(value).get(each), vars(value), each) for each in names)
+                yield from (
+                    (f"{name}.{each}", vars(value).get(each), vars(value), each) for each in names
+                )
             else:
                 yield name, value, function.__globals__, name

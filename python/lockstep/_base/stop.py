@@ -1,4 +1,5 @@
-"""lockstep.should_stop() lets the ranks of a training loop agree on when to save, and lockstep.saved() declares it."""
+"""lockstep.should_stop() lets the ranks of a training loop agree on when to save, and
+lockstep.saved() declares it."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ POLL_EVERY_S = 0.5
 
 
 class StopFile:
-    """A stop request that needs no signal. trainer/files/stop_file.h describes it; only rank 0 reads the file."""
+    """A stop request that needs no signal. trainer/files/stop_file.h describes it; only rank 0
+    reads the file."""
 
     def __init__(self, rank: int) -> None:
         self.path = os.environ.get(STOP_FILE_VARIABLE, "") if rank == 0 else ""
@@ -28,7 +30,8 @@ class StopFile:
         self.requested = 0
 
     def _read(self) -> tuple[int, bytes] | None:
-        """The modification time and the first line. Opening the file revalidates the cache of NFS."""
+        """The modification time and the first line. Opening the file revalidates the cache of
+        NFS."""
         try:
             with open(self.path, "rb") as file:
                 return os.fstat(file.fileno()).st_mtime_ns, file.readline(16).strip()
@@ -41,7 +44,9 @@ class StopFile:
             self.next_poll = time.monotonic() + POLL_EVERY_S
             now = self._read()
             if now is not None and now != self.at_start:
-                self.requested = {b"TERM": signal.SIGTERM, b"USR2": signal.SIGUSR2}.get(now[1], signal.SIGUSR1)
+                self.requested = {b"TERM": signal.SIGTERM, b"USR2": signal.SIGUSR2}.get(
+                    now[1], signal.SIGUSR1
+                )
         return self.requested
 
 
@@ -78,19 +83,21 @@ def _is_requested(rank: int) -> bool:
 def should_stop() -> bool:
     """Collective. Returns True on all ranks once any rank has received SIGTERM, SIGUSR1 or SIGUSR2.
 
-    Call it after each step. If it returns True, save a checkpoint and exit. A change of the file `$LOCKSTEP_STOP_FILE`
-    counts as such a signal.
+    Call it after each step. If it returns True, save a checkpoint and exit. A change of the file
+    `$LOCKSTEP_STOP_FILE` counts as such a signal.
 
-    Under `lockstep run`, it needs no `init()`. Under another launcher, it watches for the signals and the file from its
-    first call on, and communicates through the connection of `init()` or else through `torch.distributed`. Signal
-    handlers that the script installed before that call still run. Raises `LockstepError` under `lockstep train`, which
-    stops by itself.
+    Under `lockstep run`, it needs no `init()`. Under another launcher, it watches for the signals
+    and the file from its first call on, and communicates through the connection of `init()` or else
+    through `torch.distributed`. Signal handlers that the script installed before that call still
+    run. Raises `LockstepError` under `lockstep train`, which stops by itself.
     """
     if supervisor is not None:
         return supervisor()
     job = current()
     if job is not None and not job.context:
-        raise LockstepError("should_stop() is only for your own training loop", "`lockstep train` stops by itself")
+        raise LockstepError(
+            "should_stop() is only for your own training loop", "`lockstep train` stops by itself"
+        )
     if job is not None:
         return any(job.gather_integers(_is_requested(job.place.rank), "should_stop()"))
     if (torch := sys.modules.get("torch")) is None or not torch.distributed.is_initialized():
@@ -105,11 +112,12 @@ def should_stop() -> bool:
 
 
 def saved(path: str | os.PathLike[str]) -> None:
-    """Declares that `path`, a file or a directory, is a complete checkpoint from which the script can resume.
+    """Declares that `path`, a file or a directory, is a complete checkpoint from which the script
+    can resume.
 
-    Call it on rank 0, or on all ranks, once all ranks have finished writing and the checkpoint has its final name.
-    `--on-restart` then passes this path, whatever its name and format, and a Slurm job counts it as progress. It does
-    not communicate, and does nothing outside `lockstep run`.
+    Call it on rank 0, or on all ranks, once all ranks have finished writing and the checkpoint has
+    its final name. `--on-restart` then passes this path, whatever its name and format, and a Slurm
+    job counts it as progress. It does not communicate, and does nothing outside `lockstep run`.
     """
     if on_saved is not None:
         on_saved(Path(os.path.abspath(path)))

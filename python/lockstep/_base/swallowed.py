@@ -1,7 +1,9 @@
-"""Ignores the exceptions of optional work, such as a check, without hiding Lockstep's own bugs from the tests.
+"""Ignores the exceptions of optional work, such as a check, without hiding Lockstep's own bugs from
+the tests.
 
-The tests set LOCKSTEP_TEST_STRICT. An ignored exception then fails the run if its innermost frame is in this package.
-Exceptions from the user's code or from a library, LockstepError and the `expected` types are always ignored.
+The tests set LOCKSTEP_TEST_STRICT. An ignored exception then fails the run if its innermost frame
+is in this package. Exceptions from the user's code or from a library, LockstepError and the
+`expected` types are always ignored.
 """
 
 from __future__ import annotations
@@ -22,11 +24,14 @@ class SwallowedBug(BaseException):
 
 
 def raise_if_own_bug(error: Exception, *expected: type[Exception]) -> None:
-    """For an `except Exception` block that continues. Functions written in C have no frame, so list their errors."""
+    """For an `except Exception` block that continues. Functions written in C have no frame, so list
+    their errors."""
     if os.environ.get(STRICT) and not isinstance(error, (LockstepError, *expected)):
         frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
         if frame.f_code.co_filename.startswith(OWN_FILES):
-            raise SwallowedBug(f"{error!r} at {frame.f_code.co_filename}:{line} would have been ignored") from error
+            raise SwallowedBug(
+                f"{error!r} at {frame.f_code.co_filename}:{line} would have been ignored"
+            ) from error
 
 
 @contextlib.contextmanager

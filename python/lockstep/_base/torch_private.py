@@ -1,6 +1,8 @@
-"""Every private name of PyTorch that Lockstep uses. tests/torch/test_torch_private*.py has a test for each.
+"""Every private name of PyTorch that Lockstep uses. tests/torch/test_torch_private*.py has a test
+for each.
 
-Names that only one feature needs are looked up when it runs, so that a new PyTorch cannot break the other features.
+Names that only one feature needs are looked up when it runs, so that a new PyTorch cannot break the
+other features.
 """
 
 from __future__ import annotations
@@ -29,13 +31,18 @@ foreach_copy_: Callable[[Tensors, Tensors], object] = torch._foreach_copy_
 foreach_add_: Callable[[Tensors, Tensors], object] = torch._foreach_add_
 foreach_zero_: Callable[[Tensors], object] = torch._foreach_zero_
 flatten_dense_tensors: Callable[[Tensors], torch.Tensor] = torch._C._nn.flatten_dense_tensors
-unflatten_dense_tensors: Callable[[torch.Tensor, Tensors], Tensors] = torch._C._nn.unflatten_dense_tensors
-version_of: Callable[[torch.Tensor], int] = operator.attrgetter("_version")  # counts in-place operations
-# Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening small tensors.
+unflatten_dense_tensors: Callable[[torch.Tensor, Tensors], Tensors] = (
+    torch._C._nn.unflatten_dense_tensors
+)
+# counts in-place operations
+version_of: Callable[[torch.Tensor], int] = operator.attrgetter("_version")
+# Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening
+# small tensors.
 without_autograd: Scope = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
 without_autocast: Scope = torch._C._DisableAutocast
 VF: Any = torch._VF  # the kernels that torch.nn.functional calls, such as dropout
-set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark  # bypasses watch_cudnn_benchmark()
+# bypasses watch_cudnn_benchmark()
+set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
 
 
 def watch_cudnn_benchmark(setter: Callable[[bool], None]) -> None:
@@ -59,7 +66,8 @@ def node_name(node: object) -> str:
 
 
 def saved_field(node: object, name: str) -> Any:
-    """What an autograd node has saved for backward, such as "reduction". None if it has no such field."""
+    """What an autograd node has saved for backward, such as "reduction". None if it has no such
+    field."""
     return getattr(node, "_saved_" + name, None)
 
 
@@ -69,7 +77,8 @@ def creation_order(node: Any) -> int:
 
 
 def after_backward(callback: Callable[[], None]) -> None:
-    """During a backward pass. Runs `callback` after all its nodes, and before the callbacks that are queued later."""
+    """During a backward pass. Runs `callback` after all its nodes, and before the callbacks that
+    are queued later."""
     torch.autograd.Variable._execution_engine.queue_callback(callback)
 
 
@@ -78,8 +87,12 @@ def after_backward(callback: Callable[[], None]) -> None:
 BatchNorm = nn.modules.batchnorm._BatchNorm  # the base class of all batch norm layers
 EXTRA_STATE = "_extra_state"  # the key of get_extra_state() in a state_dict()
 # A module's own entries, including those that are None or tied.
-own_parameters: Callable[[nn.Module], Mapping[str, nn.Parameter | None]] = operator.attrgetter("_parameters")
-own_buffers: Callable[[nn.Module], Mapping[str, torch.Tensor | None]] = operator.attrgetter("_buffers")
+own_parameters: Callable[[nn.Module], Mapping[str, nn.Parameter | None]] = operator.attrgetter(
+    "_parameters"
+)
+own_buffers: Callable[[nn.Module], Mapping[str, torch.Tensor | None]] = operator.attrgetter(
+    "_buffers"
+)
 own_modules: Callable[[nn.Module], Mapping[str, nn.Module | None]] = operator.attrgetter("_modules")
 
 
@@ -88,7 +101,8 @@ def is_persistent(module: nn.Module, buffer: str) -> bool:
 
 
 def keywords_of_hooked_call() -> Mapping[str, Any]:
-    """For a global forward pre-hook, which gets only the positional arguments of the module's call."""
+    """For a global forward pre-hook, which gets only the positional arguments of the module's
+    call."""
     return sys._getframe(2).f_locals.get("kwargs") or {}
 
 
@@ -97,7 +111,8 @@ def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
 
 
 def has_step_hooks(optimizer: torch.optim.Optimizer) -> bool:
-    """Its own, before or after the step, or those for all optimizers. A wrapper may lack the attributes."""
+    """Its own, before or after the step, or those for all optimizers. A wrapper may lack the
+    attributes."""
     module = sys.modules["torch.optim.optimizer"]
     own = any(getattr(optimizer, f"_optimizer_step_{when}_hooks", None) for when in ("pre", "post"))
     return bool(own or module._global_optimizer_pre_hooks or module._global_optimizer_post_hooks)
@@ -114,23 +129,30 @@ def without_step_hooks(step: F) -> F:
 
 
 def watch_grad_scaler(optimizer_class: type, before_check: Callable[[Any, Tensors], None]) -> None:
-    """GradScaler.step() calls before_check(optimizer, flags) before it looks for Inf in the gradients.
+    """GradScaler.step() calls before_check(optimizer, flags) before it looks for Inf in the
+    gradients.
 
-    The flags are the results of an earlier unscale_(). This relies on an attribute that step() reads at that point.
+    The flags are the results of an earlier unscale_(). This relies on an attribute that step()
+    reads at that point.
     """
     name = "_step_supports_amp_scaling"
 
     def read(optimizer: Any) -> bool:
         caller = sys._getframe(1)
         if caller.f_code.co_name == "step":
-            state = getattr(caller.f_locals.get("self"), "_per_optimizer_states", {}).get(id(optimizer), {})
+            state = getattr(caller.f_locals.get("self"), "_per_optimizer_states", {}).get(
+                id(optimizer), {}
+            )
             before_check(optimizer, list(state.get("found_inf_per_device", {}).values()))
-        return bool(vars(optimizer).get(name, getattr(super(optimizer_class, optimizer), name, False)))
+        return bool(
+            vars(optimizer).get(name, getattr(super(optimizer_class, optimizer), name, False))
+        )
 
     setattr(optimizer_class, name, property(read))
 
 
-grad_scale: Callable[[Any], "torch.Tensor | None"] = operator.attrgetter("_scale")  # of a GradScaler, on its device
+# of a GradScaler, on its device
+grad_scale: Callable[[Any], "torch.Tensor | None"] = operator.attrgetter("_scale")
 
 
 # DataLoader
@@ -140,7 +162,8 @@ NEXT_INDICES = "_next_index"  # its method that reads the sampler
 
 
 def batch_epoch(iterator: Any) -> int | None:
-    """A number that changes when the iterator starts again. None unless the DataLoader forms the batches itself."""
+    """A number that changes when the iterator starts again. None unless the DataLoader forms the
+    batches itself."""
     return id(iterator._sampler_iter) if iterator._auto_collation else None
 
 
@@ -150,12 +173,14 @@ def sampler_of(iterator: Any) -> object:
 
 
 def delivers_in_order(iterator: Any) -> bool:
-    """Whether batches arrive in the order of their indices, unlike with DataLoader(in_order=False)."""
+    """Whether batches arrive in the order of their indices, unlike with
+    DataLoader(in_order=False)."""
     return getattr(iterator, "_in_order", True)
 
 
 def loader_of(source: Any) -> tuple[int, int]:
-    """A number that identifies a DataLoader, and its workers. `source` is the loader or one of its iterators."""
+    """A number that identifies a DataLoader, and its workers. `source` is the loader or one of its
+    iterators."""
     workers = source._num_workers if isinstance(source, LoaderIterator) else source.num_workers
     return id(source._index_sampler), workers
 
@@ -168,7 +193,11 @@ def awaited_batch(frame: FrameType) -> tuple[int, int] | None:
 
 def worker_processes(frame: FrameType) -> list[BaseProcess]:
     """Those of a DataLoader's iterator, if this is a call of one of its methods."""
-    iterator = frame.f_locals.get("self") if frame.f_globals.get("__name__") == LoaderIterator.__module__ else None
+    iterator = (
+        frame.f_locals.get("self")
+        if frame.f_globals.get("__name__") == LoaderIterator.__module__
+        else None
+    )
     return [each for each in getattr(iterator, "_workers", ()) if isinstance(each, BaseProcess)]
 
 
@@ -189,19 +218,25 @@ def uncompiled(function: F) -> F:
 
 
 def skip_own_frame(function: F) -> F:
-    """Dynamo, which must have been imported, will not start a graph in this function. It may still inline it."""
+    """Dynamo, which must have been imported, will not start a graph in this function. It may still
+    inline it."""
     sys.modules["torch._dynamo.eval_frame"].skip_code(function.__code__)
     return function
 
 
 def keep_step_hooks_when_compiling() -> None:
-    """Before PyTorch 2.3, the first torch.compile() stops the optimizers of torch.optim from calling step hooks."""
+    """Before PyTorch 2.3, the first torch.compile() stops the optimizers of torch.optim from
+    calling step hooks."""
     if torch.__version__ >= "2.3":
         return
     from torch._dynamo.eval_frame import TorchPatcher
 
     patch = TorchPatcher.patch
-    classes = [each for each in vars(torch.optim).values() if isinstance(each, type) and hasattr(each, "step")]
+    classes = [
+        each
+        for each in vars(torch.optim).values()
+        if isinstance(each, type) and hasattr(each, "step")
+    ]
 
     def patch_and_restore() -> None:
         hooked = {each: each.step for each in classes if getattr(each.step, "hooked", False)}
@@ -219,12 +254,16 @@ def is_dynamo_imported() -> bool:
     return "torch._dynamo" in sys.modules
 
 
-is_compiling: Callable[[], bool] = getattr(torch.compiler, "is_compiling", None) or vars(torch._utils)["is_compiling"]
+is_compiling: Callable[[], bool] = (
+    getattr(torch.compiler, "is_compiling", None) or vars(torch._utils)["is_compiling"]
+)
 
 
 def compiles_backward() -> bool:
     """Whether compiled autograd would trace the hooks of a backward pass."""
-    return getattr(sys.modules.get("torch._dynamo.compiled_autograd"), "compiled_autograd_enabled", False)
+    return getattr(
+        sys.modules.get("torch._dynamo.compiled_autograd"), "compiled_autograd_enabled", False
+    )
 
 
 def dynamo_wrapper_class() -> Any:
@@ -235,11 +274,16 @@ def dynamo_wrapper_class() -> Any:
 def compiled_wrapper_class() -> Any:
     """The class of torch.compile(module). None until a graph has been compiled."""
     dynamo = sys.modules.get("torch._dynamo")
-    return dynamo.OptimizedModule if dynamo and dynamo.utils.counters["stats"]["unique_graphs"] else None
+    return (
+        dynamo.OptimizedModule
+        if dynamo and dynamo.utils.counters["stats"]["unique_graphs"]
+        else None
+    )
 
 
 def before_compiling(callback: Callable[[], None]) -> None:
-    """Dynamo calls it before it traces a frame, if Dynamo has been imported and PyTorch is 2.3 or newer."""
+    """Dynamo calls it before it traces a frame, if Dynamo has been imported and PyTorch is 2.3 or
+    newer."""
     if register := getattr(sys.modules.get("torch._dynamo"), "on_compile_start", None):
         register(lambda *_: callback())
 
@@ -258,8 +302,10 @@ def allow_recompiles(more: int) -> None:
 # torch.distributed
 
 STORE_FACTORY = "_create_c10d_store"  # of the module torch.distributed.rendezvous
-BROADCAST_BUFFERS = "_broadcast_coalesced"  # of torch.distributed; DistributedDataParallel calls it before forward
-REGISTER_COMM_HOOK = "_register_comm_hook"  # likewise; it passes a hook that DDP has checked to its reducer
+# of torch.distributed; DistributedDataParallel calls it before forward
+BROADCAST_BUFFERS = "_broadcast_coalesced"
+# likewise; it passes a hook that DDP has checked to its reducer
+REGISTER_COMM_HOOK = "_register_comm_hook"
 
 
 def _c10d(name: str) -> Any:
@@ -300,16 +346,25 @@ def _nccl_backends() -> list[Any]:
 
 def nccl_timeouts() -> set[float]:
     """In seconds, of all process groups."""
-    return {each.options._timeout.total_seconds() for each in _nccl_backends() if hasattr(each, "options")}
+    return {
+        each.options._timeout.total_seconds()
+        for each in _nccl_backends()
+        if hasattr(each, "options")
+    }
 
 
 def nccl_has_failed() -> bool:
     """Whether the watchdog of some process group has seen an error or a timeout."""
-    return any(each.get_error().name != "SUCCESS" for each in _nccl_backends() if hasattr(each, "get_error"))
+    return any(
+        each.get_error().name != "SUCCESS"
+        for each in _nccl_backends()
+        if hasattr(each, "get_error")
+    )
 
 
 def nccl_trace() -> bytes | None:
-    """The contents of NCCL's flight recorder, if there is one. The backend of PyTorch 2.16 has its own."""
+    """The contents of NCCL's flight recorder, if there is one. The backend of PyTorch 2.16 has its
+    own."""
     names = {each.name() for each in _nccl_backends()}
     if "nccl2" in names:
         return bytes(_c10d("_dump_fr_trace")(backend="nccl2"))
@@ -318,7 +373,8 @@ def nccl_trace() -> bytes | None:
 
 
 class Backend(_c10d("Backend") or object):  # type: ignore[misc]
-    """The base class of a backend in Python. Subclasses increment `collectives`, which collective_count() returns."""
+    """The base class of a backend in Python. Subclasses increment `collectives`, which
+    collective_count() returns."""
 
     collectives = 0
 
@@ -330,9 +386,12 @@ class Backend(_c10d("Backend") or object):  # type: ignore[misc]
 
 
 def gloo_creator() -> Callable[[Any, Any], Any] | None:
-    """The function that creates a Gloo backend. None if this PyTorch does not accept a Backend in its place."""
+    """The function that creates a Gloo backend. None if this PyTorch does not accept a Backend in
+    its place."""
     registry: Any = dist.Backend
-    if not hasattr(registry, "_ensure_backend_registered") or not hasattr(Backend, "all_gather_single_coalesced"):
+    if not hasattr(registry, "_ensure_backend_registered") or not hasattr(
+        Backend, "all_gather_single_coalesced"
+    ):
         return None
     try:
         Backend(0, 1)
@@ -343,7 +402,8 @@ def gloo_creator() -> Callable[[Any, Any], Any] | None:
 
 
 def ddp_comm_hooks(model: nn.Module) -> list[Any]:
-    """The list from which DistributedDataParallel registers its communication hooks again in a copy."""
+    """The list from which DistributedDataParallel registers its communication hooks again in a
+    copy."""
     return getattr(model, "_comm_hooks", [])
 
 
@@ -374,14 +434,19 @@ def fsdp_ranks(module: nn.Module) -> list[int]:
 def fsdp_parameter_groups(layer: Any) -> list[tuple[Any, list[Any]]]:
     """Pairs of the process group of the replicas, or None, and FSDP's records of the parameters."""
     groups = layer._get_fsdp_state()._fsdp_param_groups
-    return [(getattr(each.mesh_info, "replicate_process_group", None), each.fsdp_params) for each in groups]
+    return [
+        (getattr(each.mesh_info, "replicate_process_group", None), each.fsdp_params)
+        for each in groups
+    ]
 
 
-fsdp_parameter: Callable[[Any], Any] = operator.attrgetter("sharded_param")  # the current DTensor of such a record
+# the current DTensor of such a record
+fsdp_parameter: Callable[[Any], Any] = operator.attrgetter("sharded_param")
 
 
 def after_fsdp_backward(layer: Any, callback: Callable[[], None]) -> None:
-    """Runs `callback` once FSDP has waited for its streams, if this layer is the one that ends the backward pass."""
+    """Runs `callback` once FSDP has waited for its streams, if this layer is the one that ends the
+    backward pass."""
     state = layer._get_fsdp_state()
     complete_gradients = state._root_post_backward_final_callback
 

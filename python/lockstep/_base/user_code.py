@@ -1,6 +1,7 @@
 """Distinguishes the user's code from Python, installed libraries and Lockstep, and calls it.
 
-`home` is the directory of the user's script. It counts as the user's wherever it is, even inside an environment.
+`home` is the directory of the user's script. It counts as the user's wherever it is, even inside an
+environment.
 """
 
 from __future__ import annotations
@@ -14,8 +15,13 @@ import sysconfig
 from collections.abc import Callable
 from typing import Any
 
-_TORCH = getattr(importlib.util.find_spec("torch"), "origin", None) or ""  # a login node need not have it
-LIBRARIES = (sysconfig.get_path("stdlib"), os.path.dirname(_TORCH), os.path.dirname(os.path.dirname(__file__)))
+# a login node need not have it
+_TORCH = getattr(importlib.util.find_spec("torch"), "origin", None) or ""
+LIBRARIES = (
+    sysconfig.get_path("stdlib"),
+    os.path.dirname(_TORCH),
+    os.path.dirname(os.path.dirname(__file__)),
+)
 SITE_DIRECTORIES = ("site-packages", "dist-packages")
 
 
@@ -25,7 +31,8 @@ def is_below(path: str, directory: str) -> bool:
 
 @functools.cache
 def is_installed(directory: str, home: str) -> bool:
-    """Whether it belongs to Python, to an environment or to `pip install --target`. Both paths are absolute."""
+    """Whether it belongs to Python, to an environment or to `pip install --target`. Both paths are
+    absolute."""
     if directory in LIBRARIES:
         return True
     if is_below(os.path.join(home, ""), directory):

@@ -1,4 +1,5 @@
-"""Horovod's asynchronous collectives. Each copies its input, and runs the blocking call later; see _base/group.py.
+"""Horovod's asynchronous collectives. Each copies its input, and runs the blocking call later; see
+_base/group.py.
 
 As in Horovod, they return a handle for synchronize() and are not differentiable.
 """
@@ -21,7 +22,15 @@ from .._base.process_sets import ProcessSet, group_of
 from .._base.reduction import Average, ReduceOp, Reduction, chosen_op
 from .._base.torch_private import uncompiled
 from .broadcasts import as_initialised, broadcast
-from .calls import Tensors, allgather, alltoall, grouped_allgather, grouped_allreduce, grouped_reducescatter, row_counts
+from .calls import (
+    Tensors,
+    allgather,
+    alltoall,
+    grouped_allgather,
+    grouped_allreduce,
+    grouped_reducescatter,
+    row_counts,
+)
 
 
 @dataclass
@@ -40,7 +49,11 @@ _numbers = itertools.count(1)
 
 @uncompiled
 def _start(
-    kind: str, name: str | None, process_set: ProcessSet | None, tensors: Tensors, work: Callable[..., Any]
+    kind: str,
+    name: str | None,
+    process_set: ProcessSet | None,
+    tensors: Tensors,
+    work: Callable[..., Any],
 ) -> int:
     """`work` gets copies of the tensors as its arguments."""
     requests = group_of(process_set).requests
@@ -65,9 +78,9 @@ def _start(
 def poll(handle: int) -> bool:
     """Returns whether the operation has completed, so that `synchronize()` would return at once.
 
-    The first call for a handle never blocks. Later calls make progress, so that a loop that waits for True ends: they
-    block until the other ranks are in a collective too. Raises `ValueError` if the handle is unknown or has already
-    been passed to `synchronize()`.
+    The first call for a handle never blocks. Later calls make progress, so that a loop that waits
+    for True ends: they block until the other ranks are in a collective too. Raises `ValueError` if
+    the handle is unknown or has already been passed to `synchronize()`.
     """
     if (found := _handles.get(handle)) is None:
         raise ArgumentError(f"{handle!r} is not a handle, or has already been synchronized")
@@ -79,12 +92,15 @@ def poll(handle: int) -> bool:
 
 @uncompiled
 def synchronize(handle: int) -> Any:
-    """Blocks until an asynchronous collective has completed, and returns its result or raises its error.
+    """Blocks until an asynchronous collective has completed, and returns its result or raises its
+    error.
 
     As in Horovod, a second call with the same handle returns None.
     """
     if not isinstance(handle, int):
-        raise ArgumentError(f"{handle!r} is not a handle", "call the result of sparse_allreduce_async() itself")
+        raise ArgumentError(
+            f"{handle!r} is not a handle", "call the result of sparse_allreduce_async() itself"
+        )
     if (found := _handles.pop(handle, None)) is None:
         return None
     found.requests.wait(found.request)
@@ -108,7 +124,10 @@ def allreduce_async(
 
     Unlike in `allreduce()`, an integer tensor keeps its type.
     """
-    how = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
+    how = (
+        Reduction(chosen_op(average, op), prescale_factor, postscale_factor),
+        group_of(process_set),
+    )
     return _start("allreduce", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how))
 
 
@@ -123,20 +142,36 @@ def allreduce_async_(
 ) -> int:
     """Collective. Queues `allreduce_()` and returns a handle for `synchronize()`.
 
-    The result is in `tensor` once `synchronize()` has returned. An integer tensor keeps its type, also for an average.
+    The result is in `tensor` once `synchronize()` has returned. An integer tensor keeps its type,
+    also for an average.
     """
-    how = Reduction(chosen_op(average, op), prescale_factor, postscale_factor), group_of(process_set)
-    return _start("allreduce", name, process_set, [tensor], lambda x: tensor.copy_(reduce_with_gradient(x, *how)))
+    how = (
+        Reduction(chosen_op(average, op), prescale_factor, postscale_factor),
+        group_of(process_set),
+    )
+    return _start(
+        "allreduce",
+        name,
+        process_set,
+        [tensor],
+        lambda x: tensor.copy_(reduce_with_gradient(x, *how)),
+    )
 
 
 def sparse_allreduce_async(
-    tensor: torch.Tensor, name: str | None = None, op: ReduceOp = Average, process_set: ProcessSet | None = None
+    tensor: torch.Tensor,
+    name: str | None = None,
+    op: ReduceOp = Average,
+    process_set: ProcessSet | None = None,
 ) -> Callable[[], torch.Tensor]:
-    """Collective. Queues the all-reduce of a sparse tensor, and returns a function instead of a handle.
+    """Collective. Queues the all-reduce of a sparse tensor, and returns a function instead of a
+    handle.
 
     Call that function without arguments to wait for the result.
     """
-    return functools.partial(synchronize, allreduce_async(tensor, name=name, op=op, process_set=process_set))
+    return functools.partial(
+        synchronize, allreduce_async(tensor, name=name, op=op, process_set=process_set)
+    )
 
 
 def grouped_allreduce_async(
@@ -150,7 +185,9 @@ def grouped_allreduce_async(
 ) -> int:
     """Collective. Queues `grouped_allreduce()` and returns a handle for `synchronize()`."""
     how = average, name, None, op, prescale_factor, postscale_factor, process_set
-    return _start("grouped_allreduce", name, process_set, tensors, lambda *x: grouped_allreduce(x, *how))
+    return _start(
+        "grouped_allreduce", name, process_set, tensors, lambda *x: grouped_allreduce(x, *how)
+    )
 
 
 def grouped_allreduce_async_(
@@ -175,26 +212,50 @@ def grouped_allreduce_async_(
     return _start("grouped_allreduce", name, process_set, listed, work)
 
 
-def allgather_async(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None) -> int:
+def allgather_async(
+    tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet | None = None
+) -> int:
     """Collective. Queues `allgather()` and returns a handle for `synchronize()`."""
-    return _start("allgather", name, process_set, [tensor], lambda x: allgather(x, name, process_set))
+    return _start(
+        "allgather", name, process_set, [tensor], lambda x: allgather(x, name, process_set)
+    )
 
 
-def grouped_allgather_async(tensors: Tensors, name: str | None = None, process_set: ProcessSet | None = None) -> int:
+def grouped_allgather_async(
+    tensors: Tensors, name: str | None = None, process_set: ProcessSet | None = None
+) -> int:
     """Collective. Queues `grouped_allgather()` and returns a handle for `synchronize()`."""
-    return _start("grouped_allgather", name, process_set, tensors, lambda *x: grouped_allgather(x, name, process_set))
+    return _start(
+        "grouped_allgather",
+        name,
+        process_set,
+        tensors,
+        lambda *x: grouped_allgather(x, name, process_set),
+    )
 
 
 def broadcast_async(
-    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+    tensor: torch.Tensor,
+    root_rank: int = 0,
+    name: str | None = None,
+    process_set: ProcessSet | None = None,
 ) -> int:
     """Collective. Queues `broadcast()` and returns a handle for `synchronize()`."""
     source = as_initialised(tensor, root_rank)
-    return _start("broadcast", name, process_set, [source], lambda x: broadcast(x, root_rank, name, process_set))
+    return _start(
+        "broadcast",
+        name,
+        process_set,
+        [source],
+        lambda x: broadcast(x, root_rank, name, process_set),
+    )
 
 
 def broadcast_async_(
-    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+    tensor: torch.Tensor,
+    root_rank: int = 0,
+    name: str | None = None,
+    process_set: ProcessSet | None = None,
 ) -> int:
     """Collective. Queues `broadcast_()` and returns a handle for `synchronize()`.
 
@@ -202,7 +263,9 @@ def broadcast_async_(
     """
     source = as_initialised(tensor, root_rank)
     how = root_rank, name, process_set
-    return _start("broadcast", name, process_set, [source], lambda x: tensor.copy_(broadcast(x, *how)))
+    return _start(
+        "broadcast", name, process_set, [source], lambda x: tensor.copy_(broadcast(x, *how))
+    )
 
 
 def alltoall_async(
@@ -213,11 +276,14 @@ def alltoall_async(
 ) -> int:
     """Collective. Queues `alltoall()` and returns a handle for `synchronize()`.
 
-    The result is always a pair of the received tensor and the number of rows from each rank, even without `splits`.
+    The result is always a pair of the received tensor and the number of rows from each rank, even
+    without `splits`.
     """
     counts = row_counts(tensor, splits, group_of(process_set).visible_place().size)
     given = splits.clone() if isinstance(splits, torch.Tensor) else counts
-    return _start("alltoall", name, process_set, [tensor], lambda x: alltoall(x, given, name, process_set))
+    return _start(
+        "alltoall", name, process_set, [tensor], lambda x: alltoall(x, given, name, process_set)
+    )
 
 
 def reducescatter_async(
@@ -230,7 +296,13 @@ def reducescatter_async(
 ) -> int:
     """Collective. Queues `reducescatter()` and returns a handle for `synchronize()`."""
     how = Reduction(op, prescale_factor, postscale_factor), group_of(process_set)
-    return _start("reducescatter", name, process_set, [tensor], lambda x: reduce_with_gradient(x, *how, scatter=True))
+    return _start(
+        "reducescatter",
+        name,
+        process_set,
+        [tensor],
+        lambda x: reduce_with_gradient(x, *how, scatter=True),
+    )
 
 
 def grouped_reducescatter_async(
@@ -243,4 +315,10 @@ def grouped_reducescatter_async(
 ) -> int:
     """Collective. Queues `grouped_reducescatter()` and returns a handle for `synchronize()`."""
     how = name, None, op, process_set, prescale_factor, postscale_factor
-    return _start("grouped_reducescatter", name, process_set, tensors, lambda *x: grouped_reducescatter(x, *how))
+    return _start(
+        "grouped_reducescatter",
+        name,
+        process_set,
+        tensors,
+        lambda *x: grouped_reducescatter(x, *how),
+    )

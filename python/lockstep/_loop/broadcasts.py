@@ -18,7 +18,8 @@ from .._base.torch_private import uncompiled
 
 
 def as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
-    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights that it had."""
+    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights
+    that it had."""
     describe(tensor)
     for each in job().overwritten:
         if not tensor.is_sparse and each.is_stored_in(tensor):
@@ -28,12 +29,17 @@ def as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
 
 
 def _broadcast(tensor: torch.Tensor, root_rank: int, group: Group, label: str = "") -> torch.Tensor:
-    return broadcast_from(as_initialised(tensor, root_rank), group.index_of(root_rank), group, label)
+    return broadcast_from(
+        as_initialised(tensor, root_rank), group.index_of(root_rank), group, label
+    )
 
 
 @uncompiled
 def broadcast(
-    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+    tensor: torch.Tensor,
+    root_rank: int = 0,
+    name: str | None = None,
+    process_set: ProcessSet | None = None,
 ) -> torch.Tensor:
     """Collective. Returns a copy of the `tensor` of `root_rank`. The call is differentiable.
 
@@ -48,20 +54,26 @@ def broadcast(
 
 
 def broadcast_(
-    tensor: torch.Tensor, root_rank: int = 0, name: str | None = None, process_set: ProcessSet | None = None
+    tensor: torch.Tensor,
+    root_rank: int = 0,
+    name: str | None = None,
+    process_set: ProcessSet | None = None,
 ) -> torch.Tensor:
-    """Collective. Overwrites `tensor` with that of `root_rank` and returns it. It is not differentiable."""
+    """Collective. Overwrites `tensor` with that of `root_rank` and returns it. It is not
+    differentiable."""
     with torch.no_grad():
         return tensor.copy_(_broadcast(tensor, root_rank, group_of(process_set)))
 
 
 def broadcast_parameters(
-    params: Mapping[str, Any] | Iterable[Any], root_rank: int = 0, process_set: ProcessSet | None = None
+    params: Mapping[str, Any] | Iterable[Any],
+    root_rank: int = 0,
+    process_set: ProcessSet | None = None,
 ) -> None:
     """Collective. Overwrites the tensors in `params` with those of `root_rank`.
 
-    `params` is the result of a module's `state_dict()`, `named_parameters()` or `parameters()`. Raises `LockstepError`
-    if an entry is not a dense tensor.
+    `params` is the result of a module's `state_dict()`, `named_parameters()` or `parameters()`.
+    Raises `LockstepError` if an entry is not a dense tensor.
     """
     items: list[Any] = sorted(params.items()) if isinstance(params, Mapping) else list(params)
     group = group_of(process_set)
@@ -70,7 +82,9 @@ def broadcast_parameters(
         name, tensor = item if isinstance(item, tuple) else (index, item)
         if not isinstance(tensor, torch.Tensor) or tensor.layout != torch.strided:
             hint = "use model.load_state_dict(lockstep.broadcast_object(model.state_dict()))"
-            raise LockstepError(f"'{name}' is not a dense tensor, so it cannot be overwritten in place", hint)
+            raise LockstepError(
+                f"'{name}' is not a dense tensor, so it cannot be overwritten in place", hint
+            )
         # An expanded buffer can only be written through one of its repetitions.
         once = tuple(slice(None if stride else 1) for stride in tensor.stride())
         tensor.detach()[once] = _broadcast(tensor, root_rank, group, f"'{name}' ")[once]
@@ -84,11 +98,16 @@ def copy_optimizer_state(optimizer: torch.optim.Optimizer, root: int, group: Gro
         torch.save(optimizer.state_dict(), file)
     saved = group.broadcast_object(file.getvalue(), root)
     if not is_root:
-        optimizer.load_state_dict(torch.load(io.BytesIO(saved), map_location="cpu", weights_only=False))
+        optimizer.load_state_dict(
+            torch.load(io.BytesIO(saved), map_location="cpu", weights_only=False)
+        )
 
 
 def broadcast_optimizer_state(
-    optimizer: torch.optim.Optimizer, root_rank: int = 0, model: object = None, process_set: ProcessSet | None = None
+    optimizer: torch.optim.Optimizer,
+    root_rank: int = 0,
+    model: object = None,
+    process_set: ProcessSet | None = None,
 ) -> None:
     """Collective. Loads the optimizer's `state_dict()` from `root_rank` on all other ranks.
 

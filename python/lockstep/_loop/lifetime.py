@@ -23,16 +23,18 @@ def init(
 ) -> None:
     """Collective. Connects all ranks, or only those of the mpi4py communicator `comm`.
 
-    - `process_sets` lists process sets to register. Horovod's value `"dynamic"` is accepted and has no effect, because
-      `add_process_set()` works at any time.
-    - `settings` maps setting keys to values, as in `{"run.deadline_s": 600}`. It overrides the settings of
-      `lockstep run --set`.
+    - `process_sets` lists process sets to register. Horovod's value `"dynamic"` is accepted and has
+      no effect, because `add_process_set()` works at any time.
+    - `settings` maps setting keys to values, as in `{"run.deadline_s": 600}`. It overrides the
+      settings of `lockstep run --set`.
 
-    Afterwards, an uncaught exception or a nonzero `sys.exit()` on one rank aborts all ranks. `torch.nn.SyncBatchNorm`
-    communicates through Lockstep unless `torch.distributed` is initialised.
+    Afterwards, an uncaught exception or a nonzero `sys.exit()` on one rank aborts all ranks.
+    `torch.nn.SyncBatchNorm` communicates through Lockstep unless `torch.distributed` is
+    initialised.
 
-    A second call without arguments does nothing, and one with `comm` or `settings` raises `LockstepError`. Under
-    `lockstep train` and in `DataLoader` workers, the process already belongs to a job, so nothing is connected.
+    A second call without arguments does nothing, and one with `comm` or `settings` raises
+    `LockstepError`. Under `lockstep train` and in `DataLoader` workers, the process already belongs
+    to a job, so nothing is connected.
     """
     _connect(comm, settings)
     if process_sets is not None and str(process_sets).lower() != "dynamic":
@@ -50,12 +52,18 @@ def _given_deadline_s(settings: Mapping[str, object]) -> float:
 def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     if (running := current()) is not None:
         if (comm is not None or settings) and running.context and running.active:
-            raise LockstepError("Lockstep is already initialised", "pass the arguments to the first init()")
+            raise LockstepError(
+                "Lockstep is already initialised", "pass the arguments to the first init()"
+            )
         return
     if comm is not None and not hasattr(comm, "py2f"):
-        raise LockstepError("comm is not an mpi4py communicator", "for a subset of ranks, use MPI.COMM_WORLD.Split()")
+        raise LockstepError(
+            "comm is not an mpi4py communicator",
+            "for a subset of ranks, use MPI.COMM_WORLD.Split()",
+        )
     with contextlib.suppress(ModuleNotFoundError):
-        importlib.import_module("torch")  # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
+        # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
+        importlib.import_module("torch")
     chosen = {**default_settings, **(settings or {})}
     context = c_void_p()
     if comm is not None:
@@ -77,7 +85,8 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
 
 
 class _FailureExit(SystemExit):
-    """Gives atexit the status of sys.exit(): only if nothing catches it is `code` read outside any Python frame."""
+    """Gives atexit the status of sys.exit(): only if nothing catches it is `code` read outside any
+    Python frame."""
 
     status = 0
 

@@ -22,8 +22,13 @@ def _component(kind: str, text: str | None) -> dict[str, object]:
     if text is None:
         return {}
     if not isinstance(text, str) and hasattr(text, "compress"):
-        hint = "use Compression.fp16, or the name of one of Lockstep's compressors, such as 'topk:density=0.01'"
-        raise ArgumentError("DistributedOptimizer does not support a compressor class of your own", hint)
+        hint = (
+            "use Compression.fp16, or the name of one of Lockstep's compressors, such as "
+            "'topk:density=0.01'"
+        )
+        raise ArgumentError(
+            "DistributedOptimizer does not support a compressor class of your own", hint
+        )
     name, _, options = str(text).partition(":")
     pairs = [option.split("=", 1) for option in options.split(",") if option]
     if not isinstance(text, str) or any(len(pair) != 2 for pair in pairs):
@@ -34,35 +39,47 @@ def _component(kind: str, text: str | None) -> dict[str, object]:
 class DistributedOptimizer(torch.optim.Optimizer):
     """Collective. Makes `optimizer` average the gradients over all ranks before each update.
 
-    It extends `optimizer` in place and returns it, so a learning-rate scheduler can be created before or afterwards.
-    The result cannot be copied or pickled; save its `state_dict()` instead.
+    It extends `optimizer` in place and returns it, so a learning-rate scheduler can be created
+    before or afterwards. The result cannot be copied or pickled; save its `state_dict()` instead.
 
     - `named_parameters` gives the parameters their names, which messages and `compress.rules` use.
-    - `compression` selects a compressor, as in `"int8"`, `"topk:density=0.01"` or `Compression.fp16`.
+    - `compression` selects a compressor, as in `"int8"`, `"topk:density=0.01"` or
+      `Compression.fp16`.
     - `op` is `Average` or `Sum`.
     - `sparse_as_dense` converts sparse gradients to dense ones before they are sent.
-    - With a `process_set`, its first rank takes the place of rank 0, and each rank outside the set trains alone.
+    - With a `process_set`, its first rank takes the place of rank 0, and each rank outside the set
+      trains alone.
     - `algorithm` selects an all-reduce algorithm, as in `"ring"` or `"ring:segment=65536"`.
     - `settings` maps further setting keys to values, as in `{"exchange.overlap": False}`.
-    - With `check_replicas`, all ranks start from the weights of rank 0, as with DDP, and Lockstep warns if the weights
-      drift apart later.
-    - `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are accepted for Horovod
-      scripts and have no effect. Any number of backward passes may precede a step, and gradients are always sent in
-      buckets.
+    - With `check_replicas`, all ranks start from the weights of rank 0, as with DDP, and Lockstep
+      warns if the weights drift apart later.
+    - `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are
+      accepted for Horovod scripts and have no effect. Any number of backward passes may precede a
+      step, and gradients are always sent in buckets.
 
-    Raises `LockstepError` if `optimizer` is already distributed, or if an argument or a setting is invalid.
+    Raises `LockstepError` if `optimizer` is already distributed, or if an argument or a setting is
+    invalid.
     """
 
     _reducer: Reducer
     _replicas: Replicas
     _skips_synchronize = False
 
-    def __new__(cls, optimizer: torch.optim.Optimizer, *arguments: Any, **options: Any) -> DistributedOptimizer:
-        if not isinstance(optimizer, torch.optim.Optimizer) or isinstance(optimizer, DistributedOptimizer):
+    def __new__(
+        cls, optimizer: torch.optim.Optimizer, *arguments: Any, **options: Any
+    ) -> DistributedOptimizer:
+        if not isinstance(optimizer, torch.optim.Optimizer) or isinstance(
+            optimizer, DistributedOptimizer
+        ):
             raise LockstepError("expected a torch.optim.Optimizer that is not distributed yet")
-        extended = type("Distributed" + type(optimizer).__name__, (cls, type(optimizer)), {"__init__": _initialised})
+        extended = type(
+            "Distributed" + type(optimizer).__name__,
+            (cls, type(optimizer)),
+            {"__init__": _initialised},
+        )
         self: Any = optimizer
-        cls.__init__(self, optimizer, *arguments, **options)  # an error leaves the optimizer unchanged
+        # an error leaves the optimizer unchanged
+        cls.__init__(self, optimizer, *arguments, **options)
         optimizer.__class__ = extended
         if "step" in vars(optimizer):  # an LR scheduler's wrapper, which calls the original class
             self.step = functools.wraps(self.step)(functools.partial(self._run_step, self.step))
@@ -87,13 +104,23 @@ class DistributedOptimizer(torch.optim.Optimizer):
     ) -> None:
         pairs = list(named_parameters or ())
         if not all(isinstance(pair, tuple) for pair in pairs) or len(dict(pairs)) < len(pairs):
-            raise ArgumentError("named_parameters must be (name, parameter) pairs with unique names")
-        chosen = {**(settings or {}), **_component("compress", compression), **_component("allreduce", algorithm)}
+            raise ArgumentError(
+                "named_parameters must be (name, parameter) pairs with unique names"
+            )
+        chosen = {
+            **(settings or {}),
+            **_component("compress", compression),
+            **_component("allreduce", algorithm),
+        }
         if "betas" in optimizer.defaults:  # as with Lockstep's AdamW
-            chosen.setdefault("compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False))
+            chosen.setdefault(
+                "compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False)
+            )
         names = {id(parameter): name for name, parameter in pairs}
         group = optimizer_group(process_set)
-        self._reducer = Reducer(optimizer, names, op, settings=chosen, group=group, sparse_as_dense=sparse_as_dense)
+        self._reducer = Reducer(
+            optimizer, names, op, settings=chosen, group=group, sparse_as_dense=sparse_as_dense
+        )
         self._replicas = Replicas(self._reducer, dict(pairs), enabled=check_replicas)
         self.process_set = process_set or global_process_set
         """The `ProcessSet` that was passed to the constructor, or else `global_process_set`."""
@@ -115,7 +142,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     @contextlib.contextmanager
     def skip_synchronize(self) -> Iterator[None]:
-        """Returns a context manager in which `step()` uses the gradients as they are and does not communicate."""
+        """Returns a context manager in which `step()` uses the gradients as they are and does not
+        communicate."""
         before = self._skips_synchronize
         self._skips_synchronize = True
         try:
@@ -125,7 +153,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     @torch_private.without_step_hooks
     def step(self, *arguments: Any, **options: Any) -> Any:
-        """Collective. Averages the gradients, calls the original optimizer's `step()` and returns its result.
+        """Collective. Averages the gradients, calls the original optimizer's `step()` and returns
+        its result.
 
         With a closure, the gradients and the loss are averaged after each call of the closure.
         """
@@ -147,9 +176,12 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._reducer.averaged = None
 
     def _distribute(self, closure: Callable[[], Any]) -> Callable[[], Any]:
-        # PyTorch's optimizers call the closure first. Others, such as SAM, also use the gradients from before.
+        # PyTorch's optimizers call the closure first. Others, such as SAM, also use the gradients
+        # from before.
         foreign = not super().step.__module__.startswith("torch.optim.")
-        if foreign and any(self._reducer.group.gather_integers(len(self._reducer.overlap.passes), "step(closure)")):
+        if foreign and any(
+            self._reducer.group.gather_integers(len(self._reducer.overlap.passes), "step(closure)")
+        ):
             self._reducer.synchronize("step(closure)")
         return functools.partial(self._run_closure, closure)
 
@@ -167,7 +199,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         super().zero_grad(*arguments, **options)
 
     def _before_inf_check(self, flags: list[torch.Tensor]) -> None:
-        """GradScaler must find the same on all ranks. An earlier unscale_() may have checked only local gradients."""
+        """GradScaler must find the same on all ranks. An earlier unscale_() may have checked only
+        local gradients."""
         if not self._skips_synchronize:
             self._reducer.synchronize("GradScaler.step()")
             for found in flags:
@@ -183,7 +216,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
     def compression_state_dict(self) -> dict[str, Any]:
         """Collective. Returns the bucket order and the error-feedback residuals of all ranks.
 
-        They are not part of `state_dict()`, which is not collective. Save both to resume a compressed run exactly.
+        They are not part of `state_dict()`, which is not collective. Save both to resume a
+        compressed run exactly.
         """
         return self._reducer.state_dict()
 
@@ -195,7 +229,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._reducer.load_state_dict(state)
 
     def __reduce__(self) -> NoReturn:
-        raise LockstepError("a DistributedOptimizer cannot be copied or pickled", "use its state_dict()")
+        raise LockstepError(
+            "a DistributedOptimizer cannot be copied or pickled", "use its state_dict()"
+        )
 
 
 torch_private.watch_grad_scaler(DistributedOptimizer, DistributedOptimizer._before_inf_check)

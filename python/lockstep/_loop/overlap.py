@@ -1,8 +1,9 @@
 """Sends gradients during backward, although only step() knows which backward pass was the last.
 
-A bucket is sent once its gradients have been accumulated as often as in recent steps. They stay in `.grad`, so if that
-guess was wrong the all-reduce can be cancelled and repeated. Writes through `.data` and by GradScaler leave the version
-counter unchanged, so a copy of each bucket is kept until step(), which compares it with `.grad` bit by bit.
+A bucket is sent once its gradients have been accumulated as often as in recent steps. They stay in
+`.grad`, so if that guess was wrong the all-reduce can be cancelled and repeated. Writes through
+`.data` and by GradScaler leave the version counter unchanged, so a copy of each bucket is kept
+until step(), which compares it with `.grad` bit by bit.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from .._base.exchange import Exchange
 from .._base.torch_private import version_of
 
 HISTORY = 8  # steps; covers the usual five critic updates per generator update
-PAUSE = 100  # steps without overlap after an edit, which limits repeated all-reduces to 1 % of the steps
+# steps without overlap after an edit, which limits repeated all-reduces to 1 % of the steps
+PAUSE = 100
 INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
 
 
@@ -33,7 +35,8 @@ class Sent(NamedTuple):
 
 
 def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
-    """In the layout of the bucket. Unlike a comparison of floats, this finds NaN equal to itself."""
+    """In the layout of the bucket. Unlike a comparison of floats, this finds NaN equal to
+    itself."""
     now = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names])
     integer = INTEGERS[sent.copy.itemsize]
     if (now.dtype, now.shape) != (sent.copy.dtype, sent.copy.shape):
@@ -42,15 +45,21 @@ def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Te
 
 
 def _edited(sent: list[Sent], gradients: Mapping[str, torch.Tensor]) -> list[str]:
-    """The gradients that differ from what was sent. Unless one does, this waits for a GPU only once."""
+    """The gradients that differ from what was sent. Unless one does, this waits for a GPU only
+    once."""
     if not sent:
         return []
     # On the CPU, the maximum of the bytes is about twice as fast as any().
-    flags = [_changed_bits(each, gradients).view(torch.uint8).max().to(sent[0].copy.device) for each in sent]
+    flags = [
+        _changed_bits(each, gradients).view(torch.uint8).max().to(sent[0].copy.device)
+        for each in sent
+    ]
     edited = []
     for each in itertools.compress(sent, torch.stack(flags).tolist()):
         changed = _changed_bits(each, gradients)
-        edited += [name for name, place in each.bucket.ranges.items() if changed[place].any()] or each.bucket.names
+        edited += [
+            name for name, place in each.bucket.ranges.items() if changed[place].any()
+        ] or each.bucket.names
     return edited
 
 
@@ -59,7 +68,8 @@ class Overlap:
 
     def __init__(self) -> None:
         self.passes: dict[str, int] = {}  # accumulations since the last all-reduce
-        self.versions: dict[str, tuple[int, int]] = {}  # after the last accumulation, in the order of backward
+        # after the last accumulation, in the order of backward
+        self.versions: dict[str, tuple[int, int]] = {}
         self.history: deque[dict[str, int]] = deque(maxlen=HISTORY)
         self.expected: dict[str, int] = {}  # the most passes of any step in the history
         self.paused = 0  # remaining steps
@@ -67,7 +77,8 @@ class Overlap:
 
     def forget_sent(self) -> None:
         self.sent: list[Sent] = []  # the first buckets
-        self.awaited: set[str] = set()  # gradients of the next bucket that have not had their expected passes
+        # gradients of the next bucket that have not had their expected passes
+        self.awaited: set[str] = set()
         self.rate = 0.0
 
     def next_step(self) -> None:
@@ -75,14 +86,17 @@ class Overlap:
         self.expected = dict(self.passes)
         for passes in self.history:
             if passes != self.expected:
-                self.expected.update({name: n for name, n in passes.items() if n > self.expected.get(name, 0)})
+                self.expected.update(
+                    {name: n for name, n in passes.items() if n > self.expected.get(name, 0)}
+                )
         self.passes = {}
         self.versions = {}
         self.paused = max(self.paused - 1, 0)
         self.forget_sent()
 
     def accumulated(self, name: str, gradient: torch.Tensor) -> bool:
-        """Returns whether it is time to call send(). This runs for every gradient, so it must be cheap."""
+        """Returns whether it is time to call send(). This runs for every gradient, so it must be
+        cheap."""
         passes = self.passes[name] = self.passes.get(name, 0) + 1
         if passes > 1:
             del self.versions[name]
@@ -92,25 +106,38 @@ class Overlap:
         self.awaited.discard(name)
         return not self.awaited
 
-    def count_passes(self, bucket: Bucket, gradients: list[torch.Tensor | None]) -> list[int | None]:
-        return [None if each is None else self.passes.get(name, 0) for name, each in zip(bucket.names, gradients)]
+    def count_passes(
+        self, bucket: Bucket, gradients: list[torch.Tensor | None]
+    ) -> list[int | None]:
+        return [
+            None if each is None else self.passes.get(name, 0)
+            for name, each in zip(bucket.names, gradients)
+        ]
 
     def send(self, exchange: Exchange, parameters: Mapping[str, torch.Tensor]) -> None:
         """Sends the next buckets, as far as they are complete."""
         for index in range(len(self.sent), len(exchange.buckets)):
             bucket = exchange.buckets[index]
-            self.awaited = {name for name in bucket.names if self.passes.get(name, 0) < self.expected.get(name, 0)}
+            self.awaited = {
+                name
+                for name in bucket.names
+                if self.passes.get(name, 0) < self.expected.get(name, 0)
+            }
             if self.awaited:
                 return
-            gradients = [parameters[name].grad if name in parameters else None for name in bucket.names]
+            gradients = [
+                parameters[name].grad if name in parameters else None for name in bucket.names
+            ]
             copy = bucket.pack(gradients)
-            if copy.shape != bucket.flat.shape:  # a parameter was resized, so step() will rebuild the buckets
+            if copy.shape != bucket.flat.shape:
+                # a parameter was resized, so step() will rebuild the buckets
                 return
             exchange.send(index, copy, self.rate)
             self.sent.append(Sent(bucket, self.count_passes(bucket, gradients), copy))
 
     def is_stale(self, gradients: Mapping[str, torch.Tensor], rate: float) -> bool:
-        """Whether anything that was sent is out of date. On a GPU, this waits for backward if anything was sent."""
+        """Whether anything that was sent is out of date. On a GPU, this waits for backward if
+        anything was sent."""
         edited = [
             name
             for name, each in gradients.items()
@@ -125,8 +152,8 @@ class Overlap:
         ours = (gradients[name] for name in edited if name in self.passes and name in gradients)
         if not self.paused and any(each.to_dense().any() for each in ours):
             warnings.warn(
-                "gradients were modified before they were averaged, so each rank modified its own; to clip or unscale "
-                "the average, call optimizer.synchronize() first",
+                "gradients were modified before they were averaged, so each rank modified its "
+                "own; to clip or unscale the average, call optimizer.synchronize() first",
                 stacklevel=1,
             )
         if edited or (self.sent and rate != self.rate):

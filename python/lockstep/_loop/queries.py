@@ -15,8 +15,13 @@ def _places() -> list[Place]:
     if place.local_size == place.size:
         return [place._replace(rank=rank, local_rank=rank) for rank in range(place.size)]
     if not running.places:
-        hint = "on several nodes, these queries work only in the main process of your own training loop"
-        raise LockstepError("cross_rank(), cross_size() and is_homogeneous() are not known here", hint)
+        hint = (
+            "on several nodes, these queries work only in the main process of your own training "
+            "loop"
+        )
+        raise LockstepError(
+            "cross_rank(), cross_size() and is_homogeneous() are not known here", hint
+        )
     return running.places
 
 
@@ -28,8 +33,8 @@ def _cross_ranks() -> list[int]:
 def cross_rank() -> int:
     """Returns the index of this rank among the ranks that have the same local rank.
 
-    On several nodes, it works only in the main process of your own training loop, and raises `LockstepError` elsewhere.
-    The same applies to `cross_size()` and `is_homogeneous()`.
+    On several nodes, it works only in the main process of your own training loop, and raises
+    `LockstepError` elsewhere. The same applies to `cross_size()` and `is_homogeneous()`.
     """
     return _cross_ranks().index(job().visible_place().rank)
 

@@ -1,6 +1,7 @@
 """All-reduces whatever `.grad` holds for the parameters of one optimizer.
 
-Dense gradients of up to 32 bits use the buckets of an Exchange. Sparse and double-precision ones follow, uncompressed.
+Dense gradients of up to 32 bits use the buckets of an Exchange. Sparse and double-precision ones
+follow, uncompressed.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ def _remove_hooks(hooks: dict[str, Any]) -> None:
 
 
 class Reducer:
-    """The communication of one DistributedOptimizer. It follows changes to the optimizer's parameters."""
+    """The communication of one DistributedOptimizer. It follows changes to the optimizer's
+    parameters."""
 
     def __init__(
         self,
@@ -58,7 +60,10 @@ class Reducer:
         self.reduction = Reduction(op, widens_integers=True)
         self.settings = settings
         if op not in (Average, Sum):
-            raise ArgumentError(f"gradients cannot be reduced with {op.name}", "use lockstep.Average or lockstep.Sum")
+            raise ArgumentError(
+                f"gradients cannot be reduced with {op.name}",
+                "use lockstep.Average or lockstep.Sum",
+            )
         self.sparse_as_dense = sparse_as_dense
         self.group.call("comm_check", setting_list(settings))
         self.group.optimizers += 1
@@ -70,27 +75,34 @@ class Reducer:
         self.trainable = array("i")  # a flag for each parameter
         self.hooks: dict[str, Any] = {}
         self.sparse: set[str] = set()  # have had a sparse gradient
-        self.averaged: dict[str, Any] | None = None  # weak references to the results, until step() uses them
+        # weak references to the results, until step() uses them
+        self.averaged: dict[str, Any] | None = None
         self.layout = 0  # the result of find_parameters() that the buckets were built for
         self.earlier_bytes = self.reductions = 0
-        # Most steps are like the one before. These remember the inputs of work that can then be skipped.
+        # Most steps are like the one before. These remember the inputs of work that can then be
+        # skipped.
         self.described: tuple[list[Any], int] = [], 0  # with the result of find_parameters()
         self.bucketed: set[str] = set()
         weakref.finalize(self, _remove_hooks, self.hooks)
         self.find_parameters()
 
     def find_parameters(self) -> int:
-        """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and types."""
+        """Follows add_param_group() and unfreezing. Returns a hash of the names, shapes and
+        types."""
         self.group.require_active()
         every = [each for group in self.optimizer.param_groups for each in group["params"]]
         lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]  # has no shape yet
         description = [
-            issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad) for p in every
+            issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad)
+            for p in every
         ]
         if description == self.described[0]:
             return self.described[1]
         listed = {id(each): each for each in every}
-        named = {self.names.get(key, f"#{index}"): each for index, (key, each) in enumerate(listed.items())}
+        named = {
+            self.names.get(key, f"#{index}"): each
+            for index, (key, each) in enumerate(listed.items())
+        }
         found = {name: each for name, each in named.items() if not torch.nn.parameter.is_lazy(each)}
         if any(found.get(name) is not each for name, each in self.parameters.items()):
             _remove_hooks(self.hooks)
@@ -100,7 +112,9 @@ class Reducer:
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
                 self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
-        layout = zlib.crc32(repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode())
+        layout = zlib.crc32(
+            repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode()
+        )
         self.described = description, layout
         return layout
 
@@ -123,7 +137,11 @@ class Reducer:
         tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
         if self.exchange is not None and self.exchange.compresses:
             tag += f" at learning rate {rate:.9g}"
-        gradients = {name: gradient for name, each in self.parameters.items() if (gradient := each.grad) is not None}
+        gradients = {
+            name: gradient
+            for name, each in self.parameters.items()
+            if (gradient := each.grad) is not None
+        }
         new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
         if not new:
             return
@@ -134,7 +152,9 @@ class Reducer:
             self.update_buckets(layout, dense | (trainable - self.sparse))
             self.reduce_dense(dense, gradients)
             for name in sorted(sparse - dense):
-                gradients[name] = self.parameters[name].grad = self.sparse_result(self.parameters[name])
+                gradients[name] = self.parameters[name].grad = self.sparse_result(
+                    self.parameters[name]
+                )
         self.overlap.next_step()
         self.reductions += 1
         self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
@@ -149,13 +169,16 @@ class Reducer:
         dense = torch.zeros_like(parameter)
         if parameter.grad is not None:
             mine = parameter.grad.coalesce()
-            dense[tuple(mine.indices())] = mine.values()  # PyTorch's to_dense() drops a single value with stride 0
-        return self.allreduce(dense).to_sparse(min(dense.ndim, 1))  # by rows, like the gradient of an embedding
+            # PyTorch's to_dense() drops a single value with stride 0
+            dense[tuple(mine.indices())] = mine.values()
+        # by rows, like the gradient of an embedding
+        return self.allreduce(dense).to_sparse(min(dense.ndim, 1))
 
     def survey(
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
     ) -> tuple[bool, bool, set[str], set[str], set[str]]:
-        """Whether any rank has new or stale gradients, and which parameters are dense, sparse or trainable on any."""
+        """Whether any rank has new or stale gradients, and which parameters are dense, sparse or
+        trainable on any."""
         old = self.averaged
         names = list(self.parameters)
         flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
@@ -163,10 +186,16 @@ class Reducer:
             for index, name in enumerate(names):
                 flags[index] = name in gradients and not gradients[name].is_sparse
                 flags[len(names) + index] = name in gradients and gradients[name].is_sparse
-        flags.append(old is None or any(name not in old or old[name]() is not each for name, each in gradients.items()))
-        flags.append(self.overlap.is_stale(gradients, rate))  # last, so that a GPU is still busy during the rest
+        flags.append(
+            old is None
+            or any(name not in old or old[name]() is not each for name, each in gradients.items())
+        )
+        # last, so that a GPU is still busy during the rest
+        flags.append(self.overlap.is_stale(gradients, rate))
         self.group.allreduce_counts(flags, tag)
-        dense, sparse, trainable = (set(itertools.compress(names, flags[i * len(names) :])) for i in range(3))
+        dense, sparse, trainable = (
+            set(itertools.compress(names, flags[i * len(names) :])) for i in range(3)
+        )
         return bool(flags[-2]), bool(flags[-1]), dense, sparse, trainable
 
     def cancel(self) -> None:
@@ -176,21 +205,32 @@ class Reducer:
 
     def bucketable(self, names: list[str]) -> list[str]:
         doubles = torch.float64, torch.complex128
-        names = [name for name in names if self.parameters[name].dtype not in doubles and self.parameters[name].numel()]
+        names = [
+            name
+            for name in names
+            if self.parameters[name].dtype not in doubles and self.parameters[name].numel()
+        ]
         return [name for name in names if self.parameters[name].is_cuda] or names
 
     def update_buckets(self, layout: int, wanted: set[str]) -> None:
-        """Buckets follow the order of rank 0's backward pass, and only change when the parameters do."""
+        """Buckets follow the order of rank 0's backward pass, and only change when the parameters
+        do."""
         if layout == self.layout and wanted <= self.bucketed:
             return
         present = self.exchange.views if self.exchange is not None else {}
-        names = self.bucketable([name for name in self.parameters if name in wanted or name in present])
+        names = self.bucketable(
+            [name for name in self.parameters if name in wanted or name in present]
+        )
         if layout == self.layout and set(names) == set(present):
             self.bucketed = wanted
             return
         position = {name: index for index, name in enumerate(self.overlap.versions)}
-        order = self.group.broadcast_object(sorted(names, key=lambda name: position.get(name, len(position))))
-        resized = any(name in present and present[name].shape != self.parameters[name].shape for name in names)
+        order = self.group.broadcast_object(
+            sorted(names, key=lambda name: position.get(name, len(position)))
+        )
+        resized = any(
+            name in present and present[name].shape != self.parameters[name].shape for name in names
+        )
         self.rebuild(layout, order, {} if resized else self.state_dict())
 
     def rebuild(self, layout: int, order: list[str], state: Mapping[str, Any]) -> None:
@@ -202,22 +242,37 @@ class Reducer:
         self.layout = layout
         self.bucketed = set()
         if order:
-            self.exchange = Exchange(self, {name: self.parameters[name] for name in order}, self.settings, self.group)
-            if self.exchange.compresses and self.group.place.rank == 0 and (detour := self.exchange.host_detour()):
-                warnings.warn(f"DistributedOptimizer {detour}, because this build has no CUDA support", stacklevel=1)
+            self.exchange = Exchange(
+                self, {name: self.parameters[name] for name in order}, self.settings, self.group
+            )
+            if (
+                self.exchange.compresses
+                and self.group.place.rank == 0
+                and (detour := self.exchange.host_detour())
+            ):
+                warnings.warn(
+                    f"DistributedOptimizer {detour}, because this build has no CUDA support",
+                    stacklevel=1,
+                )
             if state:
                 self.exchange.load_state_dict(state)
 
     def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
         """Adds to `mine` the gradients that only other ranks have."""
         for name in [name for name in used if name not in mine or mine[name].is_sparse]:
-            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
+            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(
+                mine.get(name, 0)
+            )
         gradients = mine if len(mine) == len(used) else {name: mine[name] for name in used}
         if self.exchange is not None:
             rate = self.rate()
             for index, bucket in list(enumerate(self.exchange.buckets))[len(self.overlap.sent) :]:
-                self.exchange.send(index, bucket.pack([gradients.get(name) for name in bucket.names]), rate)
-            self.exchange.finish(gradients, divisor=self.group.place.size if self.op is Average else 1, rate=rate)
+                self.exchange.send(
+                    index, bucket.pack([gradients.get(name) for name in bucket.names]), rate
+                )
+            self.exchange.finish(
+                gradients, divisor=self.group.place.size if self.op is Average else 1, rate=rate
+            )
         others: dict[object, list[torch.Tensor]] = {}
         unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
         for name in sorted(unbucketed):
@@ -233,7 +288,9 @@ class Reducer:
         return {} if self.exchange is None else self.exchange.state_dict()
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        self.group.call("barrier", f"load_compression_state_dict() of optimizer {self.number}".encode())
+        self.group.call(
+            "barrier", f"load_compression_state_dict() of optimizer {self.number}".encode()
+        )
         if state and "order" not in state:
             raise LockstepError("this is not the result of compression_state_dict()")
         layout = self.find_parameters()
@@ -241,5 +298,8 @@ class Reducer:
         for name in order:
             if name not in self.parameters:
                 hint = "pass the same named_parameters as in the run that saved it"
-                raise LockstepError(f"the compression state has parameter '{name}', but the optimizer does not", hint)
+                raise LockstepError(
+                    f"the compression state has parameter '{name}', but the optimizer does not",
+                    hint,
+                )
         self.rebuild(layout, self.bucketable(order), state)

@@ -1,7 +1,8 @@
 """Keeps the replicas of an own loop equal at the start, and notices when they drift apart.
 
-Ranks compare one hash of their weights and hyperparameters at the first step, and then ever more rarely. Only if it
-differs do they exchange details, to tell rounding errors from a mistake and to find its likely cause.
+Ranks compare one hash of their weights and hyperparameters at the first step, and then ever more
+rarely. Only if it differs do they exchange details, to tell rounding errors from a mistake and to
+find its likely cause.
 """
 
 from __future__ import annotations
@@ -30,12 +31,19 @@ OPT_OUT = "If the replicas differ on purpose, pass check_replicas=False to Distr
 
 
 def _checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
-    """Sums of the bits, which are exact on any device. The strided one reveals permutations. Waits for a GPU once."""
+    """Sums of the bits, which are exact on any device. The strided one reveals permutations. Waits
+    for a GPU once."""
     sums = []
     for tensor in tensors:
-        real = torch.view_as_real(tensor.data.resolve_conj()) if tensor.is_complex() else tensor.data
+        real = (
+            torch.view_as_real(tensor.data.resolve_conj()) if tensor.is_complex() else tensor.data
+        )
         chunks = real.reshape(-1).view(INTEGERS[real.itemsize]).split(CHUNK)
-        sums.append(torch.stack([part.sum() for each in chunks for part in (each, each[::7])]).view(-1, 2).sum(0))
+        sums.append(
+            torch.stack([part.sum() for each in chunks for part in (each, each[::7])])
+            .view(-1, 2)
+            .sum(0)
+        )
     return torch.stack([each.to(sums[0].device) for each in sums]).tolist() if sums else []
 
 
@@ -52,29 +60,42 @@ def _differing(group: Group, mine: Mapping[str, object]) -> dict[str, list[Any]]
     return {key: found for key, found in values.items() if len(set(map(repr, found))) > 1}
 
 
-def _differing_weights(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+def _differing_weights(
+    group: Group, parameters: Mapping[str, torch.Tensor]
+) -> dict[str, torch.Tensor]:
     """Collective. Leaves out those that do not have the same shape and type on all ranks."""
     plain = {name: each for name, each in parameters.items() if is_comparable(each)}
     sums = _checksums(plain.values())
-    mine = {name: (each.shape, each.dtype, each.is_cuda, total) for (name, each), total in zip(plain.items(), sums)}
+    mine = {
+        name: (each.shape, each.dtype, each.is_cuda, total)
+        for (name, each), total in zip(plain.items(), sums)
+    }
     found = _differing(group, mine)
-    return {name: plain[name] for name, values in found.items() if all(v and v[:3] == values[0][:3] for v in values)}
+    return {
+        name: plain[name]
+        for name, values in found.items()
+        if all(v and v[:3] == values[0][:3] for v in values)
+    }
 
 
 def _distances(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, float]:
-    """Collective. The largest relative distance of a rank from rank 0, for those where rounding cannot explain it."""
+    """Collective. The largest relative distance of a rank from rank 0, for those where rounding
+    cannot explain it."""
     if not parameters:
         return {}
     mine = []
     for each in parameters.values():
-        first = broadcast_from(each.data, 0, group).to(torch.promote_types(each.dtype, torch.float32))
+        first = broadcast_from(each.data, 0, group).to(
+            torch.promote_types(each.dtype, torch.float32)
+        )
         mine.append(drift(each.data, first, tolerance_of(each)))
     largest = map(max, zip(*group.allgather_object(mine)))
     return {name: distance for name, distance in zip(parameters, largest) if distance}
 
 
 def _as_numbers(value: object) -> object:
-    """None for hyperparameters that may differ between equal replicas, such as devices and functions."""
+    """None for hyperparameters that may differ between equal replicas, such as devices and
+    functions."""
     if isinstance(value, (tuple, list)):
         return tuple(map(_as_numbers, value))
     if isinstance(value, torch.Tensor) and value.numel() == 1:
@@ -84,7 +105,8 @@ def _as_numbers(value: object) -> object:
 
 @dataclass(eq=False)
 class Overwritten:
-    """A parameter that was replaced by rank 0's. The script may still broadcast it, even from another root."""
+    """A parameter that was replaced by rank 0's. The script may still broadcast it, even from
+    another root."""
 
     name: str
     parameter: torch.Tensor
@@ -92,18 +114,24 @@ class Overwritten:
     checksum: list[list[int]]  # of rank 0's value
 
     def is_stored_in(self, tensor: torch.Tensor) -> bool:
-        return tensor.data_ptr() == self.parameter.data_ptr() and tensor.shape == self.parameter.shape
+        return (
+            tensor.data_ptr() == self.parameter.data_ptr() and tensor.shape == self.parameter.shape
+        )
 
     def own_value(self, tensor: torch.Tensor) -> torch.Tensor:
         """What `tensor` would hold if it had not been overwritten."""
-        return self.own if self.own is not None and _checksums([tensor]) == self.checksum else tensor
+        return (
+            self.own if self.own is not None and _checksums([tensor]) == self.checksum else tensor
+        )
 
 
 class Replicas:
-    """Compares the weights, state and hyperparameters of one DistributedOptimizer between the ranks."""
+    """Compares the weights, state and hyperparameters of one DistributedOptimizer between the
+    ranks."""
 
     def __init__(self, reducer: Reducer, named: Mapping[str, torch.Tensor], enabled: bool) -> None:
-        """Collective if enabled. Copies rank 0's weights now, because the first gradient must be computed with them."""
+        """Collective if enabled. Copies rank 0's weights now, because the first gradient must be
+        computed with them."""
         self.reducer = reducer
         self.group = reducer.group
         self.enabled = enabled and reducer.group.place.size > 1
@@ -124,7 +152,11 @@ class Replicas:
 
     def _warn(self, text: str) -> None:
         if self.group.place.rank == 0:
-            within = f" (ranks count within the process set {ranks})" if (ranks := self.group.parent_ranks) else ""
+            within = (
+                f" (ranks count within the process set {ranks})"
+                if (ranks := self.group.parent_ranks)
+                else ""
+            )
             warnings.warn(f"{text}{within}. {OPT_OUT}", stacklevel=1)
 
     def record_step(self, local: bool) -> None:
@@ -133,26 +165,33 @@ class Replicas:
             self.steps += 1
             self.local |= local
             rates = [group.get("lr") for group in self.reducer.optimizer.param_groups]
-            self.rates = hash((self.rates, *[each for each in rates if isinstance(each, (int, float))]))
+            self.rates = hash(
+                (self.rates, *[each for each in rates if isinstance(each, (int, float))])
+            )
 
     def check(self) -> None:
         """Collective, before an update."""
         parameters = self.reducer.parameters
-        if not self.enabled or (self.reducer.reductions < self.due and parameters.keys() <= self.known):
+        if not self.enabled or (
+            self.reducer.reductions < self.due and parameters.keys() <= self.known
+        ):
             return
         first = self.due == 0
         self.due = next_check(self.reducer.reductions, LONGEST_INTERVAL)
         if first:
             self._report_overwritten()
         if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
-            self.enabled = False  # local steps under skip_synchronize() separate the replicas on purpose
+            # local steps under skip_synchronize() separate the replicas on purpose
+            self.enabled = False
             return
         with torch.inference_mode(False), torch.no_grad():
             distances = _distances(self.group, _differing_weights(self.group, parameters))
             self._adopt_new([name for name in distances if name not in self.known])
             if first and self._state_differs():
                 self._adopt_state()
-            if cause := self._cause({name: each for name, each in distances.items() if name in self.known}):
+            if cause := self._cause(
+                {name: each for name, each in distances.items() if name in self.known}
+            ):
                 self.enabled = False
                 self._warn(f"{DRIFTING} at step {self.steps + 1}: {cause}")
         self.known = set(parameters)
@@ -163,8 +202,9 @@ class Replicas:
         pending = job().overwritten
         if names := [each.name for each in self.overwritten if each in pending]:
             self._warn(
-                f"the ranks had different initial values of {listing(names)}, so all start from rank 0's; to copy "
-                "the buffers too, call lockstep.broadcast_parameters(model.state_dict())"
+                f"the ranks had different initial values of {listing(names)}, so all start from "
+                "rank 0's; to copy the buffers too, call "
+                "lockstep.broadcast_parameters(model.state_dict())"
             )
         pending[:] = [each for each in pending if each not in self.overwritten]
         self.overwritten = []
@@ -176,8 +216,9 @@ class Replicas:
             data.copy_(broadcast_from(data, 0, self.group))
         if names:
             self._warn(
-                f"the ranks computed their first gradients of {listing(names)} with different weights, and continue "
-                "with rank 0's; call lockstep.broadcast_parameters() after creating or loading weights"
+                f"the ranks computed their first gradients of {listing(names)} with different "
+                "weights, and continue with rank 0's; call lockstep.broadcast_parameters() after "
+                "creating or loading weights"
             )
 
     def _state_differs(self) -> bool:
@@ -188,36 +229,62 @@ class Replicas:
 
     def _adopt_state(self) -> None:
         """Typically, only rank 0 has loaded a checkpoint."""
-        if self.group.gather_integers(len(self.reducer.optimizer.state), "the comparison of optimizer state")[0]:
+        if self.group.gather_integers(
+            len(self.reducer.optimizer.state), "the comparison of optimizer state"
+        )[0]:
             copy_optimizer_state(self.reducer.optimizer, 0, self.group)
             self._warn(
                 "the ranks had different optimizer state, so all start from rank 0's; call "
-                "lockstep.broadcast_optimizer_state() after loading it, and load the LR scheduler on all ranks"
+                "lockstep.broadcast_optimizer_state() after loading it, and load the LR scheduler "
+                "on all ranks"
             )
 
     def _cause(self, distances: Mapping[str, float]) -> str:
         """Collective. Empty if the replicas are equal, and will stay so."""
         optimizer = self.reducer.optimizer
         settings: dict[str, object] = {
-            f"{'the learning rate' if key == 'lr' else repr(key)} of parameter group {index}": _as_numbers(group[key])
+            (
+                f"{'the learning rate' if key == 'lr' else repr(key)} of parameter group {index}"
+            ): _as_numbers(group[key])
             for index, group in enumerate(optimizer.param_groups)
             for key in sorted(optimizer.defaults.keys() & group.keys())
         }
-        schedule = "give the LR scheduler the same input on all ranks, such as lockstep.allreduce(validation_loss)"
+        schedule = (
+            "give the LR scheduler the same input on all ranks, such as "
+            "lockstep.allreduce(validation_loss)"
+        )
         for what, values in _differing(self.group, settings).items():
-            other = next(index for index, each in enumerate(values) if repr(each) != repr(values[0]))
-            remedy = schedule if what.startswith("the learning rate") else "use the same value on all ranks"
+            other = next(
+                index for index, each in enumerate(values) if repr(each) != repr(values[0])
+            )
+            remedy = (
+                schedule
+                if what.startswith("the learning rate")
+                else "use the same value on all ranks"
+            )
             return f"{what} is {values[0]} on rank 0, but {values[other]} on rank {other}; {remedy}"
         if not distances:
             return ""
-        effect = f"the weights differ by up to {100 * max(distances.values()):.2g} % in {listing(distances)}"
+        effect = (
+            f"the weights differ by up to {100 * max(distances.values()):.2g} % in "
+            f"{listing(distances)}"
+        )
         if not _all_equal(self.group, self.rates, "the comparison of learning rates"):
-            return f"{effect}, because the learning rates differed after step {self.checked_steps}; {schedule}"
-        outside = "changed outside the optimizer, such as by load_state_dict() on one rank or by Embedding(max_norm=)"
+            return (
+                f"{effect}, because the learning rates differed after step {self.checked_steps}; "
+                f"{schedule}"
+            )
+        outside = (
+            "changed outside the optimizer, such as by load_state_dict() on one rank or by "
+            "Embedding(max_norm=)"
+        )
         if self._state_differs():
             return (
                 f"{effect}, and the optimizer state differs too; after loading a checkpoint, call "
-                "broadcast_parameters() and broadcast_optimizer_state(), and modify averaged gradients only in the "
-                "same way on all ranks"
+                "broadcast_parameters() and broadcast_optimizer_state(), and modify averaged "
+                "gradients only in the same way on all ranks"
             )
-        return f"{effect}; probably they were {outside}; call lockstep.broadcast_parameters() after such a change"
+        return (
+            f"{effect}; probably they were {outside}; call lockstep.broadcast_parameters() after "
+            "such a change"
+        )

@@ -1,4 +1,6 @@
-"""What `lockstep train net.py` must compute: the user's file in a plain loop, or in Lightning's Trainer.
+"""What `lockstep train net.py` must compute: the user's file in a plain loop, or in Lightning's
+Trainer.
 
-`lockstep check` and the tests compare runs with it. It follows the manual, and imports nothing of `_train`.
+`lockstep check` and the tests compare runs with it. It follows the manual, and imports nothing of
+`_train`.
 """

@@ -1,4 +1,5 @@
-"""The conditions under which both sides of a comparison run: equal seeds, and short epochs with the real last batch."""
+"""The conditions under which both sides of a comparison run: equal seeds, and short epochs with the
+real last batch."""
 
 from __future__ import annotations
 
@@ -27,7 +28,8 @@ def is_batch(item: Any) -> bool:
 
 
 class Conditions:
-    """Seeds the global generators, and those of the object that is about to draw, by what it draws them for."""
+    """Seeds the global generators, and those of the object that is about to draw, by what it draws
+    them for."""
 
     def __init__(self, file: str, shortening: Shortening | None, salt: int = 0) -> None:
         """Another `salt` changes the numbers that may differ between a batch and its parts."""
@@ -37,9 +39,15 @@ class Conditions:
 
     def seed(self, owner: Any, *purpose: Any) -> None:
         if id(owner) not in self.owned:
-            finds = find_generators(self.home, libraries=not isinstance(owner, torch.nn.Module), owner=owner)
+            finds = find_generators(
+                self.home, libraries=not isinstance(owner, torch.nn.Module), owner=owner
+            )
             self.owned[id(owner)] = owner, [each.value for each in finds[:MOST_GENERATORS]]
-        gpu = [torch.cuda.default_generators[torch.cuda.current_device()]] if torch.cuda.is_initialized() else []
+        gpu = (
+            [torch.cuda.default_generators[torch.cuda.current_device()]]
+            if torch.cuda.is_initialized()
+            else []
+        )
         for generator in *global_generators(), *gpu, *self.owned[id(owner)][1]:
             reseed(generator, zlib.crc32(repr(purpose).encode()))
 
@@ -50,7 +58,11 @@ class Conditions:
     def sample(self, getter: Callable[[Any], Any], key: Any) -> Any:
         """`getter` is the __getitem__ or, for a list, the __getitems__ of a dataset."""
         several = isinstance(key, list)
-        self.seed(getattr(getter, "__self__", getter), "sample", ("several", self.salt) if several else key)
+        self.seed(
+            getattr(getter, "__self__", getter),
+            "sample",
+            ("several", self.salt) if several else key,
+        )
         with noise.fixed(0 if several else None):
             return getter(key)
 
@@ -60,7 +72,8 @@ class Conditions:
             return function(samples)
 
     def most_items(self) -> int | None:
-        """Of a stream or of a sampler of single indices. One is left over, for a partial evaluation batch."""
+        """Of a stream or of a sampler of single indices. One is left over, for a partial evaluation
+        batch."""
         return self.shortening and self.shortening.steps * self.shortening.batch + 1 or None
 
     def epoch(self, iterable: Iterable[Any], epoch: int, is_sampler: bool) -> Iterator[Any]:

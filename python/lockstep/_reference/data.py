@@ -40,8 +40,16 @@ def _is_stream(dataset: Any) -> bool:
 def _reads_batches(dataset: Any) -> bool:
     if type(dataset) is data.Subset:
         return _reads_batches(dataset.dataset)
-    owner = next(each for each in type(dataset).__mro__ if vars(each).keys() & {"__getitem__", "__getitems__"})
-    return _reads_batches(dataset.dataset) if owner is data.Subset else callable(vars(owner).get("__getitems__"))
+    owner = next(
+        each
+        for each in type(dataset).__mro__
+        if vars(each).keys() & {"__getitem__", "__getitems__"}
+    )
+    return (
+        _reads_batches(dataset.dataset)
+        if owner is data.Subset
+        else callable(vars(owner).get("__getitems__"))
+    )
 
 
 def _as_key(index: Any) -> Any:
@@ -54,7 +62,9 @@ def _chunks(items: Iterable[Any], size: int) -> Iterator[list[Any]]:
 
 
 def _joined(files: list[str]) -> tuple[torch.Tensor, ...]:
-    return tuple(torch.cat(parts) for parts in zip(*(torch.load(each, weights_only=True) for each in files)))
+    return tuple(
+        torch.cat(parts) for parts in zip(*(torch.load(each, weights_only=True) for each in files))
+    )
 
 
 class Split:
@@ -66,8 +76,16 @@ class Split:
         self.loader: Any = given if isinstance(given, data.DataLoader) else None
         self.dataset = given if self.loader is None else given.dataset
         self.collate = source.file.function("collate") or data.default_collate
-        wanted = list(inspect.signature(self.collate).parameters)[1:] if inspect.isfunction(self.collate) else []
-        if options := {key: value for key, value in dict(training=training, split=name).items() if key in wanted}:
+        wanted = (
+            list(inspect.signature(self.collate).parameters)[1:]
+            if inspect.isfunction(self.collate)
+            else []
+        )
+        if options := {
+            key: value
+            for key, value in dict(training=training, split=name).items()
+            if key in wanted
+        }:
             self.collate = functools.partial(self.collate, **options)
         if self.loader is not None and given.collate_fn is not data.default_collate:
             self.collate = given.collate_fn
@@ -96,7 +114,9 @@ class Training(Split):
     def __init__(self, source: Source, given: Any, name: str) -> None:
         super().__init__(source, given, name, training=True)
         self.plan = source.file.plan
-        self.sampler = None if _is_stream(self.dataset) or self.plan.order is not None else self._sampler()
+        self.sampler = (
+            None if _is_stream(self.dataset) or self.plan.order is not None else self._sampler()
+        )
 
     def _sampler(self) -> Any:
         file = self.source.file
@@ -111,7 +131,9 @@ class Training(Split):
     def _indices(self, epoch: int) -> Iterator[list[Any]]:
         if self.sampler is None and self.plan.order is not None:
             assert self.plan.shortening
-            return iter(self.plan.order[epoch * self.plan.shortening.steps :][: self.plan.shortening.steps])
+            return iter(
+                self.plan.order[epoch * self.plan.shortening.steps :][: self.plan.shortening.steps]
+            )
         sampler = range(len(self.dataset)) if self.sampler is None else self.sampler
         _set_epoch(sampler, epoch)
         items = list(self.conditions.epoch(sampler, epoch, is_sampler=True))
@@ -121,16 +143,25 @@ class Training(Split):
         return (each for each in _chunks(items, self.plan.batch) if len(each) == self.plan.batch)
 
     def count_steps(self) -> int:
-        """Of the first epoch. Reading may change a sampler or a stream, so a second instance is counted."""
+        """Of the first epoch. Reading may change a sampler or a stream, so a second instance is
+        counted."""
         items = self.dataset if self.sampler is None else self.sampler
         most = self.plan.shortening.steps if self.plan.shortening else sys.maxsize
         if self.sampler is None and not _is_stream(items):
             return min(len(items) // self.plan.batch, most)
-        if isinstance(items, data.BatchSampler) and type(items).__iter__ is data.BatchSampler.__iter__:
+        if (
+            isinstance(items, data.BatchSampler)
+            and type(items).__iter__ is data.BatchSampler.__iter__
+        ):
             with contextlib.suppress(TypeError):
                 return min(len(items), most)
         other = Training(self.source, self.source.open(self.name), self.name)
-        return sum(1 for _ in (other._full(other.stream(0)) if _is_stream(other.dataset) else other._indices(0)))
+        return sum(
+            1
+            for _ in (
+                other._full(other.stream(0)) if _is_stream(other.dataset) else other._indices(0)
+            )
+        )
 
     def epoch(self, epoch: int) -> Iterator[Any]:
         if _is_stream(self.dataset):
@@ -159,14 +190,21 @@ class Evaluation(Split):
         super().__init__(source, given, name, training=False)
         self.positions = source.file.plan.evaluated.get(number)
         self.kept: list[Any] | None = None
-        sampler: Any = None if self.loader is None or _is_stream(self.dataset) else self.loader.batch_sampler
+        sampler: Any = (
+            None if self.loader is None or _is_stream(self.dataset) else self.loader.batch_sampler
+        )
         held_out = sampler is not None and source.file.plan.evaluation_split
-        if held_out and (type(sampler) is not data.BatchSampler or type(sampler.sampler) not in ALL_SAMPLES):
+        if held_out and (
+            type(sampler) is not data.BatchSampler or type(sampler.sampler) not in ALL_SAMPLES
+        ):
             source.file.seed()
-            self.dataset = data.Subset(self.dataset, sorted(_as_key(each) for batch in sampler for each in batch))
+            self.dataset = data.Subset(
+                self.dataset, sorted(_as_key(each) for batch in sampler for each in batch)
+            )
 
     def batches(self, size: int | None) -> Iterator[tuple[Any, int]]:
-        """With their numbers of samples. A `size` of 0 gives one batch, and None those of the DataLoader, if any."""
+        """With their numbers of samples. A `size` of 0 gives one batch, and None those of the
+        DataLoader, if any."""
         if streamed := _is_stream(self.dataset):
             if self.kept is None or not isinstance(self.dataset, Iterator):
                 self.kept = list(self.stream(0))
@@ -174,11 +212,15 @@ class Evaluation(Split):
         positions = self.positions or range(len(samples if streamed else self.dataset))
         size = getattr(self.loader, "batch_size", None) if size is None else size
         for part in _chunks(positions, size or len(positions)):
-            yield self.batch([samples[each] for each in part] if streamed else self.fetch(part, 0)), len(part)
+            yield (
+                self.batch([samples[each] for each in part] if streamed else self.fetch(part, 0)),
+                len(part),
+            )
 
 
 class Stored:
-    """Replaces both splits if the file has no data: the microbatches of Lockstep's HDF5 loader, joined."""
+    """Replaces both splits if the file has no data: the microbatches of Lockstep's HDF5 loader,
+    joined."""
 
     given = None
 
@@ -191,7 +233,10 @@ class Stored:
         return self.steps
 
     def epoch(self, epoch: int) -> Iterator[Any]:
-        return (self.source.on_device(_joined(each)) for each in self.plan.stored_steps[epoch * self.steps :][: self.steps])
+        return (
+            self.source.on_device(_joined(each))
+            for each in self.plan.stored_steps[epoch * self.steps :][: self.steps]
+        )
 
     def batches(self, size: int | None) -> Iterator[tuple[Any, int]]:
         files = self.plan.stored_evaluation
@@ -200,7 +245,8 @@ class Stored:
 
 
 class Source:
-    """Opens the splits: from dataset(), stream(), a data module, or the model's own train_dataloader()."""
+    """Opens the splits: from dataset(), stream(), a data module, or the model's own
+    train_dataloader()."""
 
     def __init__(self, file: ModelFile, conditions: Conditions) -> None:
         self.file, self.conditions = file, conditions
@@ -218,19 +264,32 @@ class Source:
             self.open(name)
         if plan.evaluation_split is not None:
             name = plan.evaluation_split or plan.training_split
-            given = self.open(name) if plan.evaluation_split or _is_stream(self.training.dataset) else self.training.given
+            given = (
+                self.open(name)
+                if plan.evaluation_split or _is_stream(self.training.dataset)
+                else self.training.given
+            )
             named = enumerate(_sets_in(given).items())
             self.sets = {key: Evaluation(self, each, name, number) for number, (key, each) in named}
 
     def on_device(self, batch: Any) -> Any:
-        return map_leaves(lambda leaf: leaf.to(self.file.plan.device) if hasattr(leaf, "to") else leaf, batch)
+        return map_leaves(
+            lambda leaf: leaf.to(self.file.plan.device) if hasattr(leaf, "to") else leaf, batch
+        )
 
     def open(self, name: str) -> Any:
         file = self.file
         stream = file.function("stream")
-        shards = inspect.isfunction(stream) and list(inspect.signature(stream).parameters)[1:3] == ["index", "count"]
+        shards = inspect.isfunction(stream) and list(inspect.signature(stream).parameters)[1:3] == [
+            "index",
+            "count",
+        ]
         given = None
-        if self.module is None and file.function("dataset") and not (shards and name == file.plan.training_split):
+        if (
+            self.module is None
+            and file.function("dataset")
+            and not (shards and name == file.plan.training_split)
+        ):
             given = file.call("dataset", name)
         if given is None and shards:
             given = file.call("stream", name, 0, 1)

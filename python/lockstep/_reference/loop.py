@@ -1,7 +1,9 @@
-"""The definition of `lockstep train net.py`: a plain PyTorch loop in one process, on whole global batches.
+"""The definition of `lockstep train net.py`: a plain PyTorch loop in one process, on whole global
+batches.
 
-On any number of ranks, with gradient accumulation and across resumes, a run must agree with it to rounding.
-docs/guides/recipe.md shows its core, and tests/torch/test_departures.py searches for departures from it.
+On any number of ranks, with gradient accumulation and across resumes, a run must agree with it to
+rounding. docs/guides/recipe.md shows its core, and tests/torch/test_departures.py searches for
+departures from it.
 """
 
 from __future__ import annotations
@@ -21,9 +23,16 @@ Sets = Mapping[str, Callable[[], Any]]  # each returns an evaluation set as one 
 
 
 def train(
-    net: Any, task: Task, model: nn.Module, batches: Iterable[Any], sets: Sets, every: int, clip: float
+    net: Any,
+    task: Task,
+    model: nn.Module,
+    batches: Iterable[Any],
+    sets: Sets,
+    every: int,
+    clip: float,
 ) -> Iterator[dict[str, float]]:
-    """Yields the loss of each step, and the results of each evaluation. `every`, `clip`: see the config."""
+    """Yields the loss of each step, and the results of each evaluation. `every`, `clip`: see the
+    config."""
     optimizers, schedulers = unpack(task.call(net.optimizer, model), "step")
     frozen = frozen_in_evaluation(model)
 
@@ -62,7 +71,9 @@ def mean(value: Any) -> Any:
     return value[0] / value[1] if value[1] else None
 
 
-def set_mode(training: bool, model: nn.Module, frozen: list[nn.Module], optimizers: list[Any]) -> None:
+def set_mode(
+    training: bool, model: nn.Module, frozen: list[nn.Module], optimizers: list[Any]
+) -> None:
     model.train(training)
     for module in frozen:
         module.eval()
@@ -82,7 +93,8 @@ def frozen_in_evaluation(module: nn.Module) -> list[nn.Module]:
 
 def set_optimizer_mode(training: bool, optimizers: list[Any]) -> None:
     for optimizer in optimizers:
-        if hasattr(optimizer, "eval") and vars(optimizer).get("in_training") != training:  # it is schedule-free
+        if hasattr(optimizer, "eval") and vars(optimizer).get("in_training") != training:
+            # it is schedule-free
             optimizer.train() if training else optimizer.eval()
             optimizer.in_training = training
 
@@ -121,16 +133,23 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
     while pending:
         item, options = pending.pop(0)
         if isinstance(item, Mapping):
-            pending[:0] = [(item.get(key), {**options, **item}) for key in ("optimizer", "lr_scheduler", "scheduler")]
+            pending[:0] = [
+                (item.get(key), {**options, **item})
+                for key in ("optimizer", "lr_scheduler", "scheduler")
+            ]
         elif isinstance(item, (tuple, list)):
             pending[:0] = [(each, options) for each in item]
         elif hasattr(item, "param_groups"):
             optimizers.append(item)
         elif hasattr(item, "step"):
             keys = "interval", "frequency", "monitor"
-            schedulers.append(Scheduler(item, **{key: options[key] for key in keys if options.get(key)}))
+            schedulers.append(
+                Scheduler(item, **{key: options[key] for key in keys if options.get(key)})
+            )
         elif callable(item):  # a factor as a function of the step
-            pending[:0] = [(torch.optim.lr_scheduler.LambdaLR(each, item), options) for each in optimizers]
+            pending[:0] = [
+                (torch.optim.lr_scheduler.LambdaLR(each, item), options) for each in optimizers
+            ]
     if not optimizers:
         raise ValueError("optimizer() returned nothing that has param_groups")
     return optimizers, schedulers
@@ -139,7 +158,10 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
 def advance(schedulers: list[Scheduler], task: Task, results: dict[str, float] | None) -> None:
     epoch, offset = divmod(task.step, task.steps_per_epoch)
     for each in sorted(schedulers, key=lambda each: each.is_plateau):
-        is_due = task.step % (each.frequency * (task.steps_per_epoch if each.interval == "epoch" else 1)) == 0
+        is_due = (
+            task.step % (each.frequency * (task.steps_per_epoch if each.interval == "epoch" else 1))
+            == 0
+        )
         if each.is_plateau and results:
             each.pending = results[each.monitor or "loss"]
         if hasattr(each.scheduler, "step_update"):  # those of timm know their own interval
@@ -174,24 +196,37 @@ def evaluate(net: Any, task: Task, model: nn.Module, sets: Sets) -> dict[str, fl
 
 def is_metric(value: Any) -> bool:
     """Of torchmetrics."""
-    return isinstance(value, nn.Module) and all(hasattr(value, name) for name in ("update", "compute", "reset"))
+    return isinstance(value, nn.Module) and all(
+        hasattr(value, name) for name in ("update", "compute", "reset")
+    )
 
 
 def results_of(value: Any, name: str = "") -> dict[str, float]:
     """Of what metrics() returns for a whole set."""
     if isinstance(value, Mapping) and not is_metric(value):
-        return {path: x for key, each in value.items() for path, x in results_of(each, path_of(name, key)).items()}
+        return {
+            path: x
+            for key, each in value.items()
+            for path, x in results_of(each, path_of(name, key)).items()
+        }
     first, *arguments = value if isinstance(value, (tuple, list)) else [value]
     if is_metric(first):
         if arguments:
             first.reset()
-            first.to(next((each.device for each in arguments if isinstance(each, torch.Tensor)), "cpu"))
+            first.to(
+                next((each.device for each in arguments if isinstance(each, torch.Tensor)), "cpu")
+            )
             first.update(*arguments)
         value = first.compute()
         first.reset()
-        return numbers_in(value, name or ("" if isinstance(first, nn.ModuleDict) else type(first).__name__))
+        return numbers_in(
+            value, name or ("" if isinstance(first, nn.ModuleDict) else type(first).__name__)
+        )
     if callable(first):
-        return numbers_in(first(*(each.cpu() if isinstance(each, torch.Tensor) else each for each in arguments)), name)
+        return numbers_in(
+            first(*(each.cpu() if isinstance(each, torch.Tensor) else each for each in arguments)),
+            name,
+        )
     return numbers_in(mean(value) if len(arguments) == 1 else value, name)
 
 
@@ -205,6 +240,14 @@ def numbers_in(value: Any, name: str) -> dict[str, float]:
         count = torch.Size(value.shape).numel()
         value = value.item() if count == 1 else value.tolist() if count <= 1000 else None
     value = value._asdict() if hasattr(value, "_asdict") else value
-    entries = value.items() if isinstance(value, Mapping) else enumerate(value) if isinstance(value, (tuple, list)) else ()
-    found = {path: x for key, each in entries for path, x in numbers_in(each, path_of(name, key)).items()}
+    entries = (
+        value.items()
+        if isinstance(value, Mapping)
+        else enumerate(value)
+        if isinstance(value, (tuple, list))
+        else ()
+    )
+    found = {
+        path: x for key, each in entries for path, x in numbers_in(each, path_of(name, key)).items()
+    }
     return {name: float(value)} if isinstance(value, (int, float)) else found

@@ -24,21 +24,35 @@ def default_loss(model: nn.Module, batch: Any, settings: dict[str, Any]) -> Any:
         return _cross_entropy(output, target, settings, model.training)
     output, target = output.reshape(len(target), -1), target.float().reshape(len(target), -1)
     present = ~target.isnan()  # the HDF5 loader marks missing values so
-    function: Any = {"mse": F.mse_loss, "binary_cross_entropy": F.binary_cross_entropy_with_logits}.get(settings["name"])
+    function: Any = {
+        "mse": F.mse_loss,
+        "binary_cross_entropy": F.binary_cross_entropy_with_logits,
+    }.get(settings["name"])
     if function:
         errors = function(output, target.nan_to_num(), reduction="none")
     else:
-        errors = F.smooth_l1_loss(output, target.nan_to_num(), reduction="none", beta=settings["beta"])
+        errors = F.smooth_l1_loss(
+            output, target.nan_to_num(), reduction="none", beta=settings["beta"]
+        )
     return ((errors * present).sum(1) / present.sum(1).clamp(min=1)).sum(), present.any(1).sum()
 
 
-def _cross_entropy(output: torch.Tensor, target: torch.Tensor, settings: dict[str, Any], training: bool) -> Any:
+def _cross_entropy(
+    output: torch.Tensor, target: torch.Tensor, settings: dict[str, Any], training: bool
+) -> Any:
     weights = output.new_tensor(settings["class_weights"]) if settings["class_weights"] else None
     smoothing = settings["label_smoothing"] if training else 0
     if target.is_floating_point():
         return F.cross_entropy(output, target.float(), weights, label_smoothing=smoothing)
-    if output.ndim == 2 or (output.ndim == 3 and output.shape[:2] == target.shape):  # the classes are the last axis
+    if output.ndim == 2 or (output.ndim == 3 and output.shape[:2] == target.shape):
+        # the classes are the last axis
         output, target = output.flatten(0, -2), target.flatten()
     if (target == settings["ignore_index"]).all():
         return None
-    return F.cross_entropy(output, target.long(), weights, ignore_index=settings["ignore_index"], label_smoothing=smoothing)
+    return F.cross_entropy(
+        output,
+        target.long(),
+        weights,
+        ignore_index=settings["ignore_index"],
+        label_smoothing=smoothing,
+    )

@@ -1,4 +1,5 @@
-"""Imports the user's file for one process, and calls its functions with the seeds that the manual promises."""
+"""Imports the user's file for one process, and calls its functions with the seeds that the manual
+promises."""
 
 from __future__ import annotations
 
@@ -18,15 +19,21 @@ from .._base.patching import replaced
 from .plan import Arguments, Plan, Task
 
 
-def _own_value(value: Any, *_: Any, prescale_factor: float = 1, postscale_factor: float = 1, **__: Any) -> Any:
+def _own_value(
+    value: Any, *_: Any, prescale_factor: float = 1, postscale_factor: float = 1, **__: Any
+) -> Any:
     factor = prescale_factor * postscale_factor
     return value if factor == 1 else value * factor
 
 
 # Lockstep's functions in a job with one rank.
 ALONE = {
-    **dict.fromkeys(["allreduce", "allreduce_", "broadcast", "broadcast_", "broadcast_object"], _own_value),
-    **dict.fromkeys(["allgather", "grouped_allgather", "grouped_allreduce", "reducescatter"], _own_value),
+    **dict.fromkeys(
+        ["allreduce", "allreduce_", "broadcast", "broadcast_", "broadcast_object"], _own_value
+    ),
+    **dict.fromkeys(
+        ["allgather", "grouped_allgather", "grouped_allreduce", "reducescatter"], _own_value
+    ),
     **dict.fromkeys(["init", "shutdown", "barrier"], lambda *_, **__: None),
     **dict.fromkeys(["rank", "local_rank"], lambda: 0),
     **dict.fromkeys(["size", "local_size"], lambda: 1),
@@ -41,7 +48,14 @@ def one_process() -> Iterator[None]:
     """Lets code that is written for several ranks run without a job."""
     original = DistributedSampler.__init__
 
-    def one_replica(self: Any, dataset: Any, num_replicas: Any = None, rank: Any = None, *more: Any, **options: Any) -> None:
+    def one_replica(
+        self: Any,
+        dataset: Any,
+        num_replicas: Any = None,
+        rank: Any = None,
+        *more: Any,
+        **options: Any,
+    ) -> None:
         original(self, dataset, 1, 0, *more, **options)
 
     with contextlib.ExitStack() as stack:
@@ -59,7 +73,11 @@ class ModelFile:
         self.plan = plan
         self.task = Task(Arguments.of(plan.args), plan.seed)
         path = Path(plan.file)
-        name = path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "lockstep_model_file"
+        name = (
+            path.stem
+            if path.stem.isidentifier() and path.stem not in sys.modules
+            else "lockstep_model_file"
+        )
         self.module = sys.modules[name] = types.ModuleType(name)
         self.module.__file__ = plan.file
         self.seed()
@@ -83,5 +101,7 @@ class ModelFile:
 
 def overrides(value: object, name: str) -> bool:
     """Whether the method is the user's, rather than Lightning's or PyTorch's."""
-    package = (getattr(getattr(type(value), name, None), "__module__", None) or "torch").partition(".")[0]
+    package = (getattr(getattr(type(value), name, None), "__module__", None) or "torch").partition(
+        "."
+    )[0]
     return package not in ("torch", "lightning", "pytorch_lightning", "lightning_fabric")

@@ -1,7 +1,9 @@
-"""Replaces what is expected to depend on the microbatch: dropout, noise and the statistics of batch norm.
+"""Replaces what is expected to depend on the microbatch: dropout, noise and the statistics of batch
+norm.
 
-Both sides of a comparison run their passes with these replacements, so a sample has the same loss in any batch. Random
-tensors vary only along their last axis, and not at all if that is their only one, because it may be the batch.
+Both sides of a comparison run their passes with these replacements, so a sample has the same loss
+in any batch. Random tensors vary only along their last axis, and not at all if that is their only
+one, because it may be the batch.
 """
 
 from __future__ import annotations
@@ -30,7 +32,11 @@ def _normal(uniform: Tensor, mean: Any = 0.0, std: Any = 1.0, *_: Any, **__: Any
 
 
 def _integers(uniform: Tensor, *arguments: Any, **options: Any) -> Any:
-    bounds = [each for each in arguments if not isinstance(each, (tuple, list)) and getattr(each, "ndim", 0) == 0]
+    bounds = [
+        each
+        for each in arguments
+        if not isinstance(each, (tuple, list)) and getattr(each, "ndim", 0) == 0
+    ]
     low, high = [0, *bounds, *(options[name] for name in ("low", "high") if name in options)][-2:]
     return (low + uniform.double() * (high - low)).floor()
 
@@ -53,7 +59,9 @@ DISTRIBUTIONS: dict[tuple[Any, str], Callable[..., Any]] = {
     (torch, "bernoulli"): lambda uniform, input, p=None, **_: uniform < (input if p is None else p),
     (Tensor, "bernoulli_"): lambda uniform, _, p=0.5, **__: uniform < p,
     (Tensor, "uniform_"): _between,
-    (Tensor, "normal_"): lambda uniform, _, *arguments, **options: _normal(uniform, *arguments, **options),
+    (Tensor, "normal_"): lambda uniform, _, *arguments, **options: _normal(
+        uniform, *arguments, **options
+    ),
     (Tensor, "exponential_"): lambda uniform, _, lambd=1.0, **__: -uniform.log() / lambd,
 }
 
@@ -69,22 +77,40 @@ class Noise:
     def replacements(self) -> Iterator[tuple[Any, str, Any]]:
         for name in DROPOUT:  # the factor shows whether the layer is in training mode
             yield VF, name, lambda tensor, p, training: tensor * (1 - p / 8) if training else tensor
-            yield VF, name + "_", lambda tensor, p, training: tensor.mul_(1 - p / 8) if training else tensor
+            yield (
+                VF,
+                name + "_",
+                lambda tensor, p, training: tensor.mul_(1 - p / 8) if training else tensor,
+            )
         for name in RECURRENT:
             yield VF, name, functools.partial(_without_float_arguments, getattr(VF, name))
-        yield F, "scaled_dot_product_attention", functools.partial(_attend, F.scaled_dot_product_attention)
+        yield (
+            F,
+            "scaled_dot_product_attention",
+            functools.partial(_attend, F.scaled_dot_product_attention),
+        )
         yield F, "batch_norm", self._normalise_samples
         yield nn.SyncBatchNorm, "forward", self._with_batch_norm(nn.SyncBatchNorm.forward)
         for (owner, name), distribution in DISTRIBUTIONS.items():
             yield owner, name, self._fixed(getattr(owner, name), distribution)
 
-    def _fixed(self, original: Callable[..., Tensor], distribution: Callable[..., Any]) -> Callable[..., Tensor]:
+    def _fixed(
+        self, original: Callable[..., Tensor], distribution: Callable[..., Any]
+    ) -> Callable[..., Tensor]:
         def draw(*arguments: Any, **options: Any) -> Tensor:
             drawn = original(*arguments, **options)
             self.draws += 1
             if self.draws <= MOST_DRAWS and drawn.numel():
-                columns = torch.arange(drawn.shape[-1], device=drawn.device) if drawn.ndim > 1 else drawn.new_zeros(())
-                uniform = ((columns.real.double() + self.step + 1) * GOLDEN_RATIO).frac().clamp(0.01, 0.99)
+                columns = (
+                    torch.arange(drawn.shape[-1], device=drawn.device)
+                    if drawn.ndim > 1
+                    else drawn.new_zeros(())
+                )
+                uniform = (
+                    ((columns.real.double() + self.step + 1) * GOLDEN_RATIO)
+                    .frac()
+                    .clamp(0.01, 0.99)
+                )
                 with torch.no_grad():
                     drawn.copy_(distribution(uniform.float(), *arguments, **options))
             return drawn
@@ -103,8 +129,11 @@ class Noise:
         eps: float = 1e-5,
     ) -> Tensor:
         if not training:
-            return self.batch_norm(input, running_mean, running_var, weight, bias, False, momentum, eps)
-        self.batch_norm(input.detach(), None, None, training=True)  # rejects a single value per channel
+            return self.batch_norm(
+                input, running_mean, running_var, weight, bias, False, momentum, eps
+            )
+        # rejects a single value per channel
+        self.batch_norm(input.detach(), None, None, training=True)
         return F.group_norm(input, 1, weight, bias, eps)
 
     def _with_batch_norm(self, forward: Callable[..., Tensor]) -> Callable[..., Tensor]:

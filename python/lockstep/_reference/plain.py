@@ -1,4 +1,5 @@
-"""Trains a model file with the plain loop. Without Lightning, a module's methods may replace its functions."""
+"""Trains a model file with the plain loop. Without Lightning, a module's methods may replace its
+functions."""
 
 from __future__ import annotations
 
@@ -22,9 +23,22 @@ from .losses import default_loss
 from .model_file import ModelFile, overrides
 from .trace import Trace
 
-NUDGE = 5e-7  # a relative change of the initial weights that is a few times as large as their rounding error
-HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start", "on_train_batch_end", "on_train_epoch_end")
-REPLACING = ("backward", "optimizer_step", "optimizer_zero_grad", "lr_scheduler_step", "configure_gradient_clipping")
+# a relative change of the initial weights that is a few times as large as their rounding error
+NUDGE = 5e-7
+HOOKS = (
+    "on_fit_start",
+    "on_train_start",
+    "on_train_epoch_start",
+    "on_train_batch_end",
+    "on_train_epoch_end",
+)
+REPLACING = (
+    "backward",
+    "optimizer_step",
+    "optimizer_zero_grad",
+    "lr_scheduler_step",
+    "configure_gradient_clipping",
+)
 
 
 class Variant(NamedTuple):
@@ -32,7 +46,8 @@ class Variant(NamedTuple):
 
     nudged: bool = False
     salt: int = 0
-    divides: bool = True  # whether a pair from loss() is a sum and a count, rather than a mean and something else
+    # whether a pair from loss() is a sum and a count, rather than a mean and something else
+    divides: bool = True
 
 
 class Run:
@@ -45,7 +60,11 @@ class Run:
         self.trace = Trace()
         self.returns_pairs = False
         self.source = Source(file, self.conditions)
-        vars(self.task).update(self.plan.described, steps=self.plan.steps, steps_per_epoch=self.source.training.count_steps())
+        vars(self.task).update(
+            self.plan.described,
+            steps=self.plan.steps,
+            steps_per_epoch=self.source.training.count_steps(),
+        )
         self.every = self.task.steps_per_epoch if self.plan.every is None else self.plan.every
         self.model: Any = file.call("model") if self.source.model is None else self.source.model
         self.module: Any = original_module(self.model)
@@ -65,20 +84,34 @@ class Run:
         torch.set_float32_matmul_precision("highest")
         torch.backends.cudnn.allow_tf32 = torch.backends.cudnn.benchmark = False
         if self.plan.weights:
-            self.model.load_state_dict(torch.load(self.plan.weights, weights_only=False), strict=False)
+            self.model.load_state_dict(
+                torch.load(self.plan.weights, weights_only=False), strict=False
+            )
         for each in self.model.parameters() if self.nudged else ():
             if each.requires_grad:
-                each.data *= 1 + NUDGE * torch.arange(each.numel(), device=each.device).sin().sign().view(each.shape)
+                each.data *= 1 + NUDGE * torch.arange(
+                    each.numel(), device=each.device
+                ).sin().sign().view(each.shape)
 
     def train(self) -> None:
         hooks = (name for name in dir(self.module) if name.startswith("on_") or name in REPLACING)
-        if self.has_step and (unknown := [name for name in hooks if name not in HOOKS and overrides(self.module, name)]):
-            raise ValueError(f"a plain loop has no place for {unknown[0]}(), and the model is no LightningModule")
+        if self.has_step and (
+            unknown := [
+                name for name in hooks if name not in HOOKS and overrides(self.module, name)
+            ]
+        ):
+            raise ValueError(
+                f"a plain loop has no place for {unknown[0]}(), and the model is no LightningModule"
+            )
         self.prepare()
         self.model.to(self.plan.device)
         net = SimpleNamespace(optimizer=self._optimizer, loss=self.loss, metrics=self.metrics)
-        sets = {name: functools.partial(self.whole, each) for name, each in self.source.sets.items()}
-        for results in loop.train(net, self.task, self.model, self._batches(), sets, self.every, self.plan.clip_norm):
+        sets = {
+            name: functools.partial(self.whole, each) for name, each in self.source.sets.items()
+        }
+        for results in loop.train(
+            net, self.task, self.model, self._batches(), sets, self.every, self.plan.clip_norm
+        ):
             if not self.model.training:
                 self.trace.add_results(self.task.step, results)
                 continue
@@ -130,20 +163,28 @@ class Run:
             file.seed()
             return loop.unpack(type(self.module).configure_optimizers(self.module), "epoch")
         first = next(iter(inspect.signature(file.function("optimizer")).parameters))
-        made = file.call("optimizer", model.parameters() if first in ("params", "parameters") else model)
+        made = file.call(
+            "optimizer", model.parameters() if first in ("params", "parameters") else model
+        )
         optimizers, schedulers = loop.unpack(made, "step")
         if file.function("scheduler") and not schedulers:
-            return loop.unpack([[each, file.call("scheduler", each)] for each in optimizers], "step")
+            return loop.unpack(
+                [[each, file.call("scheduler", each)] for each in optimizers], "step"
+            )
         return optimizers, schedulers
 
     def _optimizer(self, model: nn.Module) -> Any:
         self.frozen = loop.frozen_in_evaluation(model)
         self.optimizers, schedulers = self.make_optimizers()
         self.schedulers = [each.scheduler for each in schedulers]
-        for each, monitor in zip((each for each in schedulers if each.is_plateau), self.plan.monitors):
+        for each, monitor in zip(
+            (each for each in schedulers if each.is_plateau), self.plan.monitors
+        ):
             each.monitor = each.monitor or monitor
         for each in self.optimizers:
-            each.step = functools.update_wrapper(functools.partial(self._step, each.step), each.step)
+            each.step = functools.update_wrapper(
+                functools.partial(self._step, each.step), each.step
+            )
         return [*self.optimizers, *map(vars, schedulers)]
 
     def _step(self, step: Any, *closure: Any) -> Any:
@@ -152,7 +193,9 @@ class Run:
 
     def begin_pass(self, training: bool) -> None:
         if training:
-            self.trace.before_step(self.task.step, self.model, self.optimizers * (not self.plan.adam), self.schedulers)
+            self.trace.before_step(
+                self.task.step, self.model, self.optimizers * (not self.plan.adam), self.schedulers
+            )
         else:
             self.trace.before_evaluation(self.task.step, self.model)
         self.conditions.seed_pass(self.model, "model", self.task.step)
@@ -166,8 +209,15 @@ class Run:
         for name in self.plan.detectors:
             model.get_submodule(name).training = True
         try:
-            parts = self.evaluated.batches(self.plan.microbatch) if self.plan.microbatch else [(batch, 1)]
-            losses = [(_with_autograd_if_needed(self._mean_loss, each), samples) for each, samples in parts]
+            parts = (
+                self.evaluated.batches(self.plan.microbatch)
+                if self.plan.microbatch
+                else [(batch, 1)]
+            )
+            losses = [
+                (_with_autograd_if_needed(self._mean_loss, each), samples)
+                for each, samples in parts
+            ]
             counted = [(loss * samples, samples) for loss, samples in losses if loss is not None]
             return tuple(map(sum, zip(*counted))) or None
         except Exception:

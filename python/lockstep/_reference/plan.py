@@ -1,4 +1,5 @@
-"""All that the reference receives from a run: its settings, and the order of the indices that Lockstep chooses."""
+"""All that the reference receives from a run: its settings, and the order of the indices that
+Lockstep chooses."""
 
 from __future__ import annotations
 
@@ -13,7 +14,8 @@ class Shortening(NamedTuple):
 
     steps: int
     batch: int  # the samples per step, unless a batch sampler defines them
-    divisor: float  # of the size of such a batch, because the real run may divide it into more microbatches
+    # of the size of such a batch, because the real run may divide it into more microbatches
+    divisor: float
 
 
 @dataclass
@@ -23,7 +25,8 @@ class Plan:
     file: str
     steps: int  # task.steps
     batch: int  # batch.global
-    every: int | None  # the steps between evaluations; 0: only the last step is followed by one; None: an epoch
+    # the steps between evaluations; 0: only the last step is followed by one; None: an epoch
+    every: int | None
     taken: int = 0  # the steps to take; 0: all
     seed: int = 1
     args: dict[str, Any] = field(default_factory=dict)
@@ -31,18 +34,24 @@ class Plan:
     device: str = "cpu"
     clip_norm: float = 0
     loss: dict[str, Any] = field(default_factory=dict)  # the settings of a default loss
-    adam: dict[str, float] | None = None  # the arguments of Adam, if the run uses none of the file's optimizers
-    monitors: list[str] = field(default_factory=list)  # what the run says that each plateau scheduler follows
+    # the arguments of Adam, if the run uses none of the file's optimizers
+    adam: dict[str, float] | None = None
+    # what the run says that each plateau scheduler follows
+    monitors: list[str] = field(default_factory=list)
     training_split: str = "train"
     evaluation_split: str | None = "test"  # empty: the training split; None: no evaluation
     other_splits: tuple[str, ...] = ()  # that are opened in between, which may extend a vocabulary
-    detectors: list[str] = field(default_factory=list)  # modules that return a loss only in training mode
-    microbatch: int = 0  # if the loss has collectives, an evaluation computes it for so many samples at a time
+    # modules that return a loss only in training mode
+    detectors: list[str] = field(default_factory=list)
+    # if the loss has collectives, an evaluation computes it for so many samples at a time
+    microbatch: int = 0
     weights: str = ""  # a file with init.weights, and with the initial weights of lazy layers
     shortening: Shortening | None = None
     order: list[list[int]] | None = None  # of each step, if the file has no sampler
-    evaluated: dict[int, list[int]] = field(default_factory=dict)  # of each evaluation set, unless all are
-    # The files of the microbatches of each step, and of the evaluation, if they come from Lockstep's HDF5 loader.
+    # of each evaluation set, unless all are
+    evaluated: dict[int, list[int]] = field(default_factory=dict)
+    # The files of the microbatches of each step, and of the evaluation, if they come from
+    # Lockstep's HDF5 loader.
     stored_steps: list[list[str]] = field(default_factory=list)
     stored_evaluation: list[str] = field(default_factory=list)
 
@@ -57,7 +66,11 @@ class Arguments(dict[str, Any]):
 
     @classmethod
     def of(cls, value: Any) -> Any:
-        return cls({name: cls.of(each) for name, each in value.items()}) if isinstance(value, dict) else value
+        return (
+            cls({name: cls.of(each) for name, each in value.items()})
+            if isinstance(value, dict)
+            else value
+        )
 
 
 @dataclass
@@ -85,8 +98,15 @@ class Task:
         return -(-self.steps // (self.steps_per_epoch or 1))
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Appends the task if the function has one more parameter, which is required or called `task`."""
+        """Appends the task if the function has one more parameter, which is required or called
+        `task`."""
         for extra in list(inspect.signature(function).parameters.values())[len(arguments) :][:1]:
-            if extra.kind != extra.VAR_KEYWORD and (extra.name == "task" or extra.default is extra.empty):
-                return function(*arguments, task=self) if extra.kind == extra.KEYWORD_ONLY else function(*arguments, self)
+            if extra.kind != extra.VAR_KEYWORD and (
+                extra.name == "task" or extra.default is extra.empty
+            ):
+                return (
+                    function(*arguments, task=self)
+                    if extra.kind == extra.KEYWORD_ONLY
+                    else function(*arguments, self)
+                )
         return function(*arguments)

@@ -22,7 +22,9 @@ def _sketch(tensor: torch.Tensor) -> torch.Tensor:
     """Evenly spaced elements, scaled so that they have about the norm of the tensor."""
     stride = tensor.numel() // ELEMENTS | 1
     sample = tensor.detach().reshape(-1)[::stride]
-    return (torch.view_as_real(sample) if sample.is_complex() else sample).double() * math.sqrt(stride)
+    return (torch.view_as_real(sample) if sample.is_complex() else sample).double() * math.sqrt(
+        stride
+    )
 
 
 def _is_plain(tensor: torch.Tensor) -> bool:
@@ -35,21 +37,30 @@ class Trace:
     """Values in the order of their computation."""
 
     values: dict[Key, torch.Tensor] = field(default_factory=dict)
-    results: dict[int, dict[str, float]] = field(default_factory=dict)  # of the evaluation after so many steps
-    batches: dict[int, float] = field(default_factory=dict)  # a checksum per step, to which all ranks add
+    # of the evaluation after so many steps
+    results: dict[int, dict[str, float]] = field(default_factory=dict)
+    # a checksum per step, to which all ranks add
+    batches: dict[int, float] = field(default_factory=dict)
 
     def add(self, what: str, step: int, value: Any) -> None:
-        value = value.detach() if isinstance(value, torch.Tensor) else torch.tensor(value, dtype=torch.float64)
+        value = (
+            value.detach()
+            if isinstance(value, torch.Tensor)
+            else torch.tensor(value, dtype=torch.float64)
+        )
         self.values.setdefault((what, step), value.to("cpu", torch.float64, copy=True))
 
-    def before_step(self, step: int, model: nn.Module, optimizers: list[Any], schedulers: list[Any]) -> None:
+    def before_step(
+        self, step: int, model: nn.Module, optimizers: list[Any], schedulers: list[Any]
+    ) -> None:
         self._add_weights("'{}' before step", step, model)
         for name, sample in weight_copies(os.getcwd(), model, {}).items():
             self.add(f"'{name}' before step", step, sample)
         groups = (group for each in optimizers for group in each.param_groups)
         if rates := [float(each["lr"]) for each in groups if each.get("lr") is not None]:
             self.add("the learning rate of step", step, rates)
-        for each in schedulers:  # a scheduler with patience may step too often for long before the rate changes
+        for each in schedulers:
+            # a scheduler with patience may step too often for long before the rate changes
             if isinstance(count := getattr(each, "last_epoch", None), int):
                 self.add(f"the number of steps of {type(each).__name__} before step", step, count)
 
@@ -58,18 +69,23 @@ class Trace:
 
     def _add_weights(self, what: str, step: int, model: nn.Module) -> None:
         for name, tensor in (*model.named_parameters(), *model.named_buffers()):
-            # The statistics of batch norm are not compared, and activation checkpointing makes it count twice.
+            # The statistics of batch norm are not compared, and activation checkpointing makes it
+            # count twice.
             if _is_plain(tensor) and tensor.numel() and not name.endswith("num_batches_tracked"):
                 self.add(what.format(name.replace(COMPILED_PREFIX, "")), step, _sketch(tensor))
 
     def add_batch(self, step: int, batch: Any) -> None:
         tensors = (each for each in tensors_in(batch) if _is_plain(each) and not each.is_complex())
-        self.batches[step] = self.batches.get(step, 0) + sum(float(each.double().abs().nansum()) for each in tensors)
+        self.batches[step] = self.batches.get(step, 0) + sum(
+            float(each.double().abs().nansum()) for each in tensors
+        )
 
     def add_loss(self, step: int, loss: Any) -> None:
         self.add("the loss of step", step, loss)
 
     def add_results(self, step: int, results: dict[str, Any]) -> None:
-        self.results[step] = {name: math.nan if each is None else float(each) for name, each in results.items()}
+        self.results[step] = {
+            name: math.nan if each is None else float(each) for name, each in results.items()
+        }
         for name, value in self.results[step].items():
             self.add(f"the result '{name}' of the evaluation before step", step, value)

@@ -13,13 +13,23 @@ import torch
 from . import loop, noise
 from .plain import Run
 
-QUIET = dict.fromkeys(["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
+QUIET = dict.fromkeys(
+    ["logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False
+)
 
 
 def lightning_package(run: Run) -> Any:
-    """That of the model, if it is a LightningModule whose training_step() the file uses. Otherwise None."""
+    """That of the model, if it is a LightningModule whose training_step() the file uses. Otherwise
+    None."""
     packages = (sys.modules.get(name) for name in ("lightning.pytorch", "pytorch_lightning"))
-    return next((each for each in packages if each and run.has_step and isinstance(run.module, each.LightningModule)), None)
+    return next(
+        (
+            each
+            for each in packages
+            if each and run.has_step and isinstance(run.module, each.LightningModule)
+        ),
+        None,
+    )
 
 
 class Batches:
@@ -78,13 +88,18 @@ class Observer:
         loop.set_optimizer_mode(False, trainer.optimizers)
 
     def on_validation_end(self, trainer: Any, _: Any) -> None:
-        if self.task.step % (self.run.every or self.task.steps) and self.task.step != self.task.steps:
+        if (
+            self.task.step % (self.run.every or self.task.steps)
+            and self.task.step != self.task.steps
+        ):
             return  # the Trainer also validates when it is stopped
         results = {}
         for key, value in trainer.callback_metrics.items():
             name, separator, number = key.partition("/dataloader_idx_")
             if {name, name.removesuffix("_epoch")} & self.validation_names:
-                results[(f"val_{name}" if name in ("loss", "samples") else name) + separator + number] = value
+                results[
+                    (f"val_{name}" if name in ("loss", "samples") else name) + separator + number
+                ] = value
         self.trace.add_results(self.task.step, results)
 
 
@@ -99,12 +114,16 @@ def _adapt(run: Run, observer: Observer) -> None:
             return type(model).configure_optimizers(model)
         optimizers, schedulers = run.make_optimizers()
         keys = "scheduler", "interval", "frequency", "monitor"
-        return optimizers, [{key: value for key in keys if (value := getattr(each, key))} for each in schedulers]
+        return optimizers, [
+            {key: value for key in keys if (value := getattr(each, key))} for each in schedulers
+        ]
 
     def validation_step(batch: Any, batch_idx: int, dataloader_idx: int = 0) -> None:
         run.task.evaluation_set = dataloader_idx
         if dataloader_idx == 0:
-            model.log_dict(loop.results_of(run.metrics(model, batch)), batch_size=1, add_dataloader_idx=False)
+            model.log_dict(
+                loop.results_of(run.metrics(model, batch)), batch_size=1, add_dataloader_idx=False
+            )
 
     def log(name: str, *arguments: Any, **options: Any) -> None:
         if model.trainer.validating and options.get("on_epoch") is not False:
@@ -150,7 +169,9 @@ def fit(run: Run, package: Any) -> None:
         accelerator=device.type,
         devices=[device.index] if device.type == "cuda" else 1,
         # Or it would start MPI to look for one.
-        plugins=importlib.import_module(package.__name__ + ".plugins.environments").LightningEnvironment(),
+        plugins=importlib.import_module(
+            package.__name__ + ".plugins.environments"
+        ).LightningEnvironment(),
         max_steps=task.steps,
         max_epochs=task.epochs,
         val_check_interval=1.0 if per_epoch else run.every,

@@ -1,1 +1,2 @@
-"""`lockstep run`: launches and supervises a script that was written for torchrun. Start with launcher.py."""
+"""`lockstep run`: launches and supervises a script that was written for torchrun. Start with
+launcher.py."""

@@ -1,4 +1,5 @@
-"""What the interpreter does when a program ends. `lockstep run` must do it earlier, while the ranks are connected."""
+"""What the interpreter does when a program ends. `lockstep run` must do it earlier, while the ranks
+are connected."""
 
 from __future__ import annotations
 
@@ -33,7 +34,8 @@ def print_message(ending: SystemExit) -> None:
 
 def flush_streams() -> None:
     for stream in sys.stdout, sys.stderr:
-        with swallowed(AttributeError, OSError, RuntimeError, ValueError):  # closed or replaced by the script
+        with swallowed(AttributeError, OSError, RuntimeError, ValueError):
+            # closed or replaced by the script
             stream.flush()
 
 
@@ -47,13 +49,15 @@ def flush_files() -> None:
 def shut_down() -> None:
     """Waits for the script's threads, and calls its exit handlers."""
     vars(threading)["_shutdown"]()
-    with contextlib.suppress(SystemExit), swallowed():  # Python 3.9 raises a handler's error again after printing it
+    with contextlib.suppress(SystemExit), swallowed():
+        # Python 3.9 raises a handler's error again after printing it
         atexit._run_exitfuncs()
 
 
 def end_fork(raised: BaseException | None) -> NoReturn:
-    """Ends a child of os.fork() that has left the script. The destructors of MPI and of the store must not run in it:
-    they would wait for threads that it lacks, and close what it shares with the rank."""
+    """Ends a child of os.fork() that has left the script. The destructors of MPI and of the store
+    must not run in it: they would wait for threads that it lacks, and close what it shares with the
+    rank."""
     status = 1
     try:
         if isinstance(raised, SystemExit):
@@ -70,18 +74,22 @@ def end_fork(raised: BaseException | None) -> NoReturn:
 
 
 class ExceptHook:
-    """The default of sys.excepthook. It is silent about the error that Lockstep reports, whichever hook calls it."""
+    """The default of sys.excepthook. It is silent about the error that Lockstep reports, whichever
+    hook calls it."""
 
     def __init__(self) -> None:
         self.default = sys.excepthook
         self.reported: BaseException | None = None
 
-    def __call__(self, kind: type[BaseException], error: BaseException, frames: TracebackType | None) -> None:
+    def __call__(
+        self, kind: type[BaseException], error: BaseException, frames: TracebackType | None
+    ) -> None:
         if error is not self.reported:
             self.default(kind, error, frames)
 
     def clean_up(self, raised: BaseException) -> None:
-        """Saves what the script's hook, threads, logs and trackers would save when Python exits after an error."""
+        """Saves what the script's hook, threads, logs and trackers would save when Python exits
+        after an error."""
         flush_files()  # first too, because the job ends after a few seconds
         self.reported = raised
         if not isinstance(raised, SystemExit):

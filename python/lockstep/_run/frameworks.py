@@ -1,6 +1,8 @@
-"""What Lockstep knows about training frameworks. It recognises them by the modules on the call stack.
+"""What Lockstep knows about training frameworks. It recognises them by the modules on the call
+stack.
 
-A framework counts only if it runs the current call, since an import proves little: Fabric also imports Lightning.
+A framework counts only if it runs the current call, since an import proves little: Fabric also
+imports Lightning.
 """
 
 from __future__ import annotations
@@ -30,14 +32,18 @@ HOW_TO_SAVE = (
     ),
     (
         ("speechbrain.core",),
-        "in your Brain's on_fit_batch_end(), if should_step is set, call self._save_intra_epoch_ckpt() "
-        f"and sys.exit() {AT_A_STOP}",
+        "in your Brain's on_fit_batch_end(), if should_step is set, call "
+        f"self._save_intra_epoch_ckpt() and sys.exit() {AT_A_STOP}",
     ),
     (
         ("ignite.engine.engine",),
-        f"in a handler of Events.ITERATION_COMPLETED, call your Checkpoint and engine.terminate() {AT_A_STOP}",
+        "in a handler of Events.ITERATION_COMPLETED, call your Checkpoint and engine.terminate() "
+        f"{AT_A_STOP}",
     ),
-    (("mace.tools.train",), "MACE saves only after an evaluation; pass --eval_interval 1 and --save_all_checkpoints"),
+    (
+        ("mace.tools.train",),
+        "MACE saves only after an evaluation; pass --eval_interval 1 and --save_all_checkpoints",
+    ),
     (
         ("lightning.fabric.wrappers", "lightning_fabric.wrappers"),
         f"after optimizer.step(), call fabric.save() on every rank and exit {AT_A_STOP}",
@@ -49,8 +55,8 @@ HOW_TO_SAVE = (
     ),
     (
         ("deepspeed.runtime.engine",),
-        "after an engine.step() that ends the gradient accumulation, call engine.save_checkpoint() on every rank "
-        f"and exit {AT_A_STOP}",
+        "after an engine.step() that ends the gradient accumulation, call "
+        f"engine.save_checkpoint() on every rank and exit {AT_A_STOP}",
     ),
 )
 
@@ -62,7 +68,8 @@ def _callers(depth: int | None = None) -> set[str]:
 
 
 def _trainer(modules: tuple[str, ...], method: str) -> Any:
-    """Reading a frame's variables keeps their values alive, so this reads only that of the public method."""
+    """Reading a frame's variables keeps their values alive, so this reads only that of the public
+    method."""
     for frame, _ in traceback.walk_stack(sys._getframe()):
         if frame.f_code.co_name == method and frame.f_globals.get("__name__") in modules:
             return frame.f_locals.get("self")
@@ -75,17 +82,22 @@ def loader_looks_ahead() -> bool:
 
 
 def is_creating_state() -> bool:
-    """get_state_dict() and set_state_dict() make an optimizer create its state with a step that changes no weight."""
+    """get_state_dict() and set_state_dict() make an optimizer create its state with a step that
+    changes no weight."""
     return CREATES_STATE in sys.modules and CREATES_STATE in _callers()
 
 
 def remaining_steps() -> int | None:
-    """Call it at the end of a step, which the frameworks have then not yet counted. A plain loop gives None."""
-    with swallowed(AttributeError, TypeError, OverflowError):  # another release, or training without an end
+    """Call it at the end of a step, which the frameworks have then not yet counted. A plain loop
+    gives None."""
+    with swallowed(AttributeError, TypeError, OverflowError):
+        # another release, or training without an end
         if (trainer := _trainer(TRANSFORMERS, "train")) is not None:
             return max(int(trainer.state.max_steps - trainer.state.global_step) - 1, 0)
         # With manual optimization, Lightning cannot know how often the module steps.
-        if (trainer := _trainer(LIGHTNING, "fit")) is not None and trainer.lightning_module.automatic_optimization:
+        if (
+            trainer := _trainer(LIGHTNING, "fit")
+        ) is not None and trainer.lightning_module.automatic_optimization:
             left = int(trainer.estimated_stepping_batches - trainer.global_step) - 1
             return left if left >= 0 else None
     return None

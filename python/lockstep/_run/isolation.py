@@ -33,7 +33,9 @@ class Observer:
     def give_up(self, error: Exception) -> None:
         raise_if_own_bug(error)
         self.failure = repr(error)
-        Observer.warn(f"warning: {self.subject} will no longer be recorded, because of {self.failure}")
+        Observer.warn(
+            f"warning: {self.subject} will no longer be recorded, because of {self.failure}"
+        )
 
 
 def isolated(method: F) -> F:

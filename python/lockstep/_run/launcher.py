@@ -1,7 +1,8 @@
 """One rank of `lockstep run`, from start to end.
 
-The script runs on the main thread. Two threads supervise it: one exchanges stop requests over MPI, and so also notices
-a lost rank; the other talks to the store, which still answers when a rank does not, to report hangs and drift.
+The script runs on the main thread. Two threads supervise it: one exchanges stop requests over MPI,
+and so also notices a lost rank; the other talks to the store, which still answers when a rank does
+not, to report hangs and drift.
 """
 
 from __future__ import annotations
@@ -80,7 +81,9 @@ class Launcher:
         self.drift = Drift(self.groups, self.directory)
         self.mistakes = Mistakes(self.groups, self.directory, self.drift.models, self.hangs.home)
         self.progress = Progress(self.steps, options.steps, self.directory.rank)
-        self.nonfinite = Watch(options, self.groups, self.directory, self.progress.samples, self.steps)
+        self.nonfinite = Watch(
+            options, self.groups, self.directory, self.progress.samples, self.steps
+        )
         observers = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
         self.monitor = Monitor(self.groups, self.directory, self.drift.models, *observers)
         self.restart.saves.before_save = self.before_save
@@ -95,7 +98,8 @@ class Launcher:
 
     def run(self) -> int:
         self.guarded(self.install)
-        self.threads = [self.supervise(self.exchange_rounds)]  # a stop must not wait for the copy of --stage
+        # a stop must not wait for the copy of --stage
+        self.threads = [self.supervise(self.exchange_rounds)]
         self.guarded(self.prepare)
         self.threads.append(self.supervise(self.store_rounds))  # a long copy is not a hang
         self.guarded(self.execute)
@@ -123,13 +127,16 @@ class Launcher:
             self.mistakes.install(self.progress.samples)
         self.stop.install()
         self.startup.install(self.groups.world, self.directory, self.stop)
-        is_frozen = frozen.install(self.restart.command, self.directory.path, self.directory.rank, self.directory.note)
+        is_frozen = frozen.install(
+            self.restart.command, self.directory.path, self.directory.rank, self.directory.note
+        )
         workers.install(preloads_script=not is_frozen)
         if self.probe is not None:
             self.probe.install(options.name, self.directory.rank, lambda: bool(self.stop.requested))
         ranks = f"{self.ranks} ranks" if self.ranks > 1 else "1 rank"
         self.directory.note(
-            f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory {self.directory.path}"
+            f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory "
+            f"{self.directory.path}"
         )
 
     def prepare(self) -> None:
@@ -189,20 +196,30 @@ class Launcher:
                 self.stop.abort("SIGINT")
             if isinstance(raised, SystemExit):
                 exits.print_message(raised)
-            if raised is not None and not (isinstance(raised, SystemExit) and self.accept(exits.status_of(raised))):
+            if raised is not None and not (
+                isinstance(raised, SystemExit) and self.accept(exits.status_of(raised))
+            ):
                 raise raised
-            exits.shut_down()  # now, because the script's threads and handlers may still communicate
+            # now, because the script's threads and handlers may still communicate
+            exits.shut_down()
 
     def accept(self, status: int) -> bool:
-        """Whether this exit status of the script means that it has completed or stopped, rather than failed."""
+        """Whether this exit status of the script means that it has completed or stopped, rather
+        than failed."""
         if status == STOPPED:
             self.stop.reason = self.stop.reason or f"the script exited with status {STOPPED}"
-        return status in (0, STOPPED) or (status - 128 in stop.SIGNALS and bool(self.stop.cause_of_end()))
+        return status in (0, STOPPED) or (
+            status - 128 in stop.SIGNALS and bool(self.stop.cause_of_end())
+        )
 
     def exit_at_once(self, status: int) -> NoReturn:
-        """The script's os._exit(). MPI takes a rank that exits without finalising for a lost one."""
+        """The script's os._exit(). MPI takes a rank that exits without finalising for a lost
+        one."""
         self.directory.flush()
-        is_rank = os.getpid() == self.groups.world.process and threading.current_thread() is threading.main_thread()
+        is_rank = (
+            os.getpid() == self.groups.world.process
+            and threading.current_thread() is threading.main_thread()
+        )
         if is_rank and not self.ended.is_set() and self.accept(status):
             status = self.end()
         elif is_rank:
@@ -259,7 +276,9 @@ class Launcher:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
         self.startup.finish(is_done=not reason)
-        self.log.close(status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)})
+        self.log.close(
+            status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}
+        )
         self.usage.finish("a divergence" if divergence else reason, has_failed=bool(divergence))
         if divergence:
             self.directory.report_common(divergence, "diverged error")
@@ -269,7 +288,9 @@ class Launcher:
         return code
 
     def supervise(self, rounds: Callable[[], None]) -> threading.Thread:
-        thread = threading.Thread(target=self.guarded, args=(rounds,), name="lockstep " + rounds.__name__, daemon=True)
+        thread = threading.Thread(
+            target=self.guarded, args=(rounds,), name="lockstep " + rounds.__name__, daemon=True
+        )
         thread.start()
         return thread
 

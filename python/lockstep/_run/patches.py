@@ -22,10 +22,22 @@ CHECKPOINT = "torch.distributed.checkpoint"
 GROUP = "torch.distributed.ProcessGroup"
 DDP = "torch.nn.parallel.DistributedDataParallel"
 FILE_FUNCTIONS = (
-    *(f"{module}.{name}" for name in ("stat", "lstat", "listdir", "scandir") for module in ("os", "posix")),
+    *(
+        f"{module}.{name}"
+        for name in ("stat", "lstat", "listdir", "scandir")
+        for module in ("os", "posix")
+    ),
     *("builtins.open", "io.open", "_io.open", "io.open_code", "_io.open_code"),
 )
-COLLECTIVES = ("allreduce", "broadcast", "allgather", "reduce", "gather", "barrier", "monitored_barrier")
+COLLECTIVES = (
+    "allreduce",
+    "broadcast",
+    "allgather",
+    "reduce",
+    "gather",
+    "barrier",
+    "monitored_barrier",
+)
 SHARDING_COLLECTIVES = (
     *("all_gather_single", "reduce_scatter_single", "all_to_all_single"),
     *("_allgather_base", "_reduce_scatter_base", "alltoall_base"),  # their names in older releases
@@ -46,23 +58,38 @@ SUPERVISING = (
     ),
     Patch(
         (WORKER_HANDLERS, WORKER_LOOP),
-        "Keeps the `DataLoader` workers alive when SIGTERM reaches all processes, so that the script can still save.",
+        "Keeps the `DataLoader` workers alive when SIGTERM reaches all processes, so that the "
+        "script can still save.",
     ),
-    Patch(("os._exit",), "Finalises MPI first. The other ranks would otherwise take this one for lost."),
+    Patch(
+        ("os._exit",),
+        "Finalises MPI first. The other ranks would otherwise take this one for lost.",
+    ),
     Patch(
         ("os.putenv",),
-        "Only on several nodes, or if MPI has started CUDA: notices the script's own NCCL_DEBUG or choice of GPUs.",
+        "Only on several nodes, or if MPI has started CUDA: notices the script's own NCCL_DEBUG "
+        "or choice of GPUs.",
     ),
     Patch(
-        ("builtins.open", "io.open", "io.open_code", "os.rename", "os.replace", "os.remove", "os.unlink"),
-        "Only in a job with frozen code: reads the submitted version of a file, unless the run itself has written it.",
+        (
+            "builtins.open",
+            "io.open",
+            "io.open_code",
+            "os.rename",
+            "os.replace",
+            "os.remove",
+            "os.unlink",
+        ),
+        "Only in a job with frozen code: reads the submitted version of a file, unless the run "
+        "itself has written it.",
     ),
     Patch(
         (
             *(f"importlib.machinery.SourceFileLoader.{name}" for name in ("get_code", "get_data")),
             "multiprocessing.spawn.get_preparation_data",
         ),
-        "Only in such a job: imports the submitted version of a module, also in the processes that the script spawns.",
+        "Only in such a job: imports the submitted version of a module, also in the processes "
+        "that the script spawns.",
     ),
     Patch(("sys.excepthook",), "Prints an error once for the whole job, instead of once per rank."),
     Patch(
@@ -84,40 +111,58 @@ SUPERVISING = (
     ),
     Patch(
         ("torch.multiprocessing.start_processes", "torch.multiprocessing.spawn.start_processes"),
-        "Does the same in the processes that the script spawns, and warns that they are not supervised.",
+        "Does the same in the processes that the script spawns, and warns that they are not "
+        "supervised.",
     ),
-    Patch((f"{DDP}.__init__",), "Finds the models whose replicas are compared, and attaches the compressor."),
+    Patch(
+        (f"{DDP}.__init__",),
+        "Finds the models whose replicas are compared, and attaches the compressor.",
+    ),
     Patch(
         (f"{DDP}.register_comm_hook",),
         "Only with a compressor: gives way to the script's own hook, because DDP accepts only one.",
     ),
     Patch(
         (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),
-        "Notices ranks that communicate without collectives, to avoid a false warning that they do not communicate.",
+        "Notices ranks that communicate without collectives, to avoid a false warning that they "
+        "do not communicate.",
     ),
     Patch(
         ("torch.cuda.CUDAGraph.capture_end", "torch.cuda.CUDAGraph.replay"),
-        "Counts the replay of a graph that has captured the optimizer as a step, at which the script can be stopped.",
+        "Counts the replay of a graph that has captured the optimizer as a step, at which the "
+        "script can be stopped.",
     ),
     Patch(
         ("torch._dynamo.eval_frame.TorchPatcher.patch",),
-        "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would remove.",
+        "Only before PyTorch 2.3: keeps the optimizers' step hooks, which `torch.compile()` would "
+        "remove.",
     ),
-    Patch(FILE_FUNCTIONS, "Only with `--stage-python`, until step 1: reads installed packages from the bundle."),
+    Patch(
+        FILE_FUNCTIONS,
+        "Only with `--stage-python`, until step 1: reads installed packages from the bundle.",
+    ),
 )
 MEASURING = (
-    Patch(("torch.autograd.backward",), "Reads the loss and one gradient, and times the backward pass."),
+    Patch(
+        ("torch.autograd.backward",),
+        "Reads the loss and one gradient, and times the backward pass.",
+    ),
     Patch(
         tuple(f"torch.amp.GradScaler.{name}" for name in ("unscale_", "step", "update")),
         "Removes the loss scale from the recorded loss.",
     ),
-    Patch((f"{LOADER}._next_index",), "Counts the samples of each batch, and keeps their indices for the report of a NaN."),
+    Patch(
+        (f"{LOADER}._next_index",),
+        "Counts the samples of each batch, and keeps their indices for the report of a NaN.",
+    ),
     Patch(
         (f"{LOADER}.__next__", "torch.utils.data.DataLoader.__iter__"),
         "Times the loading of data, and compares the first batches of the ranks.",
     ),
     Patch(("torch.nn.Module.train",), "Tells evaluation from training."),
-    Patch((COMPILED_CALL,), "Finds the start of a compiled forward pass, and the size of its input."),
+    Patch(
+        (COMPILED_CALL,), "Finds the start of a compiled forward pass, and the size of its input."
+    ),
     Patch(
         ("torch.optim.Optimizer.state_dict", "safetensors.torch.serialize_file"),
         "Finds the start of a save, to time it, and the file that safetensors writes.",
@@ -143,9 +188,14 @@ UNKNOWN = object()  # see BuiltIn
 
 
 def _owner_of(name: str) -> Any:
-    """Returns the module or class that has this attribute. It imports nothing, and raises KeyError instead."""
+    """Returns the module or class that has this attribute. It imports nothing, and raises KeyError
+    instead."""
     parts = name.split(".")[:-1]
-    known = max(count for count in range(len(parts) + 1) if count == 0 or ".".join(parts[:count]) in sys.modules)
+    known = max(
+        count
+        for count in range(len(parts) + 1)
+        if count == 0 or ".".join(parts[:count]) in sys.modules
+    )
     return functools.reduce(getattr, parts[known:], sys.modules[".".join(parts[:known])])
 
 
@@ -154,7 +204,8 @@ def attribute(name: str) -> Any:
 
 
 def install(name: str, wrap: Callable[[Any], Any], owner: object = None) -> Any:
-    """Replaces the attribute by `wrap(attribute)`, and returns that. Pass `owner` if a release has it elsewhere."""
+    """Replaces the attribute by `wrap(attribute)`, and returns that. Pass `owner` if a release has
+    it elsewhere."""
     assert name in DECLARED, f"{name} is not declared in patches.TABLE"
     owner = owner or _owner_of(name)
     short_name = name.rpartition(".")[2]
@@ -174,26 +225,32 @@ def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:
 
 
 class BuiltIn:
-    """Replaces a built-in function. Like that, it can be pickled, and does not become a method in a class.
+    """Replaces a built-in function. Like that, it can be pickled, and does not become a method in a
+    class.
 
-    `answer` gets each call first. It returns the result, a FileNotFoundError to raise, or UNKNOWN for the real function.
+    `answer` gets each call first. It returns the result, a FileNotFoundError to raise, or UNKNOWN
+    for the real function.
     """
 
     def __init__(self, name: str, answer: Callable[..., Any]) -> None:
-        functools.update_wrapper(self, attribute(name))  # first, because it copies the attributes of another BuiltIn
+        # first, because it copies the attributes of another BuiltIn
+        functools.update_wrapper(self, attribute(name))
         self.name = name
         self.real = attribute(name)
         self.answer: Callable[..., Any] | None = answer
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         try:
-            if (answer := self.answer) and (result := answer(*arguments, **keywords)) is not UNKNOWN:
+            if (answer := self.answer) and (
+                result := answer(*arguments, **keywords)
+            ) is not UNKNOWN:
                 if type(result) is not FileNotFoundError:
                     return result
                 raise result
             return self.real(*arguments, **keywords)
         except BaseException as error:
-            if error.__traceback__ is not None:  # from Python 3.11 on, this removes the frame from the traceback
+            if error.__traceback__ is not None:
+                # from Python 3.11 on, this removes the frame from the traceback
                 error.__traceback__ = error.__traceback__.tb_next
             result = None
             raise

@@ -21,7 +21,17 @@ import torch
 
 from .._base.kept.access import OWNER
 from .._base.kept.code import write_json
-from .._base.library import COMMUNICATION, CONFIG, DATA, DEVICE, DIVERGED, UNFIT, LockstepError, check, library
+from .._base.library import (
+    COMMUNICATION,
+    CONFIG,
+    DATA,
+    DEVICE,
+    DIVERGED,
+    UNFIT,
+    LockstepError,
+    check,
+    library,
+)
 from . import patches
 from .distributed.groups import Groups
 from .exits import flush_streams
@@ -29,14 +39,21 @@ from .options import SCRIPT_FILE, Options
 from .script import OWN_EXIT
 
 STOPPED = 75
-FAULTS = {DATA: "data", COMMUNICATION: "communication", DEVICE: "device", UNFIT: "device", DIVERGED: "diverged"}
+FAULTS = {
+    DATA: "data",
+    COMMUNICATION: "communication",
+    DEVICE: "device",
+    UNFIT: "device",
+    DIVERGED: "diverged",
+}
 CLEAN_UP_S = 5
 LET_OTHERS_CLEAN_UP_S = 0.5
 LET_REPORTER_ABORT_S = 10
 
 
 class Tee(io.FileIO):
-    """A standard stream that is also appended to a log. Unlike a pipe, it stays a terminal if it is one."""
+    """A standard stream that is also appended to a log. Unlike a pipe, it stays a terminal if it is
+    one."""
 
     def __init__(self, descriptor: int, log: int) -> None:
         super().__init__(descriptor, "w", closefd=False)
@@ -54,9 +71,16 @@ class Tee(io.FileIO):
 
 
 def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
-    """torchrun's streams are unbuffered. Several ranks write whole lines instead, which then do not mix."""
+    """torchrun's streams are unbuffered. Several ranks write whole lines instead, which then do not
+    mix."""
     streams = tuple(
-        io.TextIOWrapper(Tee(number, log), old.encoding, old.errors, line_buffering=True, write_through=ranks == 1)
+        io.TextIOWrapper(
+            Tee(number, log),
+            old.encoding,
+            old.errors,
+            line_buffering=True,
+            write_through=ranks == 1,
+        )
         for number, old in ((1, sys.stdout), (2, sys.stderr))
     )
     for name, stream in zip(("stdout", "stderr"), streams):
@@ -68,12 +92,17 @@ def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
 
 
 def _failure_fields(error: LockstepError, reason: str) -> dict[str, object]:
-    return dict(status="failed", exit_code=error.status, reason=reason, error=error.message, hint=error.hint)
+    return dict(
+        status="failed", exit_code=error.status, reason=reason, error=error.message, hint=error.hint
+    )
 
 
 def _write_error_file(error: LockstepError, reason: str) -> None:
     """As cli/dispatch.cpp does, for `lockstep scale`."""
-    with contextlib.suppress(KeyError, OSError), open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+    with (
+        contextlib.suppress(KeyError, OSError),
+        open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file,
+    ):
         json.dump(_failure_fields(error, reason), file)
 
 
@@ -110,7 +139,9 @@ class RunDirectory:
         self.path, self.launch = opened
         os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
         try:
-            self.log = os.open(f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
+            self.log = os.open(
+                f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666
+            )
         except OSError:  # a full disk must not end the training
             self.log = os.open(os.devnull, os.O_WRONLY)
         # If the script wraps them again, collecting these would close the streams.
@@ -123,7 +154,12 @@ class RunDirectory:
         created = c_char_p()
         config = "".join(f"{key}: {value}\n" for key, value in options.settings.items())
         texts = map(os.fsencode, (options.run_directory, options.name, config, launch))
-        facts = dict(command=options.command, directory=os.getcwd(), python=sys.executable, torch=torch.__version__)
+        facts = dict(
+            command=options.command,
+            directory=os.getcwd(),
+            python=sys.executable,
+            torch=torch.__version__,
+        )
         try:
             check(library().lockstep_private_open_run(*texts, byref(created)))
             path = Path(os.fsdecode(created.value or b"")).absolute()
@@ -139,7 +175,9 @@ class RunDirectory:
             hint = "free some space, or choose another with --run-dir"
             failure = LockstepError(f"cannot write to the run directory: {error}", hint)
             fields = _failure_fields(failure, f"config error: {failure.message}")
-            library().lockstep_private_end_run(created.value, json.dumps({**fields, "launch": launch}).encode())
+            library().lockstep_private_end_run(
+                created.value, json.dumps({**fields, "launch": launch}).encode()
+            )
             return failure
         return str(path), launch
 
@@ -182,12 +220,22 @@ class RunDirectory:
     def abort(self, error: LockstepError, clean_up: Callable[[], None] = lambda: None) -> NoReturn:
         """Ends the job. Of the ranks that fail, the first one reports."""
         if reports := self._becomes_reporter():
-            where = f" [rank {self.rank} on {socket.gethostname()}]" if self.groups.world.place.size > 1 else ""
-            kind = "script" if error.message.startswith(OWN_EXIT) else FAULTS.get(error.status, "script")
+            where = (
+                f" [rank {self.rank} on {socket.gethostname()}]"
+                if self.groups.world.place.size > 1
+                else ""
+            )
+            kind = (
+                "script"
+                if error.message.startswith(OWN_EXIT)
+                else FAULTS.get(error.status, "script")
+            )
             reason = f"{kind} error{where}: "
             self.record(
                 **_failure_fields(error, reason + error.message),
-                failed_host=socket.gethostname() if error.status == UNFIT else self._suspected_host(),
+                failed_host=socket.gethostname()
+                if error.status == UNFIT
+                else self._suspected_host(),
                 script_exit=error.message.startswith(OWN_EXIT),
             )
             self.print(f"{reason}{error}")
@@ -196,7 +244,9 @@ class RunDirectory:
         else:
             with contextlib.suppress(OSError):
                 os.write(self.log, f"{error}\n".encode(errors="replace"))
-        limit = threading.Timer(CLEAN_UP_S if reports else LET_REPORTER_ABORT_S, self.groups.abort, [error.status])
+        limit = threading.Timer(
+            CLEAN_UP_S if reports else LET_REPORTER_ABORT_S, self.groups.abort, [error.status]
+        )
         limit.daemon = True
         limit.start()
         clean_up()  # it may wait for other ranks

@@ -16,23 +16,29 @@ from .._base.messages import with_traceback
 from .._base.torch_private import nccl_has_failed
 from .exits import status_of
 
-# PyTorch's distributed exceptions. Gloo, the NCCL backend of 2.16 and older releases raise plain RuntimeErrors instead.
+# PyTorch's distributed exceptions. Gloo, the NCCL backend of 2.16 and older releases raise plain
+# RuntimeErrors instead.
 COMMUNICATION_TYPES = {"DistBackendError", "DistNetworkError", "DistStoreError"}
 COMMUNICATION_TEXT = re.compile(
-    r"gloo/transport/|Connection closed by peer|NCCL (error|communicator|operation|[\w ]+ failed)|monitoredBarrier"
-    r"|Socket Timeout|Operation timed out!"
+    r"gloo/transport/|Connection closed by peer|NCCL (error|communicator|operation|[\w ]+ "
+    r"failed)|monitoredBarrier|Socket Timeout|Operation timed out!"
 )
 # A retry would fail again. These are NCCL's names and texts for the two results.
-USAGE_TEXT = re.compile(r"ncclInvalid(Usage|Argument)|NCCL.*\binvalid (usage|argument)|Duplicate GPU")
-OWN_EXIT = "the script exited"  # the batch scripts of 0.4 and 0.5 search outcome.json for these words
+USAGE_TEXT = re.compile(
+    r"ncclInvalid(Usage|Argument)|NCCL.*\binvalid (usage|argument)|Duplicate GPU"
+)
+# the batch scripts of 0.4 and 0.5 search outcome.json for these words
+OWN_EXIT = "the script exited"
 
 
 class Ended(SystemExit):
-    """Ends the script after a step. Like sys.exit(), it passes `except Exception` and runs `finally` blocks."""
+    """Ends the script after a step. Like sys.exit(), it passes `except Exception` and runs
+    `finally` blocks."""
 
 
 def execute(command: list[str]) -> None:
-    """Unlike runpy.run_path(), this leaves __main__ in place, for exit handlers and workers that unpickle from it."""
+    """Unlike runpy.run_path(), this leaves __main__ in place, for exit handlers and workers that
+    unpickle from it."""
     main = sys.modules["__main__"] = types.ModuleType("__main__")
     vars(main)["__builtins__"] = builtins
     run_as_main = vars(runpy)["_run_module_as_main"]  # what the interpreter itself calls
@@ -73,14 +79,20 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
     """Only COMMUNICATION, UNFIT and a lost CUDA context make a Slurm job try again."""
     if isinstance(raised, SystemExit):
         if isinstance(raised.code, int):
-            return LockstepError(f"{OWN_EXIT} with status {raised.code}", status=status_of(raised) or 1)
+            return LockstepError(
+                f"{OWN_EXIT} with status {raised.code}", status=status_of(raised) or 1
+            )
         return LockstepError(f"{OWN_EXIT}: {raised.code}", status=1)
     if isinstance(raised, LockstepError) and not _passed_through_script(raised):
         return raised
     # PyTorch's futures turn the backend's error into a RuntimeError.
-    from_backend = backend_failure is not None and backend_failure.message.partition("\n")[0] in str(raised)
+    from_backend = backend_failure is not None and backend_failure.message.partition("\n")[
+        0
+    ] in str(raised)
     status = raised.status if isinstance(raised, LockstepError) else CONFIG
-    return with_traceback(raised, COMMUNICATION if from_backend or _is_communication(raised) else status)
+    return with_traceback(
+        raised, COMMUNICATION if from_backend or _is_communication(raised) else status
+    )
 
 
 def _passed_through_script(error: BaseException) -> bool:

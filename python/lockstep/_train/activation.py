@@ -46,12 +46,17 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
             return Activation(""), "the targets have a value for each class"
         return Activation("softmax"), "the output has a value for each class"
     if targets.shape[1:2] == row.shape[:1] and targets.ndim == row.ndim + 1:
-        known = targets.double().nan_to_num(0).masked_fill(targets == runner.objective.options["ignore_index"], 0)
+        known = (
+            targets.double()
+            .nan_to_num(0)
+            .masked_fill(targets == runner.objective.options["ignore_index"], 0)
+        )
         if not bool(((known >= 0) & (known <= 1)).all()):
             return Activation(""), "the targets are real numbers"
         if bool(((known.sum(1) - 1).abs() < 1e-3).all()):
             return Activation("softmax"), "the targets add up to 1"
-        # Lockstep's default loss for such targets would have been mse, unless the run names another.
+        # Lockstep's default loss for such targets would have been mse, unless the run names
+        # another.
         own_loss = runner.objective.own or len(runner.script.task.target) != row.ndim
         if own_loss and bool(((known == 0) | (known == 1)).all()):
             return Activation("sigmoid"), "a sample can have several classes"
@@ -62,7 +67,9 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
     return Activation(""), "the targets are not class labels"
 
 
-def activation_for(runner: Runner, row: torch.Tensor, again: Callable[[], torch.Tensor]) -> Activation:
+def activation_for(
+    runner: Runner, row: torch.Tensor, again: Callable[[], torch.Tensor]
+) -> Activation:
     """`row` is the output for the first sample, and `again` computes that of its batch."""
     loss = runner.objective.options["name"]
     if runner.script.defines("predict"):
@@ -77,12 +84,19 @@ def activation_for(runner: Runner, row: torch.Tensor, again: Callable[[], torch.
         activation, evidence = from_targets(runner, row)
     if activation.kind and runner.objective.own:
         values = row.double()
-        if bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all()) and activation.kind == "softmax":
+        if (
+            bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all())
+            and activation.kind == "softmax"
+        ):
             activation = Activation("softmax", in_model=True)
         elif ends_with_sigmoid(row, again):
             activation = Activation("sigmoid", in_model=True)
     if evidence and (runner.objective.own or activation.kind != "softmax"):
-        action = f"applying {activation.kind} to the output" if activation.kind else "writing the output as it is"
+        action = (
+            f"applying {activation.kind} to the output"
+            if activation.kind
+            else "writing the output as it is"
+        )
         text = "the model returns probabilities" if activation.in_model else f"{evidence}: {action}"
         note(f"{text}; predict(model, batch) overrides this")
     return activation

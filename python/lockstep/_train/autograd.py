@@ -1,7 +1,8 @@
 """Reads the autograd graph of a loss, in particular what its terms were divided by.
 
-A mean over unmasked labels, or over class weights, has another denominator in each microbatch. Knowing it, the trainer
-can weight the microbatches so that they add up to the mean over the global batch.
+A mean over unmasked labels, or over class weights, has another denominator in each microbatch.
+Knowing it, the trainer can weight the microbatches so that they add up to the mean over the global
+batch.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ def hook_gradient(parameter: nn.Parameter, hook: Callable[[nn.Parameter], None])
 
 
 @contextlib.contextmanager
-def on_gradients(parameters: Iterable[nn.Parameter], hook: Callable[[nn.Parameter], None]) -> Iterator[None]:
+def on_gradients(
+    parameters: Iterable[nn.Parameter], hook: Callable[[nn.Parameter], None]
+) -> Iterator[None]:
     """Calls `hook` for each parameter whose gradient has been accumulated."""
     with contextlib.ExitStack() as hooks:
         for parameter in parameters:
@@ -40,8 +43,11 @@ def on_gradients(parameters: Iterable[nn.Parameter], hook: Callable[[nn.Paramete
         yield
 
 
-def nodes_of(loss: torch.Tensor, descends: Callable[[Any], bool] = lambda node: True) -> Iterator[Any]:
-    """Depth first and from left to right, so that a term that is added to the loss later comes last."""
+def nodes_of(
+    loss: torch.Tensor, descends: Callable[[Any], bool] = lambda node: True
+) -> Iterator[Any]:
+    """Depth first and from left to right, so that a term that is added to the loss later comes
+    last."""
     pending: list[Any] = [loss.grad_fn]
     seen = {None}
     while pending:
@@ -56,7 +62,8 @@ class Denominator(NamedTuple):
     """What one term of a loss was divided by."""
 
     value: Any  # a number, or a tensor that has not been read yet
-    by_labels: bool = False  # class weights or an ignore_index of the user's make it depend on the labels
+    # class weights or an ignore_index of the user's make it depend on the labels
+    by_labels: bool = False
 
 
 def denominators(loss: torch.Tensor) -> dict[str, Denominator]:
@@ -72,11 +79,16 @@ def denominators(loss: torch.Tensor) -> dict[str, Denominator]:
 
 
 def has_scalar_inputs(node: Any) -> bool:
-    """For a node with a scalar result. False for a reduction, unless it only combines the terms of the loss."""
+    """For a node with a scalar result. False for a reduction, unless it only combines the terms of
+    the loss."""
     name = node_name(node)
     if name in ("Sum", "Mean") and node_name(node.next_functions[0][0]).startswith("Stack"):
         return True
-    return name in ARITHMETIC or name in REARRANGEMENTS or (name == "Mean" and not saved_field(node, "self_sym_sizes"))
+    return (
+        name in ARITHMETIC
+        or name in REARRANGEMENTS
+        or (name == "Mean" and not saved_field(node, "self_sym_sizes"))
+    )
 
 
 def denominator_of(name: str, node: Any) -> Denominator | None:
@@ -88,7 +100,8 @@ def denominator_of(name: str, node: Any) -> Denominator | None:
     if saved_field(node, "reduction") != MEAN:
         return None
     if name.startswith("NllLoss"):
-        default_index = saved_field(node, "ignore_index") % 2**64 == -100 % 2**64  # some versions return it unsigned
+        # some versions return it unsigned
+        default_index = saved_field(node, "ignore_index") % 2**64 == -100 % 2**64
         by_labels = saved_field(node, "weight") is not None or not default_index
         return Denominator(saved_field(node, "total_weight"), by_labels)
     return None if (values := saved_field(node, "self")) is None else Denominator(values.numel())

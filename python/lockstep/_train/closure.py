@@ -1,4 +1,5 @@
-"""The closure of optimizers such as L-BFGS and SAM: the loss and the gradients of the global batch, computed again."""
+"""The closure of optimizers such as L-BFGS and SAM: the loss and the gradients of the global batch,
+computed again."""
 
 from __future__ import annotations
 
@@ -18,21 +19,27 @@ from .state.optimizer_objects import is_foreign
 
 
 def needs_closure(optimizer: Any) -> bool | None:
-    """None if only a call can tell: SAM is commonly declared as step(closure=None), and raises without one."""
+    """None if only a call can tell: SAM is commonly declared as step(closure=None), and raises
+    without one."""
     parameters = inspect.signature(type(optimizer).step).parameters
     if (closure := parameters.get("closure")) and closure.default is closure.empty:
         return True
     return None if is_foreign(optimizer) and len(parameters) > 1 else False
 
 
-def steps_without_closure(optimizer: Any, parameters: list[nn.Parameter], attach: Callable[[], object]) -> bool:
-    """Tries it. After a failure for lack of a closure, restores the weights, and the gradients with `attach`."""
+def steps_without_closure(
+    optimizer: Any, parameters: list[nn.Parameter], attach: Callable[[], object]
+) -> bool:
+    """Tries it. After a failure for lack of a closure, restores the weights, and the gradients with
+    `attach`."""
     weights = {each: each.detach().to("cpu", copy=True) for each in parameters}
     try:
         optimizer.step()
     except Exception as error:
         line = traceback.extract_tb(error.__traceback__)[-1].line  # a bare assert has no message
-        if not re.search(r"closure|'NoneType' object is not callable", f"{error!r} {line}", re.IGNORECASE):
+        if not re.search(
+            r"closure|'NoneType' object is not callable", f"{error!r} {line}", re.IGNORECASE
+        ):
             raise
         for parameter, value in weights.items():
             parameter.data.copy_(value)
@@ -42,9 +49,11 @@ def steps_without_closure(optimizer: Any, parameters: list[nn.Parameter], attach
 
 
 def reevaluate(replica: Replica, flat: torch.Tensor, views: list[torch.Tensor]) -> torch.Tensor:
-    """Collective. Repeats the step's microbatches at the current weights, and returns their mean loss.
+    """Collective. Repeats the step's microbatches at the current weights, and returns their mean
+    loss.
 
-    The clipped gradients replace those in `flat`, whose parts are `views`. Changes of buffers are discarded.
+    The clipped gradients replace those in `flat`, whose parts are `views`. Changes of buffers are
+    discarded.
     """
     totals = flat.new_zeros(2)  # of the weighted losses and of the weights
     flat.zero_()
@@ -55,7 +64,11 @@ def reevaluate(replica: Replica, flat: torch.Tensor, views: list[torch.Tensor]) 
             loss = replica.eager_loss(copy.deepcopy(batch), position)
             if (weight := 1.0 if loss.labels is None else loss.labels) == 0:
                 continue
-            active = {each: view for each, view in zip(replica.parameters.trainable, views) if each.requires_grad}
+            active = {
+                each: view
+                for each, view in zip(replica.parameters.trainable, views)
+                if each.requires_grad
+            }
             gradients = torch.autograd.grad(loss.mean, list(active), allow_unused=True)
             for view, gradient in zip(active.values(), gradients):
                 if gradient is not None:

@@ -1,7 +1,9 @@
-"""The job that the user's file sees under the `lockstep` command, whose ranks belong to the trainer.
+"""The job that the user's file sees under the `lockstep` command, whose ranks belong to the
+trainer.
 
-The library matches every collective with those of the other ranks before it moves data. A rank that has failed gets no
-more callbacks, so it first calls a barrier that matches nothing. That releases the others, and they learn its error.
+The library matches every collective with those of the other ranks before it moves data. A rank that
+has failed gets no more callbacks, so it first calls a barrier that matches nothing. That releases
+the others, and they learn its error.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter
 class Mode(enum.Enum):
     """Which ranks the user's code can communicate with at the moment."""
 
-    APART = enum.auto()  # ranks run independently, as in dataset(): rank() works, but collectives do not
+    # ranks run independently, as in dataset(): rank() works, but collectives do not
+    APART = enum.auto()
     ALONE = enum.auto()  # as rank 0 of 1, because ranks evaluate different numbers of microbatches
     TOGETHER = enum.auto()  # all ranks run the same code, as in model()
     TRAINING = enum.auto()  # likewise, in a training pass
@@ -42,7 +45,8 @@ def read_place() -> Place:
 
 
 class CommandJob(Job):
-    """Serves lockstep.rank() and the collectives. It connects to the other ranks at the first collective."""
+    """Serves lockstep.rank() and the collectives. It connects to the other ranks at the first
+    collective."""
 
     def __init__(self) -> None:
         super().__init__(read_place(), os.getpid())
@@ -50,7 +54,8 @@ class CommandJob(Job):
         self.before_collective: Callable[[bytes], None] = lambda tag: None  # in a training pass
         self.consulted = False  # the user's code has read the place
         self.in_step = False  # every training callback ends with barrier() or report()
-        self.failure: LockstepError | None = None  # once it is set, this rank no longer communicates
+        # once it is set, this rank no longer communicates
+        self.failure: LockstepError | None = None
         self.own_error: LockstepError | None = None
 
     @contextlib.contextmanager
@@ -76,10 +81,14 @@ class CommandJob(Job):
 
     @property
     def defers(self) -> bool:
-        return False  # a pass must not leave work for a later one, in which the ranks may not run together
+        # a pass must not leave work for a later one, in which the ranks may not run together
+        return False
 
     def require_subgroups(self) -> None:
-        hint = "use collectives on all ranks, or keep your own training loop and start it with `lockstep run`"
+        hint = (
+            "use collectives on all ranks, or keep your own training loop and start it with "
+            "`lockstep run`"
+        )
         raise LockstepError("process sets are not available under `lockstep train`", hint)
 
     def call(self, function: str, *arguments: Any) -> None:
@@ -107,7 +116,11 @@ class CommandJob(Job):
             raise self.failure
         try:
             if not self.comm:
-                check(library().lockstep_private_connect(setting_list(self.settings), byref(self.comm)))
+                check(
+                    library().lockstep_private_connect(
+                        setting_list(self.settings), byref(self.comm)
+                    )
+                )
             super().call(function, *arguments)
         except LockstepError as error:
             if error.status == COMMUNICATION:
@@ -122,13 +135,18 @@ class CommandJob(Job):
             errors = self.allgather_object(self.own_error)
         for rank, error in enumerate(errors):
             if error is not None:
-                status = COMMUNICATION if error.status == UNFIT else error.status  # this rank's node is not at fault
+                # this rank's node is not at fault
+                status = COMMUNICATION if error.status == UNFIT else error.status
                 return PeerError(f"on rank {rank}: {error.message}", error.hint, status)
-        hint = "every rank must call the same collectives in each pass, whatever its microbatch contains"
+        hint = (
+            "every rank must call the same collectives in each pass, whatever its microbatch "
+            "contains"
+        )
         return LockstepError(mismatch.message, hint)
 
     def barrier(self, where: str) -> None:
-        """Collective. Raises if a rank is in another collective. The trainer itself reports a rank that has failed."""
+        """Collective. Raises if a rank is in another collective. The trainer itself reports a rank
+        that has failed."""
         with contextlib.suppress(PeerError):
             self._communicate("barrier", where.encode())
 
@@ -140,8 +158,13 @@ class CommandJob(Job):
         self.failure = self.failure or error
 
     def disconnect(self) -> None:
-        """Does not wait for other ranks. After a communication error the job is aborted, so nothing is freed."""
-        broken = self.failure and self.failure.status == COMMUNICATION and not isinstance(self.failure, PeerError)
+        """Does not wait for other ranks. After a communication error the job is aborted, so nothing
+        is freed."""
+        broken = (
+            self.failure
+            and self.failure.status == COMMUNICATION
+            and not isinstance(self.failure, PeerError)
+        )
         if self.comm and not broken:
             library().lockstep_private_disconnect(self.comm)
         self.comm = c_void_p()

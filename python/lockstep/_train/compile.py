@@ -1,4 +1,5 @@
-"""model.torch.compile: applies torch.compile to the model's blocks and to the training loss around them."""
+"""model.torch.compile: applies torch.compile to the model's blocks and to the training loss around
+them."""
 
 from __future__ import annotations
 
@@ -17,12 +18,14 @@ from .model import repeated_blocks
 def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) -> Any:
     """Returns the compiled `loss`, which includes the stem and the head of the model.
 
-    One graph of the whole model is fastest, but delivers all gradients at its end, too late to overlap their
-    all-reduce. With `separate`, each block is a graph of its own. Evaluation always runs the blocks separately.
+    One graph of the whole model is fastest, but delivers all gradients at its end, too late to
+    overlap their all-reduce. With `separate`, each block is a graph of its own. Evaluation always
+    runs the blocks separately.
     """
     blocks = list(dict.fromkeys(repeated_blocks(model))) or [model]
-    # After a graph break inside a block, the rest of it is cached under the code that all blocks share.
-    allow_recompiles(4 * len(blocks))  # in training and evaluation, with a static and a dynamic shape
+    # After a graph break inside a block, the rest of it is cached under the code that all blocks
+    # share. in training and evaluation, with a static and a dynamic shape
+    allow_recompiles(4 * len(blocks))
     entries: dict[str, Callable[..., Any]] = {}
     for block in blocks:
         kind = repr((type(block), block, [each.shape for each in block.parameters()]))
@@ -34,7 +37,8 @@ def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) ->
 
 
 def new_entry_point(name: str) -> Callable[..., Any]:
-    """Dynamo caches by code object. Equal blocks share one and compile once; others would get dynamic shapes."""
+    """Dynamo caches by code object. Equal blocks share one and compile once; others would get
+    dynamic shapes."""
 
     def call(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         return forward(*args, **kwargs)

@@ -24,10 +24,17 @@ def tensors_of(model: nn.Module) -> dict[str, torch.Tensor]:
     """Safetensors and HDF5 store only dense tensors that share no memory."""
     state = {plain_name(name): value for name, value in model.state_dict().items()}
     if described := [name for name, value in state.items() if is_description(name, value)]:
-        note(f"this format stores only tensors: leaving out {listing(described)}, which a .pt file would keep")
+        note(
+            f"this format stores only tensors: leaving out {listing(described)}, which a .pt file "
+            "would keep"
+        )
         state = {name: value for name, value in state.items() if name not in described}
-    if others := [name for name, value in state.items() if getattr(value, "layout", None) != torch.strided]:
-        raise LockstepError(f"this format stores only dense tensors, not {listing(others)}", "export to a .pt file")
+    if others := [
+        name for name, value in state.items() if getattr(value, "layout", None) != torch.strided
+    ]:
+        raise LockstepError(
+            f"this format stores only dense tensors, not {listing(others)}", "export to a .pt file"
+        )
     storages = set()
     for name, tensor in state.items():
         address = tensor.untyped_storage().data_ptr()
@@ -38,7 +45,10 @@ def tensors_of(model: nn.Module) -> dict[str, torch.Tensor]:
 
 def as_floats(model: nn.Module) -> dict[str, torch.Tensor]:
     tensors = tensors_of(model).items()
-    return {name: (torch.view_as_real(each) if each.is_complex() else each).float() for name, each in tensors}
+    return {
+        name: (torch.view_as_real(each) if each.is_complex() else each).float()
+        for name, each in tensors
+    }
 
 
 def write(script: Script, model: nn.Module, path: Path, kind: str, facts: dict[str, str]) -> int:
@@ -60,7 +70,8 @@ def write(script: Script, model: nn.Module, path: Path, kind: str, facts: dict[s
 def write_pickle(model: nn.Module, path: Path) -> int:
     state = {plain_name(name): value for name, value in model.state_dict().items()}
     described = [name for name, value in state.items() if is_description(name, value)]
-    # torch.load() rejects a whole file by default if it refers to a function or class of the user or a library.
+    # torch.load() rejects a whole file by default if it refers to a function or class of the user
+    # or a library.
     if unsafe := [name for name in described if not loads_safely(state[name])]:
         note(f"leaving out {listing(unsafe)}, which torch.load() could not read safely")
     torch.save({name: value for name, value in state.items() if name not in unsafe}, path)
@@ -89,7 +100,9 @@ def write_safetensors(model: nn.Module, path: Path, facts: dict[str, str]) -> in
 def write_directory(script: Script, model: Any, path: Path, kind: str) -> int:
     adapters = hasattr(model, "peft_config")
     if not hasattr(model, "save_pretrained") or (kind == "peft" and not adapters):
-        raise LockstepError(f"{type(model).__name__} is not a {kind} model", "export to a .safetensors or .pt file")
+        raise LockstepError(
+            f"{type(model).__name__} is not a {kind} model", "export to a .safetensors or .pt file"
+        )
     if kind == "transformers" and hasattr(model, "merge_and_unload"):
         model = model.float().merge_and_unload()  # in bfloat16, small updates would round away
         adapters = False
@@ -106,11 +119,21 @@ def write_directory(script: Script, model: Any, path: Path, kind: str) -> int:
 
 
 def require_standard_layers(model: Any) -> None:
-    """from_pretrained() would silently initialise the layers that hand-written adapters have replaced."""
+    """from_pretrained() would silently initialise the layers that hand-written adapters have
+    replaced."""
     if not type(model).__module__.startswith("transformers."):
         return
     with torch.device("meta"):
         standard = type(model)(model.config).state_dict()
-    if added := [name for name, each in model.state_dict().items() if name not in standard and torch.is_tensor(each)]:
-        hint = "export to a .safetensors file and load it into the result of model(), or use the adapters of peft"
-        raise LockstepError(f"transformers could not load {listing(added)}, which the file adds to the model", hint)
+    if added := [
+        name
+        for name, each in model.state_dict().items()
+        if name not in standard and torch.is_tensor(each)
+    ]:
+        hint = (
+            "export to a .safetensors file and load it into the result of model(), or use the "
+            "adapters of peft"
+        )
+        raise LockstepError(
+            f"transformers could not load {listing(added)}, which the file adds to the model", hint
+        )

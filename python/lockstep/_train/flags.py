@@ -1,4 +1,5 @@
-"""PyTorch's global flags for TF32 and cuDNN. They stay as the user's file sets them, unless the config differs."""
+"""PyTorch's global flags for TF32 and cuDNN. They stay as the user's file sets them, unless the
+config differs."""
 
 from __future__ import annotations
 
@@ -15,7 +16,8 @@ _user_set_benchmark = False
 
 
 def watch_benchmark() -> None:
-    """Call it before the user's code runs: cudnn.benchmark is False by default too, so its value shows no choice."""
+    """Call it before the user's code runs: cudnn.benchmark is False by default too, so its value
+    shows no choice."""
 
     def setter(value: bool) -> None:
         global _user_set_benchmark
@@ -26,7 +28,8 @@ def watch_benchmark() -> None:
 
 
 def apply_precision(precision: str) -> None:
-    """For a precision that the config names. The others use autocast, which is independent of these flags."""
+    """For a precision that the config names. The others use autocast, which is independent of these
+    flags."""
     if precision in ("f32", "tf32"):
         torch.set_float32_matmul_precision("high" if precision == "tf32" else "highest")
         torch.backends.cudnn.allow_tf32 = precision == "tf32"
@@ -45,7 +48,9 @@ class Tuning:
     def observe(self, batch: Any) -> None:
         if not self.active or _user_set_benchmark:
             return
-        self.shapes.add(tuple(each.shape for each in tensors_in(batch) if not each.is_nested and each.ndim > 1))
+        self.shapes.add(
+            tuple(each.shape for each in tensors_in(batch) if not each.is_nested and each.ndim > 1)
+        )
         if len(self.shapes) > MOST_SHAPES:
             self.active = False
             set_cudnn_benchmark(False)

@@ -1,4 +1,5 @@
-"""Runs the `lockstep` command in this process, and serves its requests (trainer/external/python.h)."""
+"""Runs the `lockstep` command in this process, and serves its requests
+(trainer/external/python.h)."""
 
 from __future__ import annotations
 
@@ -42,7 +43,8 @@ from .task import Arguments, Plan, Task
 
 
 class Frontend:
-    """Its public methods are the requests, and so are those of its attributes, such as "data.split"."""
+    """Its public methods are the requests, and so are those of its attributes, such as
+    "data.split"."""
 
     script: Script
     runner: Runner
@@ -55,7 +57,8 @@ class Frontend:
         self.failure: LockstepError | None = None
         self.opened = ""
         self.sampling = Sampling()
-        self.outputs: Outputs | None = None  # in the evaluations by which `lockstep check` judges an export
+        # in the evaluations by which `lockstep check` judges an export
+        self.outputs: Outputs | None = None
         self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
 
     @property
@@ -63,9 +66,17 @@ class Frontend:
         return self.data.loader if self.data else None
 
     def open(
-        self, file: str, args: dict[str, Any], seed: int, purpose: str, run: str, run_copy: bool, data: dict[str, Any]
+        self,
+        file: str,
+        args: dict[str, Any],
+        seed: int,
+        purpose: str,
+        run: str,
+        run_copy: bool,
+        data: dict[str, Any],
     ) -> None:
-        """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on them."""
+        """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on
+        them."""
         if purpose == "check" and file == self.opened:
             return
         self.opened = file
@@ -92,7 +103,10 @@ class Frontend:
     def set_plan(self, **plan: Any) -> None:
         assert self.data
         self.plan = Plan(**plan)
-        self.script.task.steps, self.script.task.epoch_steps = self.plan.steps, self.plan.steps_per_epoch
+        self.script.task.steps, self.script.task.epoch_steps = (
+            self.plan.steps,
+            self.plan.steps_per_epoch,
+        )
         self.data.set_plan(self.plan)
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
@@ -101,7 +115,9 @@ class Frontend:
             self.optimizer = own_optimizer.OwnOptimizer(self.runner, **settings)
         self.hooks = HookRunner(self.runner, self.optimizer) if self.script.hooks.adapter else None
         if self.optimizer:
-            return {"second_moment": any("betas" in each for each in self.optimizer.schedule.groups)}
+            return {
+                "second_moment": any("betas" in each for each in self.optimizer.schedule.groups)
+            }
         return None
 
     def acts_between_epochs(self) -> bool:
@@ -121,7 +137,10 @@ class Frontend:
         if self.hooks:
             self.hooks.evaluated(step, values)
         if self.optimizer:  # JSON has null in place of NaN
-            self.optimizer.evaluation = step, {name: math.nan if value is None else value for name, value in values}
+            self.optimizer.evaluation = (
+                step,
+                {name: math.nan if value is None else value for name, value in values},
+            )
 
     def recipe(self) -> dict[str, str]:
         return recipe
@@ -133,7 +152,11 @@ class Frontend:
         if self.settings.weights:
             Trials(self.script).restore_progress(self.settings.weights)
         if hdf5 := self.settings.hdf5:
-            task.input, task.target, task.classes = tuple(hdf5["input"]), tuple(hdf5["target"]), hdf5["classes"]
+            task.input, task.target, task.classes = (
+                tuple(hdf5["input"]),
+                tuple(hdf5["target"]),
+                hdf5["classes"],
+            )
 
     def keep_copy(self, run: str) -> None:
         assert isinstance(self.runner, Replica)
@@ -156,7 +179,9 @@ class Frontend:
 
     def predict(self, inputs: list[str], output: str) -> dict[str, Any]:
         assert self.data
-        self.predictor = Predictor(self.runner, self.loader.datasets if self.loader else self.data.failure, inputs)
+        self.predictor = Predictor(
+            self.runner, self.loader.datasets if self.loader else self.data.failure, inputs
+        )
         return self.predictor.begin(output)
 
     def next_prediction(self) -> dict[str, Any]:
@@ -165,14 +190,22 @@ class Frontend:
     def export(self, path: str, kind: str, facts: dict[str, str]) -> int | list[dict[str, Any]]:
         if kind != "hdf5":
             return export.write(self.script, self.runner.model, Path(path), kind, facts)
-        self.exported = export.as_floats(self.runner.model).items()  # the library reads them after this call
-        return [{"name": name, "shape": list(each.shape), "address": each.data_ptr()} for name, each in self.exported]
+        # the library reads them after this call
+        self.exported = export.as_floats(self.runner.model).items()
+        return [
+            {"name": name, "shape": list(each.shape), "address": each.data_ptr()}
+            for name, each in self.exported
+        ]
 
     def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
         if self.failure and method not in (b"open", b"pack_code"):
             raise self.failure
         # Rank 0 calls metrics() again for the whole split.
-        with pass_collectives.alone() if method == b"runner.evaluation.finish" else contextlib.nullcontext():
+        with (
+            pass_collectives.alone()
+            if method == b"runner.evaluation.finish"
+            else contextlib.nullcontext()
+        ):
             result = operator.attrgetter(method.decode())(self)(**json.loads(arguments) or {})
         reply[0] = self.replies[threading.get_ident()] = json.dumps(result).encode()
 
@@ -181,7 +214,11 @@ class Frontend:
         with pass_collectives.describing(self.settings, self.plan):
             self.runner = kind(self.script, self.loader, self.settings, task.contents, self.plan)
             spec[0] = self.spec = self.runner.describe(task.contents)
-        if os.environ.get("LOCKSTEP_CHECK_DIRECTORY") and self.settings.weights and self.runner.evaluates:
+        if (
+            os.environ.get("LOCKSTEP_CHECK_DIRECTORY")
+            and self.settings.weights
+            and self.runner.evaluates
+        ):
             self.outputs = Outputs(self.runner.model)
 
     def _on_pass(self, method: str) -> Any:
@@ -192,14 +229,19 @@ class Frontend:
                 exhaustion.between_steps(call.contents.step)
             if isinstance(self.runner, Replica):
                 self.sampling.before_pass(self.runner, method, call.contents)
-            with pass_collectives.callback(call.contents), self.runner.on_stream(call.contents.stream):
+            with (
+                pass_collectives.callback(call.contents),
+                self.runner.on_stream(call.contents.stream),
+            ):
                 getattr(self.runner, method)(call.contents)
 
         return abi.OnPass(with_status(callback))
 
     def _on_batch(self, method: Callable[..., None]) -> Any:
         """Errors are ignored here: they recur when the model takes the batch."""
-        return abi.OnBatch(with_status(lambda _, batch: method(self.loader, request_of(batch.contents))))
+        return abi.OnBatch(
+            with_status(lambda _, batch: method(self.loader, request_of(batch.contents)))
+        )
 
     def _callbacks(self, program: bytes) -> abi.Frontend:
         model = abi.Model(
@@ -213,13 +255,16 @@ class Frontend:
         )
         prefetch, wait = map(self._on_batch, (Loader.prefetch, Loader.wait))
         data = abi.Data(struct_size=ctypes.sizeof(abi.Data), prefetch=prefetch, wait=wait)
-        return abi.Frontend(program, abi.Call(with_status(self._call)), ctypes.pointer(model), ctypes.pointer(data))
+        return abi.Frontend(
+            program, abi.Call(with_status(self._call)), ctypes.pointer(model), ctypes.pointer(data)
+        )
 
 
 def run_command(arguments: list[str]) -> int:
     """`arguments` start with the path of the executable."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # an aborted job does not flush Python's buffers
+        # an aborted job does not flush Python's buffers
+        sys.stdout.reconfigure(line_buffering=True)
     argv = (ctypes.c_char_p * (len(arguments) + 1))(*map(os.fsencode, arguments))
     frontend, recorder = Frontend(), Recorder.if_requested()
     callbacks = frontend._callbacks(program=os.fsencode(arguments[0]))

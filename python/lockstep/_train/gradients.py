@@ -1,9 +1,10 @@
 """Runs backward, and moves the gradients into the trainer's flat array as autograd delivers them.
 
-Gradients are never views of that array, because zero_grad() or create_graph would silently detach them. Instead a hook
-copies them, frees them, and reports the completed prefix so that its all-reduce can start. A hook and a kernel per
-parameter would slow down a step that is bound by kernel launches. So the first pass records the order of the
-gradients, and from then on only the last one of each bucket has a hook, which moves the whole bucket.
+Gradients are never views of that array, because zero_grad() or create_graph would silently detach
+them. Instead a hook copies them, frees them, and reports the completed prefix so that its
+all-reduce can start. A hook and a kernel per parameter would slow down a step that is bound by
+kernel launches. So the first pass records the order of the gradients, and from then on only the
+last one of each bucket has a hook, which moves the whole bucket.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ from .state.buffers import for_all
 
 
 def backward_in_loss() -> LockstepError:
-    hint = "return the loss instead; for several optimizers, as in a GAN, write your own loop (docs/guides/own-loop.md)"
+    hint = (
+        "return the loss instead; for several optimizers, as in a GAN, write your own loop "
+        "(docs/guides/own-loop.md)"
+    )
     return LockstepError("calling backward() inside loss() or the model is not supported", hint)
 
 
@@ -40,7 +44,8 @@ class Backward:
 
 
 class Gradients:
-    """The hooks on the trainable parameters. The first `early` are expected to receive one gradient per pass."""
+    """The hooks on the trainable parameters. The first `early` are expected to receive one gradient
+    per pass."""
 
     def __init__(self, parameters: list[nn.Parameter], names: list[str], early: int) -> None:
         self.parameters, self.names = parameters, names
@@ -48,7 +53,10 @@ class Gradients:
         self.device = parameters[0].device
         self.current: Backward | None = None
         self.stream: torch.cuda.Stream | None = None
-        self.hooks = {i: hook_gradient(each, functools.partial(self._hook, i)) for i, each in enumerate(parameters)}
+        self.hooks = {
+            i: hook_gradient(each, functools.partial(self._hook, i))
+            for i, each in enumerate(parameters)
+        }
         self.groups = {i: [i] for i in self.hooks}  # what each hook moves
         self.order: list[int] | None = []  # of the last pass; None once the hooks are merged
         self.on_side_streams: set[int] = set()
@@ -74,10 +82,13 @@ class Gradients:
         finally:
             self.current = None
         if not backward.accumulate and not all(backward.used):
-            foreach_zero_([target for target, used in zip(backward.targets, backward.used) if not used])
+            foreach_zero_(
+                [target for target, used in zip(backward.targets, backward.used) if not used]
+            )
 
     def merge_hooks(self, bucket_ends: Sequence[int]) -> None:
-        """Call it after a pass. A gradient that came twice, never or on another stream keeps its own hook."""
+        """Call it after a pass. A gradient that came twice, never or on another stream keeps its
+        own hook."""
         if not self.order or not bucket_ends:
             return
         times = collections.Counter(self.order)
@@ -96,8 +107,12 @@ class Gradients:
             raise backward_in_loss()
         if self.order is not None:
             self.order.append(i)
-        # A graph that the model keeps alive, or a side stream, makes autograd run the hook on another stream.
-        if self.stream is not None and (current := torch.cuda.current_stream(self.device)) != self.stream:
+        # A graph that the model keeps alive, or a side stream, makes autograd run the hook on
+        # another stream.
+        if (
+            self.stream is not None
+            and (current := torch.cuda.current_stream(self.device)) != self.stream
+        ):
             self.on_side_streams.add(i)
             current.wait_stream(self.stream)
             self._move(self.groups[i], backward)
@@ -118,8 +133,12 @@ class Gradients:
             if (gradient := self.parameters[i].grad) is None:
                 continue
             if i < backward.reported:
-                message = f"'{self.names[i]}' received a second gradient after its all-reduce had started"
-                raise LockstepError(message, "checkpoint with use_reentrant=False, or set exchange.overlap=false")
+                message = (
+                    f"'{self.names[i]}' received a second gradient after its all-reduce had started"
+                )
+                raise LockstepError(
+                    message, "checkpoint with use_reentrant=False, or set exchange.overlap=false"
+                )
             target = backward.targets[i]
             adds = backward.accumulate or backward.used[i]
             if gradient.is_sparse or gradient.is_complex():  # not for the fused kernels

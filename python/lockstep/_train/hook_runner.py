@@ -1,7 +1,8 @@
-"""Calls the hooks of a LightningModule between epochs and after training, and watches what all hooks do.
+"""Calls the hooks of a LightningModule between epochs and after training, and watches what all
+hooks do.
 
-A hook may act only in a later step, which no trial call shows. The guards therefore run in ever rarer steps, and in
-each evaluation. They end the run with an error instead of a wrong result.
+A hook may act only in a later step, which no trial call shows. The guards therefore run in ever
+rarer steps, and in each evaluation. They end the run with an error instead of a wrong result.
 """
 
 from __future__ import annotations
@@ -20,7 +21,16 @@ from .._base.messages import note, warn_at_once
 from .checks.hook_check import calls, keeping_metrics, watching_data
 from .command_job import Mode
 from .own_optimizer import OwnOptimizer
-from .recipe.lightning_hooks import END, EPOCH, PASS, UPDATE, VALIDATION, WITH_OPTIMIZER, overrides, reads_argument
+from .recipe.lightning_hooks import (
+    END,
+    EPOCH,
+    PASS,
+    UPDATE,
+    VALIDATION,
+    WITH_OPTIMIZER,
+    overrides,
+    reads_argument,
+)
 from .replica import Replica
 from .state.unsaved import checksum
 from .state.weights import FINAL_CHANGES
@@ -31,7 +41,8 @@ def is_guarded(step: int) -> bool:
 
 
 class HookRunner:
-    """Create it after the optimizer. Without one of the file, the hooks around its step cannot be called."""
+    """Create it after the optimizer. Without one of the file, the hooks around its step cannot be
+    called."""
 
     def __init__(self, replica: Replica, optimizer: OwnOptimizer | None) -> None:
         assert replica.plan
@@ -43,12 +54,18 @@ class HookRunner:
         uncalled = [name for name in WITH_OPTIMIZER if not optimizer and hooks.called.pop(name, [])]
         owners = *self.trainer.callbacks, hooks.adapter.model
         with replica.collectives.job.running(Mode.ALONE):
-            self.check.check_uncalled([(each, name) for each in owners for name in uncalled if overrides(each, name)])
+            self.check.check_uncalled(
+                [(each, name) for each in owners for name in uncalled if overrides(each, name)]
+            )
         self._watch_logged_values()
         if hooks.has("on_validation_epoch_end"):
-            note("on_validation_epoch_end() sees the whole split as one batch, so a mean over batches may differ from the Trainer's")
+            note(
+                "on_validation_epoch_end() sees the whole split as one batch, so a mean over "
+                "batches may differ from the Trainer's"
+            )
         self.guarded: dict[str, int] = {}  # the last step in which each hook was
-        self.compares: bool | None = None  # whether the ranks agreed on the loss before any hook had run
+        # whether the ranks agreed on the loss before any hook had run
+        self.compares: bool | None = None
         self.training_metrics = contextlib.ExitStack()  # restores them after an evaluation
         self.reported = -1
         replica.before_step, replica.before_evaluation = self.before_step, self._before_evaluation
@@ -58,16 +75,28 @@ class HookRunner:
     def _watch_logged_values(self) -> None:
         """This costs a small all-reduce per step."""
         at_batch_end = self.hooks.called.get("on_train_batch_end", ())
-        with_loss = self.hooks.has("optimizer_step") or any(reads_argument(each, 0) for each in at_batch_end)
-        if self.optimizer and self.together and self.hooks.closed and (with_loss or self.hooks.has(*END)):
+        with_loss = self.hooks.has("optimizer_step") or any(
+            reads_argument(each, 0) for each in at_batch_end
+        )
+        if (
+            self.optimizer
+            and self.together
+            and self.hooks.closed
+            and (with_loss or self.hooks.has(*END))
+        ):
             self.script.logged.watch_all(with_loss)
         if self.plan.microbatches > 1 and any(reads_argument(each, 1) for each in at_batch_end):
-            note("on_train_batch_end() gets the loss of the global batch, but only the last microbatch of its rank")
+            note(
+                "on_train_batch_end() gets the loss of the global batch, but only the last "
+                "microbatch of its rank"
+            )
 
     @contextlib.contextmanager
     def _guard(self, name: str) -> Iterator[None]:
         step, hooks = self.script.task.step, self.hooks
-        due = name in VALIDATION or (is_guarded(step) and name in (*PASS, *UPDATE, "before the gradients"))
+        due = name in VALIDATION or (
+            is_guarded(step) and name in (*PASS, *UPDATE, "before the gradients")
+        )
         if not due or self.guarded.get(name) == step:
             yield
             return
@@ -77,13 +106,18 @@ class HookRunner:
             yield
             if before != list(map(checksum, self.replica.parameters.trainable)):
                 names = calls(list(filter(hooks.has, ("on_before_zero_grad", "optimizer_step"))))
-                raise hooks.rejection(f"{names} changes the weights before their gradients are computed")
+                raise hooks.rejection(
+                    f"{names} changes the weights before their gradients are computed"
+                )
             return
         signature = self.trainer.signature()
         with watching_data(self.replica, f"{name}()"):
             yield
         if name in VALIDATION and signature != self.trainer.signature():
-            raise hooks.rejection(f"{name}() changes the optimizer or a scheduler, which is not supported during validation")
+            raise hooks.rejection(
+                f"{name}() changes the optimizer or a scheduler, which is not supported during "
+                "validation"
+            )
 
     def before_step(self, call: abi.Pass) -> None:
         """Collective in the steps in which the ranks are compared."""
@@ -94,7 +128,12 @@ class HookRunner:
         between_epochs = hooks.has(*EPOCH) and step % self.script.task.steps_per_epoch == 0
         if self.optimizer and (between_epochs or hooks.has("on_train_batch_start")):
             self.optimizer.remember_state()  # a resume repeats these hooks
-        compares = hooks.closed and self.together and self.plan.ranks > 1 and hooks.has(*UPDATE, "on_train_epoch_end")
+        compares = (
+            hooks.closed
+            and self.together
+            and self.plan.ranks > 1
+            and hooks.has(*UPDATE, "on_train_epoch_end")
+        )
         if compares and self.compares is None:
             self.compares = self._ranks_agree(call)
         compares = bool(self.compares) and step > 0 and (between_epochs or is_guarded(step))
@@ -107,7 +146,9 @@ class HookRunner:
             raise
         if compares and not self._ranks_agree(call):
             names = calls(list(filter(hooks.has, (*UPDATE, "on_train_epoch_end"))))
-            raise hooks.rejection(f"after {names}, the ranks train differently: a hook uses the data of its own rank")
+            raise hooks.rejection(
+                f"after {names}, the ranks train differently: a hook uses the data of its own rank"
+            )
 
     def _gather(self, value: tuple[float, str] | None) -> list[tuple[float, str]]:
         with self.replica.collectives.between_passes():
@@ -122,8 +163,15 @@ class HookRunner:
         """The end of an epoch waits until here, because Lightning calls it after validation."""
         replica, loader, step = self.replica, self.replica.loader, call.step
         hook = " or ".join(name + "()" for name in EPOCH if self.hooks.has(name))
-        data = loader.following_edits(hook, step, replica.model, self.plan.rank == 0) if loader else None
-        with data or contextlib.nullcontext(), replica.state.editing(replica.settings.delayed, stage=True):
+        data = (
+            loader.following_edits(hook, step, replica.model, self.plan.rank == 0)
+            if loader
+            else None
+        )
+        with (
+            data or contextlib.nullcontext(),
+            replica.state.editing(replica.settings.delayed, stage=True),
+        ):
             with replica.parameters.masters():
                 if step > 0:
                     self._call_after(step, "on_train_epoch_end")
@@ -134,7 +182,9 @@ class HookRunner:
                 replica.switches.capture_modes()
         replica.parameters.load(call)
         if loader and loader.edits.all.values and replica.counts and replica.settings.reproducible:
-            problem = f"{hook} changes the dataset after the labels of the epoch's first step are counted"
+            problem = (
+                f"{hook} changes the dataset after the labels of the epoch's first step are counted"
+            )
             warn_at_once(f"{problem}: if it changes their number, turn off train.reproducible")
 
     def _call_after(self, step: int, name: str, *arguments: str) -> None:
@@ -142,13 +192,19 @@ class HookRunner:
             return
         self.replica.reseed(name, step)
         try:
-            with self.replica.collectives.in_hooks(), self.trainer.after(step, name != "on_train_epoch_end"):
+            with (
+                self.replica.collectives.in_hooks(),
+                self.trainer.after(step, name != "on_train_epoch_end"),
+            ):
                 self.hooks.call(name, *arguments)
         except Exception as error:
             if self.replica.trained_passes or isinstance(error, LockstepError):
                 raise
             # Checkpoints do not hold the outputs that the steps have collected for it.
-            warn_at_once(f"{name}() is incomplete for the epoch before the resume, because it raised {error!r}")
+            warn_at_once(
+                f"{name}() is incomplete for the epoch before the resume, because it raised "
+                f"{error!r}"
+            )
 
     def _before_evaluation(self) -> None:
         """An evaluation resets all torchmetrics objects, also those that a hook has yet to read."""
@@ -157,15 +213,28 @@ class HookRunner:
             self.training_metrics = keeping_metrics(self.replica.model)
 
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
-        self.script.logged.evaluation = {name: math.nan if value is None else value for name, value in values}
+        self.script.logged.evaluation = {
+            name: math.nan if value is None else value for name, value in values
+        }
         replica = self.replica
-        if values and self.reported != step and self.plan.rank == 0 and replica.passes and not replica.training:
-            with replica.collectives.job.running(Mode.ALONE), replica.on_stream(replica.stream), replica.evaluating(0):
+        if (
+            values
+            and self.reported != step
+            and self.plan.rank == 0
+            and replica.passes
+            and not replica.training
+        ):
+            with (
+                replica.collectives.job.running(Mode.ALONE),
+                replica.on_stream(replica.stream),
+                replica.evaluating(0),
+            ):
                 self.hooks.adapter.report()
         self.reported = step
 
     def finish(self, step: int, values: list[tuple[str, float | None]]) -> None:
-        """Collective. The last checkpoint is already written, so what the hooks change is stored separately."""
+        """Collective. The last checkpoint is already written, so what the hooks change is stored
+        separately."""
         self.evaluated(step, values)
         replica, model = self.replica, self.replica.model
         if not self.hooks.has(*END):
@@ -185,14 +254,20 @@ class HookRunner:
             self._call_after(step, name, *["fit"] * (name == "teardown"))
         after, state = self._checksums(), model.state_dict()
         if before.keys() != after.keys():
-            raise self.hooks.rejection("a hook at the end of training replaces a part of the model, which is not saved")
+            raise self.hooks.rejection(
+                "a hook at the end of training replaces a part of the model, which is not saved"
+            )
         if self.script.keeper:
             path = Path(self.script.keeper[1], FINAL_CHANGES)
             path.unlink(missing_ok=True)
-            if changed := {name: state[name].cpu() for name in after if after[name] != before[name]}:
+            if changed := {
+                name: state[name].cpu() for name in after if after[name] != before[name]
+            }:
                 with replacing(path) as partial:
                     torch.save({"step": step, "tensors": changed}, partial)
 
     def _checksums(self) -> dict[str, object]:
         state = self.replica.model.state_dict() if self.script.keeper else {}
-        return {name: checksum(each) for name, each in state.items() if isinstance(each, torch.Tensor)}
+        return {
+            name: checksum(each) for name, each in state.items() if isinstance(each, torch.Tensor)
+        }

@@ -25,15 +25,19 @@ class Loss(NamedTuple):
     """The loss of a microbatch, with its weight among the microbatches of a step."""
 
     mean: torch.Tensor
-    labels: Any = None  # a number, or a tensor that has not been read yet; None: the mean is over the samples
+    # a number, or a tensor that has not been read yet; None: the mean is over the samples
+    labels: Any = None
 
 
 class Reading(NamedTuple):
-    """How the value of a loss becomes a mean, and what weight that has among the microbatches of a step."""
+    """How the value of a loss becomes a mean, and what weight that has among the microbatches of a
+    step."""
 
-    divisor: str = ""  # "count", which loss() returns; "rows", for a sum over the samples; empty: it is a mean
+    # "count", which loss() returns; "rows", for a sum over the samples; empty: it is a mean
+    divisor: str = ""
     weight: str = "samples"  # or "count"; "labels", counted on the host; or a key of denominators()
-    scale: float = 1  # for "rows" the global batch size; for a denominator, its usual value per sample
+    # for "rows" the global batch size; for a denominator, its usual value per sample
+    scale: float = 1
 
     @property
     def needs_graph(self) -> bool:
@@ -45,13 +49,19 @@ def rows_of(batch: Any) -> int:
 
 
 def is_pair(batch: Any) -> bool:
-    return isinstance(batch, (tuple, list)) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)
+    return (
+        isinstance(batch, (tuple, list)) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)
+    )
 
 
 def is_detector(module: torch.nn.Module) -> bool:
-    """Detectors of torchvision and their stages return losses in training mode, and otherwise boxes."""
+    """Detectors of torchvision and their stages return losses in training mode, and otherwise
+    boxes."""
     names = ("GeneralizedRCNN", "RegionProposalNetwork", "RoIHeads", "RetinaNet", "FCOS", "SSD")
-    return any(each.__module__.startswith("torchvision.") and each.__name__ in names for each in type(module).__mro__)
+    return any(
+        each.__module__.startswith("torchvision.") and each.__name__ in names
+        for each in type(module).__mro__
+    )
 
 
 def main_output(output: Any) -> Any:
@@ -65,7 +75,9 @@ def apply(model: torch.nn.Module, inputs: Any) -> torch.Tensor:
     output = main_output(model(**inputs) if isinstance(inputs, Mapping) else model(inputs))
     if not isinstance(output, torch.Tensor):
         hint = OWN_LOSS + "; for `lockstep predict`, define predict(model, batch)"
-        raise LockstepError(f"the model returned a {type(output).__name__} instead of a tensor", hint)
+        raise LockstepError(
+            f"the model returned a {type(output).__name__} instead of a tensor", hint
+        )
     return output
 
 
@@ -76,20 +88,34 @@ def scalar(value: Any, what: str) -> float:
 
 
 def checked(result: Any) -> tuple[torch.Tensor, Any]:
-    value, count = result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
+    value, count = (
+        result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
+    )
     if not isinstance(value, torch.Tensor) or value.numel() != 1:
-        what = f"a tensor of shape {list(value.shape)}" if isinstance(value, torch.Tensor) else type(value).__name__
-        raise LockstepError(f"loss() returned {what} instead of a scalar tensor", "return a mean, or a sum and a count")
+        what = (
+            f"a tensor of shape {list(value.shape)}"
+            if isinstance(value, torch.Tensor)
+            else type(value).__name__
+        )
+        raise LockstepError(
+            f"loss() returned {what} instead of a scalar tensor",
+            "return a mean, or a sum and a count",
+        )
     if getattr(count, "requires_grad", False):
-        raise LockstepError("the count that loss() returned requires a gradient", "to combine two losses, add them")
+        raise LockstepError(
+            "the count that loss() returned requires a gradient", "to combine two losses, add them"
+        )
     if isinstance(count, torch.Tensor) and count.numel() == 1:
         return value.reshape(()), count.reshape(())
-    return value.reshape(()), None if count is None else scalar(count, "the count that loss() returned")
+    return value.reshape(()), None if count is None else scalar(
+        count, "the count that loss() returned"
+    )
 
 
 @contextlib.contextmanager
 def thawed(model: torch.nn.Module) -> Iterator[None]:
-    """The loss of a frozen average of the weights would have no graph. A much larger frozen part is a base model."""
+    """The loss of a frozen average of the weights would have no graph. A much larger frozen part is
+    a base model."""
     parameters = [each for each in model.parameters() if each.is_floating_point()]
     frozen = [each for each in parameters if not each.requires_grad]
     if 3 * sum(each.numel() for each in frozen) > 2 * sum(each.numel() for each in parameters):
@@ -101,7 +127,8 @@ def thawed(model: torch.nn.Module) -> Iterator[None]:
 
 
 class Objective:
-    """Computes the loss of a batch with the file's loss(), a default loss or the model's own, in this order."""
+    """Computes the loss of a batch with the file's loss(), a default loss or the model's own, in
+    this order."""
 
     def __init__(self, script: Script, model: torch.nn.Module, settings: Settings) -> None:
         self.script = script
@@ -111,15 +138,20 @@ class Objective:
         self.own = script.defines("loss")
         for key in ("label_smoothing", "class_weights"):
             if self.own and settings.loss[key]:
-                raise LockstepError(f"{key} has no effect, because the file defines loss()", "remove one of them")
+                raise LockstepError(
+                    f"{key} has no effect, because the file defines loss()", "remove one of them"
+                )
         self.default = DefaultLoss(self.options, settings.hdf5)
         self.builtin_metrics = bool(settings.hdf5) and not self.own
         self.function = script.task.given_to(script.module.loss, 2) if self.own else None
         self.may_skip = self.own and foresee(script).skips  # by returning None
-        self.correctable = self.own  # whether it is not one of Lockstep's losses; known after the first pass
-        self.reading: Reading | None = None  # where the split check has found the declared one to be wrong
+        # whether it is not one of Lockstep's losses; known after the first pass
+        self.correctable = self.own
+        # where the split check has found the declared one to be wrong
+        self.reading: Reading | None = None
         self.step_samples = 0  # in the global batch, if a batch sampler decides that
-        self.detectors: list[torch.nn.Module] = []  # in training mode for the loss, unlike their layers
+        # in training mode for the loss, unlike their layers
+        self.detectors: list[torch.nn.Module] = []
         self.shifts_labels = any(
             type(each).__name__.endswith(("ForCausalLM", "LMHeadModel"))
             or getattr(each, "loss_type", "") == "ForCausalLM"
@@ -165,23 +197,33 @@ class Objective:
         if self.function:
             result = self.function(self.model, batch)
             if result is None and not self.may_skip:
-                hint = f"return the loss; to skip a batch, write `return None` in {self.name} itself"
-                raise LockstepError(f"{self.name} returned NoneType instead of a scalar tensor", hint)
+                hint = (
+                    f"return the loss; to skip a batch, write `return None` in {self.name} itself"
+                )
+                raise LockstepError(
+                    f"{self.name} returned NoneType instead of a scalar tensor", hint
+                )
             return (torch.zeros(()), 0.0) if result is None else checked(result)
         if is_pair(batch):
             return self.default.mean(apply(self.model, batch[0]), batch[1], training), None
         output = self.model(**batch) if isinstance(batch, Mapping) else None
         mean = output.get("loss") if isinstance(output, Mapping) else getattr(output, "loss", None)
         if mean is None:
-            message = "the default loss needs (input, target) pairs, or dicts from which the model computes a loss"
+            message = (
+                "the default loss needs (input, target) pairs, or dicts from which the model "
+                "computes a loss"
+            )
             raise LockstepError(message, OWN_LOSS)
         if self.options["class_weights"]:
-            raise LockstepError("class_weights has no effect, because the model computes its loss", OWN_LOSS)
+            raise LockstepError(
+                "class_weights has no effect, because the model computes its loss", OWN_LOSS
+            )
         self.correctable = True
         return checked(mean)[0], None
 
     def loss(self, batch: Any, training: bool) -> Loss:
-        """Does not wait for the device. The labels of a default loss are counted by inspect() instead."""
+        """Does not wait for the device. The labels of a default loss are counted by inspect()
+        instead."""
         rows = max(rows_of(batch), 1) if self.reading else 0
         with thawed(self.model) if self.needs_graph and not training else contextlib.nullcontext():
             value, count = self.evaluate_loss(batch, training)
@@ -189,17 +231,24 @@ class Objective:
             return Loss(value, count)
         reading = self.reading or Reading(divisor="count", weight="count")
         if reading.divisor == "rows":
-            return Loss(value.float() * (((training and self.step_samples) or reading.scale) / rows))
+            return Loss(
+                value.float() * (((training and self.step_samples) or reading.scale) / rows)
+            )
         if reading.needs_graph:
-            denominator = denominators(value).get(reading.weight)  # absent if this batch took another branch
+            # absent if this batch took another branch
+            denominator = denominators(value).get(reading.weight)
             return Loss(value, reading.scale * rows if denominator is None else denominator.value)
         if reading.divisor == "count" and count is not None:
-            divisor = count.float() + (count == 0) if isinstance(count, torch.Tensor) else count or 1  # never 0
+            # never 0
+            divisor = (
+                count.float() + (count == 0) if isinstance(count, torch.Tensor) else count or 1
+            )
             value = value.float() / divisor
         return Loss(value, count if reading.weight == "count" else None)
 
     def inspect(self, batch: Any, size: int | None = None) -> float | None:
-        """Checks the targets of a default loss while the batch is on the host, and returns the number of labels.
+        """Checks the targets of a default loss while the batch is on the host, and returns the
+        number of labels.
 
         `size` is the number of samples, if that varies between microbatches.
         """
@@ -214,10 +263,18 @@ class Objective:
         labels = batch.get("labels") if isinstance(batch, Mapping) else None
         if not isinstance(labels, torch.Tensor) or labels.is_floating_point():
             return None
-        return float(((labels[..., 1:] if self.shifts_labels and labels.ndim > 1 else labels) != -100).sum())
+        return float(
+            ((labels[..., 1:] if self.shifts_labels and labels.ndim > 1 else labels) != -100).sum()
+        )
 
     def warn_of_padding(self, batch: Any, loss: Loss) -> None:
         if self.own and loss.labels is None and not self.reading:
-            if any(each.dtype == torch.int64 and bool((each.to_dense() == -100).any()) for each in tensors_in(batch)):
-                remedy = "return a sum and a count, so that the result does not depend on the microbatch size"
+            if any(
+                each.dtype == torch.int64 and bool((each.to_dense() == -100).any())
+                for each in tensors_in(batch)
+            ):
+                remedy = (
+                    "return a sum and a count, so that the result does not depend on the "
+                    "microbatch size"
+                )
                 note(f"loss() returns a mean, but the batch has masked labels (-100): {remedy}")

@@ -1,4 +1,5 @@
-"""Runs the torch.optim optimizers of the user's file on the trainer's master weights and reduced gradients.
+"""Runs the torch.optim optimizers of the user's file on the trainer's master weights and reduced
+gradients.
 
 The public methods are the requests of trainer/external/torch_optimizer.cpp.
 """
@@ -24,7 +25,14 @@ from .closure import needs_closure, reevaluate, steps_without_closure
 from .command_job import Mode
 from .recipe.lightning_hooks import GRADIENT, UPDATE
 from .recipe.lightning_update import Update, call_gradient_hooks
-from .recipe.optimizers import call_file, has_modes, layout_of, load_states, match_layout, read_state
+from .recipe.optimizers import (
+    call_file,
+    has_modes,
+    layout_of,
+    load_states,
+    match_layout,
+    read_state,
+)
 from .replica import Replica
 from .schedule import Schedule, direction_of
 from .state.optimizer_objects import OptimizerObjects, is_foreign
@@ -33,72 +41,110 @@ from .state.variables import on_own_device
 
 def is_fused_adam(optimizer: Any) -> bool:
     """These kernels scale the gradients and skip the step themselves, as they do for GradScaler."""
-    plain = type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) and not has_step_pre_hooks(optimizer)
+    plain = type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) and not has_step_pre_hooks(
+        optimizer
+    )
     return plain and all(group.get("fused") for group in optimizer.param_groups)
 
 
 def closure_needs_bulk() -> LockstepError:
-    return LockstepError("an optimizer with a closure needs all ranks in each step", "set sync.name to bulk")
+    return LockstepError(
+        "an optimizer with a closure needs all ranks in each step", "set sync.name to bulk"
+    )
 
 
 class OwnOptimizer:
     """The optimizers and schedulers that optimizer() returns, with their checkpoint state."""
 
-    def __init__(self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool, ema: bool) -> None:
-        """`peak`, `best`, `ema`: rate.peak, eval.best, train.ema. `periodic`: there are evaluations during training."""
+    def __init__(
+        self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool, ema: bool
+    ) -> None:
+        """`peak`, `best`, `ema`: rate.peak, eval.best, train.ema. `periodic`: there are evaluations
+        during training."""
         self.replica, self.parameters = replica, replica.parameters
         self.on_gpu = replica.device.type == "cuda"
         script = replica.script
         known = set(replica.model.state_dict(keep_vars=True))
         with self.parameters.masters():
             self.optimizers, schedulers = call_file(script, replica.model)
-        if added := [name for name in replica.model.state_dict(keep_vars=True) if name not in known]:
-            warn(f"optimizer() adds {listing(added)} to the model, which is too late to save it: create it in model()")
+        if added := [
+            name for name in replica.model.state_dict(keep_vars=True) if name not in known
+        ]:
+            warn(
+                f"optimizer() adds {listing(added)} to the model, which is too late to save it: "
+                "create it in model()"
+            )
         for each in schedulers:
-            if each.follows_evaluations and script.logged.watch(each.monitor, replica.result_names()):
+            if each.follows_evaluations and script.logged.watch(
+                each.monitor, replica.result_names()
+            ):
                 each.follows_evaluations, each.logged = False, script.logged
                 if replica.settings.rule != "bulk":
-                    raise LockstepError(f"monitoring '{each.monitor}' needs all ranks in each step", "set sync.name to bulk")
+                    raise LockstepError(
+                        f"monitoring '{each.monitor}' needs all ranks in each step",
+                        "set sync.name to bulk",
+                    )
         for each in (each for each in schedulers if each.follows_evaluations):
             if each.mode == direction_of(best):
                 each.monitor = each.monitor or best.partition("=")[0]
             if not periodic:
-                warn("ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs or eval.every_steps")
+                warn(
+                    "ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs "
+                    "or eval.every_steps"
+                )
             elif (results := replica.result_names()) is not None:
                 each.metric_among(results)
         self.schedule = Schedule(self.optimizers, schedulers, script.task, runs_ahead=self.on_gpu)
         assert replica.plan
-        self.definition = repr((script.digest, script.task.args, replica.plan.steps, replica.plan.steps_per_epoch))
+        self.definition = repr(
+            (script.digest, script.task.args, replica.plan.steps, replica.plan.steps_per_epoch)
+        )
         first = self.schedule.groups[0]
         own_peak = first.get("max_lr", first.get("initial_lr", first.get("lr")))
-        # The config's schedule, divided by this, multiplies the learning rates of the file. Both are f32.
+        # The config's schedule, divided by this, multiplies the learning rates of the file. Both
+        # are f32.
         self.unit = ctypes.c_float(float(own_peak or 1) if sets_peak else peak).value
         self.factor = 1.0
         self.stream: int | None = None  # of the last step
         self.hooked = script.hooks.has(*UPDATE)
-        self.fused = all(map(is_fused_adam, self.optimizers)) and not script.hooks.has(*GRADIENT, "optimizer_step")
-        self.discarded = False  # whether hooks have dropped the gradients of the last step that had NaN or Inf
+        self.fused = all(map(is_fused_adam, self.optimizers)) and not script.hooks.has(
+            *GRADIENT, "optimizer_step"
+        )
+        # whether hooks have dropped the gradients of the last step that had NaN or Inf
+        self.discarded = False
         self.foreign = any(map(is_foreign, self.optimizers))
-        # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as row-wise Adagrad.
+        # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as
+        # row-wise Adagrad.
         self.sparse = {
             each
             for optimizer in self.optimizers
             for group in optimizer.param_groups
             for each in group["params"]
             if isinstance(optimizer, torch.optim.SparseAdam)
-            or (each in replica.preparation.sparse and not type(optimizer).__module__.startswith("torch."))
+            or (
+                each in replica.preparation.sparse
+                and not type(optimizer).__module__.startswith("torch.")
+            )
         }
         self.used = [False] * len(self.parameters.trainable)  # in any step so far
         self.evaluation: tuple[int, dict[str, float]] | None = None
-        self.lock = threading.Lock()  # another thread may save a checkpoint while the next step begins
+        # another thread may save a checkpoint while the next step begins
+        self.lock = threading.Lock()
         self.closures = list(map(needs_closure, self.optimizers))
         self._check()
         self._use_modes(ema)
-        self.before_hook: dict[str, Any] | None = None  # what to save until the step is done; a resume repeats the hook
+        # what to save until the step is done; a resume repeats the hook
+        self.before_hook: dict[str, Any] | None = None
         self.initial_groups = [len(each.param_groups) for each in self.optimizers]
         self.objects = OptimizerObjects(self.optimizers, replica.model)
         names = " and ".join(type(each).__name__ for each in self.optimizers)
-        rate = f"{peak:g} (rate.peak)" if sets_peak else "unset" if own_peak is None else f"{float(own_peak):g}"
+        rate = (
+            f"{peak:g} (rate.peak)"
+            if sets_peak
+            else "unset"
+            if own_peak is None
+            else f"{float(own_peak):g}"
+        )
         function = getattr(script.module.optimizer, "__name__", "optimizer")
         recipe["optimizer"] = f"{names} from {function}() with lr {rate}"
         if schedulers:
@@ -107,24 +153,37 @@ class OwnOptimizer:
     def _check(self) -> None:
         stepped = {each for group in self.schedule.groups for each in group["params"]}
         if any(each.requires_grad for each in stepped.difference(self.replica.model.parameters())):
-            hint = "register all parameters in the module that model() returns, so that they are synchronised and saved"
+            hint = (
+                "register all parameters in the module that model() returns, so that they are "
+                "synchronised and saved"
+            )
             raise LockstepError("the optimizer has parameters that are not in the model", hint)
         named = zip(self.parameters.names, self.parameters.trainable)
         if left := [name for name, each in named if each.requires_grad and each not in stepped]:
-            note(f"the optimizer does not update {listing(left)}; with requires_grad=False they would not be sent")
+            note(
+                f"the optimizer does not update {listing(left)}; with requires_grad=False they "
+                "would not be sent"
+            )
         if self.replica.settings.rule != "bulk" and any(self.closures):
             raise closure_needs_bulk()
         self._reject_local_gradients()
         self._keep_batches()
 
     def _reject_local_gradients(self) -> None:
-        """Opacus, for example, computes the update from per-sample gradients, which only one microbatch has."""
+        """Opacus, for example, computes the update from per-sample gradients, which only one
+        microbatch has."""
         assert self.replica.plan
         own = [each for each in self.optimizers if is_foreign(each)]
         if own and self.replica.pass_attributes and self.replica.plan.microbatches > 1:
             problem = f"a pass stores {listing(self.replica.pass_attributes)} on the parameters"
-            problem += f", but the optimizer {type(own[0]).__name__} would see only those of one microbatch"
-            raise LockstepError(problem, "use one rank without gradient accumulation, or your own loop with `lockstep run`")
+            problem += (
+                f", but the optimizer {type(own[0]).__name__} would see only those of one "
+                "microbatch"
+            )
+            raise LockstepError(
+                problem,
+                "use one rank without gradient accumulation, or your own loop with `lockstep run`",
+            )
         self._clear_own_gradients()
 
     def _clear_own_gradients(self) -> None:
@@ -145,7 +204,10 @@ class OwnOptimizer:
             each.train()
         if self.with_modes and self.replica.settings.local_steps:
             name = type(self.with_modes[0]).__name__
-            warn(f"{name}.eval() is not called, because its state differs between replicas: set sync.name to bulk")
+            warn(
+                f"{name}.eval() is not called, because its state differs between replicas: set "
+                "sync.name to bulk"
+            )
         elif self.with_modes and not ema:
             self.replica.evaluation_weights = functools.lru_cache(1)(self._evaluation_weights)
 
@@ -182,20 +244,36 @@ class OwnOptimizer:
         with self.replica.on_stream(self.stream):
             self.schedule.advance(step, self.evaluation)
             values = (value for group in self.schedule.groups for value in group.values())
-            # The log and checkpoints read such values on the default stream, for which the first step does not wait.
-            if self.stream is None or any([isinstance(each, torch.Tensor) and each.is_cuda for each in values]):
+            # The log and checkpoints read such values on the default stream, for which the first
+            # step does not wait.
+            if self.stream is None or any(
+                [isinstance(each, torch.Tensor) and each.is_cuda for each in values]
+            ):
                 torch.cuda.current_stream().synchronize()
 
     def step(
-        self, values: int, gradients: int, scale: int, clip: int, skip: int, used: int, once_used: bool, stream: int
+        self,
+        values: int,
+        gradients: int,
+        scale: int,
+        clip: int,
+        skip: int,
+        used: int,
+        once_used: bool,
+        stream: int,
     ) -> None:
-        """The arguments are addresses of device memory. Only fused Adam needs none of them on the host."""
+        """The arguments are addresses of device memory. Only fused Adam needs none of them on the
+        host."""
         replica, self.stream = self.replica, stream
         with replica.on_stream(stream):
             if replica.script.logged.watched:
                 with replica.collectives.between_passes():
-                    begins_epoch = self.schedule.step % (replica.script.task.steps_per_epoch or 1) == 0
-                    replica.script.logged.end_step(replica.device, replica.settings.ranks, begins_epoch)
+                    begins_epoch = (
+                        self.schedule.step % (replica.script.task.steps_per_epoch or 1) == 0
+                    )
+                    replica.script.logged.end_step(
+                        replica.device, replica.settings.ranks, begins_epoch
+                    )
             skipped = replica.scalar_at(skip).view(torch.int32)
             if (self.hooked or not (self.fused and self.on_gpu)) and skipped.item():
                 return self._show_nonfinite(gradients)
@@ -249,30 +327,37 @@ class OwnOptimizer:
         if hooks.has(*GRADIENT):
             views = self.parameters.trainable_array(gradients)[1]
             self._attach([each.clone() for each in views], [True] * len(views))
-            with swallowed(), self.replica.collectives.job.running(Mode.ALONE):  # the trainer reports the cause
+            with swallowed(), self.replica.collectives.job.running(Mode.ALONE):
+                # the trainer reports the cause
                 call_gradient_hooks(hooks, self.optimizers[0])
                 self.discarded = all(each.grad is None for each in trainable)
             for parameter in trainable:
                 parameter.grad = None
 
     def _keeping_changes(self) -> contextlib.AbstractContextManager[None]:
-        """Code other than PyTorch's may change the state of the module, as when it averages the weights."""
+        """Code other than PyTorch's may change the state of the module, as when it averages the
+        weights."""
         replica = self.replica
         if self.foreign or self.hooked or any(map(has_step_hooks, self.optimizers)):
             return replica.state.editing(replica.settings.delayed)
         return contextlib.nullcontext()
 
-    def _step_one(self, i: int, attach: Callable[[], bool], closure: Callable[[], torch.Tensor]) -> None:
+    def _step_one(
+        self, i: int, attach: Callable[[], bool], closure: Callable[[], torch.Tensor]
+    ) -> None:
         optimizer = self.optimizers[i]
         if self.closures[i] is None:
-            self.closures[i] = not steps_without_closure(optimizer, self.parameters.trainable, attach)
+            self.closures[i] = not steps_without_closure(
+                optimizer, self.parameters.trainable, attach
+            )
         elif not self.closures[i]:
             optimizer.step()
         if self.closures[i]:
             optimizer.step(closure)
 
     def _attach(self, views: list[torch.Tensor], flags: list[bool]) -> bool:
-        """Optimizers of other libraries get copies: they may keep a gradient, which the next one would overwrite."""
+        """Optimizers of other libraries get copies: they may keep a gradient, which the next one
+        would overwrite."""
         for parameter, view, flag in zip(self.parameters.trainable, views, flags):
             if flag and self.sparse and parameter in self.sparse:
                 parameter.grad = view.to_sparse(1)
@@ -281,18 +366,26 @@ class OwnOptimizer:
         return any(flags)
 
     def _usage(self, address: int, once_used: bool) -> list[bool]:
-        """Which parameters have a gradient on any rank. If this rank has used all, the GPU need not be asked."""
+        """Which parameters have a gradient on any rank. If this rank has used all, the GPU need not
+        be asked."""
         if self.replica.used_all and not self.replica.settings.delayed:
             self.used = [True] * len(self.used)
             return self.used
-        flags = list(map(bool, abi.tensor_at(address, [len(self.used)], self.replica.device).tolist()))
+        flags = list(
+            map(bool, abi.tensor_at(address, [len(self.used)], self.replica.device).tolist())
+        )
         self.used = list(map(max, self.used, flags))
         return self.used if once_used else flags
 
     @contextlib.contextmanager
     def _scaled_rates(self) -> Iterator[None]:
-        """Schedulers compute each learning rate from the previous one, so the factor must not remain in it."""
-        groups = [] if self.factor == 1 else [each for each in self.schedule.groups if each.get("lr") is not None]
+        """Schedulers compute each learning rate from the previous one, so the factor must not
+        remain in it."""
+        groups = (
+            []
+            if self.factor == 1
+            else [each for each in self.schedule.groups if each.get("lr") is not None]
+        )
         rates = [each["lr"] for each in groups]
         for group, rate in zip(groups, rates):
             group["lr"] = rate * self.factor
@@ -303,7 +396,9 @@ class OwnOptimizer:
     def _state(self) -> dict[str, Any]:
         return {
             "layout": layout_of(self.optimizers, self.replica.model),
-            "added_groups": [len(each.param_groups) - n for each, n in zip(self.optimizers, self.initial_groups)],
+            "added_groups": [
+                len(each.param_groups) - n for each, n in zip(self.optimizers, self.initial_groups)
+            ],
             "closures": self.closures,
             "definition": self.definition,
             "optimizers": [each.state_dict() for each in self.optimizers],
@@ -326,7 +421,11 @@ class OwnOptimizer:
             torch.save(self.before_hook or self._state(), self.saved)
         memory = self.saved.getbuffer()
         address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
-        return {"address": address, "size": len(memory), "modes": self.replica.evaluation_weights is not None}
+        return {
+            "address": address,
+            "size": len(memory),
+            "modes": self.replica.evaluation_weights is not None,
+        }
 
     def free_saved(self) -> None:
         del self.saved

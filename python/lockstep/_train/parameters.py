@@ -1,6 +1,7 @@
 """Connects a module's parameters to the trainer's flat arrays.
 
-A contiguous f32 or complex parameter becomes a view of its master value. Others are copied from it before each step.
+A contiguous f32 or complex parameter becomes a view of its master value. Others are copied from it
+before each step.
 """
 
 from __future__ import annotations
@@ -28,24 +29,43 @@ def real_shape(parameter: torch.Tensor) -> tuple[int, ...]:
 
 
 class Parameters:
-    """The stored parameters, in backward order. `fired` lists the gradients of a trial pass, with repetitions."""
+    """The stored parameters, in backward order. `fired` lists the gradients of a trial pass, with
+    repetitions."""
 
     def __init__(
-        self, model: nn.Module, stored: dict[nn.Parameter, str], trained: set[nn.Parameter], fired: list[nn.Parameter]
+        self,
+        model: nn.Module,
+        stored: dict[nn.Parameter, str],
+        trained: set[nn.Parameter],
+        fired: list[nn.Parameter],
     ) -> None:
-        """`trained` are those that have room for a gradient, even if they are frozen for a while."""
+        """`trained` are those that have room for a gradient, even if they are frozen for a
+        while."""
         times = collections.Counter(fired)
         last = {parameter: i for i, parameter in enumerate(fired)}
         # A gradient that arrived twice or never is known to be complete only when backward ends.
-        self.all = sorted(stored, key=lambda each: (each not in trained, times[each] != 1, last.get(each, math.inf)))
+        self.all = sorted(
+            stored,
+            key=lambda each: (each not in trained, times[each] != 1, last.get(each, math.inf)),
+        )
         self.early = sum(count == 1 for count in times.values())
         self.names = [stored[each] for each in self.all]
         self.device = self.all[0].device
         self.trainable = [each for each in self.all if each in trained]
         self.matrices = hidden_matrices(model, [each for each in self.all if times[each]])
-        if unused := [stored[each] for each in self.trainable if each.requires_grad and not times[each]]:
-            note(f"unused parameters in the first microbatch: {listing(unused)}; steps that do not use them skip them")
-        packed = {each for rnn in model.modules() if isinstance(rnn, nn.RNNBase) for each in rnn.parameters()}
+        if unused := [
+            stored[each] for each in self.trainable if each.requires_grad and not times[each]
+        ]:
+            note(
+                f"unused parameters in the first microbatch: {listing(unused)}; steps that do not "
+                "use them skip them"
+            )
+        packed = {
+            each
+            for rnn in model.modules()
+            if isinstance(rnn, nn.RNNBase)
+            for each in rnn.parameters()
+        }
         self.copied = {
             i
             for i, each in enumerate(self.all)
@@ -61,12 +81,22 @@ class Parameters:
 
     def declarations(self) -> list[abi.Parameter]:
         def flags(parameter: nn.Parameter) -> int:
-            return abi.NO_DECAY if parameter.ndim < 2 else abi.MATRIX if parameter in self.matrices else 0
+            return (
+                abi.NO_DECAY
+                if parameter.ndim < 2
+                else abi.MATRIX
+                if parameter in self.matrices
+                else 0
+            )
 
-        return [abi.parameter(name, real_shape(each), flags(each)) for name, each in zip(self.names, self.all)]
+        return [
+            abi.parameter(name, real_shape(each), flags(each))
+            for name, each in zip(self.names, self.all)
+        ]
 
     def make_room(self) -> None:
-        """Moves the weights to the host if the GPU cannot hold them and the trainer's values and gradients."""
+        """Moves the weights to the host if the GPU cannot hold them and the trainer's values and
+        gradients."""
         needed = 8 * sum(math.prod(real_shape(each)) for each in self.all)
         if torch.cuda.mem_get_info(self.device)[0] < needed + HEADROOM:
             for i, parameter in enumerate(self.all):
@@ -75,27 +105,38 @@ class Parameters:
             torch.cuda.empty_cache()
 
     def _view(self, address: int, like: nn.Parameter) -> torch.Tensor:
-        return abi.tensor_at(address, like.shape, self.device, torch.complex64 if like.is_complex() else torch.float32)
+        return abi.tensor_at(
+            address,
+            like.shape,
+            self.device,
+            torch.complex64 if like.is_complex() else torch.float32,
+        )
 
     def _views(self, addresses: Any, parameters: list[nn.Parameter]) -> list[torch.Tensor]:
         """The trainer alternates between a few arrays."""
         if len(self.arrays.get(addresses[0], ())) != len(parameters):
-            self.arrays[addresses[0]] = [self._view(addresses[i], each) for i, each in enumerate(parameters)]
+            self.arrays[addresses[0]] = [
+                self._view(addresses[i], each) for i, each in enumerate(parameters)
+            ]
         return self.arrays[addresses[0]]
 
     def initialise(self, call: abi.Pass) -> None:
         for view, parameter in zip(self._views(call.parameters, self.all), self.all):
             view.copy_(parameter)
         self.load(call)
-        self.offsets = [call.parameters[i] - call.parameters[0] for i in range(len(self.trainable))]  # in bytes
+        # in bytes
+        self.offsets = [call.parameters[i] - call.parameters[0] for i in range(len(self.trainable))]
 
     def load(self, call: abi.Pass, weights: Callable[[int], torch.Tensor] | None = None) -> None:
-        """`weights` gives the array that replaces the trainable parameters after a number of steps."""
+        """`weights` gives the array that replaces the trainable parameters after a number of
+        steps."""
         addresses = call.parameters
         self.loaded = addresses[0]
         if weights:
             start = weights(call.step).data_ptr()
-            addresses = [start + each for each in self.offsets] + addresses[len(self.offsets) : len(self.all)]
+            addresses = [start + each for each in self.offsets] + addresses[
+                len(self.offsets) : len(self.all)
+            ]
         values = self._views(addresses, self.all)
         if values is not self.values:
             self.values = values
@@ -107,7 +148,8 @@ class Parameters:
             for_all(foreach_copy_, ((self.all[i], values[i]) for i in self.copied))
 
     def check_bound(self) -> None:
-        """Forward may give a parameter new memory, as `.to(memory_format=...)` or `p.data = p.data.clamp(...)` do."""
+        """Forward may give a parameter new memory, as `.to(memory_format=...)` or
+        `p.data = p.data.clamp(...)` do."""
         addresses = [each.data_ptr() for each in self.all]
         if addresses == self.addresses:
             return
@@ -124,7 +166,10 @@ class Parameters:
     def trainable_array(self, address: int) -> tuple[torch.Tensor, list[torch.Tensor]]:
         """An array that is laid out like the trainable parameters, whole and per parameter."""
         if address not in self.flat_arrays:
-            views = [self._view(address + offset, each) for offset, each in zip(self.offsets, self.trainable)]
+            views = [
+                self._view(address + offset, each)
+                for offset, each in zip(self.offsets, self.trainable)
+            ]
             length = (self.offsets[-1] + views[-1].nbytes) // torch.float32.itemsize
             self.flat_arrays[address] = abi.tensor_at(address, [length], self.device), views
         return self.flat_arrays[address]
@@ -138,7 +183,8 @@ class Parameters:
 
     @contextlib.contextmanager
     def masters(self, address: int | None = None) -> Iterator[None]:
-        """In this block the trainable parameters are the master values, by default those of the last pass."""
+        """In this block the trainable parameters are the master values, by default those of the
+        last pass."""
         loaded = self.values[0].data_ptr()
         values = self.trainable_array(address or loaded)[1]
         is_loaded = address in (None, loaded)
@@ -153,7 +199,8 @@ class Parameters:
             self.all[i].data = data
 
     def detach(self) -> None:
-        """Gives each parameter a copy of its master value, which later changes then leave as it is."""
+        """Gives each parameter a copy of its master value, which later changes then leave as it
+        is."""
         for parameter, value in zip(self.all, self.values):
             parameter.data = value.to(parameter.dtype, copy=True)
 

@@ -1,7 +1,8 @@
 """lockstep.allgather() and the other collectives inside the passes of `lockstep train`.
 
-All ranks call a barrier at the end of describe(). From the first collective in a training pass on, each training
-callback ends with one too, so that a rank that fails or skips a collective cannot leave the others waiting.
+All ranks call a barrier at the end of describe(). From the first collective in a training pass on,
+each training callback ends with one too, so that a rank that fails or skips a collective cannot
+leave the others waiting.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ def _trains(settings: Settings, plan: Plan | None) -> bool:
 
 @contextlib.contextmanager
 def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
-    """Around the describe() callback, which builds the model and runs the trial passes. Collective in training."""
+    """Around the describe() callback, which builds the model and runs the trial passes. Collective
+    in training."""
     job = _command()
     if not _trains(settings, plan):
         job.mode = Mode.ALONE  # also afterwards, for predictions
@@ -49,8 +51,13 @@ def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
     job.mode = Mode.APART
     try:
         if job.consulted and guessed[:2] != job.place[:2]:
-            message = f"before MPI started, this rank was reported as {guessed.rank} of {guessed.size}, which is wrong"
-            raise LockstepError(message, "with this launcher, call rank() and size() only in model() or later")
+            message = (
+                f"before MPI started, this rank was reported as {guessed.rank} of {guessed.size}, "
+                "which is wrong"
+            )
+            raise LockstepError(
+                message, "with this launcher, call rank() and size() only in model() or later"
+            )
         with job.running(Mode.TOGETHER):
             yield
         if job.place.size > 1:
@@ -67,19 +74,22 @@ def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
 
 @contextlib.contextmanager
 def callback(call: abi.Pass) -> Iterator[None]:
-    """Around every later callback. Only code within PassCollectives.active() sees the other ranks."""
+    """Around every later callback. Only code within PassCollectives.active() sees the other
+    ranks."""
     job = _command()
     training = call.mode != abi.EVALUATE
     try:
         with job.running(Mode.ALONE):
             yield
         if training and job.in_step:
-            if not 0 <= call.count[0] < math.inf:  # the trainer would notice this too late for the other ranks
+            if not 0 <= call.count[0] < math.inf:
+                # the trainer would notice this too late for the other ranks
                 hint = "return the number of labels, which is 0 or more"
                 raise LockstepError(f"the loss has the count {call.count[0]}", hint)
             job.barrier("the end of the forward or backward pass")
     except BaseException as raised:
-        # After a hardware fault the trainer does not finish the step, and notifies the other ranks itself.
+        # After a hardware fault the trainer does not finish the step, and notifies the other ranks
+        # itself.
         if training and job.in_step and (error := as_error(raised)).status != UNFIT:
             job.report(error)
         raise
@@ -97,62 +107,81 @@ def _obstacle(settings: Settings, plan: Plan) -> tuple[str, str] | None:
     if settings.balanced:
         return "batch.balance moves microbatches between ranks", "set batch.balance to false"
     if plan.microbatches % plan.ranks:
-        hint = f"make batch.global a multiple of {plan.ranks} x batch.microbatch, or set batch.per_rank instead"
-        return f"{plan.ranks} ranks cannot share {plan.microbatches} microbatches per step equally", hint
+        hint = (
+            f"make batch.global a multiple of {plan.ranks} x batch.microbatch, or set "
+            "batch.per_rank instead"
+        )
+        return (
+            f"{plan.ranks} ranks cannot share {plan.microbatches} microbatches per step equally",
+            hint,
+        )
     return None
 
 
 def _without_nan(gradients: tuple[torch.Tensor | None, ...]) -> tuple[torch.Tensor | None, ...]:
-    return tuple(None if each is None else each.nan_to_num(0, math.inf, -math.inf) for each in gradients)
+    return tuple(
+        None if each is None else each.nan_to_num(0, math.inf, -math.inf) for each in gradients
+    )
 
 
 class PassCollectives:
-    """Lets the training passes communicate. Create it within describing(), once the model is built."""
+    """Lets the training passes communicate. Create it within describing(), once the model is
+    built."""
 
-    def __init__(self, model: nn.Module, settings: Settings, plan: Plan | None, global_batch: int) -> None:
+    def __init__(
+        self, model: nn.Module, settings: Settings, plan: Plan | None, global_batch: int
+    ) -> None:
         self.global_batch = global_batch
-        self.used = False  # whether a training pass has called a collective, other than for SyncBatchNorm
+        # whether a training pass has called a collective, other than for SyncBatchNorm
+        self.used = False
         self.settings = settings
         self.plan = plan if _trains(settings, plan) else None
         self.job = _command()
         self.job.mode = Mode.ALONE
         self.job.before_collective = self.expect_use
         if self.plan and any(isinstance(each, nn.SyncBatchNorm) for each in model.modules()):
-            if not _obstacle(settings, self.plan):  # otherwise the layers may still be in evaluation mode
+            if not _obstacle(settings, self.plan):
+                # otherwise the layers may still be in evaluation mode
                 self._keep_in_step()
 
     def expect_use(self, tag: bytes = b"") -> None:
-        """Precedes each collective of a training pass. A restart that skips the trial passes calls it itself."""
+        """Precedes each collective of a training pass. A restart that skips the trial passes calls
+        it itself."""
         for_norm = tag == TAG.encode()
         if (plan := self.plan) is None or self.used:
             self.used = self.used or not for_norm
             return
         what = TAG if for_norm else "a collective in the training pass"
         if plan.ranks > 1 and (obstacle := _obstacle(self.settings, plan)):
-            raise LockstepError(f"{what} needs all ranks to run each pass together, but {obstacle[0]}", obstacle[1])
+            raise LockstepError(
+                f"{what} needs all ranks to run each pass together, but {obstacle[0]}", obstacle[1]
+            )
         self.used = not for_norm
         self._keep_in_step()
         if self.used and self.settings.evaluates:
             note(
-                "in evaluation, collectives cover only one microbatch, so the evaluation loss may depend on its size: "
-                "choose the best checkpoint by a metric of the whole split (eval.best)"
+                "in evaluation, collectives cover only one microbatch, so the evaluation loss may "
+                "depend on its size: choose the best checkpoint by a metric of the whole split "
+                "(eval.best)"
             )
         if plan.microbatches > plan.real_ranks:
             concurrent = plan.real_ranks * self.global_batch // plan.microbatches
             (note if for_norm else warn)(
                 f"with gradient accumulation, {what} covers only the {concurrent} samples of the "
-                f"concurrent microbatches, not the global batch of {self.global_batch}; raise batch.microbatch to "
-                "cover more"
+                f"concurrent microbatches, not the global batch of {self.global_batch}; raise "
+                "batch.microbatch to cover more"
             )
 
     def _keep_in_step(self) -> None:
         if self.job.place.size > 1 and not self.job.in_step:
             self.job.in_step = True
-            # NCCL allows this communicator to run during the all-reduce of the gradients only with this variable.
+            # NCCL allows this communicator to run during the all-reduce of the gradients only with
+            # this variable.
             os.environ.setdefault("NCCL_LAUNCH_ORDER_IMPLICIT", "1")
 
     def active(self) -> contextlib.AbstractContextManager[None]:
-        """Around the forward or the backward half of a training pass, which all ranks run together."""
+        """Around the forward or the backward half of a training pass, which all ranks run
+        together."""
         return self.job.running(Mode.TRAINING if self.plan else Mode.ALONE)
 
     def between_passes(self) -> contextlib.AbstractContextManager[None]:
@@ -160,13 +189,15 @@ class PassCollectives:
         return self.job.running(Mode.TOGETHER)
 
     def in_hooks(self) -> contextlib.AbstractContextManager[None]:
-        """Around the hooks that follow a step. They may communicate if all ranks take each step together."""
+        """Around the hooks that follow a step. They may communicate if all ranks take each step
+        together."""
         return self.job.running(Mode.TOGETHER if self.settings.rule == "bulk" else Mode.ALONE)
 
     def without_labels(self, loss: torch.Tensor) -> torch.Tensor:
         """What to differentiate for a microbatch whose loss does not count, and may be NaN.
 
-        The losses of other ranks may depend on this rank's activations, so it has to take part in the backward pass.
+        The losses of other ranks may depend on this rank's activations, so it has to take part in
+        the backward pass.
         """
         if not self.job.in_step:
             return torch.zeros_like(loss)

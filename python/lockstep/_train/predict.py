@@ -39,9 +39,12 @@ class Input(NamedTuple):
 
 
 class Predictor:
-    """Runs the model on the inputs. `datasets` is an error if they could not be opened, which only some inputs need."""
+    """Runs the model on the inputs. `datasets` is an error if they could not be opened, which only
+    some inputs need."""
 
-    def __init__(self, runner: Runner, datasets: Datasets | LockstepError, names: list[str]) -> None:
+    def __init__(
+        self, runner: Runner, datasets: Datasets | LockstepError, names: list[str]
+    ) -> None:
         self.runner, self.script = runner, runner.script
         self._datasets = datasets
         self.inputs = [each for name in names for each in self._open(name)]
@@ -55,7 +58,9 @@ class Predictor:
 
     def datasets(self) -> Datasets:
         if isinstance(self._datasets, LockstepError):
-            raise LockstepError(self._datasets.message, "to predict without the dataset, define inputs(path)", DATA)
+            raise LockstepError(
+                self._datasets.message, "to predict without the dataset, define inputs(path)", DATA
+            )
         return self._datasets
 
     def _open(self, name: str) -> Iterator[Input]:
@@ -63,7 +68,11 @@ class Predictor:
             for path in sorted(Path(name).rglob("*")):
                 hidden = any(part.startswith(".") for part in path.relative_to(name).parts)
                 if path.is_file() and not hidden:
-                    if self.script.defines("inputs") or path.suffix == ".npy" or self._is_image(str(path)):
+                    if (
+                        self.script.defines("inputs")
+                        or path.suffix == ".npy"
+                        or self._is_image(str(path))
+                    ):
                         yield from self._open(str(path))
         elif not os.path.exists(name):
             dataset = self.datasets().open(name) if name.isidentifier() else None
@@ -74,7 +83,9 @@ class Predictor:
             samples = self.script.call_with_task("inputs", os.path.abspath(name))
             yield Input(name, samples if hasattr(samples, "__getitem__") else list(samples))
         elif not os.path.isfile(name):
-            raise LockstepError(f"cannot read '{name}': it is a pipe or a device", "pass a regular file", DATA)
+            raise LockstepError(
+                f"cannot read '{name}': it is a pipe or a device", "pass a regular file", DATA
+            )
         elif name.endswith(".npy"):
             import numpy
 
@@ -89,9 +100,12 @@ class Predictor:
             raise LockstepError(f"cannot turn '{name}' into samples for this model", hint, DATA)
 
     def _is_image(self, name: str) -> bool:
-        """Whether the evaluation split, a torchvision ImageFolder or the like, can read the file."""
+        """Whether the evaluation split, a torchvision ImageFolder or the like, can read the
+        file."""
         dataset = whole(self.datasets().splits[False])
-        return hasattr(dataset, "loader") and name.lower().endswith(tuple(getattr(dataset, "extensions", None) or [""]))
+        return hasattr(dataset, "loader") and name.lower().endswith(
+            tuple(getattr(dataset, "extensions", None) or [""])
+        )
 
     def _read(self, source: Input, number: int) -> Any:
         path = os.path.abspath(source.name)
@@ -111,16 +125,31 @@ class Predictor:
         pending = ((each, i) for each in self.inputs for i in range(each.size))
         while origins := list(itertools.islice(pending, self.runner.microbatch)):
             samples = [self._read(*origin) for origin in origins]
-            raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines("inputs")
+            raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines(
+                "inputs"
+            )
             wrapped = raw and not self.script.bare_samples
-            batch = self.runner.upload((torch.stack(samples),) if wrapped else collate(self.script, samples))
+            batch = self.runner.upload(
+                (torch.stack(samples),) if wrapped else collate(self.script, samples)
+            )
             has_fields = isinstance(samples[0], (tuple, list)) or wrapped
             if position == 0:
                 self.first_output = functools.partial(self._output, has_fields, cloned(batch))
-            results = self.runner.infer(functools.partial(self._output, has_fields), batch, position)
-            if isinstance(results, (Mapping, str)) or not hasattr(results, "__len__") or len(results) != len(samples):
-                hint = "define predict(model, batch), which returns a tensor or a list with one entry per sample"
-                raise LockstepError(f"the predictions do not have {len(samples)} rows, as the batch does", hint)
+            results = self.runner.infer(
+                functools.partial(self._output, has_fields), batch, position
+            )
+            if (
+                isinstance(results, (Mapping, str))
+                or not hasattr(results, "__len__")
+                or len(results) != len(samples)
+            ):
+                hint = (
+                    "define predict(model, batch), which returns a tensor or a list with one "
+                    "entry per sample"
+                )
+                raise LockstepError(
+                    f"the predictions do not have {len(samples)} rows, as the batch does", hint
+                )
             for (source, number), result in zip(origins, results):
                 yield source.name, number if self.numbered else -1, result
             position += len(samples)
@@ -133,13 +162,20 @@ class Predictor:
         return apply(self.runner.model, inputs_of(batch))
 
     def begin(self, output: str) -> dict[str, Any]:
-        """Describes floating-point predictions for the library's writers, and writes all others itself."""
+        """Describes floating-point predictions for the library's writers, and writes all others
+        itself."""
         first = self.first[2]
         if not (isinstance(first, torch.Tensor) and first.is_floating_point()):
             if output.lower().endswith((".h5", ".hdf5")):
-                raise LockstepError("HDF5 output needs floating-point tensors from predict()", "write .jsonl or .csv")
+                raise LockstepError(
+                    "HDF5 output needs floating-point tensors from predict()",
+                    "write .jsonl or .csv",
+                )
             if output:
-                with replacing(Path(output)) as partial, open(partial, "w", encoding="utf-8", newline="") as file:
+                with (
+                    replacing(Path(output)) as partial,
+                    open(partial, "w", encoding="utf-8", newline="") as file,
+                ):
                     self._write_values(file, as_csv=output.lower().endswith(".csv"))
             else:
                 self._write_values(sys.stdout, as_csv=False)
@@ -161,10 +197,19 @@ class Predictor:
     def next_row(self) -> dict[str, Any]:
         name, number, result = next(self.rows)
         if result.shape != self.first[2].shape:
-            message = f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}"
-            raise LockstepError(message, "define predict(model, batch) and return a list of lists or strings")
+            message = (
+                f"predictions have the shapes {list(self.first[2].shape)} and {list(result.shape)}"
+            )
+            raise LockstepError(
+                message, "define predict(model, batch) and return a list of lists or strings"
+            )
         self.row = self.activation(result.float()).cpu().contiguous()
-        return {"file": name, "number": number, "address": self.row.data_ptr(), "count": self.row.numel()}
+        return {
+            "file": name,
+            "number": number,
+            "address": self.row.data_ptr(),
+            "count": self.row.numel(),
+        }
 
     def _write_values(self, file: TextIO, as_csv: bool) -> None:
         table = csv.writer(file, lineterminator="\n")
@@ -172,10 +217,17 @@ class Predictor:
             table.writerow(["file", "sample", "prediction"])
         for name, number, result in self.rows:
             if as_csv:
-                table.writerow([name, max(number, 0), result if isinstance(result, str) else as_json(result)])
+                table.writerow(
+                    [name, max(number, 0), result if isinstance(result, str) else as_json(result)]
+                )
             else:
-                print(as_json({"file": name, "sample": max(number, 0), "prediction": result}), file=file)
+                print(
+                    as_json({"file": name, "sample": max(number, 0), "prediction": result}),
+                    file=file,
+                )
 
 
 def as_json(value: Any) -> str:
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=lambda array: array.tolist())
+    return json.dumps(
+        value, ensure_ascii=False, separators=(",", ":"), default=lambda array: array.tolist()
+    )

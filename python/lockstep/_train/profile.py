@@ -14,17 +14,22 @@ from .autograd import on_gradients
 
 
 class FlopCounter(TorchDispatchMode):
-    """Uses the formulas of FlopCounterMode without its module hooks, which break torch.autograd.grad."""
+    """Uses the formulas of FlopCounterMode without its module hooks, which break
+    torch.autograd.grad."""
 
     def __init__(self) -> None:
         from torch.utils import flop_counter
 
         super().__init__()  # type: ignore[no-untyped-call]
         self.takes_shapes = not hasattr(flop_counter, "flop_registry")  # PyTorch 2.1
-        self.formulas = getattr(flop_counter, "flop_mapping" if self.takes_shapes else "flop_registry")
+        self.formulas = getattr(
+            flop_counter, "flop_mapping" if self.takes_shapes else "flop_registry"
+        )
         self.flops = 0
 
-    def __torch_dispatch__(self, operator: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+    def __torch_dispatch__(
+        self, operator: Any, types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
         result = operator(*args, **(kwargs or {}))
         if formula := self.formulas.get(overload_packet(operator)):
             output = "out_val" if torch.__version__ >= "2.4" else "out"
@@ -35,7 +40,9 @@ class FlopCounter(TorchDispatchMode):
         return result
 
 
-def measure(model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable[[], torch.Tensor]) -> dict[str, Any]:
+def measure(
+    model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable[[], torch.Tensor]
+) -> dict[str, Any]:
     saved: dict[int, int] = {}
     completed: dict[nn.Parameter, int] = {}
 
@@ -62,6 +69,7 @@ def measure(model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable
         "activation_bytes": sum(size for address, size in saved.items() if address not in weights),
         "frozen_bytes": sum(each.nbytes for each in model.parameters() if each not in stored),
         "ready": {
-            name: (completed.get(each, backward_flops) + 1) / (backward_flops + 1) for each, name in stored.items()
+            name: (completed.get(each, backward_flops) + 1) / (backward_flops + 1)
+            for each, name in stored.items()
         },
     }

@@ -54,18 +54,23 @@ def trim_heap() -> None:
 
 
 class Replica(Runner):
-    """Adds training to a Runner. The trainer calls describe() and initialise() once, then forward() and backward()."""
+    """Adds training to a Runner. The trainer calls describe() and initialise() once, then forward()
+    and backward()."""
 
     mean: torch.Tensor | None = None  # the loss of the pass in progress
     passes = trained_passes = 0
     used_all = False  # whether the last backward pass reached every trainable parameter
-    kept: list[tuple[Batch, int]] | None = None  # this step's microbatches, for an optimizer that repeats them
+    # this step's microbatches, for an optimizer that repeats them
+    kept: list[tuple[Batch, int]] | None = None
     kept_step = 0
-    evaluation_weights: Callable[[int], torch.Tensor] | None = None  # after so many steps, if the optimizer has its own
-    pass_attributes: list[str] = []  # tensors that a trial pass has left on parameters, such as per-sample gradients
+    # after so many steps, if the optimizer has its own
+    evaluation_weights: Callable[[int], torch.Tensor] | None = None
+    # tensors that a trial pass has left on parameters, such as per-sample gradients
+    pass_attributes: list[str] = []
     switches: Switches | None = None
     begun = -1  # the last step before which the file's hooks have run
-    before_step: Callable[[abi.Pass], None] = staticmethod(lambda _: None)  # calls a LightningModule's hooks
+    # calls a LightningModule's hooks
+    before_step: Callable[[abi.Pass], None] = staticmethod(lambda _: None)
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
         model, settings = self.model, self.settings
@@ -73,7 +78,9 @@ class Replica(Runner):
         self._prepare_batch_norm()
         attributes = {each: set(vars(each)) for each in model.parameters()}
         self.collectives = PassCollectives(model, settings, self.plan, self.global_batch)
-        self.compute_loss: Callable[[Any], Loss] = functools.partial(self.objective.loss, training=True)
+        self.compute_loss: Callable[[Any], Loss] = functools.partial(
+            self.objective.loss, training=True
+        )
         if any(map(nn.parameter.is_lazy, itertools.chain(model.parameters(), model.buffers()))):
             with self.collectives.active():
                 self.eager_loss(self.example(task, 0), 0)
@@ -86,20 +93,28 @@ class Replica(Runner):
         flags = Trainability([each for each in stored if each in trained])
         initial = snapshot([flags])
         with rehearsal(self.script.hooks):
-            prepared = self.preparation = Preparation(self, task, trials, stored, self.collectives, self.eager_loss)
+            prepared = self.preparation = Preparation(
+                self, task, trials, stored, self.collectives, self.eager_loss
+            )
         if self.foresight.freezes and not settings.delayed:
             prepared.plan.exact.append(flags)
         hooks = self.script.hooks
         if hooks.closed and hooks.has(*EPOCH, *UPDATE) and not settings.delayed:
-            self.switches = Switches(model, list(filter(prepared.objects.is_users, model.modules())))
+            self.switches = Switches(
+                model, list(filter(prepared.objects.is_users, model.modules()))
+            )
             prepared.plan.exact.append(self.switches)
         self.unsaved_flags = None if flags in prepared.plan.exact else (flags, initial[flags])
         relaxed = settings.local_steps or settings.delayed
-        self.state = State(prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else "")
+        self.state = State(
+            prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else ""
+        )
         self.constants = prepared.constants
         initial = snapshot(self.state.variables) | initial
         if settings.plan_only:
-            self.profile = profile.measure(model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean)
+            self.profile = profile.measure(
+                model, stored, lambda: self.eager_loss(self.example(task, 0), 0).mean
+            )
         self.hook_check = HookCheck(self, task, prepared, self.set_training)
         self.set_training(False)
         with rehearsal(self.script.hooks):
@@ -108,15 +123,20 @@ class Replica(Runner):
         self.hook_check.check_read_metrics()
         added = {key for each, known in attributes.items() for key in vars(each).keys() - known}
         found = sorted(key for key in added if any(holds_tensor(each, key) for each in attributes))
-        self.pass_attributes = prepared.result.setdefault("pass_attributes", found)  # a restart may run no trial pass
+        # a restart may run no trial pass
+        self.pass_attributes = prepared.result.setdefault("pass_attributes", found)
         self.script.logged.names = prepared.result.setdefault("logged", self.script.logged.names)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
         self.copies: Copies | None = None
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
         self.parameters = Parameters(model, stored, trained, prepared.fired)
-        self.gradients = Gradients(self.parameters.trainable, self.parameters.names, self.parameters.early)
-        self.untrained = [each for each in model.parameters() if each.numel() and each not in trained]
+        self.gradients = Gradients(
+            self.parameters.trainable, self.parameters.names, self.parameters.early
+        )
+        self.untrained = [
+            each for each in model.parameters() if each.numel() and each not in trained
+        ]
         self._declare(spec)
         if settings.compile and not settings.plan_only:
             # Reproducible mode needs the same kernels on any number of ranks.
@@ -140,15 +160,23 @@ class Replica(Runner):
             size = -(-self.global_batch // plan.microbatches)
             remedies = ["use nn.SyncBatchNorm"] * (plan.real_ranks > 1)
             remedies += ["raise batch.microbatch"] * (plan.microbatches > plan.real_ranks)
-            text = f"batch norm sees the {size} samples of a microbatch, not the global batch of {self.global_batch}"
+            text = (
+                f"batch norm sees the {size} samples of a microbatch, not the global batch of "
+                f"{self.global_batch}"
+            )
             note(f"{text}; to cover that, {' and '.join(remedies)}")
             finding("statistics", "skipped", f"{text}, so it is not compared with a plain loop")
 
-    def _select_parameters(self, task: abi.Task) -> tuple[dict[nn.Parameter, str], set[nn.Parameter]]:
-        """Those in checkpoints, and those that may get gradients. A resumed run can unfreeze the former."""
+    def _select_parameters(
+        self, task: abi.Task
+    ) -> tuple[dict[nn.Parameter, str], set[nn.Parameter]]:
+        """Those in checkpoints, and those that may get gradients. A resumed run can unfreeze the
+        former."""
         stored, trained = {}, set()
         for name, each in self.model.named_parameters():
-            reserved = self.foresight.unfreezes and each.dtype in TRAINABLE_DTYPES and is_dense(each)
+            reserved = (
+                self.foresight.unfreezes and each.dtype in TRAINABLE_DTYPES and is_dense(each)
+            )
             if (each.requires_grad and each.numel()) or reserved:
                 stored[each] = stored_name(name)
                 each.grad = None
@@ -157,15 +185,24 @@ class Replica(Runner):
                 else:
                     trained.add(each)
         if not any(each.requires_grad for each in stored):
-            raise LockstepError("the model has no trainable parameters", "check requires_grad and optimizer.rates")
-        if frozen := [name for each, name in stored.items() if each in trained and not each.requires_grad]:
-            note(f"{listing(frozen)} are frozen, but synchronised and saved, because the file may unfreeze them")
+            raise LockstepError(
+                "the model has no trainable parameters", "check requires_grad and optimizer.rates"
+            )
+        if frozen := [
+            name for each, name in stored.items() if each in trained and not each.requires_grad
+        ]:
+            note(
+                f"{listing(frozen)} are frozen, but synchronised and saved, because the file may "
+                "unfreeze them"
+            )
         return stored, trained
 
     def _declare(self, spec: abi.Spec) -> None:
         parameters = self.parameters.declarations()
         if self.constants:
-            parameters.append(abi.parameter(constants.FINGERPRINTS, [len(self.constants), 3], abi.FROZEN))
+            parameters.append(
+                abi.parameter(constants.FINGERPRINTS, [len(self.constants), 3], abi.FROZEN)
+            )
         spec.parameters, spec.parameter_count = c_array(abi.Parameter, parameters)
         spec.buffers, spec.buffer_count = c_array(abi.Parameter, self.state.declarations())
         spec.reports_usage = True
@@ -173,7 +210,10 @@ class Replica(Runner):
         stored = sum(each.numel() for each in self.parameters.all)
         spec.other_parameters = total - stored - 3 * len(self.constants)
         if stored < total:
-            note(f"{stored:,} of {total:,} parameters require gradients; constant ones are neither sent nor saved")
+            note(
+                f"{stored:,} of {total:,} parameters require gradients; constant ones are neither "
+                "sent nor saved"
+            )
 
     def initialise(self, call: abi.Pass) -> None:
         self.parameters.initialise(call)
@@ -202,33 +242,51 @@ class Replica(Runner):
     def _reject_unfrozen(self) -> None:
         trained = set(self.parameters.trainable)
         named = self.model.named_parameters()
-        if added := [name for name, each in named if each.requires_grad and each.numel() and each not in trained]:
-            message = f"{listing(added)} became trainable after model() returned, which is not supported"
-            hint = "start a new run in which model() returns it as trainable, and loss() freezes it at first"
+        if added := [
+            name
+            for name, each in named
+            if each.requires_grad and each.numel() and each not in trained
+        ]:
+            message = (
+                f"{listing(added)} became trainable after model() returned, which is not supported"
+            )
+            hint = (
+                "start a new run in which model() returns it as trainable, and loss() freezes it "
+                "at first"
+            )
             raise LockstepError(message, hint)
 
     def _check_constants(self) -> None:
         self.unsaved.check_all()
         if self.copies:
             self.copies.check()
-        elif self.plan and self.plan.rank == 0:  # the first pass, when the weights are loaded and the optimizer exists
+        elif self.plan and self.plan.rank == 0:
+            # the first pass, when the weights are loaded and the optimizer exists
             self.copies = Copies(self.script, self.model)
         self._reject_unfrozen()
-        if self.unsaved_flags and not torch.equal(self.unsaved_flags[0].get(), self.unsaved_flags[1]):
+        if self.unsaved_flags and not torch.equal(
+            self.unsaved_flags[0].get(), self.unsaved_flags[1]
+        ):
             self.unsaved_flags = None
             problem = "requires_grad changed in training, but checkpoints leave it out"
             print(f"warning: {problem}; for an exact resume, set it in every step", file=sys.stderr)
-        if not self.constants or not (names := constants.changed(self.constants, self.fingerprints)):
+        if not self.constants or not (
+            names := constants.changed(self.constants, self.fingerprints)
+        ):
             return
         if self.passes == 0:
             raise other_constants(names, "the checkpoint" if self.script.record else "rank 0")
         pattern = os.path.commonprefix(names) + "*" if len(names) > 1 else names[0]
-        hint = f'start a new run with model.torch.buffers: ["{pattern}=first"], or with train.ema for an average'
+        hint = (
+            f'start a new run with model.torch.buffers: ["{pattern}=first"], or with train.ema '
+            "for an average"
+        )
         raise LockstepError(f"{listing(names)} seemed constant, but changed during training", hint)
 
     def forward(self, call: abi.Pass) -> None:
         training = call.mode != abi.EVALUATE
-        # The check reads the whole frozen model, so it runs ever more rarely, and before each evaluation.
+        # The check reads the whole frozen model, so it runs ever more rarely, and before each
+        # evaluation.
         if self.passes in (0, 8, 128, 2048, 32768) or (self.training and not training):
             self._check_constants()
         self.passes += 1
@@ -243,7 +301,9 @@ class Replica(Runner):
             self.state.staged = None
             if call.mode == abi.TRAIN:
                 self.begun = call.step
-                self.objective.step_samples = self.loader.global_batch(call.step) if self.loader else 0
+                self.objective.step_samples = (
+                    self.loader.global_batch(call.step) if self.loader else 0
+                )
                 self.before_step(call)
         self.state.load(call.buffers)
         if call.mode == abi.TRAIN:
@@ -267,7 +327,9 @@ class Replica(Runner):
         data = None if self.loader is None else self.loader.peek(request_of(request))
         size = None if self.loader is None else self.loader.size(request_of(request))
         if self.counts_in_pass:
-            batch = self.batch(request) if data is None else self._prepare(copy.deepcopy(data), size)
+            batch = (
+                self.batch(request) if data is None else self._prepare(copy.deepcopy(data), size)
+            )
             self.report_loss(self.eager_loss(batch, request.position), call)
         elif (count := self.objective.inspect(data, size)) is not None:
             call.count[0] = count
@@ -279,15 +341,20 @@ class Replica(Runner):
         if self.uploader is not None and self.tuning.notes:
             call.note(self.tuning.notes.pop())
         if self.kept is not None:
-            # Reproducible mode starts new gradients for each microbatch, so `accumulate` does not mark a new step.
+            # Reproducible mode starts new gradients for each microbatch, so `accumulate` does not
+            # mark a new step.
             if self.kept_step != call.step:
                 self.kept, self.kept_step = [], call.step
             self.kept.append((copy.deepcopy(batch), position))
         self.script.logged.begin_pass()
         loss = self.eager_loss(batch, position)
         if self.script.logged.watched:
-            size = None if self.loader is None else self.loader.size(request_of(call.batch.contents))
-            self.script.logged.end_pass(call.step, call.batch.contents.size if size is None else size)
+            size = (
+                None if self.loader is None else self.loader.size(request_of(call.batch.contents))
+            )
+            self.script.logged.end_pass(
+                call.step, call.batch.contents.size if size is None else size
+            )
         if any([each.requires_grad for each in self.untrained]):
             self._reject_unfrozen()  # before a step is taken without its gradient
         self.mean = self.report_loss(loss, call)
@@ -300,8 +367,11 @@ class Replica(Runner):
 
     @functools.cached_property
     def has_rnn_dropout(self) -> bool:
-        """cuDNN would initialise its dropout state again after each reseeding, and wait for the GPU to do so."""
-        dropout = any(isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules())
+        """cuDNN would initialise its dropout state again after each reseeding, and wait for the GPU
+        to do so."""
+        dropout = any(
+            isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules()
+        )
         return dropout and self.device.type == "cuda" and not self.settings.reproducible
 
     def backward(self, call: abi.Pass) -> None:
@@ -309,7 +379,9 @@ class Replica(Runner):
         reports = self.settings.overlap and self.settings.ranks > 1
         ready = functools.partial(call.ready, ctypes.addressof(call)) if reports else None
         targets = self.parameters.gradient_views(call)
-        backward = Backward(targets, accumulate=bool(call.accumulate), ready=ready, used=[False] * len(targets))
+        backward = Backward(
+            targets, accumulate=bool(call.accumulate), ready=ready, used=[False] * len(targets)
+        )
         with self.collectives.active():
             self.gradients.run(mean, self.scalar_at(call.scale), backward)
         if self.gradients.order:

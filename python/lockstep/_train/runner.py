@@ -1,4 +1,5 @@
-"""Runs a module with fixed weights: the callbacks of lockstep_model for evaluation and prediction."""
+"""Runs a module with fixed weights: the callbacks of lockstep_model for evaluation and
+prediction."""
 
 from __future__ import annotations
 
@@ -52,7 +53,8 @@ class Batch(NamedTuple):
     labels: float | None  # of a default loss, counted on the host
 
     def counted(self, loss: Loss) -> Loss:
-        """With the number of labels on the host. Waits for the device if loss() has computed it there."""
+        """With the number of labels on the host. Waits for the device if loss() has computed it
+        there."""
         known = loss.labels is None or self.labels == 0  # filler samples do not count
         labels = self.labels if known else scalar(loss.labels, "the count that loss() returned")
         return Loss(loss.mean, labels)
@@ -65,7 +67,12 @@ class Runner:
     before_evaluation: Callable[[], None] = staticmethod(lambda: None)
 
     def __init__(
-        self, script: Script, loader: Loader | None, settings: Settings, task: abi.Task, plan: Plan | None
+        self,
+        script: Script,
+        loader: Loader | None,
+        settings: Settings,
+        task: abi.Task,
+        plan: Plan | None,
     ) -> None:
         self.script = script
         self.loader = loader
@@ -76,7 +83,9 @@ class Runner:
         self.device = select_device(task.gpu, task.threads, settings.reproducible)
         seed_all(task.seed, self.device)
         self.model = build(script)
-        self.always_evaluating = dict(frozen_in_evaluation(self.model)) if self.model.training else {}
+        self.always_evaluating = (
+            dict(frozen_in_evaluation(self.model)) if self.model.training else {}
+        )
         if names := listing(self.always_evaluating):
             note(f"keeping {names} in evaluation mode: model() returned it frozen and in that mode")
         if settings.names_precision:
@@ -88,14 +97,21 @@ class Runner:
             self.tuning = flags.Tuning(settings.tune)
             if loader:
                 loader.buffers = self.uploader.buffers
-        # Checkpoints leave out frozen parameters, so a trained model may need its initial weights too.
+        # Checkpoints leave out frozen parameters, so a trained model may need its initial weights
+        # too.
         trained = settings.weights or script.record
         if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
-            weights.load(self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
+            weights.load(
+                self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix
+            )
         if script.hooks.has(*START):
             self._call_start_hooks()
         if settings.weights:
-            weights.load(self.model, settings.weights, prefix="" if settings.init_weights else settings.init_prefix)
+            weights.load(
+                self.model,
+                settings.weights,
+                prefix="" if settings.init_weights else settings.init_prefix,
+            )
         self.model.to(self.device).eval()
         self.objective = Objective(script, self.model, settings)
         self.predicts = task.example_count == 0 and not settings.training
@@ -110,46 +126,68 @@ class Runner:
 
     @property
     def global_batch(self) -> int:
-        """In training. With a batch sampler, the batch settings only give the number of microbatches."""
-        return (self.loader.global_batch() if self.loader else 0) or (self.plan.global_batch if self.plan else 0)
+        """In training. With a batch sampler, the batch settings only give the number of
+        microbatches."""
+        return (self.loader.global_batch() if self.loader else 0) or (
+            self.plan.global_batch if self.plan else 0
+        )
 
     @property
     def evaluation_microbatch(self) -> int:
         sets = self.evaluation.sets()
-        return (sets[self.script.task.evaluation_set]["microbatch"] if sets else 0) or self.microbatch
+        return (
+            sets[self.script.task.evaluation_set]["microbatch"] if sets else 0
+        ) or self.microbatch
 
     def _call_start_hooks(self) -> None:
         """Before the trained weights are loaded, so that every start repeats the first one."""
         hooks, loader = self.script.hooks, self.loader
         self.model.to(self.device)
-        training = {name: each for name, each in self.model.named_modules() if name and each.training}
+        training = {
+            name: each for name, each in self.model.named_modules() if name and each.training
+        }
         for name in filter(hooks.has, START):
             follows = loader and True in loader.datasets.used
-            data = loader.following_edits(f"{name}()", 0, self.model, False) if loader and follows else None
+            data = (
+                loader.following_edits(f"{name}()", 0, self.model, False)
+                if loader and follows
+                else None
+            )
             before = hooks.adapter.trainer.signature()
             with data or contextlib.nullcontext(), self.script.setting_up():
                 with contextlib.nullcontext() if self.settings.training else hooks.silenced():
                     hooks.call(name)
             if before != hooks.adapter.trainer.signature():
-                raise hooks.rejection(f"{name}() changes the optimizer or a scheduler, which do not exist yet")
-        self.always_evaluating |= {name: each for name, each in training.items() if not each.training}
+                raise hooks.rejection(
+                    f"{name}() changes the optimizer or a scheduler, which do not exist yet"
+                )
+        self.always_evaluating |= {
+            name: each for name, each in training.items() if not each.training
+        }
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
-        """Runs no pass if it is given an earlier evaluation_plan() of the same file, data and settings."""
+        """Runs no pass if it is given an earlier evaluation_plan() of the same file, data and
+        settings."""
         if known is not None:
             self.metrics = known["metrics"]
             self.counts = known["counts"]
             self.evaluates_gradients = known["gradients"]
             self.output_shape, self.class_axis = known["output_shape"], known["class_axis"]
-            self.objective.detectors = list(filter(is_detector, self.model.modules())) if known["detectors"] else []
+            self.objective.detectors = (
+                list(filter(is_detector, self.model.modules())) if known["detectors"] else []
+            )
             self.evaluation.follow(known["evaluation"])
         else:
             if self.evaluates:
                 self._trial_evaluation(task)
             self.output_shape = self._output_shape()
         self.objective.default.output = self.objective.default.rows = None
-        spec = abi.Spec(type(original_module(self.model)).__name__.encode(), counts_labels=self.counts)
-        spec.metrics, spec.metric_count = c_array(ctypes.c_char_p, [name.encode() for name in self.metrics])
+        spec = abi.Spec(
+            type(original_module(self.model)).__name__.encode(), counts_labels=self.counts
+        )
+        spec.metrics, spec.metric_count = c_array(
+            ctypes.c_char_p, [name.encode() for name in self.metrics]
+        )
         spec.output_shape, spec.output_ndim = c_array(ctypes.c_int64, self.output_shape)
         return spec
 
@@ -170,7 +208,13 @@ class Runner:
         plan = self.evaluation
         several = self.loader and len(self.loader.datasets.sets) > 1
         doubtful = any(each["level"] == "skipped" and "raised" in each["text"] for each in findings)
-        if plan.builtin or self.objective.builtin_metrics or several or doubtful or not self.evaluates:
+        if (
+            plan.builtin
+            or self.objective.builtin_metrics
+            or several
+            or doubtful
+            or not self.evaluates
+        ):
             return None
         return list(dict.fromkeys(["loss", *self.metrics, *plan.names]))
 
@@ -182,12 +226,17 @@ class Runner:
         shape = [self.microbatch, *hdf5["target"]]
         if hdf5["classes"]:
             self.class_axis = len(shape) if hdf5["tokens"] else 1
-            classes = self.objective.default.output.shape[self.class_axis] if self.evaluates else hdf5["classes"]
+            classes = (
+                self.objective.default.output.shape[self.class_axis]
+                if self.evaluates
+                else hdf5["classes"]
+            )
             shape.insert(self.class_axis, classes)
         return shape
 
     def _trial_evaluation(self, task: abi.Task) -> None:
-        """Even here, the loss of a physics-informed network needs autograd, and that of a detector training mode."""
+        """Even here, the loss of a physics-informed network needs autograd, and that of a detector
+        training mode."""
 
         def attempt() -> Example:
             self.evaluation.begin()
@@ -215,7 +264,8 @@ class Runner:
 
     @functools.cached_property
     def spread_example(self) -> Example | None:
-        """The evaluation split may be sorted by class, and have other fields or labels than the training split."""
+        """The evaluation split may be sorted by class, and have other fields or labels than the
+        training split."""
         if self.loader is None:
             return None
 
@@ -223,7 +273,9 @@ class Runner:
             with self.script.setting_up():
                 return collate(self.script, [copy.deepcopy(samples[row]) for row in rows])
 
-        with swallowed():  # only neighbours may have one shape. Real errors recur when the trainer reads the samples.
+        with swallowed():
+            # only neighbours may have one shape. Real errors recur when the trainer reads the
+            # samples.
             samples = self.loader.datasets.spread(False, self.evaluation_microbatch)
             batch = copy.deepcopy(collated(range(len(samples))))
             size = len(self.loader.datasets.splits[False])
@@ -232,7 +284,9 @@ class Runner:
 
     def _first_example(self, task: abi.Task) -> tuple[Batch, int]:
         if self.loader is None:
-            return self.example(task, 0), task.examples[0].contents.size if task.example_count else self.microbatch
+            return self.example(task, 0), task.examples[
+                0
+            ].contents.size if task.example_count else self.microbatch
         samples = min(self.evaluation_microbatch, len(self.loader.datasets.splits[False]))
         return self._prepare(self.loader.take(Request(False, 0, 0, tuple(range(samples))))), samples
 
@@ -252,7 +306,10 @@ class Runner:
         views = (batch.tensors[i].view() for i in range(batch.tensor_count))
         data, labels = self._prepare(tuple(views))
         dtypes = (each.dtype if each.is_floating_point() else torch.int64 for each in data)
-        return Batch(tuple(each.to(dtype, copy=self.uploader is None) for each, dtype in zip(data, dtypes)), labels)
+        return Batch(
+            tuple(each.to(dtype, copy=self.uploader is None) for each, dtype in zip(data, dtypes)),
+            labels,
+        )
 
     def _prepare(self, data: Any, size: int | None = None) -> Batch:
         labels = None if self.predicts else self.objective.inspect(data, size)
@@ -266,7 +323,8 @@ class Runner:
 
     def seed(self, training: bool, position: int) -> None:
         if not training:
-            self.keeps_gpu_seed = False  # or training would repeat its random numbers after each evaluation
+            # or training would repeat its random numbers after each evaluation
+            self.keeps_gpu_seed = False
         self.reseed("model", training, position)
 
     def reseed(self, *keys: int | str) -> None:
@@ -289,12 +347,16 @@ class Runner:
         """Enqueues PyTorch's kernels on the trainer's compute stream."""
         if stream and stream not in self.streams:
             self.streams[stream] = torch.cuda.ExternalStream(stream, self.device)
-        with torch.cuda.stream(self.streams[stream]) if stream else contextlib.nullcontext(), torch.no_grad():
+        with (
+            torch.cuda.stream(self.streams[stream]) if stream else contextlib.nullcontext(),
+            torch.no_grad(),
+        ):
             try:
                 yield
             finally:
                 if self.uploader is not None and self.loader is None:
-                    self.uploader.finish()  # waits only for the copy from the HDF5 loader, which began before the pass
+                    # waits only for the copy from the HDF5 loader, which began before the pass
+                    self.uploader.finish()
 
     def scalar_at(self, address: int) -> torch.Tensor:
         if address not in self.scalars:
@@ -305,7 +367,8 @@ class Runner:
         self.empty_cache()
 
     def empty_cache(self) -> None:
-        """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the default stream."""
+        """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the
+        default stream."""
         if self.uploader is not None:
             torch.cuda.synchronize()
             clear_cublas_workspaces()
@@ -318,7 +381,8 @@ class Runner:
             yield
 
     def infer(self, function: Callable[[Any], Any], batch: Any, position: int) -> Any:
-        """Uses autograd once the model has asked for it, as a potential does that returns forces."""
+        """Uses autograd once the model has asked for it, as a potential does that returns
+        forces."""
         if not self.evaluates_gradients:
             try:
                 self.seed(training=False, position=position)
@@ -352,10 +416,13 @@ class Runner:
             call.metrics[2 * i], call.metrics[2 * i + 1] = sums.get(name, (0, 0))
 
     def report_loss(self, loss: Loss, call: abi.Pass) -> torch.Tensor:
-        """Returns the tensor to differentiate. The mean over no labels may be NaN, and is replaced."""
+        """Returns the tensor to differentiate. The mean over no labels may be NaN, and is
+        replaced."""
         if loss.labels is not None:
             if not self.counts:
-                raise LockstepError("loss() returned a count, but not for the first microbatch", "always return one")
+                raise LockstepError(
+                    "loss() returned a count, but not for the first microbatch", "always return one"
+                )
             call.count[0] = loss.labels
         mean = torch.zeros_like(loss.mean) if loss.labels == 0 else loss.mean
         self.scalar_at(call.loss).copy_(mean)
@@ -366,15 +433,20 @@ class Runner:
 
     def read(self, output_address: int | None, losses_address: int | None) -> None:
         if losses_address:
-            abi.tensor_at(losses_address, self.objective.default.rows.shape).copy_(self.objective.default.rows)
+            abi.tensor_at(losses_address, self.objective.default.rows.shape).copy_(
+                self.objective.default.rows
+            )
         if output_address:
             output = self.objective.default.output.detach()
             target = abi.tensor_at(output_address, self.output_shape)[: len(output)]
-            if self.script.task.classes and output.ndim == target.ndim:  # a padded vocabulary has more logits
+            if self.script.task.classes and output.ndim == target.ndim:
+                # a padded vocabulary has more logits
                 output = output.split(target.shape[self.class_axis], self.class_axis)[0]
             if output.squeeze().shape != target.squeeze().shape:
                 shapes = f"shape {list(output.shape)}, but the dataset needs {list(target.shape)}"
-                raise LockstepError(f"the model's output has {shapes}", "define predict(model, batch) to convert it")
+                raise LockstepError(
+                    f"the model's output has {shapes}", "define predict(model, batch) to convert it"
+                )
             target.copy_(output.reshape(target.shape))
 
     def release(self) -> None:

@@ -1,6 +1,7 @@
 """Finds the slow lines and the costly settings of a model file, for the verdict.
 
-The trainer calls Python from several threads, so all are sampled, and a stack itself shows its activity.
+The trainer calls Python from several threads, so all are sampled, and a stack itself shows its
+activity.
 """
 
 from __future__ import annotations
@@ -14,8 +15,13 @@ from . import own_optimizer
 from .data.loader import Loader
 from .replica import Replica
 
-DATA, FORWARD, BACKWARD, OPTIMIZER, EVALUATION = 0, 1, 2, 3, 6  # as Activity in trainer/bottleneck/activity.h
-CALLBACKS = {Loader.wait.__code__: DATA, Replica.forward.__code__: FORWARD, Replica.backward.__code__: BACKWARD}
+# as Activity in trainer/bottleneck/activity.h
+DATA, FORWARD, BACKWARD, OPTIMIZER, EVALUATION = 0, 1, 2, 3, 6
+CALLBACKS = {
+    Loader.wait.__code__: DATA,
+    Replica.forward.__code__: FORWARD,
+    Replica.backward.__code__: BACKWARD,
+}
 WARM_UP_STEPS = 2  # as kWarmUpSteps in trainer/run/observers/diagnosis_observer.cpp
 
 
@@ -24,9 +30,12 @@ class Sampling:
 
     def __init__(self) -> None:
         self.sampler = lines.LineSampler(self._receive)
-        self.samples: collections.deque[tuple[int, lines.Sample]] = collections.deque(maxlen=lines.MOST_SAMPLES)
+        self.samples: collections.deque[tuple[int, lines.Sample]] = collections.deque(
+            maxlen=lines.MOST_SAMPLES
+        )
         self.settings: list[str] = []
-        self.step, self.steps = -1, 0  # the last one with a backward pass, and their number in this launch
+        # the last one with a backward pass, and their number in this launch
+        self.step, self.steps = -1, 0
         self.evaluating = False
 
     def before_pass(self, replica: Replica, method: str, call: abi.Pass) -> None:
@@ -41,14 +50,18 @@ class Sampling:
                 self.settings = costly_settings(replica.mean)
 
     def report(self) -> dict[str, object]:
-        return lines.report([self.samples.popleft() for _ in range(len(self.samples))], self.settings)
+        return lines.report(
+            [self.samples.popleft() for _ in range(len(self.samples))], self.settings
+        )
 
     def stop(self) -> None:
         self.sampler.stop()
 
     def _receive(self, sample: lines.Sample, stack: lines.Stack) -> None:
         for code, _ in reversed(stack):
-            activity = OPTIMIZER if code.co_filename == own_optimizer.__file__ else CALLBACKS.get(code)
+            activity = (
+                OPTIMIZER if code.co_filename == own_optimizer.__file__ else CALLBACKS.get(code)
+            )
             if activity is not None:
                 self.samples.append((EVALUATION if self.evaluating else activity, sample))
                 return

@@ -1,4 +1,5 @@
-"""The learning-rate schedulers of the user's file, advanced to the step that the trainer asks for."""
+"""The learning-rate schedulers of the user's file, advanced to the step that the trainer asks
+for."""
 
 from __future__ import annotations
 
@@ -19,7 +20,9 @@ from .task import UNCOUNTED, Task
 FORMS = "return an optimizer, or an optimizer and a scheduler"
 COUNTS = ("samples", "tokens", "elements")
 # Includes kFallingWords of trainer/metric/criterion.cpp.
-FALLING = re.compile(r"loss|error|perplexity|mse|mae|(?<![a-z])(ppl|nll|err|wer|cer|fid|kid|lpips|s?mape|ece)(?![a-z])")
+FALLING = re.compile(
+    r"loss|error|perplexity|mse|mae|(?<![a-z])(ppl|nll|err|wer|cer|fid|kid|lpips|s?mape|ece)(?![a-z])"
+)
 # How a step is computed depends on the device, so a resumed run takes these from the file.
 IMPLEMENTATION = ("fused", "foreach", "capturable")
 
@@ -35,14 +38,21 @@ def is_scheduler(value: Any) -> bool:
 
 
 def state_of(scheduler: Any) -> dict[str, Any]:
-    """Without bound methods and wrapped schedulers, through which a copy would include the model."""
+    """Without bound methods and wrapped schedulers, through which a copy would include the
+    model."""
     state = scheduler.state_dict() if hasattr(scheduler, "state_dict") else vars(scheduler)
-    own = {key: value for key, value in state.items() if not (callable(value) or hasattr(value, "param_groups"))}
+    own = {
+        key: value
+        for key, value in state.items()
+        if not (callable(value) or hasattr(value, "param_groups"))
+    }
     return {key: state_of(value) if is_scheduler(value) else value for key, value in own.items()}
 
 
 def load_state(scheduler: Any, state: dict[str, Any]) -> None:
-    wrapped = {key: value for key, value in vars(scheduler).items() if is_scheduler(value) and key in state}
+    wrapped = {
+        key: value for key, value in vars(scheduler).items() if is_scheduler(value) and key in state
+    }
     for key, each in wrapped.items():
         load_state(each, state[key])
     getattr(scheduler, "load_state_dict", vars(scheduler).update)({**state, **wrapped})
@@ -58,12 +68,15 @@ class Scheduler:
     monitor: str = ""
     counts_batches: bool = False  # as in Lightning, `frequency` counts the steps within an epoch
     logged: Logged | None = None  # has the value that it monitors, if training_step() logs that
-    hook: Callable[[int, float | None], None] | None = None  # Lightning's lr_scheduler_step(), after so many steps
+    # Lightning's lr_scheduler_step(), after so many steps
+    hook: Callable[[int, float | None], None] | None = None
 
     def __post_init__(self) -> None:
         # timm wraps PyTorch's class, and transformers has one of its own.
         self.plateau = getattr(self.scheduler, "lr_scheduler", self.scheduler)
-        takes_metric = "metrics" in inspect.signature(self.plateau.step).parameters and hasattr(self.plateau, "mode")
+        takes_metric = "metrics" in inspect.signature(self.plateau.step).parameters and hasattr(
+            self.plateau, "mode"
+        )
         self.follows_evaluations = takes_metric or isinstance(self.plateau, ReduceLROnPlateau)
         self.pending: float | None = None  # the result of an evaluation, until the epoch ends
         self.is_timm = hasattr(self.scheduler, "step_update")
@@ -79,13 +92,21 @@ class Scheduler:
         return self.interval == "epoch"
 
     def check_epochs(self, task: Task) -> None:
-        """A stream without a length may have no epoch boundary that the run reaches, or that Lockstep can find."""
+        """A stream without a length may have no epoch boundary that the run reaches, or that
+        Lockstep can find."""
         remedy = "count in steps" if self.is_timm else 'set its "interval" to "step"'
-        remedy += ' and its "frequency" to the value of eval.every_steps' * (self.follows_evaluations and not self.is_timm)
+        remedy += ' and its "frequency" to the value of eval.every_steps' * (
+            self.follows_evaluations and not self.is_timm
+        )
         if task.steps_per_epoch and task.epoch_unknown:
-            raise LockstepError(f"{self} needs epochs, but {UNCOUNTED}", f"give the data a __len__, or {remedy}")
+            raise LockstepError(
+                f"{self} needs epochs, but {UNCOUNTED}", f"give the data a __len__, or {remedy}"
+            )
         if task.stream_end_unseen and self.follows_evaluations and not self.is_timm:
-            warn(f"{self} never steps, because the first epoch of the stream is longer than the run: {remedy}")
+            warn(
+                f"{self} never steps, because the first epoch of the stream is longer than the "
+                f"run: {remedy}"
+            )
 
     def is_due(self, step: int, task: Task) -> bool:
         """`step` is the number of completed steps."""
@@ -103,7 +124,11 @@ class Scheduler:
             self.scheduler.step_update(step)
         elif self.is_due(step, task) and self.logged is None:
             self._step(step)
-        elif self.is_due(step, task) and self.logged and (value := self.logged.value(self.monitor)) is not None:
+        elif (
+            self.is_due(step, task)
+            and self.logged
+            and (value := self.logged.value(self.monitor)) is not None
+        ):
             self._step(step, value)
 
     def _step(self, step: int, *metric: float) -> None:
@@ -117,8 +142,13 @@ class Scheduler:
         name = self.monitor or ("loss" if self.mode == "min" else next(rising, ""))
         if name not in names:
             wanted = f"'{name}'" if name else "a metric that should rise"
-            message = f"{type(self.scheduler).__name__} needs {wanted}, but evaluation reports {listing(names)}"
-            raise LockstepError(message, "set the scheduler's `monitor`, or eval.best, to one of them")
+            message = (
+                f"{type(self.scheduler).__name__} needs {wanted}, but evaluation reports "
+                f"{listing(names)}"
+            )
+            raise LockstepError(
+                message, "set the scheduler's `monitor`, or eval.best, to one of them"
+            )
         return name
 
     def observe(self, step: int, task: Task, values: dict[str, float]) -> None:
@@ -131,7 +161,8 @@ class Scheduler:
             self._step(step, value)
 
     def end_epoch(self, step: int, task: Task) -> None:
-        """As in Lightning, a plateau scheduler with the interval "epoch" sees the last evaluation of the epoch."""
+        """As in Lightning, a plateau scheduler with the interval "epoch" sees the last evaluation
+        of the epoch."""
         if self.pending is not None and self.is_due(step, task):
             self._step(step, self.pending)
             self.pending = None
@@ -143,7 +174,8 @@ class Scheduler:
 
 
 def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
-    """Sorts what optimizer() has returned, in any of the forms of Lightning's configure_optimizers()."""
+    """Sorts what optimizer() has returned, in any of the forms of Lightning's
+    configure_optimizers()."""
     optimizers: list[Any] = []
     schedulers: list[Scheduler] = []
 
@@ -157,7 +189,11 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
         elif hasattr(item, "param_groups") and hasattr(item, "step"):
             optimizers.append(item)
         elif hasattr(item, "step") and (hasattr(item, "state_dict") or hasattr(item, "optimizer")):
-            fields = {key: options[key] for key in ("interval", "frequency", "monitor") if options.get(key)}
+            fields = {
+                key: options[key]
+                for key in ("interval", "frequency", "monitor")
+                if options.get(key)
+            }
             schedulers.append(Scheduler(item, **{"interval": interval, **fields}))
         elif callable(item) and optimizers:  # a factor as a function of the step
             for each in optimizers:
@@ -172,10 +208,14 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
 
 
 class Schedule:
-    """Steps all schedulers. Its state includes the hyperparameters of the parameter groups, which they change."""
+    """Steps all schedulers. Its state includes the hyperparameters of the parameter groups, which
+    they change."""
 
-    def __init__(self, optimizers: list[Any], schedulers: list[Scheduler], task: Task, runs_ahead: bool) -> None:
-        """`runs_ahead`: a step may be prepared before the previous one is known to have succeeded, as on a GPU."""
+    def __init__(
+        self, optimizers: list[Any], schedulers: list[Scheduler], task: Task, runs_ahead: bool
+    ) -> None:
+        """`runs_ahead`: a step may be prepared before the previous one is known to have succeeded,
+        as on a GPU."""
         self.optimizers, self.schedulers = optimizers, schedulers
         self.task = task
         self.runs_ahead = runs_ahead
@@ -192,9 +232,15 @@ class Schedule:
         return [group for each in self.optimizers for group in each.param_groups]
 
     def state(self) -> dict[str, Any]:
-        groups = [{key: value for key, value in each.items() if key != "params"} for each in self.groups]
+        groups = [
+            {key: value for key, value in each.items() if key != "params"} for each in self.groups
+        ]
         schedulers = [state_of(each.scheduler) for each in self.schedulers]
-        progress = {"step": self.step, "observed": self.observed, "pending": [each.pending for each in self.schedulers]}
+        progress = {
+            "step": self.step,
+            "observed": self.observed,
+            "pending": [each.pending for each in self.schedulers],
+        }
         return copy.deepcopy({**progress, "groups": groups, "schedulers": schedulers})
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -232,9 +278,11 @@ class Schedule:
             each.end_epoch(step, self.task)
 
     def redefine(self, saved: dict[str, Any], saved_initial: dict[str, Any]) -> None:
-        """Resumes with a file, arguments or a length that have changed: what they now specify takes effect.
+        """Resumes with a file, arguments or a length that have changed: what they now specify takes
+        effect.
 
-        Other entries of the groups keep their saved values, because some optimizers store their state there.
+        Other entries of the groups keep their saved values, because some optimizers store their
+        state there.
         """
         adaptive = any(each.follows_evaluations or each.logged for each in self.schedulers)
         replays = not adaptive or len(saved["schedulers"]) != len(self.schedulers)
@@ -242,7 +290,9 @@ class Schedule:
         versions = zip(self.initial["groups"], saved_initial["groups"], saved["groups"])
         for group, (now, then, last) in zip(self.groups, versions):
             group.update(last)
-            group.update({key: value for key, value in now.items() if repr(value) != repr(then.get(key))})
+            group.update(
+                {key: value for key, value in now.items() if repr(value) != repr(then.get(key))}
+            )
             if replays and (self.schedulers or saved["schedulers"]):
                 group["lr"] = copy.deepcopy(now["lr"])
         self.keep_implementation(self.groups)

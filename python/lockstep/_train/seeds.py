@@ -1,4 +1,5 @@
-"""Random numbers are a function of the run's seed and a position, so no generator state needs to be saved."""
+"""Random numbers are a function of the run's seed and a position, so no generator state needs to be
+saved."""
 
 from __future__ import annotations
 
@@ -14,7 +15,8 @@ def derive(*keys: int | str) -> int:
 
 
 def seed_host(seed: int) -> None:
-    """Seeds PyTorch's CPU generator, `random` and NumPy. torch.manual_seed is too slow to call per sample."""
+    """Seeds PyTorch's CPU generator, `random` and NumPy. torch.manual_seed is too slow to call per
+    sample."""
     torch.default_generator.manual_seed(seed)
     random.seed(seed)
     if "numpy" in sys.modules:

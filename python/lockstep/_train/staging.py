@@ -1,4 +1,5 @@
-"""Copies microbatches to the GPU: from reused host buffers, on a stream that overlaps with the previous step."""
+"""Copies microbatches to the GPU: from reused host buffers, on a stream that overlaps with the
+previous step."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ SMALLEST_BUFFER = 1 << 16  # bytes
 class HostBuffers:
     """A pool of host memory, which is pinned if `device` is a GPU. Any thread may lease a buffer.
 
-    Mapping, pinning and unmapping new memory for each large microbatch would take as long as a training step.
+    Mapping, pinning and unmapping new memory for each large microbatch would take as long as a
+    training step.
     """
 
     def __init__(self, device: torch.device = CPU) -> None:
@@ -35,16 +37,19 @@ class HostBuffers:
             block = free.pop()
         except IndexError:
             if self.pinned:
-                torch.cuda.set_device(self.device)  # otherwise this thread would create a context on GPU 0
+                # otherwise this thread would create a context on GPU 0
+                torch.cuda.set_device(self.device)
             block = torch.empty(capacity, dtype=torch.uint8, device=CPU, pin_memory=self.pinned)
         memory = (ctypes.c_char * capacity).from_address(block.data_ptr())
         weakref.finalize(memory, (self.released if self.pinned else free).append, block)
         return memory
 
     def recycle(self, stream: torch.cuda.Stream) -> None:
-        """A copy from a pinned buffer, ours or the user's, may still be queued when its last tensor is gone.
+        """A copy from a pinned buffer, ours or the user's, may still be queued when its last tensor
+        is gone.
 
-        So the buffer is reused only after `stream` has run all that was enqueued before its release.
+        So the buffer is reused only after `stream` has run all that was enqueued before its
+        release.
         """
         while self.cooling and self.cooling[0][0].query():
             block = self.cooling.popleft()[1]
@@ -54,7 +59,12 @@ class HostBuffers:
 
 
 def is_plain(leaf: Any) -> bool:
-    return type(leaf) is torch.Tensor and leaf.is_cpu and leaf.layout == torch.strided and not leaf.is_nested
+    return (
+        type(leaf) is torch.Tensor
+        and leaf.is_cpu
+        and leaf.layout == torch.strided
+        and not leaf.is_nested
+    )
 
 
 class Uploader:
@@ -84,8 +94,11 @@ class Uploader:
             moved = map_leaves(copy, batch)
         self.copied = self.stream.record_event()
         compute.wait_event(self.copied)
-        # The tensors inside other objects are out of reach of record_stream(), so they use the compute stream.
-        return map_leaves(self._move, moved) if any(hasattr(leaf, "to") for leaf in others) else moved
+        # The tensors inside other objects are out of reach of record_stream(), so they use the
+        # compute stream.
+        return (
+            map_leaves(self._move, moved) if any(hasattr(leaf, "to") for leaf in others) else moved
+        )
 
     def _move(self, leaf: Any) -> Any:
         if not hasattr(leaf, "to"):

@@ -36,13 +36,16 @@ class Arguments(dict[str, Any]):
 
 @dataclass
 class Task:
-    """The `task` argument of the functions in a model file. It describes the data and the progress of the run.
+    """The `task` argument of the functions in a model file. It describes the data and the progress
+    of the run.
 
-    Lockstep creates this object and keeps it up to date. A value that is not known yet is empty or 0.
+    Lockstep creates this object and keeps it up to date. A value that is not known yet is empty or
+    0.
     """
 
     args: Arguments
-    """The values of the setting `model.torch.args`, readable as `task.args["width"]` or `task.args.width`."""
+    """The values of the setting `model.torch.args`, readable as `task.args["width"]` or
+    `task.args.width`."""
     seed: int
     """The value of the setting `run.seed`."""
     input: tuple[int, ...] = ()
@@ -62,7 +65,8 @@ class Task:
     evaluation_batch: int = 0
     """The index of the current microbatch in the validation set that is being evaluated."""
     epoch_steps: int = 0  # steps_per_epoch as far as it is known
-    # For a stream without a length, which is counted only if the recipe depends on epochs. None: it is too long.
+    # For a stream without a length, which is counted only if the recipe depends on epochs. None: it
+    # is too long.
     count_epoch: Callable[[], int | None] | None = None
     epoch_unknown: bool = False
     stream_end_unseen: bool = False
@@ -81,7 +85,8 @@ class Task:
 
     @property
     def epoch(self) -> int:
-        """The current epoch, from 0. It stays 0, with a warning, if a stream without a length is too long to count."""
+        """The current epoch, from 0. It stays 0, with a warning, if a stream without a length is
+        too long to count."""
         epoch = self.step // self.steps_per_epoch if self.steps_per_epoch else 0
         if self.epoch_unknown:
             warn(f"the epoch stays 0, because {UNCOUNTED}: give it a __len__")
@@ -114,7 +119,8 @@ class Plan:
     count: int
     rank: int
     ranks: int
-    saved_optimizer: str  # the kind of optimizer state in the checkpoint that is resumed; empty: none
+    # the kind of optimizer state in the checkpoint that is resumed; empty: none
+    saved_optimizer: str
 
     @property
     def real_ranks(self) -> int:

@@ -1,4 +1,5 @@
-"""Controls the simulated GPU from a script that runs on it. The names are those of runtime/hardware.h."""
+"""Controls the simulated GPU from a script that runs on it. The names are those of
+runtime/hardware.h."""
 
 import ctypes
 
@@ -7,10 +8,25 @@ import torch
 _process = ctypes.CDLL(None)
 _process.simulated_gpu_count.restype = ctypes.c_int64
 
-COUNTERS = "host_waits", "pacing_waits", "bytes_to_host", "bytes_to_device", "bytes_sent", "kernels", "events"
+COUNTERS = (
+    "host_waits",
+    "pacing_waits",
+    "bytes_to_host",
+    "bytes_to_device",
+    "bytes_sent",
+    "kernels",
+    "events",
+)
 IMMEDIATE, CONCURRENT, DEFERRED = range(3)
 # Of ncclResult_t.
-UNHANDLED_CUDA_ERROR, SYSTEM_ERROR, INTERNAL_ERROR, INVALID_ARGUMENT, INVALID_USAGE, REMOTE_ERROR = range(1, 7)
+(
+    UNHANDLED_CUDA_ERROR,
+    SYSTEM_ERROR,
+    INTERNAL_ERROR,
+    INVALID_ARGUMENT,
+    INVALID_USAGE,
+    REMOTE_ERROR,
+) = range(1, 7)
 
 
 def configure(**fields):
@@ -21,7 +37,10 @@ def configure(**fields):
 
 def counters(since=None):
     """The counts of this process, or their growth since an earlier call."""
-    return {name: _process.simulated_gpu_count(name.encode()) - (since[name] if since else 0) for name in COUNTERS}
+    return {
+        name: _process.simulated_gpu_count(name.encode()) - (since[name] if since else 0)
+        for name in COUNTERS
+    }
 
 
 def contexts():
@@ -49,5 +68,6 @@ class _Busy(torch.autograd.Function):
 
 
 def taking(ms, x):
-    """Returns `x`. A third of this GPU time passes in the forward pass, and the rest in the backward pass."""
+    """Returns `x`. A third of this GPU time passes in the forward pass, and the rest in the
+    backward pass."""
     return _Busy.apply(x, ms)

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """one_program.py LOCKSTEP [unittest options]: under -n, the ranks behave like one program.
 
-It uses the launcher of the program's MPI library. A shell script that is passed as --python shows what a rank gets.
+It uses the launcher of the program's MPI library. A shell script that is passed as --python shows
+what a rank gets.
 """
 
 import contextlib
@@ -54,7 +55,11 @@ class Terminal:
         self.text = ""
         self.shell, self.keyboard = pty.fork()
         if self.shell == 0:
-            os.execvpe("bash", ["bash", "--norc", "--noediting", "-i"], {**os.environ, "HISTFILE": "", "L": PROGRAM})
+            os.execvpe(
+                "bash",
+                ["bash", "--norc", "--noediting", "-i"],
+                {**os.environ, "HISTFILE": "", "L": PROGRAM},
+            )
         os.set_blocking(self.keyboard, False)
 
     def type(self, keys):
@@ -85,7 +90,9 @@ class OneProgram(unittest.TestCase):
 
     def run_program(self, *arguments, code=0, **options):
         options = {"input": "", **options}
-        done = subprocess.run([PROGRAM, *arguments], capture_output=True, text=True, timeout=HUNG_S, **options)
+        done = subprocess.run(
+            [PROGRAM, *arguments], capture_output=True, text=True, timeout=HUNG_S, **options
+        )
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         self.assertNotRegex(done.stdout + done.stderr.partition("hint:")[0], BANNER)
         return done
@@ -108,7 +115,9 @@ class OneProgram(unittest.TestCase):
     def start_training(self, *options):
         self.write_recipe()
         with open("log", "w") as log:
-            job = subprocess.Popen([PROGRAM, *TRAIN, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            job = subprocess.Popen(
+                [PROGRAM, *TRAIN, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
         self.addCleanup(job.wait)
         self.addCleanup(job.kill)
         until(lambda: re.search(r"step +3/", Path("log").read_text()))
@@ -121,19 +130,28 @@ class OneProgram(unittest.TestCase):
             with contextlib.suppress(OSError):
                 variables = (process / "environ").read_bytes()
                 if b"LOCKSTEP_WRAPPER=" in variables and (process / "cwd").samefile("."):
-                    found[int(re.search(rb"(?:WORLD|PMI)_RANK=(\d+)", variables)[1])] = int(process.name)
+                    found[int(re.search(rb"(?:WORLD|PMI)_RANK=(\d+)", variables)[1])] = int(
+                        process.name
+                    )
         return found
 
     def outcome(self):
         return json.loads(Path("run/outcome.json").read_text())
 
     def test_streams_arguments_and_cores_are_those_of_the_command(self):
-        script = 'echo "$rank $(wc -c) $(nproc) $(printf "<%s>" "${@:6}")"; [ -t 1 ] || echo "error $rank" >&2'
+        script = (
+            'echo "$rank $(wc -c) $(nproc) $(printf "<%s>" "${@:6}")"; [ -t 1 ] || echo "error '
+            '$rank" >&2'
+        )
         core = min(os.sched_getaffinity(0))
         command = [*self.ranks(script), ":", "", "--mca", "'a b'"]
-        done = self.run_program(*command, input="x" * 3_000_000, preexec_fn=lambda: os.sched_setaffinity(0, {core}))
+        done = self.run_program(
+            *command, input="x" * 3_000_000, preexec_fn=lambda: os.sched_setaffinity(0, {core})
+        )
         arguments = "<:><><--mca><'a b'>"
-        self.assertEqual(sorted(done.stdout.splitlines()), [f"0 3000000 1 {arguments}", f"1 0 1 {arguments}"])
+        self.assertEqual(
+            sorted(done.stdout.splitlines()), [f"0 3000000 1 {arguments}", f"1 0 1 {arguments}"]
+        )
         self.assertEqual(sorted(done.stderr.splitlines()), ["error 0", "error 1"])
 
     def test_unread_input_is_left_for_the_next_command(self):
@@ -144,7 +162,10 @@ class OneProgram(unittest.TestCase):
         cores = len(os.sched_getaffinity(0))
         Path("bin").mkdir()  # a PATH without ssh and mpirun
         arguments = self.ranks("/usr/bin/nproc", "-n", str(cores + 1))
-        kept = {name: os.environ[name] for name in os.environ.keys() & {"HOME", "LD_LIBRARY_PATH", "LOCKSTEP_LIBMPI"}}
+        kept = {
+            name: os.environ[name]
+            for name in os.environ.keys() & {"HOME", "LD_LIBRARY_PATH", "LOCKSTEP_LIBMPI"}
+        }
         done = self.run_program(*arguments, env={"PATH": os.path.abspath("bin"), **kept})
         self.assertEqual(done.stdout.split(), [str(cores)] * (cores + 1))
 
@@ -153,7 +174,9 @@ class OneProgram(unittest.TestCase):
         until(lambda: not self.rank_processes())
 
     def test_a_stop_waits_for_all_ranks(self):
-        done = self.run_program(*self.ranks("[ $rank = 0 ] || { sleep 1.5; echo saved; }; exit 75"), code=75)
+        done = self.run_program(
+            *self.ranks("[ $rank = 0 ] || { sleep 1.5; echo saved; }; exit 75"), code=75
+        )
         self.assertEqual(done.stdout, "saved\n")
 
     def test_one_rank_per_visible_gpu(self):
@@ -169,15 +192,23 @@ class OneProgram(unittest.TestCase):
 
     def test_invalid_requests_are_explained(self):
         for count in "0", "-1", "two", "2.5", "", "99999999999":
-            self.assertIn("not a number of ranks", self.run_program("train", "q", f"--ranks={count}", code=2).stderr)
+            self.assertIn(
+                "not a number of ranks",
+                self.run_program("train", "q", f"--ranks={count}", code=2).stderr,
+            )
         self.assertIn("too many", self.run_program("train", "q", "-n", "9999999", code=2).stderr)
         launched = {**os.environ, "SLURM_STEP_NUM_TASKS": "2"}
         for option in "-n", "--nproc-per-node":
             done = self.run_program("run", option, "2", "train.py", env=launched, code=2)
             self.assertIn("srun has already started 2", done.stderr)
-        self.assertIn("lockstep slurm --nodes", self.run_program("run", "--nnodes=2", "train.py", code=2).stderr)
+        self.assertIn(
+            "lockstep slurm --nodes",
+            self.run_program("run", "--nnodes=2", "train.py", code=2).stderr,
+        )
         kubeflow = {**os.environ, "PET_NNODES": "2"}
-        self.assertIn("--nnodes=2", self.run_program("run", "train.py", env=kubeflow, code=2).stderr)
+        self.assertIn(
+            "--nnodes=2", self.run_program("run", "train.py", env=kubeflow, code=2).stderr
+        )
 
     def test_an_error_of_all_ranks_is_printed_once(self):
         done = self.run_program("train", "missing.yaml", "-n", "2", code=2)
@@ -188,11 +219,17 @@ class OneProgram(unittest.TestCase):
         for words in ["allreduce", "--ranks", "2"], ["-n", "2", "allreduce", "-n", "3"]:
             self.run_program("bench", *words, *small)
             self.assertEqual(json.loads(Path("b.json").read_text())["ranks"], 2)
-        self.assertIn("this runs on one rank", self.run_program("bench", "allreduce", "-n", "2", *small).stderr)
+        self.assertIn(
+            "this runs on one rank",
+            self.run_program("bench", "allreduce", "-n", "2", *small).stderr,
+        )
         self.assertEqual(json.loads(Path("b.json").read_text())["ranks"], 1)
 
     def test_any_rank_reads_and_writes_the_terminal(self):
-        script = '[ $rank = 0 ] || { [ -t 1 ] && [ -t 2 ] && read -rp "name? " name && echo "hello $name"; }'
+        script = (
+            '[ $rank = 0 ] || { [ -t 1 ] && [ -t 2 ] && read -rp "name? " name && echo "hello '
+            '$name"; }'
+        )
         terminal = self.terminal()
         terminal.type(f"$L {' '.join(self.ranks(script))}\n")
         terminal.expect(r"name\? ")
@@ -265,6 +302,8 @@ class OneProgram(unittest.TestCase):
 
 
 if __name__ == "__main__":
-    for name in [name for name in os.environ if name.startswith("SLURM_") or name == "OMP_NUM_THREADS"]:
+    for name in [
+        name for name in os.environ if name.startswith("SLURM_") or name == "OMP_NUM_THREADS"
+    ]:
         del os.environ[name]
     unittest.main()

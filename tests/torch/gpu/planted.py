@@ -1,4 +1,5 @@
-"""An ordinary torchrun script for GPUs, with a checkpoint. In the first launch, --fault happens to rank 2 in step 6."""
+"""An ordinary torchrun script for GPUs, with a checkpoint. In the first launch, --fault happens to
+rank 2 in step 6."""
 
 import argparse
 import datetime
@@ -17,20 +18,30 @@ parser.add_argument("--device", default="cuda")
 parser.add_argument("--fault", default="")
 parser.add_argument("--readers", default="0123", help="the ranks that call loss.item()")
 parser.add_argument("--timeout-s", type=float, default=1800)
-parser.add_argument("--deadline-s", type=float, help="replaces run.deadline_s once the fault is near")
-parser.add_argument("--deferred", action="store_true", help="the order in which a missing wait reads old data")
+parser.add_argument(
+    "--deadline-s", type=float, help="replaces run.deadline_s once the fault is near"
+)
+parser.add_argument(
+    "--deferred", action="store_true", help="the order in which a missing wait reads old data"
+)
 parser.add_argument("--steps", type=int, default=10)
 args = parser.parse_args()
 
 if args.deferred:
     gpu.configure(order=gpu.DEFERRED)
 rank = int(os.environ["RANK"])
-device = torch.device("cuda", int(os.environ["LOCAL_RANK"])) if args.device == "cuda" else torch.device("cpu")
+device = (
+    torch.device("cuda", int(os.environ["LOCAL_RANK"]))
+    if args.device == "cuda"
+    else torch.device("cpu")
+)
 if args.device == "cuda":
     torch.cuda.set_device(device)
 dist.init_process_group("nccl" if args.device == "cuda" else "gloo")
 torch.manual_seed(0)
-net = nn.Sequential(nn.Linear(8, 16), nn.Tanh(), nn.Linear(16, 16), nn.Tanh(), nn.Linear(16, 8)).to(device)
+net = nn.Sequential(nn.Linear(8, 16), nn.Tanh(), nn.Linear(16, 16), nn.Tanh(), nn.Linear(16, 8)).to(
+    device
+)
 first = 1
 if os.path.exists("saved.pt"):
     saved = torch.load("saved.pt")
@@ -50,7 +61,10 @@ optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
 
 
 def save(path, step):
-    whole = {name: getattr(each, "full_tensor", each.clone)().cpu() for name, each in net.state_dict().items()}
+    whole = {
+        name: getattr(each, "full_tensor", each.clone)().cpu()
+        for name, each in net.state_dict().items()
+    }
     if rank == 0:
         torch.save({"model": whole, "step": step}, path)
     dist.barrier()
@@ -62,7 +76,9 @@ def shorten_limits():
 
     from lockstep._run.supervision.hangs import Hangs
 
-    (getattr(dist, "set_timeout", None) or dist.distributed_c10d._set_pg_timeout)(datetime.timedelta(seconds=args.timeout_s))
+    (getattr(dist, "set_timeout", None) or dist.distributed_c10d._set_pg_timeout)(
+        datetime.timedelta(seconds=args.timeout_s)
+    )
     for each in gc.get_objects() if args.deadline_s else ():
         if type(each) is Hangs:
             each.deadline_s = args.deadline_s

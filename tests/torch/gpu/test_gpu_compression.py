@@ -46,29 +46,48 @@ for layer in *net, net:
 lockstep.compress_replicas(net)
 """
 INT8 = ["compress.name=int8", "compress.int8.feedback=true"]
-MIXED = ["compress.name=powersgd", "compress.powersgd.rank=4", "compress.rules=['0.*=bf16', '1.*=fp16']"]
+MIXED = [
+    "compress.name=powersgd",
+    "compress.powersgd.rank=4",
+    "compress.rules=['0.*=bf16', '1.*=fp16']",
+]
 
 
 def train(scripts, settings, device, ranks):
-    scripts.run(*[word for each in settings for word in ("--set", each)], "train.py", device, device, ranks=ranks)
+    scripts.run(
+        *[word for each in settings for word in ("--set", each)],
+        "train.py",
+        device,
+        device,
+        ranks=ranks,
+    )
     return scripts.saved(device, ranks)
 
 
 @pytest.mark.parametrize(
-    "settings, model, ranks", [(INT8, BUCKETS, 3), (MIXED, BUCKETS, 2), (INT8, HSDP, 4)], ids=["int8", "mixed", "hsdp"]
+    "settings, model, ranks",
+    [(INT8, BUCKETS, 3), (MIXED, BUCKETS, 2), (INT8, HSDP, 4)],
+    ids=["int8", "mixed", "hsdp"],
 )
-def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(scripts, settings, model, ranks):
+def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
+    scripts, settings, model, ranks
+):
     scripts.write(START, model, TRAIN)
     expected = train(scripts, settings, "cpu", ranks)
     results = train(scripts, settings, "cuda", ranks)
-    torch.testing.assert_close([each[0] for each in results], [each[0] for each in expected], rtol=0, atol=1e-4)
+    torch.testing.assert_close(
+        [each[0] for each in results], [each[0] for each in expected], rtol=0, atol=1e-4
+    )
     assert not scripts.warnings()
     for _, counted in results:
         assert counted["host_waits"] == 0 and counted["bytes_to_host"] < 100  # the recorded loss
     if model == BUCKETS:
         uncompressed = 2 * (ranks - 1) / ranks * 4 * (67 + 1) * 67 * 4
         reported = float(re.search(r"sends ([\d.]+) % of the bytes", scripts.log)[1])
-        assert 100 * results[0][1]["bytes_sent"] / uncompressed == pytest.approx(reported, abs=0.5) and reported < 35
+        assert (
+            100 * results[0][1]["bytes_sent"] / uncompressed == pytest.approx(reported, abs=0.5)
+            and reported < 35
+        )
 
 
 def test_backward_continues_while_a_bucket_is_sent(scripts):
@@ -98,5 +117,10 @@ def test_backward_continues_while_a_bucket_is_sent(scripts):
 def test_other_compressor_reports_its_bytes_through_the_host(scripts):
     scripts.write(START, BUCKETS, TRAIN)
     (_, counted), _ = train(scripts, ["compress.name=int4"], "cuda", 2)
-    megabytes = re.search(r"int4 copies the gradients to the host and back, ([\d.]+) MB per rank and step", scripts.log)
-    assert 1e6 * float(megabytes[1]) == pytest.approx(counted["bytes_to_host"] + counted["bytes_to_device"], rel=0.03)
+    megabytes = re.search(
+        r"int4 copies the gradients to the host and back, ([\d.]+) MB per rank and step",
+        scripts.log,
+    )
+    assert 1e6 * float(megabytes[1]) == pytest.approx(
+        counted["bytes_to_host"] + counted["bytes_to_device"], rel=0.03
+    )

@@ -1,4 +1,5 @@
-"""What `lockstep run` does about faults of GPUs, NCCL and hosts, with PyTorch's real NCCL backend and watchdog."""
+"""What `lockstep run` does about faults of GPUs, NCCL and hosts, with PyTorch's real NCCL backend
+and watchdog."""
 
 import pickle
 import re
@@ -50,7 +51,9 @@ def test_a_stuck_host_is_not_taken_for_a_stuck_gpu(scripts, wrap):
     def attempt(factor):
         options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
         outcome = fail(scripts, "--fault", "stuck_host", *options, options=DEADLINE)
-        assert re.search(rf"rank 2 on {HOST} did not arrive, after step 5, at .*time.sleep", outcome["error"])
+        assert re.search(
+            rf"rank 2 on {HOST} did not arrive, after step 5, at .*time.sleep", outcome["error"]
+        )
         assert blamed(scripts.log) == ["rank 2"] and not outcome.get("failed_host"), scripts.log
 
     with_growing_margin(attempt)
@@ -61,7 +64,11 @@ def test_a_stuck_network_blames_no_rank(scripts, wrap):
     def attempt(factor):
         options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
         outcome = fail(scripts, "--fault", "stuck_network", *options, options=DEADLINE)
-        assert "check the links between" in outcome["hint"] and not blamed(scripts.log) and not outcome.get("failed_host")
+        assert (
+            "check the links between" in outcome["hint"]
+            and not blamed(scripts.log)
+            and not outcome.get("failed_host")
+        )
 
     with_growing_margin(attempt)
 
@@ -75,8 +82,12 @@ def test_gpus_in_different_collectives_are_a_deadlock(scripts):
 def test_without_marks_a_rank_that_waits_for_its_gpu_is_not_blamed(scripts):
     def attempt(factor):
         options = "--readers", "0", "--deadline-s", 4 * factor
-        outcome = fail(scripts, "--fault", "stuck_gpu", *options, options=(*DEADLINE, "--measure", "off"))
-        assert "check the GPUs and the links" in outcome["hint"] and not blamed(scripts.log), scripts.log
+        outcome = fail(
+            scripts, "--fault", "stuck_gpu", *options, options=(*DEADLINE, "--measure", "off")
+        )
+        assert "check the GPUs and the links" in outcome["hint"] and not blamed(scripts.log), (
+            scripts.log
+        )
 
     with_growing_margin(attempt)
 
@@ -85,7 +96,9 @@ def test_without_marks_a_rank_that_waits_for_its_gpu_is_not_blamed(scripts):
 def test_the_timeout_of_the_group_ends_the_job_with_the_same_report(scripts, fault):
     def attempt(factor):
         outcome = fail(scripts, "--fault", fault, "--timeout-s", 8 * factor)
-        assert blamed(outcome["error"]) == ["rank 2"] and "out-of-memory" not in scripts.log, scripts.log
+        assert blamed(outcome["error"]) == ["rank 2"] and "out-of-memory" not in scripts.log, (
+            scripts.log
+        )
         assert outcome.get("failed_host", "") == (HOST if fault == "stuck_gpu" else "")
         assert f"has waited for other ranks for {4 * factor} s" in scripts.warnings()[0]
 
@@ -97,7 +110,10 @@ def test_the_timeout_of_the_group_ends_the_job_with_the_same_report(scripts, fau
 def test_a_network_error_is_a_communication_error_of_its_rank(scripts, wrap, fault):
     def attempt(_):
         outcome = fail(scripts, "--fault", fault, "--wrap", wrap)
-        assert f"communication error [rank 2 on {HOST}]" in outcome["reason"] and "NCCL" in outcome["error"]
+        assert (
+            f"communication error [rank 2 on {HOST}]" in outcome["reason"]
+            and "NCCL" in outcome["error"]
+        )
 
     with_growing_margin(attempt)
 
@@ -106,7 +122,10 @@ def test_a_network_error_is_a_communication_error_of_its_rank(scripts, wrap, fau
 def test_a_lost_rank_is_named(scripts, wrap):
     scripts.python = sys.executable  # the launcher must see the signal
     outcome = fail(scripts, "--fault", "lost_rank", "--wrap", wrap, status=137)
-    assert "rank 2 was lost" in outcome["error"] and (outcome["exit_code"], outcome["failed_host"]) == (4, HOST)
+    assert "rank 2 was lost" in outcome["error"] and (
+        outcome["exit_code"],
+        outcome["failed_host"],
+    ) == (4, HOST)
 
 
 @WRAPPERS
@@ -116,14 +135,30 @@ def test_a_stop_signal_ends_all_ranks_after_one_step(scripts, wrap):
 
 
 @WRAPPERS
-@pytest.mark.parametrize("fault", ["stuck_gpu", "stuck_host", "network_error", "lost_rank", "stop_signal"])
+@pytest.mark.parametrize(
+    "fault", ["stuck_gpu", "stuck_host", "network_error", "lost_rank", "stop_signal"]
+)
 def test_a_relaunch_ends_with_the_weights_of_an_undisturbed_run(scripts, wrap, fault):
-    """--max-restarts and a Slurm job share their rules. After a stop signal, the job is requeued instead."""
+    """--max-restarts and a Slurm job share their rules. After a stop signal, the job is requeued
+    instead."""
     scripts.torchrun(PLANTED, "--device", "cpu", ranks=4, env={"CUDA_VISIBLE_DEVICES": "-1"})
     expected = torch.load(scripts.path / "final.pt")
     for name in "saved.pt", "final.pt":
         (scripts.path / name).unlink()
-    command = "-n", 4, "--max-restarts", 1, *DEADLINE, PLANTED, "--wrap", wrap, "--fault", fault, "--deadline-s", 8
+    command = (
+        "-n",
+        4,
+        "--max-restarts",
+        1,
+        *DEADLINE,
+        PLANTED,
+        "--wrap",
+        wrap,
+        "--fault",
+        fault,
+        "--deadline-s",
+        8,
+    )
     if fault == "stop_signal":
         assert "restart 1" not in scripts.run(*command, status=75)
     assert ("restart 1 of 1" in scripts.run(*command)) == (fault != "stop_signal")
@@ -133,7 +168,11 @@ def test_a_relaunch_ends_with_the_weights_of_an_undisturbed_run(scripts, wrap, f
 
 @pytest.mark.parametrize(
     "fault, status",
-    [("nccl_init=gpu.SYSTEM_ERROR", 4), ("nccl_init=gpu.INVALID_USAGE", 2), ("nccl_call=gpu.INTERNAL_ERROR", 4)]
+    [
+        ("nccl_init=gpu.SYSTEM_ERROR", 4),
+        ("nccl_init=gpu.INVALID_USAGE", 2),
+        ("nccl_call=gpu.INTERNAL_ERROR", 4),
+    ]
     + [("nccl_call=gpu.INVALID_ARGUMENT", 2), ("fault=214", 77), ("fault=700", 5)],
 )
 def test_only_errors_that_a_retry_may_cure_are_communication_errors(scripts, fault, status):

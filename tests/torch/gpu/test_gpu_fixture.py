@@ -1,4 +1,5 @@
-"""The simulated GPU itself: it computes what a CPU does, and exposes the mistakes that a GPU would."""
+"""The simulated GPU itself: it computes what a CPU does, and exposes the mistakes that a GPU
+would."""
 
 import signal
 from pathlib import Path
@@ -101,14 +102,21 @@ def test_a_graph_replays_its_work_and_a_wait_breaks_its_capture(scripts):
 
 
 def test_a_full_device_raises_the_error_of_pytorchs_allocator(scripts):
-    log = run(scripts, "gpu.configure(memory_mib=64)\ntorch.empty(100 << 20, dtype=torch.uint8, device='cuda')", 1)
+    log = run(
+        scripts,
+        "gpu.configure(memory_mib=64)\ntorch.empty(100 << 20, dtype=torch.uint8, device='cuda')",
+        1,
+    )
     assert "OutOfMemoryError: CUDA out of memory. Tried to allocate 100.00 MiB" in log
 
 
 def test_the_host_cannot_read_device_memory(scripts):
     if " ospke" not in Path("/proc/cpuinfo").read_text():
         pytest.skip("the CPU has no protection keys")
-    text = "import ctypes, faulthandler\nfaulthandler.disable()\nx = torch.ones(1, device='cuda')\nctypes.string_at(x.data_ptr(), 4)"
+    text = (
+        "import ctypes, faulthandler\nfaulthandler.disable()\nx = torch.ones(1, device='cuda')\n"
+        "ctypes.string_at(x.data_ptr(), 4)"
+    )
     run(scripts, text, status=128 + signal.SIGSEGV)
 
 

@@ -1,4 +1,5 @@
-"""On a GPU, the verdict names the line that leaves it idle, and not the one at which the host waits for it."""
+"""On a GPU, the verdict names the line that leaves it idle, and not the one at which the host waits
+for it."""
 
 import pytest
 from conftest import with_growing_margin
@@ -30,7 +31,9 @@ def test_waiting_for_the_gpu_is_no_slow_line(scripts):
         verdict = scripts.read("summary.json")["verdict"]
         source = (scripts.path / "train.py").read_text().splitlines()
         assert verdict["cause"] == "other", verdict
-        assert [source[each["line"] - 1].strip() for each in verdict["lines"]] == [f"time.sleep({0.07 * factor})"]
+        assert [source[each["line"] - 1].strip() for each in verdict["lines"]] == [
+            f"time.sleep({0.07 * factor})"
+        ]
         assert verdict["lines"][0]["ms"] == pytest.approx(70 * factor, rel=0.25)
         assert ["without TF32" in each for each in verdict["observations"]] == [True]
 
@@ -38,10 +41,19 @@ def test_waiting_for_the_gpu_is_no_slow_line(scripts):
 
 
 @pytest.mark.parametrize(
-    "remedy", ["torch.set_float32_matmul_precision('high')", "net.forward = torch.autocast('cuda', torch.bfloat16)(net.forward)"]
+    "remedy",
+    [
+        "torch.set_float32_matmul_precision('high')",
+        "net.forward = torch.autocast('cuda', torch.bfloat16)(net.forward)",
+    ],
 )
 def test_tf32_is_not_missed_if_it_is_enabled_or_under_autocast(scripts, remedy):
-    scripts.write(SCRIPT, remedy, "for _ in range(15):\n    forward().backward()\n    optimizer.step()\n    torch.cuda.synchronize()")
+    scripts.write(
+        SCRIPT,
+        remedy,
+        "for _ in range(15):\n    forward().backward()\n    optimizer.step()\n    "
+        "torch.cuda.synchronize()",
+    )
     scripts.run()
     verdict = scripts.read("summary.json")["verdict"]
     assert verdict["observations"] == [] and "too few" not in verdict["text"]

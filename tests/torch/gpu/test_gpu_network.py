@@ -23,18 +23,54 @@ NAME_HOST = 'hostname n${OMPI_COMM_WORLD_RANK:-$PMI_RANK} && exec "$@"'
 
 @pytest.mark.parametrize(
     "start, warns, own_lines",
-    [("", True, 0), ("gpu.configure(infiniband=1)", False, 0), ("os.environ.setdefault('NCCL_DEBUG', 'INFO')", True, 2)],
+    [
+        ("", True, 0),
+        ("gpu.configure(infiniband=1)", False, 0),
+        ("os.environ.setdefault('NCCL_DEBUG', 'INFO')", True, 2),
+    ],
     ids=["sockets", "infiniband", "own_log"],
 )
-def test_sockets_on_a_node_with_infiniband_are_reported_once(scripts, tmp_path, start, warns, own_lines):
+def test_sockets_on_a_node_with_infiniband_are_reported_once(
+    scripts, tmp_path, start, warns, own_lines
+):
     port = "sys/class/infiniband/mlx5_0/ports/1"
     write_files(tmp_path, {f"{port}/state": "4: ACTIVE", f"{port}/link_layer": "InfiniBand"})
     (tmp_path / "sys/class/net").mkdir()
     scripts.write(SCRIPT)
-    ranks = ["mpirun", "--bind-to", "none", "-n", 2, "unshare", "--uts", "sh", "-c", NAME_HOST, "sh"]
-    command = [*with_mounts(tmp_path, "sys/class"), *ranks, PROGRAM, "run", "--python", sys.executable, "train.py", start]
-    variables = {"MASTER_ADDR": "127.0.0.1", "OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1"}
+    ranks = [
+        "mpirun",
+        "--bind-to",
+        "none",
+        "-n",
+        2,
+        "unshare",
+        "--uts",
+        "sh",
+        "-c",
+        NAME_HOST,
+        "sh",
+    ]
+    command = [
+        *with_mounts(tmp_path, "sys/class"),
+        *ranks,
+        PROGRAM,
+        "run",
+        "--python",
+        sys.executable,
+        "train.py",
+        start,
+    ]
+    variables = {
+        "MASTER_ADDR": "127.0.0.1",
+        "OMPI_ALLOW_RUN_AS_ROOT": "1",
+        "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
+    }
     log = launch(command, tmp_path, env=variables)
-    assert log.count("warning: NCCL uses TCP sockets between the nodes, although this node has InfiniBand") == warns
+    assert (
+        log.count(
+            "warning: NCCL uses TCP sockets between the nodes, although this node has InfiniBand"
+        )
+        == warns
+    )
     assert log.count("NCCL INFO Using network") == log.count("NCCL_DEBUG=INFO\n") == own_lines
     assert "NCCL_DEBUG_FILE" not in log

@@ -13,4 +13,8 @@ from scripted import SCRIPTS
 def test_the_step_the_rank_and_the_batch_are_named_on_gpus(scripts, wrap, source):
     scripts.run("-n", 3, SCRIPTS / "nonfinite.py", wrap, source, env={"BACKEND": "nccl"}, status=7)
     indices = json.loads(re.search(r"planted in (\[.*\])", scripts.log)[1])
-    assert scripts.read("summary.json")["nonfinite"] == {"step": 12, "ranks": [1], "indices": indices}
+    assert scripts.read("summary.json")["nonfinite"] == {
+        "step": 12,
+        "ranks": [1],
+        "indices": indices,
+    }

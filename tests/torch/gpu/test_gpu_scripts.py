@@ -1,4 +1,5 @@
-"""On GPUs, `lockstep run` trains to the weights of torchrun on CPUs, and does not make the host wait."""
+"""On GPUs, `lockstep run` trains to the weights of torchrun on CPUs, and does not make the host
+wait."""
 
 import json
 import re
@@ -13,7 +14,10 @@ PLANTED = Path(__file__).with_name("planted.py")
 WITHOUT_GPUS = {"CUDA_VISIBLE_DEVICES": "-1", "ACCELERATE_USE_CPU": "true"}
 
 
-@pytest.mark.parametrize("wrap, ranks, order", [("ddp", 4, ""), ("fsdp", 4, ""), ("ddp", 3, "--deferred"), ("fsdp", 2, "--deferred")])
+@pytest.mark.parametrize(
+    "wrap, ranks, order",
+    [("ddp", 4, ""), ("fsdp", 4, ""), ("ddp", 3, "--deferred"), ("fsdp", 2, "--deferred")],
+)
 def test_a_script_trains_as_on_cpus(scripts, wrap, ranks, order):
     scripts.torchrun(PLANTED, "--device", "cpu", ranks=ranks, env=WITHOUT_GPUS)
     expected = torch.load(scripts.path / "final.pt")
@@ -27,13 +31,18 @@ def test_a_script_trains_as_on_cpus(scripts, wrap, ranks, order):
     assert len(losses) == 10 and not scripts.warnings()
 
 
-@pytest.mark.parametrize("framework, module", [("lightning",) * 2, ("accelerate",) * 2, ("trainer", "transformers")])
+@pytest.mark.parametrize(
+    "framework, module", [("lightning",) * 2, ("accelerate",) * 2, ("trainer", "transformers")]
+)
 def test_a_framework_trains_as_on_cpus(scripts, framework, module):
     pytest.importorskip(module)
     scripts.torchrun(SCRIPTS / "frameworks.py", "theirs", framework, ranks=2, env=WITHOUT_GPUS)
     scripts.run("-n", 2, SCRIPTS / "frameworks.py", "ours", framework, env={"BACKEND": "nccl"})
     for rank in range(2):
-        ours, theirs = (torch.load(scripts.path / f"{name}.{rank}", map_location="cpu") for name in ("ours", "theirs"))
+        ours, theirs = (
+            torch.load(scripts.path / f"{name}.{rank}", map_location="cpu")
+            for name in ("ours", "theirs")
+        )
         torch.testing.assert_close(ours, theirs, rtol=1e-4, atol=1e-5)
     assert scripts.read("summary.json")["device"] == "cuda" and not scripts.warnings()
 
@@ -64,9 +73,16 @@ dist.destroy_process_group()
 def test_a_steady_step_waits_no_more_than_under_torchrun(scripts, wrap):
     scripts.write(COUNTING)
     logs = scripts.torchrun("train.py", wrap, ranks=2), scripts.run("-n", 2, "train.py", wrap)
-    (plain, _), ours = ([json.loads(each) for each in re.findall(r"counted (\{.*\})", log)] for log in logs)
-    assert all(each[name] == plain[name] for each in ours for name in ("host_waits", "pacing_waits", "contexts"))
-    assert max(each["bytes_to_host"] for each in ours) <= plain["bytes_to_host"] + 21 * 16  # a few scalars per step
+    (plain, _), ours = (
+        [json.loads(each) for each in re.findall(r"counted (\{.*\})", log)] for log in logs
+    )
+    assert all(
+        each[name] == plain[name]
+        for each in ours
+        for name in ("host_waits", "pacing_waits", "contexts")
+    )
+    # a few scalars per step
+    assert max(each["bytes_to_host"] for each in ours) <= plain["bytes_to_host"] + 21 * 16
 
 
 def test_lockstep_does_not_start_cuda_before_the_script(scripts):

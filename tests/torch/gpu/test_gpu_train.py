@@ -1,4 +1,5 @@
-"""`lockstep train net.py` with a GPU per rank and NCCL. It needs a build for GPUs; see .ci/stage/simulated-gpu."""
+"""`lockstep train net.py` with a GPU per rank and NCCL. It needs a build for GPUs; see
+.ci/stage/simulated-gpu."""
 
 import json
 import re
@@ -40,17 +41,39 @@ def test_a_steady_step_waits_only_for_earlier_steps_and_copies_no_gradient(proje
 
 
 @pytest.mark.parametrize(
-    "settings", ["train.clip_norm=0.05", "sync.name=local_sgd sync.period=2", "sync.name=diloco sync.period=2"]
+    "settings",
+    ["train.clip_norm=0.05", "sync.name=local_sgd sync.period=2", "sync.name=diloco sync.period=2"],
 )
 def test_the_order_of_the_streams_changes_no_bit(lockstep, tmp_path, settings):
-    """With NCCL the host does not wait for an all-reduce, so only the waits between streams order it."""
-    small = "model={name: mlp, mlp: {hidden: [8, 8]}}", "batch.global=8", "train={steps: 4, epochs: 0}", "run.log_every=1"
-    device = "device={name: cuda, cuda: {graph: 'off', tune: false}}", "exchange.first_bucket_mib=0.0001"
-    options = overrides([*small, *device, "exchange.bucket_mib=0.0001", "transport.name=nccl", *settings.split()])
+    """With NCCL the host does not wait for an all-reduce, so only the waits between streams order
+    it."""
+    small = (
+        "model={name: mlp, mlp: {hidden: [8, 8]}}",
+        "batch.global=8",
+        "train={steps: 4, epochs: 0}",
+        "run.log_every=1",
+    )
+    device = (
+        "device={name: cuda, cuda: {graph: 'off', tune: false}}",
+        "exchange.first_bucket_mib=0.0001",
+    )
+    options = overrides(
+        [*small, *device, "exchange.bucket_mib=0.0001", "transport.name=nccl", *settings.split()]
+    )
     results = []
     for order in "immediate", "deferred":
-        lockstep("train", "quickstart", "--run-dir", order, *options, ranks=2, env={"SIMULATED_GPU_ORDER": order})
+        lockstep(
+            "train",
+            "quickstart",
+            "--run-dir",
+            order,
+            *options,
+            ranks=2,
+            env={"SIMULATED_GPU_ORDER": order},
+        )
         lines = map(json.loads, (tmp_path / order / "metrics.jsonl").read_text().splitlines())
         summary = json.loads((tmp_path / order / "summary.json").read_text())
-        results.append((summary["parameter_hash"], [line["loss"] for line in lines if line["event"] == "step"]))
+        results.append(
+            (summary["parameter_hash"], [line["loss"] for line in lines if line["event"] == "step"])
+        )
     assert results[0] == results[1]

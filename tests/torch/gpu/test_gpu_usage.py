@@ -27,17 +27,27 @@ WATTS = 250  # of each simulated GPU
 @pytest.mark.parametrize(
     "total_mib, ending, remedy",
     [
-        (300, "step(); step(lambda: [mib(50) for _ in range(9)])", "Activations need the most: lower the batch size"),
-        (60, "step()", "The model's state needs the most.* FSDP2"),
-        (300, "for _ in range(99): step(); kept.append(mib(20))", "between steps has grown by at least 120.0 MiB"),
         (
             300,
-            "step(); ctypes.CDLL(None).cudaMalloc(ctypes.byref(ctypes.c_void_p()), ctypes.c_size_t(150 << 20)); mib(99)",
+            "step(); step(lambda: [mib(50) for _ in range(9)])",
+            "Activations need the most: lower the batch size",
+        ),
+        (60, "step()", "The model's state needs the most.* FSDP2"),
+        (
+            300,
+            "for _ in range(99): step(); kept.append(mib(20))",
+            "between steps has grown by at least 120.0 MiB",
+        ),
+        (
+            300,
+            "step(); ctypes.CDLL(None).cudaMalloc(ctypes.byref(ctypes.c_void_p()), "
+            "ctypes.c_size_t(150 << 20)); mib(99)",
             "CUDA contexts 150.0 MiB.* Other processes hold much",
         ),
         (
             300,
-            "step(); torch.cuda.empty_cache(); mib(200); kept = [mib(20) for _ in range(10)][::2]; mib(60)",
+            "step(); torch.cuda.empty_cache(); mib(200); kept = [mib(20) for _ in "
+            "range(10)][::2]; mib(60)",
             "fragmented: set PYTORCH_CUDA_ALLOC_CONF",
         ),
     ],
@@ -47,7 +57,9 @@ def test_a_full_gpu_is_divided_and_gets_the_remedy_that_fits(scripts, total_mib,
     scripts.write(START, f"gpu.configure(memory_mib={total_mib})", ending)
     hint = re.search("hint: (.*)", scripts.run(status=5))[1]
     assert re.search(remedy, hint), hint
-    assert hint.startswith(f"of the GPU's {total_mib}.0 MiB, weights take 16.0 MiB, gradients 16.0 MiB")
+    assert hint.startswith(
+        f"of the GPU's {total_mib}.0 MiB, weights take 16.0 MiB, gradients 16.0 MiB"
+    )
     assert total_mib == 60 or "optimizer state 32.0 MiB" in hint
 
 
@@ -56,6 +68,8 @@ def test_only_the_gpus_of_the_ranks_count_for_hours_and_energy(scripts):
     log = scripts.run("-n", 2)
     usage = scripts.read(".usage/node-0.json")
     assert usage["gpus"] == 2
-    assert float(re.search(r"cost ([\d.]+) GPU-hours", log)[1]) == pytest.approx(2 * usage["seconds"] / 3600, rel=0.02)
+    assert float(re.search(r"cost ([\d.]+) GPU-hours", log)[1]) == pytest.approx(
+        2 * usage["seconds"] / 3600, rel=0.02
+    )
     watt_hours = float(re.search(r"energy ([\d.]+) Wh for the GPUs", log)[1])
     assert 2 * WATTS * 2 <= watt_hours * 3600 <= 2 * WATTS * usage["seconds"] * 1.01

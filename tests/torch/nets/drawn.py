@@ -1,4 +1,5 @@
-"""The components from which test_departures.py draws a net.py. DRAW, which it appends, selects among them."""
+"""The components from which test_departures.py draws a net.py. DRAW, which it appends, selects
+among them."""
 
 import copy
 import random
@@ -15,7 +16,9 @@ DRAW = {}
 def rows(split, count):
     generator = torch.Generator().manual_seed(DRAW["seed"] + len(split))
     labels = torch.arange(count).remainder(3)[torch.randperm(count, generator=generator)]
-    return data.TensorDataset(torch.randn(count, 4, generator=generator) + labels[:, None] - 1, labels)
+    return data.TensorDataset(
+        torch.randn(count, 4, generator=generator) + labels[:, None] - 1, labels
+    )
 
 
 def permutation(count, epoch):
@@ -65,7 +68,12 @@ def dataset(split):
     if split == "train":
         return DATA[DRAW["data"]](rows(split, DRAW["samples"]))
     first, second = rows(split, 23), rows("other", 14)
-    return {"one": first, "stream": Stream(first), "list": [first, second], "dict": {"a": first, "b": second}}[DRAW["sets"]]
+    return {
+        "one": first,
+        "stream": Stream(first),
+        "list": [first, second],
+        "dict": {"a": first, "b": second},
+    }[DRAW["sets"]]
 
 
 def sampler(dataset):
@@ -74,7 +82,9 @@ def sampler(dataset):
 
 def collate(samples, training):
     x, labels = data.default_collate(samples)
-    return (0.7 * x if training and DRAW["collate"] and DRAW["data"] not in ("loader", "buckets") else x), labels
+    return (
+        0.7 * x if training and DRAW["collate"] and DRAW["data"] not in ("loader", "buckets") else x
+    ), labels
 
 
 class Net(nn.Module):
@@ -101,9 +111,13 @@ def loss(model, batch, task):
     elif kind == "skips" and model.training and task.step % 3 == 1:
         return None
     elif kind == "count":
-        return F.cross_entropy(model(x), labels, ignore_index=0, reduction="sum"), (labels != 0).sum()
+        return F.cross_entropy(model(x), labels, ignore_index=0, reduction="sum"), (
+            labels != 0
+        ).sum()
     weights = torch.tensor([1.0, 3, 2], device=x.device) if kind == "weighted" else None
-    return F.cross_entropy(model(x), labels, weights) * (1 + task.epoch / 4 if kind == "epoch" else 1)
+    return F.cross_entropy(model(x), labels, weights) * (
+        1 + task.epoch / 4 if kind == "epoch" else 1
+    )
 
 
 def metrics(model, batch):
@@ -132,7 +146,11 @@ class Sharp(optim.SGD):
     @torch.no_grad()
     def step(self, closure=None):
         assert closure is not None
-        moves = {each: 0.2 * each.grad for each in self.param_groups[0]["params"] if each.grad is not None}
+        moves = {
+            each: 0.2 * each.grad
+            for each in self.param_groups[0]["params"]
+            if each.grad is not None
+        }
         for each, move in moves.items():
             each += move
         self.zero_grad()
@@ -174,12 +192,25 @@ class Averaging(optim.SGD):
 
 
 OPTIMIZERS = {
-    "sgd": lambda net: [optim.SGD(net.parameters(), 0.1, momentum=0.9, nesterov=True, weight_decay=0.01)],
-    "adamw": lambda net: [optim.AdamW([{"params": net[2].parameters(), "lr": 0.03}, {"params": net[0].parameters()}], 0.01, eps=1e-3)],
+    "sgd": lambda net: [
+        optim.SGD(net.parameters(), 0.1, momentum=0.9, nesterov=True, weight_decay=0.01)
+    ],
+    "adamw": lambda net: [
+        optim.AdamW(
+            [{"params": net[2].parameters(), "lr": 0.03}, {"params": net[0].parameters()}],
+            0.01,
+            eps=1e-3,
+        )
+    ],
     "rmsprop": lambda net: [optim.RMSprop(net.parameters(), 0.01, eps=1e-2, momentum=0.5)],
     "nadam": lambda net: [optim.NAdam(net.parameters(), 0.02, eps=1e-3)],
-    "two": lambda net: [optim.Adagrad(net[2].parameters(), 0.05, eps=1e-2), optim.SGD(net[0].parameters(), 0.1, 0.5)],
-    "lbfgs": lambda net: [optim.LBFGS(net.parameters(), 0.1, max_iter=2, history_size=1, tolerance_change=0)],
+    "two": lambda net: [
+        optim.Adagrad(net[2].parameters(), 0.05, eps=1e-2),
+        optim.SGD(net[0].parameters(), 0.1, 0.5),
+    ],
+    "lbfgs": lambda net: [
+        optim.LBFGS(net.parameters(), 0.1, max_iter=2, history_size=1, tolerance_change=0)
+    ],
     "sharp": lambda net: [Sharp(net.parameters(), 0.1, momentum=0.5)],
     "optimistic": lambda net: [Optimistic(net.parameters(), 0.1)],
     "averaging": lambda net: [Averaging(net.parameters(), 0.1)],
@@ -192,8 +223,12 @@ SCHEDULERS = {
     "restarts": lambda made, steps: lr.CosineAnnealingWarmRestarts(made, 2, 2),
     "one cycle": lambda made, steps: lr.OneCycleLR(made, 0.05, steps + 4, cycle_momentum=False),
     "lambda": lambda made, steps: lr.LambdaLR(made, lambda count: 1 / (1 + count)),
-    "sequential": lambda made, steps: lr.SequentialLR(made, [lr.LinearLR(made, 0.3), lr.ExponentialLR(made, 0.8)], [2]),
-    "plateau": lambda made, steps: lr.ReduceLROnPlateau(made, factor=0.5, patience=DRAW["seed"] % 2, threshold=0.9),
+    "sequential": lambda made, steps: lr.SequentialLR(
+        made, [lr.LinearLR(made, 0.3), lr.ExponentialLR(made, 0.8)], [2]
+    ),
+    "plateau": lambda made, steps: lr.ReduceLROnPlateau(
+        made, factor=0.5, patience=DRAW["seed"] % 2, threshold=0.9
+    ),
 }
 
 

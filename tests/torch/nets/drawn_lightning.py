@@ -26,15 +26,26 @@ class Curriculum(data.Dataset):
 
 class Samples(lightning.LightningDataModule):
     def setup(self, stage):
-        self.training, self.sets = Curriculum(rows("train", DRAW["samples"])), [rows("test", 23), rows("other", 14)]
+        self.training, self.sets = (
+            Curriculum(rows("train", DRAW["samples"])),
+            [rows("test", 23), rows("other", 14)],
+        )
 
     def train_dataloader(self):
         if DRAW["data"] == "stream":
             return data.DataLoader(Stream(self.training), 12, drop_last=True)
-        return data.DataLoader(self.training, 10, sampler=Shuffled(self.training) if DRAW["data"] == "sampler" else None)
+        return data.DataLoader(
+            self.training,
+            10,
+            sampler=Shuffled(self.training) if DRAW["data"] == "sampler" else None,
+        )
 
     def val_dataloader(self):
-        return [data.DataLoader(each, 5) for each in self.sets] if DRAW["sets"] == "list" else data.DataLoader(self.sets[0], 6)
+        return (
+            [data.DataLoader(each, 5) for each in self.sets]
+            if DRAW["sets"] == "list"
+            else data.DataLoader(self.sets[0], 6)
+        )
 
 
 def datamodule():
@@ -58,16 +69,26 @@ class Module(Net, lightning.LightningModule):
         if "buffer" in HOOKS:
             self.temperature *= 0.8
         if "gathers" in HOOKS:
-            self.temperature *= self.all_gather(self.net[2].bias.detach().norm()).mean().clamp(0.7, 0.9)
+            self.temperature *= (
+                self.all_gather(self.net[2].bias.detach().norm()).mean().clamp(0.7, 0.9)
+            )
 
     def training_step(self, batch, batch_idx):
         if DRAW["loss"] == "skips" and batch_idx == 1:
             return None
-        factor = 1 + self.current_epoch / 4 + batch_idx / 9 + self.global_step / 20 if DRAW["loss"] == "epoch" else 1
-        weights = torch.tensor([1.0, 3, 2], device=self.device) if DRAW["loss"] == "weighted" else None
+        factor = (
+            1 + self.current_epoch / 4 + batch_idx / 9 + self.global_step / 20
+            if DRAW["loss"] == "epoch"
+            else 1
+        )
+        weights = (
+            torch.tensor([1.0, 3, 2], device=self.device) if DRAW["loss"] == "weighted" else None
+        )
         logits = self(batch[0]) / self.temperature
         penalty = self.penalty * self.net[2].weight.square().sum()
-        self.log("train_loss", loss := factor * F.cross_entropy(logits, batch[1], weights) + penalty)
+        self.log(
+            "train_loss", loss := factor * F.cross_entropy(logits, batch[1], weights) + penalty
+        )
         return {"loss": loss} if DRAW["collate"] else loss
 
     def on_train_batch_end(self, outputs, batch, batch_idx):
@@ -81,11 +102,16 @@ class Module(Net, lightning.LightningModule):
         self.log("weights", weights @ torch.arange(len(weights), device=self.device).sin())
         self.outputs += [logits] * ("gathers outputs" in HOOKS)
         if "mean" in DRAW["metrics"]:
-            self.log_dict({"index": batch_idx + 0.5 * self.current_epoch, "first": logits[0, 0]}, batch_size=1 + batch_idx)
+            self.log_dict(
+                {"index": batch_idx + 0.5 * self.current_epoch, "first": logits[0, 0]},
+                batch_size=1 + batch_idx,
+            )
         if "count" in DRAW["metrics"] and batch_idx == 2:
             self.log("third", logits.mean())
         if "function" in DRAW["metrics"]:
-            self.log("reduced", logits.mean(), reduce_fx=["sum", "min", torch.max][DRAW["seed"] % 3])
+            self.log(
+                "reduced", logits.mean(), reduce_fx=["sum", "min", torch.max][DRAW["seed"] % 3]
+            )
         if "not a mean" in DRAW["metrics"]:
             self.log("largest", logits.max(), on_step=True, on_epoch=True)
         if "torchmetrics" in DRAW["metrics"]:

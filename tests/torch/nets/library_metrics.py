@@ -1,4 +1,5 @@
-"""Every metric of torchmetrics that needs no download. CHOSEN, which the test appends, gives the input of each."""
+"""Every metric of torchmetrics that needs no download. CHOSEN, which the test appends, gives the
+input of each."""
 
 import importlib
 import inspect
@@ -8,11 +9,16 @@ import torchmetrics
 
 CHOSEN = {}
 SAMPLES = 29
-DOMAINS = "aggregation audio classification clustering detection image nominal regression retrieval segmentation shape text"
+DOMAINS = (
+    "aggregation audio classification clustering detection image nominal regression retrieval "
+    "segmentation shape text"
+)
 DOWNLOADS = "Inception|Perceptual|BERT|InfoLM|ROUGE|DeepImage|ARNIQA|DeepNoise|NonIntrusive"
 ARGUMENTS = {
     **dict.fromkeys(["num_classes", "num_labels"], 3),
-    **dict.fromkeys(["min_recall", "min_precision", "min_specificity", "min_sensitivity", "threshold"], 0.5),
+    **dict.fromkeys(
+        ["min_recall", "min_precision", "min_specificity", "min_sensitivity", "threshold"], 0.5
+    ),
     "task": "multiclass",
     "beta": 2.0,
     "p": 3,
@@ -26,16 +32,24 @@ KINDS = {
     name: each
     for domain in DOMAINS.split()
     for name, each in vars(importlib.import_module(f"torchmetrics.{domain}")).items()
-    if isinstance(each, type) and issubclass(each, torchmetrics.Metric) and not inspect.isabstract(each)
+    if isinstance(each, type)
+    and issubclass(each, torchmetrics.Metric)
+    and not inspect.isabstract(each)
 }
 WRAPPERS = {
-    "ClasswiseWrapper": lambda: torchmetrics.ClasswiseWrapper(torchmetrics.Accuracy("multiclass", num_classes=3, average=None)),
+    "ClasswiseWrapper": lambda: torchmetrics.ClasswiseWrapper(
+        torchmetrics.Accuracy("multiclass", num_classes=3, average=None)
+    ),
     "MultioutputWrapper": lambda: torchmetrics.MultioutputWrapper(torchmetrics.R2Score(), 3),
     "MinMaxMetric": lambda: torchmetrics.MinMaxMetric(torchmetrics.MeanSquaredError()),
     "Running": lambda: torchmetrics.wrappers.Running(torchmetrics.MeanSquaredError(), 2),
-    "LambdaInputTransformer": lambda: torchmetrics.wrappers.LambdaInputTransformer(torchmetrics.R2Score(), torch.sin),
+    "LambdaInputTransformer": lambda: torchmetrics.wrappers.LambdaInputTransformer(
+        torchmetrics.R2Score(), torch.sin
+    ),
     "CompositionalMetric": lambda: torchmetrics.MeanSquaredError() + torchmetrics.R2Score(),
-    "MetricCollection": lambda: torchmetrics.MetricCollection([create("Precision"), create("Recall")]),
+    "MetricCollection": lambda: torchmetrics.MetricCollection(
+        [create("Precision"), create("Recall")]
+    ),
 }
 
 
@@ -43,8 +57,14 @@ def create(name):
     if name in WRAPPERS:
         return WRAPPERS[name]()
     kind = KINDS[name]
-    parameters = inspect.signature(kind.__new__ if "__new__" in vars(kind) else kind.__init__).parameters
-    wanted = [key for key, each in parameters.items() if each.default is each.empty or key in ("num_classes", "data_range")]
+    parameters = inspect.signature(
+        kind.__new__ if "__new__" in vars(kind) else kind.__init__
+    ).parameters
+    wanted = [
+        key
+        for key, each in parameters.items()
+        if each.default is each.empty or key in ("num_classes", "data_range")
+    ]
     return kind(**{key: ARGUMENTS[key] for key in wanted if key in ARGUMENTS})
 
 
@@ -65,7 +85,10 @@ def inputs():
         corners = torch.cat([real(3, 2) * 20, 30 + real(3, 2) * 20], 2)
         return [{"boxes": each, "labels": torch.arange(3), **more} for each in corners]
 
-    answers = [{"answers": {"answer_start": [0], "text": [each]}, "id": str(i)} for i, each in enumerate(sentences())]
+    answers = [
+        {"answers": {"answer_start": [0], "text": [each]}, "id": str(i)}
+        for i, each in enumerate(sentences())
+    ]
     return [
         (real(),),
         (real(3).softmax(1), label(3)),
@@ -108,7 +131,9 @@ def arguments(form, rows):
 
 
 def dataset(split):
-    return torch.utils.data.TensorDataset(torch.arange(SAMPLES) if split != "train" else torch.zeros(48).long())
+    return torch.utils.data.TensorDataset(
+        torch.arange(SAMPLES) if split != "train" else torch.zeros(48).long()
+    )
 
 
 def model(task):
@@ -126,5 +151,7 @@ def metrics(model, batch):
     """In both forms: with the arguments, and as an object that the file updates."""
     for name, form in CHOSEN.items():
         OBJECTS[name].update(*arguments(form, batch[0]))
-    given = {f"{name}_given": (create(name), *arguments(form, batch[0])) for name, form in CHOSEN.items()}
+    given = {
+        f"{name}_given": (create(name), *arguments(form, batch[0])) for name, form in CHOSEN.items()
+    }
     return given | {f"{name}_updated": OBJECTS[name] for name in CHOSEN}

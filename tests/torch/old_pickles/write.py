@@ -1,4 +1,5 @@
-"""write.py FILE: pickles what a user's checkpoint can hold of Lockstep. Run it with a release on PYTHONPATH."""
+"""write.py FILE: pickles what a user's checkpoint can hold of Lockstep. Run it with a release on
+PYTHONPATH."""
 
 import importlib
 import pickle

@@ -1,4 +1,5 @@
-"""A script that keeps many tensors of its own, and saves one directory per checkpoint, with one file per object.
+"""A script that keeps many tensors of its own, and saves one directory per checkpoint, with one
+file per object.
 
 It resumes exactly, unless --lose names something that it does not load.
 """
@@ -97,7 +98,9 @@ def train(rank):
             break
     saved = copy.deepcopy(net)
     if args.swap:
-        nn.utils.vector_to_parameters(nn.utils.parameters_to_vector(average.shadow), saved.parameters())
+        nn.utils.vector_to_parameters(
+            nn.utils.parameters_to_vector(average.shadow), saved.parameters()
+        )
     if rank == 0:
         parts = dict(model=saved.state_dict(), optimizer=optimizer.state_dict())
         save(step, dict(parts, step=step, offset=offset, average=average.shadow))

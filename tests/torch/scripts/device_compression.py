@@ -1,4 +1,5 @@
-"""Runs the compressors for GPUs on CPU tensors, and compares each step with those of the library."""
+"""Runs the compressors for GPUs on CPU tensors, and compares each step with those of the
+library."""
 
 import copy
 import dataclasses
@@ -11,14 +12,23 @@ import torch.distributed as dist
 
 from lockstep._run.distributed import compression, device_codecs, device_exchange
 
-SHAPES = {"a": (67, 131), "bias": (67,), "b": (33, 5, 3, 3), "head": (131, 67), "c": (67, 131), "small": (3, 5)}
+SHAPES = {
+    "a": (67, 131),
+    "bias": (67,),
+    "b": (33, 5, 3, 3),
+    "head": (131, 67),
+    "c": (67, 131),
+    "small": (3, 5),
+}
 STEPS, INFINITE_STEP, ZERO_STEP = 9, 3, 5
 dist.init_process_group("gloo")
 rank, ranks = dist.get_rank(), dist.get_world_size()
 job = compression._context
 OLD_GLOO = torch.__version__ < "2.3"  # it may lack this collective, and bfloat16
 if OLD_GLOO:
-    dist.all_gather_into_tensor = lambda whole, part, **options: dist.all_gather([*whole.chunk(ranks)], part, **options)
+    dist.all_gather_into_tensor = lambda whole, part, **options: dist.all_gather(
+        [*whole.chunk(ranks)], part, **options
+    )
 
 
 def gradients(step, dtype=torch.float32, of=rank):
@@ -60,24 +70,31 @@ def result_of(average, step, dtype=torch.float32):
 
 
 def exact(step):
-    made = [torch.cat([each.view(-1) for each in gradients(step, of=of).values()]) for of in range(ranks)]
+    made = [
+        torch.cat([each.view(-1) for each in gradients(step, of=of).values()])
+        for of in range(ranks)
+    ]
     return torch.stack(made).mean(0) * (step != INFINITE_STEP)
 
 
 def compare(name, tolerance, dtype=torch.float32, **settings):
     library = average_with(name, False, dtype, **settings)
     state = library.exchange.exchange.state_dict()["tensors"]  # for the same random start
-    with mock.patch.object(device_codecs, "random_factor", lambda tensor, rank, _: state[f"0/powersgd/{tensor}/{rank}"]):
+    with mock.patch.object(
+        device_codecs, "random_factor", lambda tensor, rank, _: state[f"0/powersgd/{tensor}/{rank}"]
+    ):
         ours = average_with(name, True, dtype, **settings)
     assert isinstance(ours.exchange, device_exchange.DeviceExchange)
-    for step in range(STEPS if name != "powersgd" else ZERO_STEP):  # then they restart from different vectors
+    for step in range(STEPS if name != "powersgd" else ZERO_STEP):
+        # then they restart from different vectors
         actual, expected = (result_of(each, step, dtype).float() for each in (ours, library))
         error = (actual - expected).norm() / (expected.norm() + 1e-30)
         assert error <= tolerance, (name, settings, step, error)
     sent = [torch.tensor(each.exchange.bytes_sent()) for each in (ours, library)]
     for each in sent:
         dist.all_reduce(each)
-    assert 0.9 * dtype.itemsize / 4 < sent[0] / sent[1] < 1.1, (name, sent)  # the all-reduce algorithms differ
+    # the all-reduce algorithms differ
+    assert 0.9 * dtype.itemsize / 4 < sent[0] / sent[1] < 1.1, (name, sent)
 
 
 def check_feedback_loses_nothing(name, tolerance, **settings):
@@ -106,7 +123,8 @@ if sys.argv[1] == "one node":
     for feedback in False, True:
         compare("int8", 1e-6, feedback=feedback)
         compare("powersgd", 1e-4, feedback=feedback, rank=3)
-    compare("int8", 2**-10, torch.float16)  # as in DDP, the uncompressed tensors are added in their own type
+    # as in DDP, the uncompressed tensors are added in their own type
+    compare("int8", 2**-10, torch.float16)
     for half, epsilon in [("bf16", 2**-8), ("fp16", 2**-11)][OLD_GLOO:]:
         compare(half, 1e-6, feedback=True)
         compare(half, 2 * epsilon)

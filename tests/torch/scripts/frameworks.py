@@ -1,4 +1,5 @@
-"""Ordinary programs of three frameworks, which know nothing of Lockstep: frameworks.py OUTPUT FRAMEWORK."""
+"""Ordinary programs of three frameworks, which know nothing of Lockstep: frameworks.py OUTPUT
+FRAMEWORK."""
 
 import os
 import sys
@@ -33,7 +34,13 @@ def lightning():
             return torch.optim.SGD(self.parameters(), 0.1)
 
     devices = int(os.environ["LOCAL_WORLD_SIZE"])
-    trainer = L.Trainer(accelerator="gpu" if on_gpus else "cpu", devices=devices, strategy="ddp", max_epochs=2, default_root_dir=output)
+    trainer = L.Trainer(
+        accelerator="gpu" if on_gpus else "cpu",
+        devices=devices,
+        strategy="ddp",
+        max_epochs=2,
+        default_root_dir=output,
+    )
     trainer.fit(Classifier(), DataLoader(data, 4, shuffle=True, num_workers=1), DataLoader(data, 8))
     return net, trainer.callback_metrics["loss"]
 
@@ -42,7 +49,9 @@ def accelerate():
     from accelerate import Accelerator
 
     accelerator = Accelerator(gradient_accumulation_steps=2)
-    model, optimizer, loader = accelerator.prepare(net, torch.optim.SGD(net.parameters(), 0.1), DataLoader(data, 4))
+    model, optimizer, loader = accelerator.prepare(
+        net, torch.optim.SGD(net.parameters(), 0.1), DataLoader(data, 4)
+    )
     for x, y in loader:
         with accelerator.accumulate(model):
             accelerator.backward(loss := nn.functional.cross_entropy(model(x), y))
@@ -56,11 +65,31 @@ def accelerate():
 def trainer():
     from transformers import LlamaConfig, LlamaForCausalLM, Trainer, TrainingArguments
 
-    rows = [{"input_ids": each, "labels": each} for each in (torch.randint(50, (32, 1)) + torch.arange(8)) % 50]
-    sizes = dict(vocab_size=50, hidden_size=16, intermediate_size=32, num_hidden_layers=1, num_attention_heads=2)
+    rows = [
+        {"input_ids": each, "labels": each}
+        for each in (torch.randint(50, (32, 1)) + torch.arange(8)) % 50
+    ]
+    sizes = dict(
+        vocab_size=50,
+        hidden_size=16,
+        intermediate_size=32,
+        num_hidden_layers=1,
+        num_attention_heads=2,
+    )
     model = LlamaForCausalLM(LlamaConfig(**sizes))
-    options = dict(per_device_train_batch_size=2, max_steps=8, learning_rate=0.1, optim="sgd", use_cpu=not on_gpus)
-    job = Trainer(model, TrainingArguments(output, report_to=[], **options), train_dataset=rows, eval_dataset=rows)
+    options = dict(
+        per_device_train_batch_size=2,
+        max_steps=8,
+        learning_rate=0.1,
+        optim="sgd",
+        use_cpu=not on_gpus,
+    )
+    job = Trainer(
+        model,
+        TrainingArguments(output, report_to=[], **options),
+        train_dataset=rows,
+        eval_dataset=rows,
+    )
     job.train()
     return model, torch.tensor(job.evaluate()["eval_loss"])
 

@@ -1,6 +1,8 @@
-"""Trains with one source of NaN in step 12, on rank 1 where one rank can cause it: nonfinite.py FRAMEWORK SOURCE.
+"""Trains with one source of NaN in step 12, on rank 1 where one rank can cause it: nonfinite.py
+FRAMEWORK SOURCE.
 
-That rank prints the indices of its batch in that step. Each step takes two microbatches, and the second is the bad one.
+That rank prints the indices of its batch in that step. Each step takes two microbatches, and the
+second is the bad one.
 """
 
 import os
@@ -86,11 +88,20 @@ elif framework == "lightning":
         def configure_optimizers(self):
             return torch.optim.SGD(self.parameters(), 0.01)
 
-    options = dict(devices=int(os.environ["LOCAL_WORLD_SIZE"]), max_steps=STEPS, accumulate_grad_batches=2, barebones=True)
-    L.Trainer(accelerator="cpu", strategy="ddp", **options).fit(Module(), DataLoader(rows, 4, shuffle=True))
+    options = dict(
+        devices=int(os.environ["LOCAL_WORLD_SIZE"]),
+        max_steps=STEPS,
+        accumulate_grad_batches=2,
+        barebones=True,
+    )
+    L.Trainer(accelerator="cpu", strategy="ddp", **options).fit(
+        Module(), DataLoader(rows, 4, shuffle=True)
+    )
 else:
     from transformers import Trainer, TrainingArguments
 
-    options = dict(per_device_train_batch_size=4, gradient_accumulation_steps=2, max_steps=STEPS, optim="sgd")
+    options = dict(
+        per_device_train_batch_size=4, gradient_accumulation_steps=2, max_steps=STEPS, optim="sgd"
+    )
     options.update(use_cpu=True, save_strategy="no", max_grad_norm=0, disable_tqdm=True)
     Trainer(net, TrainingArguments("out", report_to=[], **options), train_dataset=rows).train()

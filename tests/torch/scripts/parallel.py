@@ -1,4 +1,5 @@
-"""Ordinary uses of torch.distributed, which know nothing of Lockstep: parallel.py OUTPUT SCENARIO...
+"""Ordinary uses of torch.distributed, which know nothing of Lockstep: parallel.py OUTPUT
+SCENARIO...
 
 Each rank saves what the scenarios return to OUTPUT.RANK.
 """
@@ -15,14 +16,18 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 backend = os.environ.get("BACKEND", "gloo")
 device = torch.device("cuda:0" if backend == "nccl" else "cpu")
 if backend == "nccl":  # ranks can share a GPU if NCCL takes them for different hosts
-    os.environ.update(NCCL_HOSTID="host" + os.environ["RANK"], NCCL_SOCKET_IFNAME="lo", NCCL_IB_DISABLE="1")
+    os.environ.update(
+        NCCL_HOSTID="host" + os.environ["RANK"], NCCL_SOCKET_IFNAME="lo", NCCL_IB_DISABLE="1"
+    )
 dist.init_process_group(backend, timeout=timedelta(minutes=5))
 rank, size = dist.get_rank(), dist.get_world_size()
 
 
 def network():
     torch.manual_seed(0)
-    return nn.Sequential(nn.Linear(16, 67), nn.BatchNorm1d(67), nn.Tanh(), nn.Linear(67, 3)).to(device)
+    return nn.Sequential(nn.Linear(16, 67), nn.BatchNorm1d(67), nn.Tanh(), nn.Linear(67, 3)).to(
+        device
+    )
 
 
 def train(model, steps=6, optimizer=None, inputs=lambda: torch.randn(8, 16)):
@@ -33,14 +38,22 @@ def train(model, steps=6, optimizer=None, inputs=lambda: torch.randn(8, 16)):
         optimizer.step()
         optimizer.zero_grad()
     return [
-        (each.full_tensor() if hasattr(each, "full_tensor") else each).detach().cpu() for each in model.parameters()
+        (each.full_tensor() if hasattr(each, "full_tensor") else each).detach().cpu()
+        for each in model.parameters()
     ]
 
 
 def environment():
-    names = "RANK LOCAL_RANK WORLD_SIZE LOCAL_WORLD_SIZE GROUP_RANK GROUP_WORLD_SIZE ROLE_RANK ROLE_WORLD_SIZE"
+    names = (
+        "RANK LOCAL_RANK WORLD_SIZE LOCAL_WORLD_SIZE GROUP_RANK GROUP_WORLD_SIZE ROLE_RANK "
+        "ROLE_WORLD_SIZE"
+    )
     names += " TORCHELASTIC_RESTART_COUNT"
-    same = __name__ == "__main__" and sys.modules["__main__"].rank == rank and dist.is_torchelastic_launched()
+    same = (
+        __name__ == "__main__"
+        and sys.modules["__main__"].rank == rank
+        and dist.is_torchelastic_launched()
+    )
     return [int(os.environ[name]) for name in names.split()], same, dist.get_backend() == "gloo"
 
 
@@ -61,13 +74,19 @@ def reductions():
 
 def movements():
     mine, whole = torch.arange(3.0) + 10 * rank, torch.arange(2.0 * size) * (rank + 1)
-    gathered, scattered, flags = torch.empty(3 * size), torch.empty(2), torch.tensor([rank == 1, True])
+    gathered, scattered, flags = (
+        torch.empty(3 * size),
+        torch.empty(2),
+        torch.tensor([rank == 1, True]),
+    )
     dist.all_gather_into_tensor(gathered, mine)
     dist.reduce_scatter_tensor(scattered, whole)
     dist.reduce_scatter_tensor(averaged := torch.empty(2), whole * size, dist.ReduceOp.AVG)
     dist.broadcast(flags, 1)
     exchanged = torch.empty(size * rank, 2)  # rank r gets r rows from everyone
-    dist.all_to_all_single(exchanged, torch.randn(sum(range(size)), 2), [rank] * size, list(range(size)))
+    dist.all_to_all_single(
+        exchanged, torch.randn(sum(range(size)), 2), [rank] * size, list(range(size))
+    )
     objects, passed = [None] * size, torch.empty(3)
     dist.all_gather_object(objects, "x" * rank)
     for request in dist.isend(mine, (rank + 1) % size), dist.irecv(passed, (rank - 1) % size):
@@ -77,7 +96,17 @@ def movements():
         dist.all_reduce(mine, group=pair)
     dist.monitored_barrier()
     dist.barrier()
-    return gathered, scattered, averaged, whole, flags, exchanged, list(map(len, objects)), passed, mine
+    return (
+        gathered,
+        scattered,
+        averaged,
+        whole,
+        flags,
+        exchanged,
+        list(map(len, objects)),
+        passed,
+        mine,
+    )
 
 
 def ddp():
@@ -109,14 +138,19 @@ def zero():
     from torch.distributed.optim import ZeroRedundancyOptimizer
 
     model = DDP(network())
-    return train(model, optimizer=ZeroRedundancyOptimizer(model.parameters(), torch.optim.SGD, lr=0.1))
+    return train(
+        model, optimizer=ZeroRedundancyOptimizer(model.parameters(), torch.optim.SGD, lr=0.1)
+    )
 
 
 def sharded(*shape):
     from torch.distributed.device_mesh import init_device_mesh
     from torch.distributed.fsdp import fully_shard
 
-    model, mesh = network(), init_device_mesh(device.type, shape, mesh_dim_names=("replicas", "shards")[-len(shape) :])
+    model, mesh = (
+        network(),
+        init_device_mesh(device.type, shape, mesh_dim_names=("replicas", "shards")[-len(shape) :]),
+    )
     for layer in model[0], model[3], model:
         fully_shard(layer, mesh=mesh)
     return model

@@ -1,4 +1,5 @@
-"""A script that resumes exactly, unless --fault plants one mistake. Each case keeps only the state that it needs."""
+"""A script that resumes exactly, unless --fault plants one mistake. Each case keeps only the state
+that it needs."""
 
 import argparse
 import os
@@ -13,7 +14,10 @@ from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
 import lockstep
 
 parser = argparse.ArgumentParser()
-parser.add_argument("case", choices=["optimizer", "scheduler", "data", "random", "noise", "scaler", "sharded", "other"])
+parser.add_argument(
+    "case",
+    choices=["optimizer", "scheduler", "data", "random", "noise", "scaler", "sharded", "other"],
+)
 parser.add_argument("--fault", action="store_true")
 parser.add_argument("--out", type=Path, default=Path(__file__).resolve().parent / "out")
 parser.add_argument("--resume", help="by default, the checkpoint in --out; 'never' for none")
@@ -27,7 +31,9 @@ rank = dist.get_rank()
 torch.manual_seed(0)
 samples = torch.randn(160, 8)
 sampler = DistributedSampler(samples)
-loader = DataLoader(TensorDataset(samples), batch_size=8, sampler=sampler, generator=torch.Generator())
+loader = DataLoader(
+    TensorDataset(samples), batch_size=8, sampler=sampler, generator=torch.Generator()
+)
 if args.unseeded:
     torch.seed()
 dropout = nn.Dropout(0.5 if args.case == "random" else 0.0)
@@ -37,7 +43,10 @@ if args.case == "sharded":
     optimizer = ZeroRedundancyOptimizer(net.parameters(), torch.optim.AdamW, lr=0.01)
 else:
     optimizer = torch.optim.AdamW(net.parameters(), lr=0.01)
-parts = {"weights": net, "sharded" if args.case == "sharded" else "optimizer": getattr(optimizer, "optim", optimizer)}
+parts = {
+    "weights": net,
+    "sharded" if args.case == "sharded" else "optimizer": getattr(optimizer, "optim", optimizer),
+}
 parts["scheduler"] = scheduler = torch.optim.lr_scheduler.StepLR(optimizer, step_size=500)
 scaler = None
 if args.case == "scaler":
@@ -65,7 +74,9 @@ if source.exists():
 def batches():
     for epoch in range(position // len(loader), 100):
         sampler.set_epoch(epoch)
-        yield from (batch for index, (batch,) in enumerate(loader, epoch * len(loader)) if index >= position)
+        yield from (
+            batch for index, (batch,) in enumerate(loader, epoch * len(loader)) if index >= position
+        )
 
 
 for batch in batches():
@@ -87,7 +98,9 @@ for batch in batches():
     if (stop or (args.save_every and step % args.save_every == 0)) and (saves or rank == 0):
         args.out.mkdir(parents=True, exist_ok=True)
         state = {name: part.state_dict() for name, part in parts.items()}
-        torch.save({**state, "step": step, "random": torch.get_rng_state()}, own.with_suffix(".tmp"))
+        torch.save(
+            {**state, "step": step, "random": torch.get_rng_state()}, own.with_suffix(".tmp")
+        )
         os.replace(own.with_suffix(".tmp"), own)
     if stop or step == 60:
         break

@@ -1,4 +1,5 @@
-"""The user's code as data: a model file or a script with its local modules, in a run directory or in a batch script."""
+"""The user's code as data: a model file or a script with its local modules, in a run directory or
+in a batch script."""
 
 from __future__ import annotations
 
@@ -23,7 +24,8 @@ from .access import EVERYONE, OWNER, common_readers, create, readers_of
 
 DIRECTORY = "torch-code"  # in the run directory
 SUBMITTED = "LOCKSTEP_SUBMITTED_CODE"  # kCodeVariable in slurm/job.h
-LIMIT_BYTES = 8 << 20  # of the modules that are kept; far more than a project has, but less than a large library
+# of the modules that are kept; far more than a project has, but less than a large library
+LIMIT_BYTES = 8 << 20
 PACKED_LIMIT_BYTES = 2 << 20  # half of Slurm's default max_script_size
 
 
@@ -55,19 +57,27 @@ class Snapshot:
         return common_readers(*(each.readers for each in self.modules.values()))
 
     def moved_to(self, home: str) -> Snapshot:
-        """For a project that was moved, or is mounted elsewhere. Files outside it may have stayed."""
+        """For a project that was moved, or is mounted elsewhere. Files outside it may have
+        stayed."""
 
         def moved(path: str) -> str:
             new = os.path.normpath(os.path.join(home, os.path.relpath(path, self.home)))
-            return new if is_below(path, self.home) or os.path.exists(new) or not os.path.exists(path) else path
+            return (
+                new
+                if is_below(path, self.home) or os.path.exists(new) or not os.path.exists(path)
+                else path
+            )
 
         return Snapshot(home, {moved(path): source for path, source in self.modules.items()})
 
     def limited(self, limit_bytes: int, optional: Collection[str] = ()) -> Snapshot:
-        """Keeps only the hashes of the files over the limit: the optional ones, those outside `home`, the largest."""
+        """Keeps only the hashes of the files over the limit: the optional ones, those outside
+        `home`, the largest."""
         modules = dict(self.modules)
         sizes = {path: len(source.content or "") for path, source in modules.items()}
-        for path in sorted(modules, key=lambda path: (path in optional, not is_below(path, self.home), sizes[path])):
+        for path in sorted(
+            modules, key=lambda path: (path in optional, not is_below(path, self.home), sizes[path])
+        ):
             source = modules[path]
             if sizes[path] > limit_bytes:
                 modules[path] = replace(source, content=None)
@@ -78,7 +88,11 @@ class Snapshot:
     def as_json(self) -> dict[str, Any]:
         """Latin-1 maps bytes to characters one to one."""
         modules = {
-            path: [each.name, each.sha256, None if each.content is None else each.content.decode("latin-1")]
+            path: [
+                each.name,
+                each.sha256,
+                None if each.content is None else each.content.decode("latin-1"),
+            ]
             for path, each in self.modules.items()
         }
         readers = {path: each.readers for path, each in self.modules.items()}
@@ -98,8 +112,14 @@ class Snapshot:
         """A sentence on the files without content; empty if there are none."""
         paths = [path for path, source in self.modules.items() if source.content is None]
         limit = f"{limit_bytes / 2**20:g} MiB"
-        problem = f"{holder} keeps at most {limit} of local modules, which leaves out {listing(paths)}"
-        return f"{problem}: their current versions will be used, with a note if they have changed" if paths else ""
+        problem = (
+            f"{holder} keeps at most {limit} of local modules, which leaves out {listing(paths)}"
+        )
+        return (
+            f"{problem}: their current versions will be used, with a note if they have changed"
+            if paths
+            else ""
+        )
 
     def _copy_of(self, path: str, run: str) -> Path:
         parts = Path(os.path.relpath(path, self.home)).parts
@@ -111,7 +131,11 @@ class Snapshot:
         for path, source in sorted(self.modules.items()):
             if source.content is not None:
                 keep_version(self._copy_of(path, run), source.content, source.readers, syncs)
-            modules[path] = {"name": source.name, "sha256": source.sha256, "kept": source.content is not None}
+            modules[path] = {
+                "name": source.name,
+                "sha256": source.sha256,
+                "kept": source.content is not None,
+            }
         return {"home": self.home, "modules": modules}
 
     @classmethod
@@ -164,12 +188,17 @@ def pack(models: list[Submission]) -> dict[str, Any]:
     limit_bytes = LIMIT_BYTES
     while True:
         snapshots = [each.snapshot.limited(limit_bytes) for each in models]
-        code = encode({each.setting: each.as_json(snapshot) for each, snapshot in zip(models, snapshots)})
+        code = encode(
+            {each.setting: each.as_json(snapshot) for each, snapshot in zip(models, snapshots)}
+        )
         if len(code) <= PACKED_LIMIT_BYTES:
             warnings = {snapshot.left_out("the job", limit_bytes) for snapshot in snapshots} - {""}
             return {"code": code if models else "", "warnings": sorted(warnings)}
         if not limit_bytes:
-            return {"code": "", "warnings": ["the model's file is too large for a batch script: do not change it"]}
+            return {
+                "code": "",
+                "warnings": ["the model's file is too large for a batch script: do not change it"],
+            }
         limit_bytes //= 2
 
 

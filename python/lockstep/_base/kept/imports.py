@@ -1,8 +1,8 @@
 """Finds the modules that a source file may import, without running it.
 
-This covers what is imported later or elsewhere: inside functions, in data workers, or in a job that is still queued.
-It may find too much, which only keeps a file more. Regular expressions are used because every rank does this at every
-start, and parsing a large project takes seconds.
+This covers what is imported later or elsewhere: inside functions, in data workers, or in a job that
+is still queued. It may find too much, which only keeps a file more. Regular expressions are used
+because every rank does this at every start, and parsing a large project takes seconds.
 """
 
 from __future__ import annotations
@@ -13,9 +13,12 @@ import re
 from collections.abc import Iterator
 
 STATEMENT = re.compile(
-    r"(?:^|[:;])[ \t]*(?:from[ \t]+([\w.]+)[ \t]*)?\bimport[ \t]*(\((?:#.*|[^)#])*\)|[ \t](?:\\\r?\n|[^\n#;])+)", re.M
+    r"(?:^|[:;])[ \t]*(?:from[ \t]+([\w.]+)[ \t]*)?\bimport[ \t]*(\((?:#.*|[^)#])*\)|[ "
+    r"\t](?:\\\r?\n|[^\n#;])+)",
+    re.M,
 )
-# The constant start of the name, and what follows it: a closing quote and a comma or parenthesis if that is all.
+# The constant start of the name, and what follows it: a closing quote and a comma or parenthesis if
+# that is all.
 DYNAMIC = re.compile(r"""\b(?:import_module|__import__)\(\s*(?:f?["']([\w.]*)(["']\s*[,)])?)?""")
 LITERAL = re.compile(r"""["']([^"'\n]+)["']""")
 
@@ -29,7 +32,8 @@ def absolute_name(name: str, package: str) -> str:
 
 
 def imported_names(text: str, package: str) -> Iterator[str]:
-    """A name that ends in * stands for all modules that start with it. Some names are those of attributes."""
+    """A name that ends in * stands for all modules that start with it. Some names are those of
+    attributes."""
     for origin, listed in STATEMENT.findall(text):
         parent = absolute_name(origin, package)
         for item in re.sub(r"#.*|[()\\]", " ", listed).split(","):
@@ -43,7 +47,8 @@ def imported_names(text: str, package: str) -> Iterator[str]:
 
 
 def modules_below(directories: list[str], parent: str) -> Iterator[str]:
-    """The modules of a package, or of entries of sys.path if `parent` is empty, and those of their packages."""
+    """The modules of a package, or of entries of sys.path if `parent` is empty, and those of their
+    packages."""
     for directory in directories:
         for module in pkgutil.iter_modules([directory]):
             name = f"{parent}.{module.name}" if parent else module.name
@@ -53,7 +58,8 @@ def modules_below(directories: list[str], parent: str) -> Iterator[str]:
 
 
 def named_paths(text: str, mark: str, bases: list[str]) -> Iterator[str]:
-    """Guesses the paths that the lines with `mark` build: their last string literals, relative to one of `bases`."""
+    """Guesses the paths that the lines with `mark` build: their last string literals, relative to
+    one of `bases`."""
     if mark not in text:
         return
     for literals in (LITERAL.findall(line) for line in text.splitlines() if mark in line):

@@ -1,8 +1,10 @@
-"""Records the local modules of a model file or a script, and makes Python import given versions of them.
+"""Records the local modules of a model file or a script, and makes Python import given versions of
+them.
 
-A module is local if it is not installed, and local code imports it or it is found where local modules are. Every
-version is imported under its original path, so `__file__` and `__path__` still lead to the user's data. Each file is
-read once: an edit during the run affects neither later imports nor tracebacks.
+A module is local if it is not installed, and local code imports it or it is found where local
+modules are. Every version is imported under its original path, so `__file__` and `__path__` still
+lead to the user's data. Each file is read once: an edit during the run affects neither later
+imports nor tracebacks.
 """
 
 from __future__ import annotations
@@ -28,7 +30,8 @@ from .imports import imported_names, modules_below, named_paths
 
 SCAN_LIMIT_BYTES = 4 * LIMIT_BYTES  # the rest of a larger tree is recorded when it is imported
 
-# Chooses the version of a file, given its path and its current content, if any. None: the current one.
+# Chooses the version of a file, given its path and its current content, if any. None: the current
+# one.
 Choice = Callable[[str, "Source | None"], "Source | None"]
 
 
@@ -40,7 +43,8 @@ def show_in_tracebacks(file: str, content: bytes) -> None:
 
 
 def read_source(name: str, path: str) -> Source | None:
-    """The file as it is on the disk. In a script's job, open() would return the submitted version."""
+    """The file as it is on the disk. In a script's job, open() would return the submitted
+    version."""
     try:
         with io.FileIO(path) as file:
             return Source.of(name, file.readall(), readers_of(path))
@@ -49,16 +53,25 @@ def read_source(name: str, path: str) -> Source | None:
 
 
 class LocalModules:
-    """A finder for sys.meta_path. It also intercepts SourceFileLoader, through which files are imported by path."""
+    """A finder for sys.meta_path. It also intercepts SourceFileLoader, through which files are
+    imported by path."""
 
-    def __init__(self, file: str, directory: str, kept: dict[str, Source], choose: Choice, prefers_kept: bool) -> None:
-        """`kept` supplies missing files. With `prefers_kept`, it does so even if another module has their name."""
+    def __init__(
+        self, file: str, directory: str, kept: dict[str, Source], choose: Choice, prefers_kept: bool
+    ) -> None:
+        """`kept` supplies missing files. With `prefers_kept`, it does so even if another module has
+        their name."""
         self.file, self.home = file, os.path.dirname(file)
         self.directory = directory
         self.choose = choose
         self.kept, self.prefers_kept = kept, prefers_kept
-        self.kept_paths = {source.name: path for path, source in kept.items() if source.content is not None}
-        self.members = {name[:at]: name for name in self.kept_paths for at, c in enumerate(name) if c == "."}  # by package
+        self.kept_paths = {
+            source.name: path for path, source in kept.items() if source.content is not None
+        }
+        # by package
+        self.members = {
+            name[:at]: name for name in self.kept_paths for at, c in enumerate(name) if c == "."
+        }
         self.used: dict[str, Source] = {}  # by absolute path, without the model's file
         self.imported: list[str] = []  # the names of those that this process has imported
         self.roots = [self.home]  # entries of sys.path with local modules
@@ -68,7 +81,9 @@ class LocalModules:
 
     def install(self) -> None:
         self.patch = contextlib.ExitStack()
-        self.patch.enter_context(replaced(SourceFileLoader, "get_code", lambda *args: self._code_of(*args)))
+        self.patch.enter_context(
+            replaced(SourceFileLoader, "get_code", lambda *args: self._code_of(*args))
+        )
         sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
 
     def uninstall(self) -> None:
@@ -84,7 +99,9 @@ class LocalModules:
 
     def _absolute(self, path: str) -> str:
         path = os.path.join(self.directory, path)
-        resolves = "/../" in path and os.path.realpath(path) != os.path.realpath(os.path.normpath(path))
+        resolves = "/../" in path and os.path.realpath(path) != os.path.realpath(
+            os.path.normpath(path)
+        )
         return os.path.realpath(path) if resolves else os.path.normpath(path)
 
     def _use(self, name: str, path: str) -> Source | None:
@@ -98,7 +115,8 @@ class LocalModules:
         return self.used.get(path)
 
     def _is_local(self, name: str, path: str) -> bool:
-        """For a file that is being imported. Libraries import generated code from caches and temporary directories."""
+        """For a file that is being imported. Libraries import generated code from caches and
+        temporary directories."""
         if path in self.used or path in self.kept:
             return True
         if is_installed(os.path.dirname(path), self.home):
@@ -124,19 +142,24 @@ class LocalModules:
         origin = file if unchanged else source.copy or file
         for each in origin, file:  # inspect.getsource() of a class starts from __file__
             show_in_tracebacks(each, source.content)
-        # __pycache__ cannot distinguish two versions of one size that were written in the same second.
+        # __pycache__ cannot distinguish two versions of one size that were written in the same
+        # second.
         if unchanged and time.time() - os.path.getmtime(file) > 2:
             return self.get_code(loader, name)
         return compile(source.content, origin, "exec", dont_inherit=True)
 
-    def find_spec(self, name: str, path: Sequence[str] | None, target: Any = None) -> ModuleSpec | None:
-        """Only kept modules, and the namespace packages above them, need another finder than Python's."""
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: Any = None
+    ) -> ModuleSpec | None:
+        """Only kept modules, and the namespace packages above them, need another finder than
+        Python's."""
         if name in self.kept_paths or name in self.members:
             return self._or_kept(name, self._find_elsewhere(name, path))
         return None
 
     def _or_kept(self, name: str, found: ModuleSpec | None) -> ModuleSpec | None:
-        """A module in another entry of sys.path wins as long as the kept one exists: the search order has chosen it."""
+        """A module in another entry of sys.path wins as long as the kept one exists: the search
+        order has chosen it."""
         if file := self.kept_paths.get(name):
             if found and found.origin:
                 elsewhere = root_of(name, self._absolute(found.origin)) != root_of(name, file)
@@ -150,11 +173,14 @@ class LocalModules:
         return found
 
     def _find_elsewhere(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
-        finders = (each for each in sys.meta_path if each is not self and hasattr(each, "find_spec"))
+        finders = (
+            each for each in sys.meta_path if each is not self and hasattr(each, "find_spec")
+        )
         return next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
 
     def scan(self, source: bytes) -> None:
-        """Records what the model's file, which has this `source`, and the local modules may import later."""
+        """Records what the model's file, which has this `source`, and the local modules may import
+        later."""
         scanned: set[str] = set()
         packages: dict[str, list[str]] = {}
         pending = [self.file]
@@ -163,14 +189,21 @@ class LocalModules:
             for path in pending:
                 module = self.used.get(path) or Source("", "", source)
                 scanned.add(path)
-                if (budget_bytes := budget_bytes - len(module.content or "")) > 0 or path == self.file:
+                if (
+                    budget_bytes := budget_bytes - len(module.content or "")
+                ) > 0 or path == self.file:
                     self._scan_file(path, module, packages)
             pending = [path for path in self.used if path not in scanned]
 
     def _scan_file(self, path: str, module: Source, packages: dict[str, list[str]]) -> None:
         text = (module.content or b"").decode(errors="replace")
         directory = os.path.dirname(path)
-        bases = [directory, self.directory, os.path.dirname(directory), os.path.dirname(os.path.dirname(directory))]
+        bases = [
+            directory,
+            self.directory,
+            os.path.dirname(directory),
+            os.path.dirname(os.path.dirname(directory)),
+        ]
         for root in named_paths(text, "sys.path", bases):
             if root not in self.roots and not is_installed(root, self.home):
                 self.roots.append(root)
@@ -182,8 +215,11 @@ class LocalModules:
             for name in self._matching(pattern, package, directory, packages):
                 self._resolve(name, packages)
 
-    def _matching(self, pattern: str, package: str, directory: str, packages: dict[str, list[str]]) -> Iterator[str]:
-        """A name that is computed entirely is taken to be that of a module next to the importing one, or below it."""
+    def _matching(
+        self, pattern: str, package: str, directory: str, packages: dict[str, list[str]]
+    ) -> Iterator[str]:
+        """A name that is computed entirely is taken to be that of a module next to the importing
+        one, or below it."""
         if not pattern.endswith("*"):
             yield pattern
         elif pattern == "*":
@@ -194,7 +230,8 @@ class LocalModules:
             yield from (name for name in names if name.startswith(pattern[:-1]))
 
     def _resolve(self, name: str, packages: dict[str, list[str]]) -> list[str]:
-        """Records a local module and its parents without importing them. Returns its __path__, if it is local."""
+        """Records a local module and its parents without importing them. Returns its __path__, if
+        it is local."""
         if name in packages:
             return packages[name]
         parent, _, child = name.rpartition(".")
@@ -223,7 +260,8 @@ class LocalModules:
 
 
 def root_of(name: str, path: str) -> str:
-    """The directory in which the module's top-level package is stored; empty if its name does not match its path."""
+    """The directory in which the module's top-level package is stored; empty if its name does not
+    match its path."""
     stem = path.removesuffix(".py").removesuffix("/__init__")
     relative = "/" + name.replace(".", "/")
     return (stem.removesuffix(relative) or "/") if name and stem.endswith(relative) else ""

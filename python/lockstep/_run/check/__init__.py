@@ -1,1 +1,2 @@
-"""`lockstep check` for scripts. verdict.py starts the trials, and probe.py observes the script in each rank."""
+"""`lockstep check` for scripts. verdict.py starts the trials, and probe.py observes the script in
+each rank."""

@@ -1,4 +1,5 @@
-"""Waits for the launches of a check within its time limit, and shows their progress on standard error."""
+"""Waits for the launches of a check within its time limit, and shows their progress on standard
+error."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ import time
 from .descendants import program_names
 from .journal import Journal
 
-FEWEST_LAUNCHES = 4  # of a complete check, so none may spend more than this share of the limit without a step
+# of a complete check, so none may spend more than this share of the limit without a step
+FEWEST_LAUNCHES = 4
 STOP_WITHIN_S = 120  # after the stop signal; a first Slurm job has as long
 POLL_S = 0.05
 SHOW_ON_TERMINAL_S = 1  # the line is overwritten
@@ -63,7 +65,9 @@ class Clock:
             if now - unsignalled > STOP_WITHIN_S:
                 return f"the script has not ended within {STOP_WITHIN_S} s of the stop signal"
             if now - progressed > idle_limit_s:
-                return f"the script has made no step of a torch.optim optimizer for {idle_limit_s:g} s"
+                return (
+                    f"the script has made no step of a torch.optim optimizer for {idle_limit_s:g} s"
+                )
             if now - self.began > limit_s:
                 raise OutOfTime(f"the check has not finished within {self.limit_min:g} min")
             time.sleep(POLL_S)
@@ -71,5 +75,12 @@ class Clock:
 
     def _show(self, title: str, activity: str) -> None:
         elapsed_s = time.monotonic() - self.began
-        line = f"running   {title}: {activity} ({elapsed_s:.0f} s of at most {self.limit_min:g} min)"
-        print(ERASE_LINE + line if self.on_terminal else line + "\n", end="", file=sys.stderr, flush=True)
+        line = (
+            f"running   {title}: {activity} ({elapsed_s:.0f} s of at most {self.limit_min:g} min)"
+        )
+        print(
+            ERASE_LINE + line if self.on_terminal else line + "\n",
+            end="",
+            file=sys.stderr,
+            flush=True,
+        )

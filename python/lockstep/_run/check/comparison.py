@@ -1,7 +1,9 @@
-"""Compares a restart with the launch that was stopped and with two uninterrupted ones, and names what differs.
+"""Compares a restart with the launch that was stopped and with two uninterrupted ones, and names
+what differs.
 
-A value is reproducible if both uninterrupted launches agree on it. The restart is compared with reproducible values.
-For the others, it is compared only with the state of the stopped launch, which it should have loaded.
+A value is reproducible if both uninterrupted launches agree on it. The restart is compared with
+reproducible values. For the others, it is compared only with the state of the stopped launch, which
+it should have loaded.
 """
 
 from __future__ import annotations
@@ -23,29 +25,48 @@ RATE = (
 # In the order of the report: the key in a record, the topic, and the remedy.
 PARTS = (
     ("weights", "weights", "save model.state_dict(), and load it before training continues"),
-    ("optimizer", "optimizer state", "save optimizer.state_dict(), and restore it with load_state_dict()"),
-    ("scheduler", "scheduler", "save scheduler.state_dict() after scheduler.step(), and load it with the optimizer's"),
+    (
+        "optimizer",
+        "optimizer state",
+        "save optimizer.state_dict(), and restore it with load_state_dict()",
+    ),
+    (
+        "scheduler",
+        "scheduler",
+        "save scheduler.state_dict() after scheduler.step(), and load it with the optimizer's",
+    ),
     ("rate", "learning rate", RATE),
     ("scaler", "gradient scaler", "save scaler.state_dict() after scaler.update(), and restore it"),
-    ("copies", "weights outside the optimizer", "also save and load moving averages and other copies of the model"),
+    (
+        "copies",
+        "weights outside the optimizer",
+        "also save and load moving averages and other copies of the model",
+    ),
 )
 OWN_COPIES = (
     "this is harmless if only rank 0's are used; otherwise create moving averages and other copies "
     "after DistributedDataParallel has made the ranks' weights equal, or save them on every rank"
 )
 SHARDED = (
-    "let every rank save and load its shard, for example with torch.distributed.checkpoint; if nothing is sharded, the "
-    "replicas have diverged, as they do when a parameter is unfrozen after DDP has wrapped the model"
+    "let every rank save and load its shard, for example with torch.distributed.checkpoint; if "
+    "nothing is sharded, the replicas have diverged, as they do when a parameter is unfrozen "
+    "after DDP has wrapped the model"
 )
 DATA = (
-    "save the epoch and the position in it, call sampler.set_epoch(), and skip the finished batches; "
-    "or use torchdata's StatefulDataLoader"
+    "save the epoch and the position in it, call sampler.set_epoch(), and skip the finished "
+    "batches; or use torchdata's StatefulDataLoader"
 )
-RANDOM = "save the state of each generator on every rank, as with torch.get_rng_state(), and restore it"
+RANDOM = (
+    "save the state of each generator on every rank, as with torch.get_rng_state(), and restore it"
+)
 RANDOM_LATER = (
-    "restore each rank's own state, and do so last: creating a model or a DataLoader iterator draws random numbers"
+    "restore each rank's own state, and do so last: creating a model or a DataLoader iterator "
+    "draws random numbers"
 )
-OTHER = "save all else that a step depends on: counters, attributes of modules, own generators and loss weights"
+OTHER = (
+    "save all else that a step depends on: counters, attributes of modules, own generators and "
+    "loss weights"
+)
 
 
 class Difference(NamedTuple):
@@ -70,7 +91,11 @@ def _batches(record: Record, count: int) -> list[str]:
 
 def _start(record: Record, count: int) -> Record:
     """The first of those passes. Without one, the record has the random state before the update."""
-    return dict(record["passes"][-count]) if 0 < count <= len(record["passes"]) else {"buffers": {}, **record}
+    return (
+        dict(record["passes"][-count])
+        if 0 < count <= len(record["passes"])
+        else {"buffers": {}, **record}
+    )
 
 
 def _describe(actual: Part, expected: Part) -> str:
@@ -88,7 +113,11 @@ def _agrees(actual: Part, expected: Part) -> bool:
     """Rounding of a number is no fault, since schedulers have both closed and recursive forms."""
 
     def same(one: object, other: object) -> bool:
-        return math.isclose(one, other) if isinstance(one, float) and isinstance(other, float) else one == other
+        return (
+            math.isclose(one, other)
+            if isinstance(one, float) and isinstance(other, float)
+            else one == other
+        )
 
     return all(same(actual.get(name), value) for name, value in expected.items())
 
@@ -96,18 +125,22 @@ def _agrees(actual: Part, expected: Part) -> bool:
 def is_sharded(launch: Launch) -> bool:
     """Whether the ranks hold different weights or optimizer state."""
     first, *others = (record_of(launch, rank, launch.steps) for rank in range(len(launch.journals)))
-    return any(each.get(key) != first.get(key) for each in others for key in ("weights", "optimizer"))
+    return any(
+        each.get(key) != first.get(key) for each in others for key in ("weights", "optimizer")
+    )
 
 
 def resumed_step(stopped: Launch, restart: Launch) -> int | None:
-    """The step of the stopped launch whose weights rank 0 has after the restart; 0 for the initial ones."""
+    """The step of the stopped launch whose weights rank 0 has after the restart; 0 for the initial
+    ones."""
     journal = stopped.journals[0]
     loaded = restart.journals[0].steps[0]
     states = [*journal.steps, journal.events.get("at_exit", {})]
     steps = {step for step, each in enumerate(states) if each.get("weights") == loaded["weights"]}
     result = combined(sorted(loaded["weights"].items()))
     steps.update(step for step, each in enumerate(journal.steps, 1) if each["result"] == result)
-    saved = steps & {each.step for each in stopped.saves}  # a learning rate of 0 leaves the weights unchanged
+    # a learning rate of 0 leaves the weights unchanged
+    saved = steps & {each.step for each in stopped.saves}
     return max(saved) if saved else min(steps, default=None)
 
 
@@ -121,13 +154,17 @@ def first_irreproducible(one: Launch, other: Launch) -> str:
     for step in range(1, min(one.steps, other.steps) + 1):
         for name, aspect in aspects.items():
             ranks = range(len(one.journals))
-            if any(aspect(record_of(one, rank, step)) != aspect(record_of(other, rank, step)) for rank in ranks):
+            if any(
+                aspect(record_of(one, rank, step)) != aspect(record_of(other, rank, step))
+                for rank in ranks
+            ):
                 return f"{name} step {step}"
     return ""
 
 
 def unseeded_generators(one: Launch, other: Launch) -> list[str]:
-    """The global generators that the script draws from, and whose state differs between two launches from the start."""
+    """The global generators that the script draws from, and whose state differs between two
+    launches from the start."""
     first, last, again = record_of(one, 0, 1), record_of(one, 0, one.steps), record_of(other, 0, 1)
     return [
         name
@@ -137,9 +174,12 @@ def unseeded_generators(one: Launch, other: Launch) -> list[str]:
 
 
 class Comparison:
-    """`resumed` is the step of the checkpoint, so step 1 of the restart should be step `resumed` + 1 of the others."""
+    """`resumed` is the step of the checkpoint, so step 1 of the restart should be step `resumed` +
+    1 of the others."""
 
-    def __init__(self, stopped: Launch, restart: Launch, straight: list[Launch], resumed: int) -> None:
+    def __init__(
+        self, stopped: Launch, restart: Launch, straight: list[Launch], resumed: int
+    ) -> None:
         self.stopped = stopped
         self.restart = restart
         self.straight = straight
@@ -189,9 +229,15 @@ class Comparison:
         for key, topic, hint in PARTS:
             expected = [self._expected(key, rank, step) for rank in self.ranks]
             if key == "copies":  # frozen weights need no checkpoint
-                expected = [[self._changing(each, rank) for each in expected[rank]] for rank in self.ranks]
+                expected = [
+                    [self._changing(each, rank) for each in expected[rank]] for rank in self.ranks
+                ]
             actual = [self._actual(rank, step)[key] for rank in self.ranks]
-            wrong = [r for r in self.ranks if expected[r] and not any(_agrees(actual[r], e) for e in expected[r])]
+            wrong = [
+                r
+                for r in self.ranks
+                if expected[r] and not any(_agrees(actual[r], e) for e in expected[r])
+            ]
             if not wrong or (key == "rate" and "scheduler" in reported) or "sharded" in reported:
                 continue
             rank = wrong[0]
@@ -203,21 +249,33 @@ class Comparison:
                 text = f"only rank 0 gets its shard of the {topic} back; on rank {rank}, {text}"
                 yield Difference("sharded state", text, SHARDED)
             elif rank > 0 and key == "copies" and expected[rank] != expected[0]:
-                text = f"those of rank {rank} differ from rank 0's before the stop, and are not restored"
+                text = (
+                    f"those of rank {rank} differ from rank 0's before the stop, and are not "
+                    "restored"
+                )
                 yield Difference(topic, text, OWN_COPIES, "warning")
             elif rank > 0:
-                yield Difference(topic, f"on rank {rank}, {text}", "rank 0 is right; load the checkpoint on every rank")
+                yield Difference(
+                    topic,
+                    f"on rank {rank}, {text}",
+                    "rank 0 is right; load the checkpoint on every rank",
+                )
             else:
                 yield Difference(topic, text, hint)
             reported.add(key)
 
     def _passes(self, rank: int, step: int) -> int:
-        launches = [record_of(each, rank, step) for each in self.straight] + [self._actual(rank, step)]
+        launches = [record_of(each, rank, step) for each in self.straight] + [
+            self._actual(rank, step)
+        ]
         return min(len(each.get("passes", [])) for each in launches)
 
     def _gradients_agree(self, step: int) -> bool:
         def agree(rank: int, key: str) -> bool:
-            return bool(self._reproducible(rank, step, lambda record: record[key]) == self._actual(rank, step)[key])
+            return bool(
+                self._reproducible(rank, step, lambda record: record[key])
+                == self._actual(rank, step)[key]
+            )
 
         has_gradients = self._actual(0, step)["norm"] != 0  # an optimizer may clear them
         return all(agree(rank, "gradients" if has_gradients else "result") for rank in self.ranks)
@@ -236,17 +294,26 @@ class Comparison:
         expected = record_of(self.straight[0], rank, step)
         previous = record_of(self.straight[0], rank, step - 1).get("random_after", {})
         actual = _start(self._actual(rank, step), count)["random"]
-        used = [name for name, state in expected.get("random_after", {}).items() if previous.get(name, state) != state]
+        used = [
+            name
+            for name, state in expected.get("random_after", {}).items()
+            if previous.get(name, state) != state
+        ]
 
         def differs(name: str) -> bool:
-            state = self._reproducible(rank, step, lambda record: _start(record, count)["random"].get(name))
+            state = self._reproducible(
+                rank, step, lambda record: _start(record, count)["random"].get(name)
+            )
             return state not in (None, actual.get(name))
 
         return list(filter(differs, used))
 
     def _draws_batches(self, rank: int, names: list[str]) -> bool:
-        """Whether one of the generators advances between the forward passes of any two consecutive steps."""
-        passes = [each["passes"] for each in self.straight[0].journals[rank].steps if each["passes"]]
+        """Whether one of the generators advances between the forward passes of any two consecutive
+        steps."""
+        passes = [
+            each["passes"] for each in self.straight[0].journals[rank].steps if each["passes"]
+        ]
         gaps = [(one[-1]["random_after"], two[0]["random"]) for one, two in zip(passes, passes[1:])]
         return any(all(end.get(name) != start.get(name) for end, start in gaps) for name in names)
 
@@ -254,16 +321,32 @@ class Comparison:
         count = self._passes(rank, step)
         batches = _batches(self._actual(rank, step), count)
         generators = self._generators(rank, step, count)
-        lost = [each for each in generators if each not in self.restart.journals[rank].events.get("restored", [])]
-        state = f"that of {' and '.join(lost or generators)} {'is not restored' if lost else 'differs'} at step {step}"
+        lost = [
+            each
+            for each in generators
+            if each not in self.restart.journals[rank].events.get("restored", [])
+        ]
+        state = (
+            f"that of {' and '.join(lost or generators)} "
+            f"{'is not restored' if lost else 'differs'} at step {step}"
+        )
         random = Difference("random state", state, RANDOM if lost else RANDOM_LATER)
-        if self._reproducible(rank, step, lambda record: _batches(record, count)) in (None, batches):
+        if self._reproducible(rank, step, lambda record: _batches(record, count)) in (
+            None,
+            batches,
+        ):
             return [random] if generators else []
         steps = enumerate(self.straight[0].journals[rank].steps, 1)
-        same = next((number for number, each in steps if _batches(each, count)[:1] == batches[:1]), step)
+        same = next(
+            (number for number, each in steps if _batches(each, count)[:1] == batches[:1]), step
+        )
         if self._draws_batches(rank, lost if same != step else generators):
             return [random._replace(text=f"{state}, and the next batch depends on it")]
-        which = f"the batch of step {same}" if same != step else "other data than in an uninterrupted run"
+        which = (
+            f"the batch of step {same}"
+            if same != step
+            else "other data than in an uninterrupted run"
+        )
         data = Difference("next batch", f"step {step} gets {which}", DATA)
         return [data, random] if lost else [data]
 
@@ -272,7 +355,11 @@ class Comparison:
         actual = self._actual(0, step)
         # DistributedDataParallel gives every rank the buffers of rank 0.
         buffers = self._reproducible(0, step, lambda record: _start(record, count)["buffers"])
-        if buffers is None and step == self.resumed + 1 and (own := record_of(self.stopped, 0, step)):
+        if (
+            buffers is None
+            and step == self.resumed + 1
+            and (own := record_of(self.stopped, 0, step))
+        ):
             buffers = _start(own, count)["buffers"]
         if buffers and not _agrees(_start(actual, count)["buffers"], buffers):
             text = f"before step {step}, {_describe(_start(actual, count)['buffers'], buffers)}"
@@ -280,12 +367,20 @@ class Comparison:
             return
         for rank in self.ranks:
             actual = self._actual(rank, step)
-            if self._reproducible(rank, step, lambda record: record["result"]) in (None, actual["result"]):
+            if self._reproducible(rank, step, lambda record: record["result"]) in (
+                None,
+                actual["result"],
+            ):
                 continue
             expected = record_of(self.straight[0], rank, step)
-            if len(self.ranks) > 2 and math.isclose(actual["norm"], expected["norm"], rel_tol=ROUNDING):
+            if len(self.ranks) > 2 and math.isclose(
+                actual["norm"], expected["norm"], rel_tol=ROUNDING
+            ):
                 self.rounding_at = step
             else:
-                text = f"step {step} gives other weights from the same weights, optimizer state and batch"
+                text = (
+                    f"step {step} gives other weights from the same weights, optimizer state and "
+                    "batch"
+                )
                 yield Difference("other state", text, OTHER)
             return

@@ -1,7 +1,8 @@
 """Keeps the user's script or model file from changing the user's files.
 
-The preloaded library of tools/check/redirect redirects all file functions of the C library. For code that makes its
-own system calls, Landlock (Linux 5.19) denies writing anywhere else. Without it, tools/check/verdict.cpp prints a note.
+The preloaded library of tools/check/redirect redirects all file functions of the C library. For
+code that makes its own system calls, Landlock (Linux 5.19) denies writing anywhere else. Without
+it, tools/check/verdict.cpp prints a note.
 """
 
 from __future__ import annotations
@@ -22,14 +23,16 @@ DIRECTORY_VARIABLE = "LOCKSTEP_CHECK_DIRECTORY"
 JOURNAL_VARIABLE = "LOCKSTEP_CHECK_JOURNAL"
 PATH_MAX = 4096
 
-# From linux/landlock.h and linux/prctl.h. The numbers of these system calls are equal on all architectures.
+# From linux/landlock.h and linux/prctl.h. The numbers of these system calls are equal on all
+# architectures.
 CREATE_RULESET, ADD_RULE, RESTRICT_SELF = 444, 445, 446
 QUERY_VERSION = 1
 RULE_PATH_BENEATH = 1
 SET_NO_NEW_PRIVS = 38
 WRITE_ACCESS = 0b11_1111_1111_0010  # writing, removing, creating and moving
 TRUNCATE_ACCESS = 1 << 14  # from version 3 on
-# Landlock keeps a rank from reading the memory of another, which MPI libraries do for large messages.
+# Landlock keeps a rank from reading the memory of another, which MPI libraries do for large
+# messages.
 WITHOUT_CROSS_MEMORY_ATTACH = {
     "MPIR_CVAR_CH4_CMA_ENABLE": "0",
     "MPICH_SMP_SINGLE_COPY_MODE": "NONE",  # Cray
@@ -79,12 +82,19 @@ def _redirect_safetensors() -> None:
         return serialize(tensors, filename, *arguments, **options)
 
     for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] == "safetensors" and vars(module).get("serialize_file") is serialize:
+        if (
+            name.partition(".")[0] == "safetensors"
+            and vars(module).get("serialize_file") is serialize
+        ):
             vars(module)["serialize_file"] = serialize_redirected
 
 
 def _system_call(*arguments: int | bytes) -> int:
-    return int(libc.syscall(*(each if isinstance(each, bytes) else ctypes.c_long(each) for each in arguments)))
+    return int(
+        libc.syscall(
+            *(each if isinstance(each, bytes) else ctypes.c_long(each) for each in arguments)
+        )
+    )
 
 
 def _checked(result: int) -> int:
@@ -94,7 +104,8 @@ def _checked(result: int) -> int:
 
 
 def _deny_writes_outside(directories: list[str]) -> None:
-    libc.prctl(*map(ctypes.c_ulong, (SET_NO_NEW_PRIVS, 1, 0, 0, 0)))  # a setuid program would ignore LD_PRELOAD
+    # a setuid program would ignore LD_PRELOAD
+    libc.prctl(*map(ctypes.c_ulong, (SET_NO_NEW_PRIVS, 1, 0, 0, 0)))
     version = _system_call(CREATE_RULESET, 0, 0, QUERY_VERSION)
     if version < 2:  # version 1 forbids every move between directories
         return

@@ -1,4 +1,5 @@
-"""Finds and ends the processes of a trial, although the launcher and each rank have a session of their own."""
+"""Finds and ends the processes of a trial, although the launcher and each rank have a session of
+their own."""
 
 from __future__ import annotations
 
@@ -47,7 +48,8 @@ def program_names() -> set[str]:
 
 
 def kill_descendants(spared: set[int]) -> None:
-    """Kills one generation at a time, and waits for it. `spared` are children that do not belong to the trial."""
+    """Kills one generation at a time, and waits for it. `spared` are children that do not belong to
+    the trial."""
     while remaining := children() - spared:
         for child in remaining:
             os.kill(child, signal.SIGKILL)

@@ -1,7 +1,8 @@
-"""Finds the user's existing checkpoints, which a trial must not see, among the files that a launch has used.
+"""Finds the user's existing checkpoints, which a trial must not see, among the files that a launch
+has used.
 
-Files that the script reads but never writes, such as pretrained weights, stay visible. ../restart/layout.py defines
-checkpoints and their series.
+Files that the script reads but never writes, such as pretrained weights, stay visible.
+../restart/layout.py defines checkpoints and their series.
 """
 
 from __future__ import annotations
@@ -11,7 +12,14 @@ import os
 from pathlib import Path
 
 from ..restart.assessment import Grade
-from ..restart.layout import CHECKPOINT_WORD, POINTER_NAME, Place, candidate_at, checkpoint_of, without_numbers
+from ..restart.layout import (
+    CHECKPOINT_WORD,
+    POINTER_NAME,
+    Place,
+    candidate_at,
+    checkpoint_of,
+    without_numbers,
+)
 from ..restart.record import Record
 from .journal import READ_USERS, REFUSED, WRITE
 from .saves import grade_of
@@ -34,7 +42,8 @@ def _arguments(request: Request) -> set[Path]:
 
 
 def named_checkpoints(request: Request) -> set[Path]:
-    """Returns the matches or the contents of --checkpoints. Beside the script, only the names of checkpoints count."""
+    """Returns the matches or the contents of --checkpoints. Beside the script, only the names of
+    checkpoints count."""
     if not request.checkpoints:
         return set()
     place = Place(request.checkpoints)
@@ -51,14 +60,19 @@ def named_checkpoints(request: Request) -> set[Path]:
 
 def _has_checkpoint_name(path: Path) -> bool:
     is_numbered = without_numbers(path.stem) != path.stem
-    return bool(POINTER_NAME.match(path.name) or (is_numbered and CHECKPOINT_WORD.search(path.stem)))
+    return bool(
+        POINTER_NAME.match(path.name) or (is_numbered and CHECKPOINT_WORD.search(path.stem))
+    )
 
 
 def _resumed_from(launch: Launch, request: Request) -> set[Path]:
-    """Returns the checkpoint that a first launch has read, if it has loaded an optimizer or had nothing left to do."""
+    """Returns the checkpoint that a first launch has read, if it has loaded an optimizer or had
+    nothing left to do."""
     restored = launch.event("restored")
     has_optimizer = isinstance(restored, list) and "optimizer" in restored
-    has_ended_at_once = launch.steps == 0 and not launch.failed and not launch.event("passes_without_step")
+    has_ended_at_once = (
+        launch.steps == 0 and not launch.failed and not launch.event("passes_without_step")
+    )
     if not (has_optimizer or has_ended_at_once):
         return set()
     read = [each.path for each in launch.accesses(READ_USERS) if each.step == 0]
@@ -72,7 +86,8 @@ def _resumed_from(launch: Launch, request: Request) -> set[Path]:
 
 
 def _torn_apart(launch: Launch, trials: Trials) -> set[Path]:
-    """Returns the directories in which a failed launch has missed a hidden file. They are checkpoints as a whole."""
+    """Returns the directories in which a failed launch has missed a hidden file. They are
+    checkpoints as a whole."""
     if not launch.failed or launch.steps > 0:
         return set()
     error = str(launch.outcome.get("reason"))
@@ -93,7 +108,13 @@ def used_checkpoints(launch: Launch, trials: Trials) -> set[Path]:
     found = set()
     for directory in {each.parent for each in checkpoints}:
         for entry in _entries(directory):
-            is_pointer = POINTER_NAME.match(entry.name) and (os.path.islink(entry) or candidate_at(entry))
-            if (directory, without_numbers(entry.name)) in series or is_pointer or entry in rewritten:
+            is_pointer = POINTER_NAME.match(entry.name) and (
+                os.path.islink(entry) or candidate_at(entry)
+            )
+            if (
+                (directory, without_numbers(entry.name)) in series
+                or is_pointer
+                or entry in rewritten
+            ):
                 found.add(entry)
     return {each for each in found if not _holds_code(each, trials.request)}

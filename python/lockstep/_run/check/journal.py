@@ -1,7 +1,8 @@
-"""The journal of one rank in one launch: its steps and its file accesses, in the order in which they happened.
+"""The journal of one rank in one launch: its steps and its file accesses, in the order in which
+they happened.
 
-Each entry is a letter and a text, and ends with a zero byte. The probe writes the steps, and tools/check/redirect
-writes the paths.
+Each entry is a letter and a text, and ends with a zero byte. The probe writes the steps, and
+tools/check/redirect writes the paths.
 """
 
 from __future__ import annotations

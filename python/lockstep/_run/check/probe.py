@@ -1,6 +1,8 @@
-"""Observes a script in one rank of a trial: journals its state at each step, and sends it the stop signal.
+"""Observes a script in one rank of a trial: journals its state at each step, and sends it the stop
+signal.
 
-The record of a step has the state before the update, the forward passes since the previous update, and the result.
+The record of a step has the state before the update, the forward passes since the previous update,
+and the result.
 """
 
 from __future__ import annotations
@@ -41,15 +43,18 @@ from .state import State, buffers, combined, digest, random_state
 
 PLAN_VARIABLE = "LOCKSTEP_CHECK_PLAN"
 KEPT_PASSES = 64  # of one step
-MOST_BACKWARD_PASSES = 1024  # before the first step; far more than gradient accumulation has in a check
+# before the first step; far more than gradient accumulation has in a check
+MOST_BACKWARD_PASSES = 1024
 AGREEMENT_S = 10  # the ranks normally agree on a stop within a second
 
 
 class Plan(NamedTuple):
-    """When the probe sends the stop signal, and when it searches the script's variables. By default, it does neither."""
+    """When the probe sends the stop signal, and when it searches the script's variables. By
+    default, it does neither."""
 
     signal_at: int = 0  # during this step
-    await_save_s: float = 0  # during the step after the first checkpoint, or after training for this long
+    # during the step after the first checkpoint, or after training for this long
+    await_save_s: float = 0
     observed: Sequence[int] = ()  # before these steps
 
 
@@ -81,7 +86,8 @@ class Probe:
         self.is_stopping = is_stopping
         self.journal = Journal(self.directory / f"journal-{rank}")
         confinement.journal_to(self.journal.path)
-        watch_cudnn_benchmark(lambda _: None)  # or each launch could choose other kernels, which round differently
+        # or each launch could choose other kernels, which round differently
+        watch_cudnn_benchmark(lambda _: None)
         self._watch_forward_passes()
         self._watch_backward_passes()
         self._watch_loads()
@@ -92,7 +98,9 @@ class Probe:
         for module, setter in setters:
             self._watch_restore(module, setter, module.__name__.replace("torch.random", "torch"))
         # Accelerate loads an optimizer's own, empty state to move it to the device.
-        self._watch_restore(Optimizer, "load_state_dict", "optimizer", lambda optimizer, *_: bool(optimizer.state))
+        self._watch_restore(
+            Optimizer, "load_state_dict", "optimizer", lambda optimizer, *_: bool(optimizer.state)
+        )
         self._watch_restore(nn.Module, "load_state_dict", "weights")
         atexit.register(self._record_end)
         gc.freeze()  # State then searches only the objects of the script
@@ -100,14 +108,21 @@ class Probe:
     def _event(self, **fields: object) -> None:
         journal.append(self.journal.path, journal.EVENT, fields)
 
-    def _watch_restore(self, owner: object, name: str, part: str, counts: Callable[..., bool] = lambda *_: True) -> None:
+    def _watch_restore(
+        self, owner: object, name: str, part: str, counts: Callable[..., bool] = lambda *_: True
+    ) -> None:
         """`counts` gets the positional arguments after the call."""
         original = getattr(owner, name)
 
         @functools.wraps(original)
         def restore(*arguments: Any, **options: Any) -> Any:
             result = original(*arguments, **options)
-            if not self.in_forward and not self.began and os.getpid() == self.process and counts(*arguments):
+            if (
+                not self.in_forward
+                and not self.began
+                and os.getpid() == self.process
+                and counts(*arguments)
+            ):
                 self.restored.add(part)
                 self._event(restored=sorted(self.restored))
             return result
@@ -131,7 +146,8 @@ class Probe:
     def _watch_forward_passes(self) -> None:
         """Global hooks do not get keyword arguments."""
         call = nn.Module.__call__
-        record_pass = uncompiled(functools.partial(self._record_pass))  # it sets attributes, which a method refuses
+        # it sets attributes, which a method refuses
+        record_pass = uncompiled(functools.partial(self._record_pass))
         end_pass = uncompiled(functools.partial(self._end_pass))
 
         @functools.wraps(call)
@@ -148,12 +164,14 @@ class Probe:
         nn.Module.__call__ = record_and_call  # type: ignore[method-assign]
 
     def _watch_backward_passes(self) -> None:
-        """Ends a script that updates its weights without torch.optim, since no stop signal would be sent to it."""
+        """Ends a script that updates its weights without torch.optim, since no stop signal would be
+        sent to it."""
         backward = torch.autograd.backward
 
         @functools.wraps(backward)
         def count_and_call(*arguments: Any, **options: Any) -> None:
-            if self.began or self.in_backward or os.getpid() != self.process:  # activation checkpointing nests them
+            if self.began or self.in_backward or os.getpid() != self.process:
+                # activation checkpointing nests them
                 return backward(*arguments, **options)
             if self.backward_passes == MOST_BACKWARD_PASSES:
                 self._event(passes_without_step=self.backward_passes)
@@ -168,16 +186,21 @@ class Probe:
         vars(torch.autograd)["backward"] = uncompiled(count_and_call)
 
     def _record_pass(self, module: nn.Module, inputs: object) -> bool:
-        """Returns whether this is a training pass of a model, and not of a transform, a loss or an evaluation."""
+        """Returns whether this is a training pass of a model, and not of a transform, a loss or an
+        evaluation."""
         if os.getpid() != self.process or threading.current_thread() is not threading.main_thread():
             return False
-        if not torch.is_grad_enabled() or not any(each.requires_grad for each in module.parameters()):
+        if not torch.is_grad_enabled() or not any(
+            each.requires_grad for each in module.parameters()
+        ):
             return False
         data = []
         with swallowed():
             data = [digest(each) for each in tensors_in(inputs) if each.grad_fn is None]
         if data:  # without any, it is a later part of the model, or a recomputation
-            self.passes.append(dict(batch=combined(data), random=random_state(), buffers=buffers(module)))
+            self.passes.append(
+                dict(batch=combined(data), random=random_state(), buffers=buffers(module))
+            )
         return True
 
     def _end_pass(self) -> None:

@@ -1,4 +1,5 @@
-"""Picks the checkpoints out of the files that a launch has used, by the rules of the finder in ../restart."""
+"""Picks the checkpoints out of the files that a launch has used, by the rules of the finder in
+../restart."""
 
 from __future__ import annotations
 
@@ -23,7 +24,8 @@ INDUCTOR_CACHE = "TORCHINDUCTOR_CACHE_DIR"
 
 @functools.cache
 def compiler_caches() -> list[Path]:
-    """Returns the directories of Inductor, of torch.utils.cpp_extension and of Triton, in this order."""
+    """Returns the directories of Inductor, of torch.utils.cpp_extension and of Triton, in this
+    order."""
     user = f"uid_{os.getuid()}"
     with contextlib.suppress(KeyError, OSError):
         user = getpass.getuser()
@@ -32,16 +34,22 @@ def compiler_caches() -> list[Path]:
         "TORCH_EXTENSIONS_DIR": f"{os.environ.get('XDG_CACHE_HOME', '~/.cache')}/torch_extensions",
         "TRITON_CACHE_DIR": "~/.triton",
     }
-    return [Path(os.environ.get(name) or os.path.expanduser(default)).resolve() for name, default in defaults.items()]
+    return [
+        Path(os.environ.get(name) or os.path.expanduser(default)).resolve()
+        for name, default in defaults.items()
+    ]
 
 
 def _is_cached(path: Path) -> bool:
     names = set(path.parts) - set(Path.cwd().parts)
-    return bool(names & {".cache", *SKIPPED_DIRECTORIES}) or any(map(path.is_relative_to, compiler_caches()))
+    return bool(names & {".cache", *SKIPPED_DIRECTORIES}) or any(
+        map(path.is_relative_to, compiler_caches())
+    )
 
 
 def grade_of(path: Path, stored: Path, record: Record) -> Grade:
-    """Returns how much training state the file or directory holds. `stored` is its path outside the view."""
+    """Returns how much training state the file or directory holds. `stored` is its path outside the
+    view."""
     if _is_cached(path):
         return Grade.HARMLESS
     candidate = candidate_at(stored)
@@ -52,7 +60,9 @@ def grade_of(path: Path, stored: Path, record: Record) -> Grade:
     return assess(candidate, [], record, is_seen=True).grade
 
 
-def saves_among(accesses: Iterable[Access], stored: Callable[[Path], Path], record: Record) -> list[Access]:
+def saves_among(
+    accesses: Iterable[Access], stored: Callable[[Path], Path], record: Record
+) -> list[Access]:
     """Returns the writes of training state after a step."""
     writes = [each for each in accesses if each.kind == WRITE and each.step > 0]
     grades = {path: grade_of(path, stored(path), record) for path in {each.path for each in writes}}
@@ -60,6 +70,11 @@ def saves_among(accesses: Iterable[Access], stored: Callable[[Path], Path], reco
 
 
 def declared_saves(record: Record) -> list[Access]:
-    """Returns those of the last launch that the script has passed to lockstep.saved(), whatever their format."""
-    saves = [each for each in record.saves if each.declared and each.launch == record.launch and each.step > 0]
+    """Returns those of the last launch that the script has passed to lockstep.saved(), whatever
+    their format."""
+    saves = [
+        each
+        for each in record.saves
+        if each.declared and each.launch == record.launch and each.step > 0
+    ]
     return [Access(WRITE, Path(each.path), each.step) for each in saves]

@@ -1,4 +1,5 @@
-"""Finds the training state of a script, and reduces it to digests and numbers that can be compared between launches.
+"""Finds the training state of a script, and reduces it to digests and numbers that can be compared
+between launches.
 
 Each part of the state is a flat dictionary from a name that the user recognises to a JSON value.
 """
@@ -38,7 +39,8 @@ def digest(tensor: torch.Tensor) -> str:
     """Empty for a tensor whose values cannot be read."""
     with swallowed(RuntimeError, TypeError):
         tensor = local(tensor).to_dense()
-        if tensor.is_meta or tensor.untyped_storage().size() == 0:  # FSDP frees the storage of gathered parameters
+        if tensor.is_meta or tensor.untyped_storage().size() == 0:
+            # FSDP frees the storage of gathered parameters
             return ""
         data = tensor.contiguous().view(-1).view(torch.uint8)
         total = 0
@@ -55,9 +57,13 @@ def combined(values: Iterable[object]) -> str:
 
 
 def _leaves(name: str, value: object) -> Iterator[tuple[str, object]]:
-    """Numbers stay readable. A scalar tensor equals its number, because loading may convert one to the other."""
+    """Numbers stay readable. A scalar tensor equals its number, because loading may convert one to
+    the other."""
     if isinstance(value, torch.Tensor):
-        yield name, float(local(value)) if value.ndim == 0 and not value.is_complex() else digest(value)
+        yield (
+            name,
+            float(local(value)) if value.ndim == 0 and not value.is_complex() else digest(value),
+        )
     elif isinstance(value, (int, float)):
         yield name, float(value) if value == value else "nan"
     elif isinstance(value, (Mapping, list, tuple)):
@@ -94,32 +100,55 @@ def _merged(entries: Iterable[tuple[str, object]]) -> Part:
     values = collections.defaultdict(list)
     for name, value in entries:
         values[name].append(value)
-    return {name: each[0] if len(each) == 1 else sorted(set(map(str, each))) for name, each in values.items()}
+    return {
+        name: each[0] if len(each) == 1 else sorted(set(map(str, each)))
+        for name, each in values.items()
+    }
 
 
 class State:
-    """The models, optimizers, schedulers and gradient scalers that exist at the script's first step."""
+    """The models, optimizers, schedulers and gradient scalers that exist at the script's first
+    step."""
 
     def __init__(self) -> None:
         scaler_class = getattr(torch.amp, "GradScaler", None) or vars(torch.cuda.amp)["GradScaler"]
-        kinds = nn.Module, Optimizer, lr_scheduler.LRScheduler, lr_scheduler.ReduceLROnPlateau, scaler_class
+        kinds = (
+            nn.Module,
+            Optimizer,
+            lr_scheduler.LRScheduler,
+            lr_scheduler.ReduceLROnPlateau,
+            scaler_class,
+        )
         modules, optimizers, schedulers, plateaus, self.scalers = _instances(*kinds)
-        modules = [each for each in modules if "training" in vars(each)]  # others are still being constructed
+        # others are still being constructed
+        modules = [each for each in modules if "training" in vars(each)]
         children = {id(child) for each in modules for child in each.children()}
         self.models: list[nn.Module] = [each for each in modules if id(each) not in children]
-        self.optimizers: list[Optimizer] = [each for each in optimizers if hasattr(each, "param_groups")]
+        self.optimizers: list[Optimizer] = [
+            each for each in optimizers if hasattr(each, "param_groups")
+        ]
         self.schedulers = list({id(each): each for each in schedulers + plateaus}.values())
         self.names: dict[int, str] = {}
-        for name, parameter in sorted(self._named_parameters(), key=lambda each: (len(each[0]), each[0]), reverse=True):
+        for name, parameter in sorted(
+            self._named_parameters(), key=lambda each: (len(each[0]), each[0]), reverse=True
+        ):
             self.names[id(parameter)] = name
 
     def _named_parameters(self) -> list[tuple[str, torch.Tensor]]:
         named = (each for model in self.models for each in model.named_parameters())
-        return [(name.replace(torch_private.COMPILED_PREFIX, "").removeprefix("module."), each) for name, each in named]
+        return [
+            (name.replace(torch_private.COMPILED_PREFIX, "").removeprefix("module."), each)
+            for name, each in named
+        ]
 
     def _trained(self) -> dict[int, tuple[str, torch.Tensor]]:
-        numbered = (each for optimizer in self.optimizers for each in enumerate(_parameters(optimizer)))
-        return {id(each): (self.names.get(id(each), f"parameter {index}"), each) for index, each in numbered}
+        numbered = (
+            each for optimizer in self.optimizers for each in enumerate(_parameters(optimizer))
+        )
+        return {
+            id(each): (self.names.get(id(each), f"parameter {index}"), each)
+            for index, each in numbered
+        }
 
     def trained_parameters(self) -> list[torch.Tensor]:
         return [each for _, each in self._trained().values()]
@@ -133,8 +162,12 @@ class State:
         """Returns all that the other methods cover."""
         parameters = self.parameters()
         gradients = [each.grad for each in parameters if each.is_leaf and each.grad is not None]
-        states = [state for each in self.optimizers for state in getattr(each, "state", {}).values()]
-        values = [value for state in states if isinstance(state, Mapping) for value in state.values()]
+        states = [
+            state for each in self.optimizers for state in getattr(each, "state", {}).values()
+        ]
+        values = [
+            value for state in states if isinstance(state, Mapping) for value in state.values()
+        ]
         return parameters + gradients + [each for each in values if isinstance(each, torch.Tensor)]
 
     def weights(self) -> Part:
@@ -143,28 +176,46 @@ class State:
     def copies(self) -> Part:
         """Parameters that no optimizer has, such as moving averages."""
         trained = self._trained()
-        return _merged((name, digest(each)) for name, each in self._named_parameters() if id(each) not in trained)
+        return _merged(
+            (name, digest(each))
+            for name, each in self._named_parameters()
+            if id(each) not in trained
+        )
 
     def gradients(self) -> tuple[str, float]:
         """A digest, and the squared norm."""
         gradients = [each.grad for _, each in self._trained().values() if each.grad is not None]
         norms = [0.0]
         with swallowed(RuntimeError):
-            norms = [float(local(each).to_dense().abs().float().square().sum()) for each in gradients]
+            norms = [
+                float(local(each).to_dense().abs().float().square().sum()) for each in gradients
+            ]
         return combined(sorted(map(digest, gradients))), sum(sorted(norms))
 
     def optimizer(self) -> Part:
         trained = self._trained()
-        states = (each for optimizer in self.optimizers for each in list(getattr(optimizer, "state", {}).items()))
+        states = (
+            each
+            for optimizer in self.optimizers
+            for each in list(getattr(optimizer, "state", {}).items())
+        )
         named = ((trained[id(key)][0], state) for key, state in states if id(key) in trained)
         dictionaries = (each for each in named if isinstance(each[1], Mapping))
-        entries = ((f"{key} of {name}", value) for name, state in dictionaries for key, value in state.items())
+        entries = (
+            (f"{key} of {name}", value)
+            for name, state in dictionaries
+            for key, value in state.items()
+        )
         return _merged(leaf for entry in entries for leaf in _leaves(*entry))
 
     def rate(self) -> Part:
-        groups = (each for optimizer in self.optimizers for each in enumerate(optimizer.param_groups))
+        groups = (
+            each for optimizer in self.optimizers for each in enumerate(optimizer.param_groups)
+        )
         keys = ("lr", "momentum", "betas", "weight_decay")
-        entries = ((f"{key} of group {index}", group.get(key)) for index, group in groups for key in keys)
+        entries = (
+            (f"{key} of group {index}", group.get(key)) for index, group in groups for key in keys
+        )
         return _merged(leaf for entry in entries for leaf in _leaves(*entry))
 
     def scheduler(self) -> Part:
@@ -177,14 +228,20 @@ class State:
             for key in SCHEDULER_FIELDS:
                 yield from _leaves(f"{name}.{key}", getattr(scheduler, key, None))
             return
-        for ahead in LOOKAHEAD:  # its function may add the first step, so last_epoch may rightly differ
+        for ahead in LOOKAHEAD:
+            # its function may add the first step, so last_epoch may rightly differ
             with swallowed():
                 factor = scheduler.lr_lambdas[0](scheduler.last_epoch + ahead)
                 yield from _leaves(f"the factor of {name} after {ahead} more step(s)", factor)
 
     def scaler(self) -> Part:
         states = (each.state_dict() for each in self.scalers)  # empty if it is disabled
-        return _merged(leaf for state in states for key in state for leaf in _leaves(key.strip("_"), state[key]))
+        return _merged(
+            leaf
+            for state in states
+            for key in state
+            for leaf in _leaves(key.strip("_"), state[key])
+        )
 
     def snapshot(self) -> dict[str, Part]:
         parts = self.weights, self.copies, self.optimizer, self.rate, self.scheduler, self.scaler

@@ -1,6 +1,8 @@
-"""Launches the script under `lockstep run`, in a view of the file system whose changes go to a temporary directory.
+"""Launches the script under `lockstep run`, in a view of the file system whose changes go to a
+temporary directory.
 
-A trial is one such view. It has one launch, or two for a stop and a restart. Every trial uses the same paths.
+A trial is one such view. It has one launch, or two for a stop and a restart. Every trial uses the
+same paths.
 """
 
 from __future__ import annotations
@@ -75,7 +77,9 @@ class Launch:
         return next((each.events[name] for each in self.journals if name in each.events), None)
 
     def accesses(self, *kinds: str) -> list[Access]:
-        return [access for each in self.journals for access in each.accesses if access.kind in kinds]
+        return [
+            access for each in self.journals for access in each.accesses if access.kind in kinds
+        ]
 
 
 class Trials:
@@ -149,7 +153,8 @@ class Trials:
                 (source / inner).rename(destination / inner)
 
     def refused_commands(self) -> list[str]:
-        """Returns the commands of a batch system that tools/check/redirect/start.cpp has not run."""
+        """Returns the commands of a batch system that tools/check/redirect/start.cpp has not
+        run."""
         with contextlib.suppress(FileNotFoundError):
             lines = (self.directory / "commands").read_text(errors="replace").splitlines()
             return list(dict.fromkeys(lines))
@@ -160,28 +165,50 @@ class Trials:
         variables = {DIRECTORY_VARIABLE: str(self.directory), PLAN_VARIABLE: json.dumps(plan)}
         if restarts:  # Slurm does not set it at the first start
             variables["SLURM_RESTART_COUNT"] = str(restarts)
-        options = [f"--ranks={self.ranks}", f"--python={request.python}", f"--run-dir={self.trial}/run"]
+        options = [
+            f"--ranks={self.ranks}",
+            f"--python={request.python}",
+            f"--run-dir={self.trial}/run",
+        ]
         options += [f"--python-variable={name}={value}" for name, value in variables.items()]
         options += [f"--set={each}" for each in request.settings]
         options += [f"--steps={steps}"] if steps else []
         options += [f"--checkpoints={checkpoints}"] if checkpoints else []
         # This applies once per trial, so its restart finds only what its first launch has saved.
-        options += [f"--on-restart={request.on_restart}", "--start-from=scratch"] if request.on_restart else []
+        options += (
+            [f"--on-restart={request.on_restart}", "--start-from=scratch"]
+            if request.on_restart
+            else []
+        )
         return [request.program, "run", *map(self.expand, [*options, "--", *request.command])]
 
     def _environment(self) -> dict[str, str]:
-        """Without the allocation: the ranks must stay on this node, and the script must not requeue the user's job."""
+        """Without the allocation: the ranks must stay on this node, and the script must not requeue
+        the user's job."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith("SLURM_")}
         kept.pop("LOCKSTEP_STOP_FILE", None)
         kept["PATH"] = self.search_path
         cache = compiler_caches()[0]  # its default would follow TMPDIR
         is_foreign = os.path.exists(cache) and cache.stat().st_uid != os.getuid()
         caches = {} if is_foreign else {INDUCTOR_CACHE: str(cache)}
-        files = {"TMPDIR": str(self.trial / "tmp"), "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json")}
-        return {**DEFAULTS, **kept, **caches, **files, **WITHOUT_CROSS_MEMORY_ATTACH, "WANDB_MODE": "disabled"}
+        files = {
+            "TMPDIR": str(self.trial / "tmp"),
+            "LOCKSTEP_ERROR_FILE": str(self.directory / "error.json"),
+        }
+        return {
+            **DEFAULTS,
+            **kept,
+            **caches,
+            **files,
+            **WITHOUT_CROSS_MEMORY_ATTACH,
+            "WANDB_MODE": "disabled",
+        }
 
-    def launch(self, purpose: str, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0) -> Launch:
-        """`purpose` is shown meanwhile. `steps` ends the script early. `checkpoints` replaces that of the request."""
+    def launch(
+        self, purpose: str, plan: Plan, steps: int = 0, checkpoints: str = "", restarts: int = 0
+    ) -> Launch:
+        """`purpose` is shown meanwhile. `steps` ends the script early. `checkpoints` replaces that
+        of the request."""
         journals = [Journal(self.directory / f"journal-{rank}") for rank in range(self.ranks)]
         results = [self.directory / "error.json", self.trial / "run/outcome.json"]
         for stale in (*(each.path for each in journals), results[0]):

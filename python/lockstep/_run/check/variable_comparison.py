@@ -1,7 +1,7 @@
 """Compares the variables (see variables.py) of a restart with those of two uninterrupted launches.
 
-Most variables need no checkpoint: they hold the last batch or a log. Those that training depends on show in the
-weights. That leaves the averages, which are a result of their own.
+Most variables need no checkpoint: they hold the last batch or a log. Those that training depends on
+show in the weights. That leaves the averages, which are a result of their own.
 """
 
 from __future__ import annotations
@@ -15,12 +15,19 @@ from .journal import Record
 MOST_SUSPECTS = 16
 TOPIC = "weights outside the optimizer"
 SAVE_AVERAGE = "save the moving average with the checkpoint, and load it"
-SWAPPED = "save the model's own weights, and a moving average separately instead of swapped into the model"
-UNSEEN = "Python numbers, NumPy arrays and own generators are compared only by their effect on the weights"
+SWAPPED = (
+    "save the model's own weights, and a moving average separately instead of swapped into the "
+    "model"
+)
+UNSEEN = (
+    "Python numbers, NumPy arrays and own generators are compared only by their effect on the "
+    "weights"
+)
 
 
 def observed_steps(resumed: int, compared: int) -> list[int]:
-    """Returns the steps before which the probe searches. There are several, because the script may end early."""
+    """Returns the steps before which the probe searches. There are several, because the script may
+    end early."""
     return sorted({1, 2, *(resumed + each for each in (1, 2, 5, compared))})
 
 
@@ -29,7 +36,11 @@ def _digests(record: Record) -> dict[str, list[str]]:
 
 
 def _flat(values: dict[str, list[str]]) -> set[str]:
-    return {each for value in values.values() for each in (value if isinstance(value, list) else [value])}
+    return {
+        each
+        for value in values.values()
+        for each in (value if isinstance(value, list) else [value])
+    }
 
 
 def _everything(record: Record) -> set[str]:
@@ -44,7 +55,11 @@ class RankVariables:
         self.rank = rank
         self.first = comparison.resumed + 1
         steps = range(self.first, comparison.last + 1)
-        self.steps = [each for each in steps if "variables" in self.expected(each) and "variables" in self.actual(each)]
+        self.steps = [
+            each
+            for each in steps
+            if "variables" in self.expected(each) and "variables" in self.actual(each)
+        ]
         records = comparison.straight[0].journals[rank].steps
         observations = [each["variables"] for each in records if "variables" in each]
         self.averages = {name for each in observations for name in each["averages"]}
@@ -58,10 +73,15 @@ class RankVariables:
 
     def irreproducible(self, step: int) -> set[str]:
         other = _digests(self.expected(step, launch=1))
-        return {name for name, values in _digests(self.expected(step)).items() if other.get(name) != values}
+        return {
+            name
+            for name, values in _digests(self.expected(step)).items()
+            if other.get(name) != values
+        }
 
     def differing(self, step: int) -> set[str]:
-        """Returns the reproducible variables whose values the restart lacks. Loading may have changed their paths."""
+        """Returns the reproducible variables whose values the restart lacks. Loading may have
+        changed their paths."""
         actual = _digests(self.actual(step))
         anywhere = _everything(self.actual(step))
         names = set()
@@ -75,13 +95,24 @@ class RankVariables:
         """A list that only grows does not count."""
         before = _digests(self.expected(earlier))
         after = _digests(self.expected(later))
-        return {name for name in before if any(old != new for old, new in zip(before[name], after.get(name, [])))}
+        return {
+            name
+            for name in before
+            if any(old != new for old, new in zip(before[name], after.get(name, [])))
+        }
 
     def diverged_averages(self) -> set[str]:
-        """Returns those that differ after an update, except plain copies of the weights of some step."""
+        """Returns those that differ after an update, except plain copies of the weights of some
+        step."""
         last = self.steps[-1]
-        weights = set().union(*(_flat(self.expected(step)["weights"]) for step in range(1, last + 1)))
-        copies = {name for name, values in _digests(self.expected(last)).items() if weights.issuperset(values)}
+        weights = set().union(
+            *(_flat(self.expected(step)["weights"]) for step in range(1, last + 1))
+        )
+        copies = {
+            name
+            for name, values in _digests(self.expected(last)).items()
+            if weights.issuperset(values)
+        }
         return (self.averages - copies) & self.changing(self.first, last) & self.differing(last)
 
     def reset_averages(self) -> set[str]:
@@ -108,18 +139,25 @@ class VariableComparison:
     def lost_averages(self) -> Iterator[Difference]:
         """Where the ranks have equal weights, only the averages of rank 0 count."""
         for each in self.ranks:
-            is_replica = each.expected(each.first)["weights"] == self.ranks[0].expected(each.first)["weights"]
+            is_replica = (
+                each.expected(each.first)["weights"]
+                == self.ranks[0].expected(each.first)["weights"]
+            )
             if each.rank > 0 and is_replica:
                 continue
             lost = each.diverged_averages() if self.is_exact else each.reset_averages()
             if lost:
                 where = f" on rank {each.rank}" if each.rank > 0 else ""
-                text = f"the restart does not restore the moving average {listing(sorted(lost))}{where}"
+                text = (
+                    "the restart does not restore the moving average "
+                    f"{listing(sorted(lost))}{where}"
+                )
                 yield Difference(TOPIC, text, SAVE_AVERAGE)
                 return
 
     def suspects(self) -> str:
-        """Returns a clause with the variables that differ in the first step of the restart, if any do."""
+        """Returns a clause with the variables that differ in the first step of the restart, if any
+        do."""
         names = sorted({name for each in self.ranks for name in each.differing(each.first)})
         quoted = ", ".join(f"'{name}'" for name in names[:MOST_SUSPECTS])
         more = f" and {len(names) - MOST_SUSPECTS} more" if len(names) > MOST_SUSPECTS else ""
@@ -127,19 +165,30 @@ class VariableComparison:
 
     def foreign_weights(self) -> Difference:
         """For a restart whose weights the script has never trained."""
-        text = "the restart loads a checkpoint, but its weights are not those of any step before the stop"
+        text = (
+            "the restart loads a checkpoint, but its weights are not those of any step before the "
+            "stop"
+        )
         for each in self.ranks[:1]:
             loaded = _flat(each.actual(each.first)["weights"])
             record = each.expected(each.first)
-            copies = {f"the moving average '{name}'": set(values) for name, values in _digests(record).items()}
+            copies = {
+                f"the moving average '{name}'": set(values)
+                for name, values in _digests(record).items()
+            }
             copies["a copy of the model"] = _flat(record["copies"])
             for name, values in copies.items():
                 if values.issuperset(loaded):
-                    return Difference("weights", f"the restart continues from {name}, not from the weights", SWAPPED)
+                    return Difference(
+                        "weights",
+                        f"the restart continues from {name}, not from the weights",
+                        SWAPPED,
+                    )
         return Difference("weights", text, f"load the weights before training continues; {SWAPPED}")
 
     def remarks(self) -> Iterator[Difference]:
-        """Yields what is no problem, and what was not compared. Call it if no difference was found."""
+        """Yields what is no problem, and what was not compared. Call it if no difference was
+        found."""
         harmless: set[str] = set()
         uncertain: set[str] = set()
         constant: set[str] = set()
@@ -151,14 +200,19 @@ class VariableComparison:
             constant |= each.averages - each.changing(1, last) - each.changing(each.first, last)
             unread |= each.unread
         if harmless:
-            text = f"a restart changes {listing(sorted(harmless))}, without effect up to step {self.comparison.last}"
+            text = (
+                f"a restart changes {listing(sorted(harmless))}, without effect up to step "
+                f"{self.comparison.last}"
+            )
             yield Difference("variables", text, "", "note")
         reasons = {
             "not reproducible": uncertain,
             "copies of the weights that have not changed yet": constant - harmless - uncertain,
             "too large or unreadable": unread,
         }
-        clauses = [f"{listing(sorted(names))} ({reason})" for reason, names in reasons.items() if names]
+        clauses = [
+            f"{listing(sorted(names))} ({reason})" for reason, names in reasons.items() if names
+        ]
         if not self.ranks:
             clauses = ["the script's own tensors, which could not be searched"]
         if clauses:

@@ -1,7 +1,8 @@
-"""Finds the tensors that a script keeps outside its parameters and optimizers, and reduces them to digests.
+"""Finds the tensors that a script keeps outside its parameters and optimizers, and reduces them to
+digests.
 
-A variable is one such tensor, or all that one container holds. An average is a variable that has been proportional to
-a parameter, as every kind of moving average of the weights is when it starts.
+A variable is one such tensor, or all that one container holds. An average is a variable that has
+been proportional to a parameter, as every kind of moving average of the weights is when it starts.
 """
 
 from __future__ import annotations
@@ -24,12 +25,14 @@ from .state import State, digest, local
 MOST_ELEMENTS = 1 << 24  # of a tensor that is larger than the model; more are a dataset
 SAMPLED_ELEMENTS = 256
 FEWEST_ELEMENTS = 4  # fewer are too often proportional by chance
-LEAST_SPREAD = 0.1  # the scales of a normalisation layer would be proportional to any balanced counts
+# the scales of a normalisation layer would be proportional to any balanced counts
+LEAST_SPREAD = 0.1
 LEAST_COSINE = 0.9999  # allows for a copy in bfloat16
 
 
 def _roots() -> dict[str, Any]:
-    """Returns the script's globals, and the local variables of the functions that are running the step."""
+    """Returns the script's globals, and the local variables of the functions that are running the
+    step."""
     frames = []
     for frame, _ in traceback.walk_stack(sys._getframe()):
         if frame.f_code is script.execute.__code__:
@@ -52,7 +55,8 @@ def _address(tensor: torch.Tensor) -> int:
 
 
 def _profile(values: torch.Tensor) -> torch.Tensor:
-    """Returns a sample with norm 1, so that the product of two is their cosine. Nearly equal values give zeros."""
+    """Returns a sample with norm 1, so that the product of two is their cosine. Nearly equal values
+    give zeros."""
     sample = values[:: len(values) // SAMPLED_ELEMENTS + 1].cpu().double()
     if not sample.std() > LEAST_SPREAD * sample.abs().mean():
         return torch.zeros_like(sample)
@@ -60,14 +64,18 @@ def _profile(values: torch.Tensor) -> torch.Tensor:
 
 
 class Weights:
-    """Recognises tensors that are proportional to a parameter, or to all trained ones as one vector."""
+    """Recognises tensors that are proportional to a parameter, or to all trained ones as one
+    vector."""
 
     def __init__(self, state: State) -> None:
-        self.profiles: dict[int, list[torch.Tensor]] = collections.defaultdict(list)  # by the number of elements
+        # by the number of elements
+        self.profiles: dict[int, list[torch.Tensor]] = collections.defaultdict(list)
         for parameter in state.parameters():
             with swallowed(RuntimeError, ValueError):
                 if digest(parameter) and local(parameter).numel() >= FEWEST_ELEMENTS:
-                    self.profiles[local(parameter).numel()].append(_profile(local(parameter).flatten()))
+                    self.profiles[local(parameter).numel()].append(
+                        _profile(local(parameter).flatten())
+                    )
         sizes = [local(each).numel() for each in state.trained_parameters()]
         self.total = sum(sizes)
         self.first = sizes[0] if sizes else 0
@@ -83,14 +91,17 @@ class Weights:
 
 
 def observe(state: State) -> Record:
-    """Returns the digests of each variable, and the names of the averages and of those that it cannot read."""
+    """Returns the digests of each variable, and the names of the averages and of those that it
+    cannot read."""
     known = set(map(_address, state.tensors()))
     weights = Weights(state)
     largest = max(MOST_ELEMENTS, weights.total)
     digests = {}
     averages = set()
     unread = set()
-    home = os.path.dirname(os.path.abspath(getattr(sys.modules["__main__"], "__file__", None) or "."))
+    home = os.path.dirname(
+        os.path.abspath(getattr(sys.modules["__main__"], "__file__", None) or ".")
+    )
     for find, found in held_tensors(home, _roots()):
         name = name_of(find)
         tensors = [each for each in found if _address(each) not in known and _address(each) != 0]

@@ -1,7 +1,8 @@
 """`lockstep check -- train.py ARGS`, from start to end.
 
-The script is stopped and restarted as in a Slurm job, and then runs twice without interruption. The stop comes first,
-because it shows which existing checkpoints must be hidden, and how long the uninterrupted runs must be.
+The script is stopped and restarted as in a Slurm job, and then runs twice without interruption. The
+stop comes first, because it shows which existing checkpoints must be hidden, and how long the
+uninterrupted runs must be.
 """
 
 from __future__ import annotations
@@ -22,7 +23,15 @@ from ..supervision.mistakes import remedy_for
 from . import existing
 from .allocation import JOB_ID
 from .clock import OutOfTime
-from .comparison import PARTS, SHARDED, Comparison, Difference, first_irreproducible, is_sharded, resumed_step
+from .comparison import (
+    PARTS,
+    SHARDED,
+    Comparison,
+    Difference,
+    first_irreproducible,
+    is_sharded,
+    resumed_step,
+)
 from .comparison import unseeded_generators
 from .journal import READ_OWN
 from .probe import Plan
@@ -35,7 +44,9 @@ COMPARE_S = 10.0  # of training after the restart, within these numbers of steps
 FEWEST_COMPARED, MOST_COMPARED = 3, 20
 MOST_ATTEMPTS = 5  # of a first launch
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-REMOTE_OUTPUT = re.compile(r"(?:^| )(\S*(?:out|save|ckpt|checkpoint|root|log)[\w.-]*)[ =]((?!file:)\w+://\S+)")
+REMOTE_OUTPUT = re.compile(
+    r"(?:^| )(\S*(?:out|save|ckpt|checkpoint|root|log)[\w.-]*)[ =]((?!file:)\w+://\S+)"
+)
 UNKNOWN = "the check could not show whether a job would continue after a requeue"
 
 
@@ -46,13 +57,17 @@ def check_script(options: str, command: list[str]) -> int:
         hint = f"for the check, pass a local directory instead, as in {remote[1]} {{tmp}}/out"
         raise LockstepError(f"the output to {remote[2]} cannot be redirected", hint)
     if request.ranks > 1 and not request.has_mpirun:
-        raise LockstepError(f"--ranks {request.ranks} needs mpirun", "add it to PATH, or pass --ranks 1")
+        raise LockstepError(
+            f"--ranks {request.ranks} needs mpirun", "add it to PATH, or pass --ranks 1"
+        )
     try:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.default_int_handler)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
         with _temporary_directory() as directory:
-            trials = Trials(request, Path(directory).resolve(), request.ranks or default_ranks(request))
+            trials = Trials(
+                request, Path(directory).resolve(), request.ranks or default_ranks(request)
+            )
             return Verdict(request, trials).run()
     except KeyboardInterrupt:
         return STOPPED
@@ -64,7 +79,9 @@ def _temporary_directory() -> tempfile.TemporaryDirectory[str]:
         return tempfile.TemporaryDirectory(prefix="lockstep-check-", dir=parent)
     except OSError as error:
         hint = "set TMPDIR to a writable directory with free space"
-        raise LockstepError(f"cannot create a directory in '{parent}': {error.strerror}", hint) from None
+        raise LockstepError(
+            f"cannot create a directory in '{parent}': {error.strerror}", hint
+        ) from None
 
 
 def _last_save(launch: Launch) -> int:
@@ -106,7 +123,8 @@ class Verdict:
         self.trials = trials
         self.report = Report()
         self.line = self.report.line
-        self.stop_warning: Difference | None = None  # it follows the result of the restart, which matters more
+        # it follows the result of the restart, which matters more
+        self.stop_warning: Difference | None = None
         self.ignores_signal = False
         self.resumes = False  # the restart has continued from a checkpoint
         self.conclusion = UNKNOWN  # on whether a job can run
@@ -118,7 +136,12 @@ class Verdict:
         try:
             self.check()
         except OutOfTime as error:
-            self.line("FAILED", "time", str(error), "raise --time-limit, or pass the script a smaller model or batch")
+            self.line(
+                "FAILED",
+                "time",
+                str(error),
+                "raise --time-limit, or pass the script a smaller model or batch",
+            )
         if self.resumes and self.ignores_signal:
             self.conclusion = "the script resumes, but a job may not be requeued at the time limit"
         if self.stop_warning is not None:
@@ -134,7 +157,9 @@ class Verdict:
     def check(self) -> None:
         launch = self.first_launch(Plan(signal_at=self.request.steps))
         ranks = self.trials.ranks
-        self.line("script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}")
+        self.line(
+            "script", "", f"{shlex.join(self.request.command)}, on {ranks} rank{'s' * (ranks > 1)}"
+        )
         if hidden := sorted(map(shown, self.trials.outermost_hidden())):
             self.line("files", "", f"the script does not see the existing {listing(hidden)}")
         if self.has_trained(launch) and (stopped := self.check_stop(launch)) is not None:
@@ -146,7 +171,9 @@ class Verdict:
         failed: Launch | None = None  # on several ranks, before its first step
         for _ in range(MOST_ATTEMPTS):
             trials.begin()
-            launch = trials.launch("until a periodic save" if plan.await_save_s else "until the stop", plan)
+            launch = trials.launch(
+                "until a periodic save" if plan.await_save_s else "until the stop", plan
+            )
             if used := existing.used_checkpoints(launch, trials) - trials.hidden:
                 trials.hidden |= used
             elif self.may_be_single_process(launch):
@@ -156,7 +183,11 @@ class Verdict:
             elif failed is not None and launch.event("distributed"):
                 trials.ranks = len(failed.journals)
                 return failed
-            elif not launch.failed and 2 <= launch.steps < plan.signal_at + 1 and launch.outcome["status"] == "done":
+            elif (
+                not launch.failed
+                and 2 <= launch.steps < plan.signal_at + 1
+                and launch.outcome["status"] == "done"
+            ):
                 plan = Plan(signal_at=launch.steps // 2)
             else:
                 return launch
@@ -180,17 +211,25 @@ class Verdict:
             self.stop_warning = Difference("stop", text, advice, "warning")
         elif saved == launch.steps:
             files = shown(self.checkpoint_directory(launch))
-            self.line("ok", "stop", f"on a signal in step {signalled}, it saves step {saved} in '{files}' and exits")
+            self.line(
+                "ok",
+                "stop",
+                f"on a signal in step {signalled}, it saves step {saved} in '{files}' and exits",
+            )
             return launch
         else:
-            text = "the script does not save on the stop signal, so each stop loses the steps since its last checkpoint"
+            text = (
+                "the script does not save on the stop signal, so each stop loses the steps since "
+                "its last checkpoint"
+            )
             self.stop_warning = Difference("stop", text, advice, "warning")
             if saved > 0:
                 return launch
         return self.await_periodic_checkpoint()
 
     def has_ignored_signal(self, launch: Launch) -> bool:
-        """A handler that only sets a flag looks like a stop to `lockstep run`, even if the script then completes."""
+        """A handler that only sets a flag looks like a stop to `lockstep run`, even if the script
+        then completes."""
         signalled = launch.event("signal_at")
         if not isinstance(signalled, int) or launch.steps <= signalled + 1:
             return False
@@ -199,16 +238,29 @@ class Verdict:
     def is_complete(self, launch: Launch) -> bool:
         """Whether an uninterrupted run has no more steps."""
         with self.trials.aside():
-            return self.trials.launch("to the end", Plan(), steps=launch.steps + 1).steps == launch.steps
+            return (
+                self.trials.launch("to the end", Plan(), steps=launch.steps + 1).steps
+                == launch.steps
+            )
 
     def has_trained(self, launch: Launch) -> bool:
         if passes := launch.event("passes_without_step"):
             self.report.error_code = CONFIG
-            text = f"the script has made {passes} backward passes without a step of a torch.optim optimizer"
-            hint = "the check needs such an optimizer; if the script has one, accumulate fewer gradients for the check"
+            text = (
+                f"the script has made {passes} backward passes without a step of a torch.optim "
+                "optimizer"
+            )
+            hint = (
+                "the check needs such an optimizer; if the script has one, accumulate fewer "
+                "gradients for the check"
+            )
             self.line("FAILED", "training", text, hint)
         elif launch.failed and launch.event("signal_at"):
-            hint = "all ranks must take part in saving sharded state, and exit afterwards" if launch.timeout else ""
+            hint = (
+                "all ranks must take part in saving sharded state, and exit afterwards"
+                if launch.timeout
+                else ""
+            )
             self.report.error("stop", launch, hint)
         elif launch.failed:
             hint = "the check runs on this machine, so pass arguments that fit it"
@@ -219,9 +271,14 @@ class Verdict:
             self.report.error("training", launch, hint)
         elif not launch.event("signal_at"):
             self.report.error_code = CONFIG
-            hint = "it needs at least 2 steps of a torch.optim optimizer; if it has found the output of an earlier "
+            hint = (
+                "it needs at least 2 steps of a torch.optim optimizer; if it has found the output "
+                "of an earlier "
+            )
             hint += "run, pass that directory with --checkpoints"
-            self.line("FAILED", "training", f"the script has ended after {launch.steps} step(s)", hint)
+            self.line(
+                "FAILED", "training", f"the script has ended after {launch.steps} step(s)", hint
+            )
         else:
             return True
         self.line("skipped", "resume", "it needs a script that trains and stops")
@@ -235,24 +292,34 @@ class Verdict:
             return launch
         else:
             text = f"the script has saved no checkpoint to resume from in {launch.steps} steps"
-            hint = "if it saves less often, pass it a shorter interval for the check, such as 10 steps"
+            hint = (
+                "if it saves less often, pass it a shorter interval for the check, such as 10 steps"
+            )
             self.line("skipped" if launch.event("signal_at") else "FAILED", "resume", text, hint)
         return None
 
     def checkpoint_directory(self, launch: Launch) -> Path:
         saves = [each.path for each in launch.saves if each.step == _last_save(launch)]
-        kept = [each for each in saves if not each.is_relative_to(self.trials.trial / "tmp")] or saves
+        kept = [
+            each for each in saves if not each.is_relative_to(self.trials.trial / "tmp")
+        ] or saves
         return Path(os.path.commonpath([self.trials.checkpoint_of(each).parent for each in kept]))
 
     def check_restart(self, stopped: Launch) -> None:
         times = [each["time"] for each in stopped.journals[0].steps]
-        step_s = statistics.median([later - earlier for earlier, later in zip(times, times[1:])] or [COMPARE_S])
+        step_s = statistics.median(
+            [later - earlier for earlier, later in zip(times, times[1:])] or [COMPARE_S]
+        )
         compared = min(max(int(COMPARE_S / step_s), FEWEST_COMPARED), MOST_COMPARED)
         directory = self.request.checkpoints or str(self.checkpoint_directory(stopped))
         if self.request.on_restart and not self.request.checkpoints:
-            self.conditions.append("--checkpoints with the directory in which all its launches save")
+            self.conditions.append(
+                "--checkpoints with the directory in which all its launches save"
+            )
         plan = Plan(observed=observed_steps(0, compared))
-        restart = self.trials.launch("the restart", plan, steps=compared, checkpoints=directory, restarts=1)
+        restart = self.trials.launch(
+            "the restart", plan, steps=compared, checkpoints=directory, restarts=1
+        )
         failures = self.report.failures
         resumed = self.check_resume(stopped, restart)
         if self.report.failures > failures:
@@ -266,7 +333,9 @@ class Verdict:
             straight.append(self.trials.launch("uninterrupted", plan, steps=resumed + compared))
             if straight[-1].failed:
                 return self.report.error("training", straight[-1])
-        for warning in dict.fromkeys(each for each in straight[0].output if each.startswith("lockstep: warning: ")):
+        for warning in dict.fromkeys(
+            each for each in straight[0].output if each.startswith("lockstep: warning: ")
+        ):
             remedy = remedy_for(warning)  # such a mistake does not depend on a restart
             level = "note" if remedy else "warning"
             self.line(level, "", warning.removeprefix("lockstep: warning: "), remedy)
@@ -276,25 +345,51 @@ class Verdict:
         """Returns the step after which the restart continues, if it does."""
         if restart.failed:
             self.report.error("restart", restart, _restart_hint(restart))
-            savers = [each for each in stopped.journals if not set(stopped.saves).isdisjoint(each.accesses)]
+            savers = [
+                each
+                for each in stopped.journals
+                if not set(stopped.saves).isdisjoint(each.accesses)
+            ]
             if savers == stopped.journals[:1] and is_sharded(stopped):
-                self.line("FAILED", "sharded state", "the ranks hold different state, but only rank 0 saves", SHARDED)
+                self.line(
+                    "FAILED",
+                    "sharded state",
+                    "the ranks hold different state, but only rank 0 saves",
+                    SHARDED,
+                )
             return None
         if restart.steps == 0 and self.is_complete(stopped):
-            hint = f"stop it earlier with --steps {max(stopped.steps // 2, 1)}, or let it train for longer"
-            self.line("warning", "resume", f"it is not tested, because step {stopped.steps} is the last one", hint)
+            hint = (
+                f"stop it earlier with --steps {max(stopped.steps // 2, 1)}, or let it train for "
+                "longer"
+            )
+            self.line(
+                "warning",
+                "resume",
+                f"it is not tested, because step {stopped.steps} is the last one",
+                hint,
+            )
             return None
         if restart.steps == 0:
-            hint = "save the number of completed steps, and mark a run as finished only after its last one"
+            hint = (
+                "save the number of completed steps, and mark a run as finished only after its "
+                "last one"
+            )
             self.line("FAILED", "resume", "the restart ends without a step", hint)
             return None
         loaded = _loaded_save(stopped, restart)
         resumed = resumed_step(stopped, restart)
-        has_initial_weights = resumed == 0 and restart.event("restored") == ["weights"]  # pretrained ones
+        # pretrained ones
+        has_initial_weights = resumed == 0 and restart.event("restored") == ["weights"]
         if not resumed and loaded and restart.event("restored") and not has_initial_weights:
             return loaded  # compare() reports the weights
         if not resumed:
-            self.line("FAILED", "resume", "the restart begins at step 0 again", self.how_to_resume(restart))
+            self.line(
+                "FAILED",
+                "resume",
+                "the restart begins at step 0 again",
+                self.how_to_resume(restart),
+            )
             return None
         periodic = "periodic " if _last_save(stopped) < stopped.steps else ""
         text = f"the restart loads the {periodic}checkpoint of step {resumed}"
@@ -307,23 +402,44 @@ class Verdict:
 
     def how_to_resume(self, restart: Launch) -> str:
         if any("without the --on-restart arguments" in each for each in restart.output):
-            return "--on-restart has found no complete checkpoint; pass the right directory with --checkpoints"
+            return (
+                "--on-restart has found no complete checkpoint; pass the right directory with "
+                "--checkpoints"
+            )
         if self.request.on_restart:
-            return f"check that the script loads its weights when it is given {self.request.on_restart}"
+            return (
+                "check that the script loads its weights when it is given "
+                f"{self.request.on_restart}"
+            )
         if self.request.suggestion:
             return f"add --on-restart {shlex.quote(self.request.suggestion)}"
-        return "load the newest checkpoint, or pass the script's argument as in --on-restart '--resume {checkpoint}'"
+        return (
+            "load the newest checkpoint, or pass the script's argument as in --on-restart "
+            "'--resume {checkpoint}'"
+        )
 
     def compare(self, comparison: Comparison) -> None:
         irreproducible = first_irreproducible(*comparison.straight)
         if irreproducible:
-            text = f"the script is not deterministic: two uninterrupted runs differ in {irreproducible}"
-            hint = "for an exact comparison, seed all generators, and call torch.use_deterministic_algorithms(True)"
+            text = (
+                "the script is not deterministic: two uninterrupted runs differ in "
+                f"{irreproducible}"
+            )
+            hint = (
+                "for an exact comparison, seed all generators, and call "
+                "torch.use_deterministic_algorithms(True)"
+            )
             if unseeded := unseeded_generators(*comparison.straight):
-                hint = f"the script draws from {' and '.join(unseeded)} without a fixed seed; {hint}"
+                hint = (
+                    f"the script draws from {' and '.join(unseeded)} without a fixed seed; {hint}"
+                )
             self.line("skipped", "repeat", text, hint)
         else:
-            self.line("ok", "repeat", f"two uninterrupted runs are equal for {comparison.straight[0].steps} steps")
+            self.line(
+                "ok",
+                "repeat",
+                f"two uninterrupted runs are equal for {comparison.straight[0].steps} steps",
+            )
         differences = comparison.differences() or _different_length(comparison)
         is_exact = not (irreproducible or differences or comparison.rounding_at)
         variables = VariableComparison(comparison, is_exact)
@@ -351,14 +467,30 @@ class Verdict:
     def print_limits(self, comparison: Comparison, differs: bool) -> None:
         """Prints what this stop could not test."""
         steps = comparison.stopped.journals[0].steps
-        if steps[0]["scheduler"] and steps[0]["scheduler"] == steps[-1]["scheduler"] and not differs:
-            self.line("skipped", "scheduler", "it has not changed before the stop; stop later with --steps")
+        if (
+            steps[0]["scheduler"]
+            and steps[0]["scheduler"] == steps[-1]["scheduler"]
+            and not differs
+        ):
+            self.line(
+                "skipped",
+                "scheduler",
+                "it has not changed before the stop; stop later with --steps",
+            )
         if comparison.stopped.event("idle_scaler"):
             self.line("skipped", "gradient scaler", "it is disabled in this run")
         saves = {each.step for each in comparison.straight[0].saves}
         stop = comparison.stopped.steps
-        if stop == comparison.stopped.event("signal_at") and stop in saves and stop - 1 not in saves:
-            self.line("skipped", "stop", f"step {stop} also has a periodic checkpoint; try --steps {stop + 1}")
+        if (
+            stop == comparison.stopped.event("signal_at")
+            and stop in saves
+            and stop - 1 not in saves
+        ):
+            self.line(
+                "skipped",
+                "stop",
+                f"step {stop} also has a periodic checkpoint; try --steps {stop + 1}",
+            )
 
 
 def _different_length(comparison: Comparison) -> list[Difference]:
@@ -366,16 +498,29 @@ def _different_length(comparison: Comparison) -> list[Difference]:
     total = comparison.resumed + comparison.restart.steps
     if one != other or total == one:
         return []
-    text = f"the restart {'continues to' if total > one else 'ends after'} step {total}, but an uninterrupted run "
+    text = (
+        f"the restart {'continues to' if total > one else 'ends after'} step {total}, but an "
+        "uninterrupted run "
+    )
     text += f"{'ends after' if total > one else 'reaches'} step {one}"
-    return [Difference("step counter", text, "save and restore the number of completed steps and epochs")]
+    return [
+        Difference(
+            "step counter", text, "save and restore the number of completed steps and epochs"
+        )
+    ]
 
 
 def _agreement(comparison: Comparison, exact: bool) -> str:
     if comparison.rounding_at:
-        return f"the state is restored; from step {comparison.rounding_at} on, all-reduces round differently"
+        return (
+            f"the state is restored; from step {comparison.rounding_at} on, all-reduces round "
+            "differently"
+        )
     if exact:
-        return f"the weights equal those of an uninterrupted run, bit for bit, up to step {comparison.last}"
+        return (
+            "the weights equal those of an uninterrupted run, bit for bit, up to step "
+            f"{comparison.last}"
+        )
     record = comparison.restart.journals[0].steps[0]
     parts = [topic for key, topic, _ in PARTS if record[key] and key not in ("rate", "copies")]
     return f"the state after the restart equals that at the stop ({', '.join(parts)})"

@@ -1,5 +1,6 @@
-"""Whether PyTorch can use an accelerator of this node. Asking it would initialise CUDA before the script has had a
-chance to set CUDA_VISIBLE_DEVICES, so this matches the drivers' device files with the installed software."""
+"""Whether PyTorch can use an accelerator of this node. Asking it would initialise CUDA before the
+script has had a chance to set CUDA_VISIBLE_DEVICES, so this matches the drivers' device files with
+the installed software."""
 
 from __future__ import annotations
 
@@ -23,6 +24,11 @@ PLUGINS = {
 
 
 def has_usable_accelerator() -> bool:
-    devices = [path for name, paths in BUILDS.items() if getattr(torch.version, name, None) for path in paths]
+    devices = [
+        path
+        for name, paths in BUILDS.items()
+        if getattr(torch.version, name, None)
+        for path in paths
+    ]
     devices += [path for name, paths in PLUGINS.items() if find_spec(name) for path in paths]
     return any(map(os.path.exists, devices))

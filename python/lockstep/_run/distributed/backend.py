@@ -1,7 +1,8 @@
 """A torch.distributed backend that gives the script's Gloo process groups Lockstep's collectives.
 
-It wraps the Gloo backend, which keeps what Lockstep would not make faster: sends and receives, other reductions,
-sparse and GPU tensors. Each process group has a connection, and a thread that runs its collectives in order.
+It wraps the Gloo backend, which keeps what Lockstep would not make faster: sends and receives,
+other reductions, sparse and GPU tensors. Each process group has a connection, and a thread that
+runs its collectives in order.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ from .groups import Groups
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
 GLOO_COLLECTIVES = (
-    "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather gather_single scatter "
-    "reduce_scatter alltoall"
+    "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather "
+    "gather_single scatter reduce_scatter alltoall"
 ).split()
 GLOO_METHODS = "send recv recv_anysource get_error abort shutdown split merge".split()
 
@@ -64,7 +65,9 @@ class Work(dist.Work):
 
 def _is_direct(*tensors: torch.Tensor) -> bool:
     """Equal on all ranks, unlike the strides."""
-    return all(each.is_cpu and each.layout == torch.strided and not each.is_quantized for each in tensors)
+    return all(
+        each.is_cpu and each.layout == torch.strided and not each.is_quantized for each in tensors
+    )
 
 
 def _sums(tensor: torch.Tensor, op: Any) -> bool:
@@ -118,7 +121,9 @@ class LockstepBackend(torch_private.Backend):
         self.gloo.set_timeout(timeout)
         self.timeout_s = timeout.total_seconds()
 
-    def _submit(self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any) -> Work:
+    def _submit(
+        self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any
+    ) -> Work:
         self.count_collective()
         work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
         is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
@@ -154,18 +159,29 @@ class LockstepBackend(torch_private.Backend):
 
     def _matches(self, whole: torch.Tensor, part: torch.Tensor) -> bool:
         """If not, Gloo raises the error."""
-        return _is_direct(whole, part) and whole.dtype == part.dtype and whole.numel() == part.numel() * self.size()
+        return (
+            _is_direct(whole, part)
+            and whole.dtype == part.dtype
+            and whole.numel() == part.numel() * self.size()
+        )
 
     def all_gather_single(self, output: torch.Tensor, mine: torch.Tensor, options: Any) -> Any:
         return self.all_gather_single_coalesced([output], [mine], options)
 
-    def all_gather_single_coalesced(self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any) -> Any:
+    def all_gather_single_coalesced(
+        self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any
+    ) -> Any:
         if not all(map(self._matches, outputs, inputs)):
             return self._with_gloo("all_gather_single_coalesced", outputs, inputs, options)
 
         def gather(output: torch.Tensor, mine: torch.Tensor) -> None:
             part = mine.contiguous()
-            _write(output, lambda dense: self.group.call("allgather", _bytes(part), c_void_p(dense.data_ptr()), None))
+            _write(
+                output,
+                lambda dense: self.group.call(
+                    "allgather", _bytes(part), c_void_p(dense.data_ptr()), None
+                ),
+            )
 
         return self._submit(lambda: list(map(gather, outputs, inputs)), outputs, options)
 
@@ -176,7 +192,9 @@ class LockstepBackend(torch_private.Backend):
         self, outputs: list[torch.Tensor], inputs: list[torch.Tensor], options: Any
     ) -> Any:
         op = options.reduceOp
-        if not all(self._matches(whole, part) and _sums(whole, op) for whole, part in zip(inputs, outputs)):
+        if not all(
+            self._matches(whole, part) and _sums(whole, op) for whole, part in zip(inputs, outputs)
+        ):
             return self._with_gloo("reduce_scatter_single_coalesced", outputs, inputs, options)
         average = op == dist.ReduceOp.AVG
 
@@ -190,23 +208,38 @@ class LockstepBackend(torch_private.Backend):
         return self._submit(lambda: list(map(scatter, outputs, inputs)), outputs, options)
 
     def all_to_all_single(
-        self, output: torch.Tensor, source: torch.Tensor, received: list[int], sent: list[int], options: Any
+        self,
+        output: torch.Tensor,
+        source: torch.Tensor,
+        received: list[int],
+        sent: list[int],
+        options: Any,
     ) -> Any:
-        if not _is_direct(output, source) or output.dtype != source.dtype or not (output.ndim and source.ndim):
+        if (
+            not _is_direct(output, source)
+            or output.dtype != source.dtype
+            or not (output.ndim and source.ndim)
+        ):
             return self._with_gloo("all_to_all_single", output, source, received, sent, options)
 
         def counts(tensor: torch.Tensor, rows: Sequence[int]) -> Any:
             rows = rows or [len(tensor) // self.size()] * self.size()
             if len(rows) != self.size() or sum(rows) != len(tensor):
-                raise RuntimeError(f"the split sizes {list(rows)} do not divide {len(tensor)} rows among the ranks")
-            return (c_int64 * len(rows))(*(each * tensor.nbytes // max(len(tensor), 1) for each in rows))
+                raise RuntimeError(
+                    f"the split sizes {list(rows)} do not divide {len(tensor)} rows among the ranks"
+                )
+            return (c_int64 * len(rows))(
+                *(each * tensor.nbytes // max(len(tensor), 1) for each in rows)
+            )
 
         sent_bytes, received_bytes = counts(source, sent), counts(output, received)
 
         def exchange(dense: torch.Tensor) -> None:
             mine = source.clone() if source.data_ptr() == dense.data_ptr() else source
             mine = mine.contiguous()
-            self.group.call("alltoall", _bytes(mine), sent_bytes, _bytes(dense), received_bytes, None)
+            self.group.call(
+                "alltoall", _bytes(mine), sent_bytes, _bytes(dense), received_bytes, None
+            )
 
         return self._submit(lambda: _write(output, exchange), [output], options)
 
@@ -236,7 +269,9 @@ def install(options: Options, groups: Groups) -> str:
     for method in *GLOO_COLLECTIVES, *GLOO_METHODS:
         _delegate(method)
     place = groups.world.place
-    settings = {key: value for key, value in options.settings.items() if not key.startswith("compress.")}
+    settings = {
+        key: value for key, value in options.settings.items() if not key.startswith("compress.")
+    }
     connections = Connections(groups, settings)
 
     def create(request: Any, backend_options: Any) -> Any:
@@ -244,8 +279,12 @@ def install(options: Options, groups: Groups) -> str:
         world_size = dist.get_world_size() if dist.is_initialized() else request.group_size
         if gloo.size() == 1 or world_size != place.size or os.getpid() != groups.world.process:
             return gloo
-        return LockstepBackend(gloo, connections.take(gloo, request.group_id, request.timeout.total_seconds()))
+        return LockstepBackend(
+            gloo, connections.take(gloo, request.group_id, request.timeout.total_seconds())
+        )
 
     # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
-    dist.Backend.register_backend("gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"])
+    dist.Backend.register_backend(
+        "gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"]
+    )
     return "Lockstep's backend"

@@ -1,7 +1,9 @@
-"""Applies Lockstep's compressors to the gradients of DDP (see ddp.py), and between the replicas of HSDP.
+"""Applies Lockstep's compressors to the gradients of DDP (see ddp.py), and between the replicas of
+HSDP.
 
-A backend cannot do this, because it sees neither shapes nor which tensors are gradients. The residuals are not part of
-the script's checkpoints, so a restart drops them. GPU gradients use device_exchange.py if it has their compressors.
+A backend cannot do this, because it sees neither shapes nor which tensors are gradients. The
+residuals are not part of the script's checkpoints, so a restart drops them. GPU gradients use
+device_exchange.py if it has their compressors.
 """
 
 from __future__ import annotations
@@ -25,7 +27,8 @@ from .device_codecs import Ranks
 from .groups import Groups
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
-CPU_BUCKETS = {"exchange.bucket_mib": 4}  # as for `lockstep train`: encoding then overlaps with sending
+# as for `lockstep train`: encoding then overlaps with sending
+CPU_BUCKETS = {"exchange.bucket_mib": 4}
 SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 MEASURED_STEPS = 3
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
@@ -49,9 +52,11 @@ class Context(NamedTuple):
             self.directory.note(f"warning: {self.options.compressor} is not applied{reason}")
 
     def warn_if_unused(self) -> None:
-        if not (self.averages or self.reasons or self.groups.own_loop):  # DistributedOptimizer has the settings too
+        if not (self.averages or self.reasons or self.groups.own_loop):
+            # DistributedOptimizer has the settings too
             self.warn_not_applied(
-                ": the script uses neither DistributedDataParallel on several ranks nor lockstep.compress_replicas()"
+                ": the script uses neither DistributedDataParallel on several ranks nor "
+                "lockstep.compress_replicas()"
             )
 
 
@@ -59,7 +64,8 @@ _context: Context | None = None  # set if the job compresses
 
 
 def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
-    """On the CPU, a copy of the bucket costs more than a call per gradient, so this writes into the bucket itself."""
+    """On the CPU, a copy of the bucket costs more than a call per gradient, so this writes into the
+    bucket itself."""
     parts = [gradients.get(name) for name in bucket.names]
     if not all(each is not None and each.is_cpu for each in parts):
         return bucket.pack(parts)
@@ -73,7 +79,8 @@ def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tens
 
 @contextlib.contextmanager
 def _exclusively(device: torch.device) -> Iterator[None]:
-    """Kernels of two NCCL communicators, here PyTorch's and ours, can deadlock if they are on a GPU together."""
+    """Kernels of two NCCL communicators, here PyTorch's and ours, can deadlock if they are on a GPU
+    together."""
     if device.type == "cuda":
         torch.cuda.synchronize(device)
     yield
@@ -93,8 +100,11 @@ class LibraryExchange:
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
         device = self.exchange.channel.device  # the CPU, unless the exchange runs on the GPU
         if not complete:
-            if self.exchange.overlap and device.type != "cuda":  # PyTorch may use NCCL until the backward pass ends
-                self._start(gradients, lambda bucket: all(name in gradients for name in bucket.names))
+            if self.exchange.overlap and device.type != "cuda":
+                # PyTorch may use NCCL until the backward pass ends
+                self._start(
+                    gradients, lambda bucket: all(name in gradients for name in bucket.names)
+                )
             return
         with _exclusively(device):
             self._start(gradients, lambda bucket: True)
@@ -122,7 +132,8 @@ class Average:
         self.context = context
         self.process_group = process_group
         self.members = dist.get_process_group_ranks(process_group)
-        # Uncompressed steps and a slow first step must not time out before the script's own collectives would.
+        # Uncompressed steps and a slow first step must not time out before the script's own
+        # collectives would.
         settings = {"run.deadline_s": 1800, **context.options.settings}
         self.group = context.groups.connect(self.members, settings, name="compression")
         self.exchange: LibraryExchange | device_exchange.DeviceExchange | None = None
@@ -137,29 +148,41 @@ class Average:
         """Collective. The gradients are listed in the order in which backward completes them."""
         gradients = {name: each for bucket in buckets for name, each in bucket.items()}
         plan = self.context.options.compression
-        if device_exchange.is_supported(plan, next(iter(gradients.values())).device, self.process_group):
-            group = Ranks.of(self.process_group, [self.context.groups.hosts[each] for each in self.members])
+        if device_exchange.is_supported(
+            plan, next(iter(gradients.values())).device, self.process_group
+        ):
+            group = Ranks.of(
+                self.process_group, [self.context.groups.hosts[each] for each in self.members]
+            )
             self.exchange = device_exchange.DeviceExchange(plan, group, buckets, self.warm_up)
         else:
             self.exchange = self._library_exchange(gradients)
         self.steps = 0
         ranks = len(self.members)
-        self.exact_bytes = 2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
+        self.exact_bytes = (
+            2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
+        )
 
     def _library_exchange(self, gradients: Mapping[str, torch.Tensor]) -> LibraryExchange:
         first = next(iter(gradients.values()))
-        settings = {} if first.is_cuda or "exchange.bucket_mib" in self.context.options.settings else CPU_BUCKETS
+        settings = (
+            {}
+            if first.is_cuda or "exchange.bucket_mib" in self.context.options.settings
+            else CPU_BUCKETS
+        )
         with _exclusively(first.device):
             exchange = Exchange(self, gradients, settings, self.group)
         if detour := exchange.host_detour():
             self.context.directory.note(
-                f"warning: {self.context.options.compressor} {detour}. With an NCCL process group, bf16, fp16, "
-                "powersgd and int8 without rotation or stochastic rounding stay on the GPU"
+                f"warning: {self.context.options.compressor} {detour}. With an NCCL process "
+                "group, bf16, fp16, powersgd and int8 without rotation or stochastic rounding "
+                "stay on the GPU"
             )
         return LibraryExchange(exchange, len(self.members))
 
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
-        """Starts the buckets whose gradients are all there. If `complete`, it writes the averages into them."""
+        """Starts the buckets whose gradients are all there. If `complete`, it writes the averages
+        into them."""
         assert self.exchange is not None
         self.exchange.send(gradients, complete)
         if not complete:
@@ -174,12 +197,20 @@ class Average:
         if self.exchange is None or self.reported or self.steps <= self.warm_up:
             return
         self.reported = True
-        share = (self.exchange.bytes_sent() - self.earlier_bytes) / (self.steps - self.warm_up) / self.exact_bytes
-        text = f"{self.context.options.compressor} sends {100 * share:.3g} % of the bytes of an uncompressed all-reduce"
+        share = (
+            (self.exchange.bytes_sent() - self.earlier_bytes)
+            / (self.steps - self.warm_up)
+            / self.exact_bytes
+        )
+        text = (
+            f"{self.context.options.compressor} sends {100 * share:.3g} % of the bytes of an "
+            "uncompressed all-reduce"
+        )
         if share >= NO_SAVING:
             text = (
-                f"warning: {text}, so it saves nothing; 1-D tensors and those below compress.min_elements are never "
-                "compressed, and a low-rank compressor needs matrices that are much larger than its rank"
+                f"warning: {text}, so it saves nothing; 1-D tensors and those below "
+                "compress.min_elements are never compressed, and a low-rank compressor needs "
+                "matrices that are much larger than its rank"
             )
         self.context.directory.note(text)
 
@@ -211,22 +242,26 @@ def finish() -> None:
 
 def _in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
     buckets: dict[int, dict[str, torch.Tensor]] = {}
-    for (name, shard), end in zip(shards.items(), itertools.accumulate(map(torch.numel, shards.values()))):
+    for (name, shard), end in zip(
+        shards.items(), itertools.accumulate(map(torch.numel, shards.values()))
+    ):
         buckets.setdefault(end // SHARD_BUCKET_VALUES, {})[name] = shard
     return list(buckets.values())
 
 
 class Replicas:
-    """Takes the place of HSDP's all-reduce, and averages the shards of all layers after the backward pass instead.
+    """Takes the place of HSDP's all-reduce, and averages the shards of all layers after the
+    backward pass instead.
 
-    FSDP reduces each layer as one flat tensor. Afterwards the shards have their shapes again, which low-rank
-    compressors need, and one connection serves all layers.
+    FSDP reduces each layer as one flat tensor. Afterwards the shards have their shapes again, which
+    low-rank compressors need, and one connection serves all layers.
     """
 
     def __init__(self, average: Average) -> None:
         self.average = average
         self.pending = False
-        self.parameters: dict[str, Any] = {}  # FSDP's records, because to_empty() and loading replace the tensors
+        # FSDP's records, because to_empty() and loading replace the tensors
+        self.parameters: dict[str, Any] = {}
 
     def __call__(self, tensor: torch.Tensor, group: Any, op: Any, async_op: bool = False) -> None:
         if op != dist.ReduceOp.AVG:
@@ -238,7 +273,9 @@ class Replicas:
         if not self.pending:
             return
         self.pending = False
-        gradients = {name: torch_private.fsdp_parameter(each).grad for name, each in self.parameters.items()}
+        gradients = {
+            name: torch_private.fsdp_parameter(each).grad for name, each in self.parameters.items()
+        }
         shards = {name: each.to_local() for name, each in gradients.items() if each is not None}
         shards = {name: each for name, each in shards.items() if each.numel()}
         if self.average.exchange is None or shards.keys() - set(self.average.exchange.names):
@@ -253,30 +290,44 @@ class Replicas:
 def compress_replicas(model: torch.nn.Module) -> None:
     """Collective. Compresses the gradients that the replicas of an FSDP2 model exchange (HSDP).
 
-    Call it after `fully_shard()` with a two-dimensional mesh of replicas and shards. It applies the compressor of
-    `lockstep run --set compress.name=NAME`, and does nothing without one. It warns if the model has no replicas, and
-    raises `LockstepError` if the FSDP2 of this PyTorch release has no `set_custom_all_reduce()`.
+    Call it after `fully_shard()` with a two-dimensional mesh of replicas and shards. It applies the
+    compressor of `lockstep run --set compress.name=NAME`, and does nothing without one. It warns if
+    the model has no replicas, and raises `LockstepError` if the FSDP2 of this PyTorch release has
+    no `set_custom_all_reduce()`.
     """
     if _context is None:
         return
     layers: list[Any] = list(filter(torch_private.is_fsdp_layer, model.modules()))
     if layers and not hasattr(layers[0], "set_custom_all_reduce"):
-        raise LockstepError(f"FSDP2 of PyTorch {torch.__version__} has no set_custom_all_reduce()", "upgrade PyTorch")
+        raise LockstepError(
+            f"FSDP2 of PyTorch {torch.__version__} has no set_custom_all_reduce()",
+            "upgrade PyTorch",
+        )
     names = {id(each): name for name, each in model.named_parameters()}
     by_group: dict[Any, Replicas] = {}
     for layer in layers:
         for group, records in torch_private.fsdp_parameter_groups(layer):
             parameters = list(map(torch_private.fsdp_parameter, records))
-            if group is None or group.size() == 1 or any(each.dtype not in COMPRESSIBLE for each in parameters):
+            if (
+                group is None
+                or group.size() == 1
+                or any(each.dtype not in COMPRESSIBLE for each in parameters)
+            ):
                 continue
             if group not in by_group:
                 by_group[group] = Replicas(Average(_context, group))
             known = by_group[group].parameters
-            keys = [names.get(id(each), f"{len(known)}.{index}") for index, each in enumerate(parameters)]
+            keys = [
+                names.get(id(each), f"{len(known)}.{index}")
+                for index, each in enumerate(parameters)
+            ]
             known.update(zip(keys, records))
             layer.set_custom_all_reduce(by_group[group])
     for replicas, layer in itertools.product(by_group.values(), layers):
         torch_private.after_fsdp_backward(layer, replicas.after_backward)
     if not by_group:
-        hint = "call it after fully_shard(), with a 2-D mesh whose first dimension has several replicas"
+        hint = (
+            "call it after fully_shard(), with a 2-D mesh whose first dimension has several "
+            "replicas"
+        )
         _context.warn_not_applied(f": compress_replicas() found no replicas; {hint}")

@@ -1,7 +1,8 @@
 """The connections that serve the script's process groups.
 
-Closing one is collective, but each rank drops a process group at its own time, and must not wait for the others while
-it handles an error. So a connection is never closed. Once all members have dropped its group, it serves their next one.
+Closing one is collective, but each rank drops a process group at its own time, and must not wait
+for the others while it handles an error. So a connection is never closed. Once all members have
+dropped its group, it serves their next one.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ OFFERED = 16  # idle connections that the members compare
 
 @dataclass
 class Connection:
-    """It outlives its process group, so that a hang report can still tell how far this rank has come in it."""
+    """It outlives its process group, so that a hang report can still tell how far this rank has
+    come in it."""
 
     group: Group
     worker: Worker
@@ -42,15 +44,19 @@ def _gather(gloo: Any, values: list[int]) -> list[list[int]]:
 
 
 class Connections:
-    """All members create the connections of one kind in the same order, so an index means the same to all."""
+    """All members create the connections of one kind in the same order, so an index means the same
+    to all."""
 
     def __init__(self, groups: Groups, settings: Mapping[str, object]) -> None:
         self.groups = groups
         self.settings = settings
-        self.by_kind: dict[tuple[float, tuple[int, ...]], list[Connection]] = collections.defaultdict(list)
+        self.by_kind: dict[tuple[float, tuple[int, ...]], list[Connection]] = (
+            collections.defaultdict(list)
+        )
 
     def take(self, gloo: Any, name: str, timeout_s: float) -> Connection:
-        """Collective over the members of the Gloo backend. The script may number its ranks in another way."""
+        """Collective over the members of the Gloo backend. The script may number its ranks in
+        another way."""
         members = [rank for (rank,) in _gather(gloo, [self.groups.world.place.rank])]
         alike = self.by_kind[timeout_s, tuple(members)]
         connection = self._idle_on_all(gloo, alike)
@@ -69,7 +75,11 @@ class Connections:
     def _idle_on_all(self, gloo: Any, alike: list[Connection]) -> Connection | None:
         if not alike:
             return None
-        idle = [index for index, each in enumerate(alike) if each.is_idle and self.groups.failure is None]
+        idle = [
+            index
+            for index, each in enumerate(alike)
+            if each.is_idle and self.groups.failure is None
+        ]
         offers = _gather(gloo, (idle + [-1] * OFFERED)[:OFFERED])
         common = set.intersection(*map(set, offers)) - {-1}
         return alike[min(common)] if common else None

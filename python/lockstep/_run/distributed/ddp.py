@@ -1,4 +1,5 @@
-"""Finds the script's DistributedDataParallel models, and compresses their gradients if the job has a compressor."""
+"""Finds the script's DistributedDataParallel models, and compresses their gradients if the job has
+a compressor."""
 
 from __future__ import annotations
 
@@ -16,7 +17,8 @@ from .compression import COMPRESSIBLE, Average, Context
 
 
 class Hook:
-    """The communication hook of one DDP model. One exchange covers all of DDP's buckets, however it cuts them."""
+    """The communication hook of one DDP model. One exchange covers all of DDP's buckets, however it
+    cuts them."""
 
     def __init__(self, context: Context, model: DistributedDataParallel) -> None:
         self.process_group = model.process_group
@@ -25,7 +27,8 @@ class Hook:
         self.device = next(each for each in model.module.parameters() if each.requires_grad).device
         self.gradients: dict[str, torch.Tensor] = {}
         self.buckets: list[dict[str, torch.Tensor]] = []  # the same gradients, as DDP has cut them
-        self.views: dict[int, tuple[torch.Tensor, dict[str, torch.Tensor]]] = {}  # by bucket, with its buffer
+        # by bucket, with its buffer
+        self.views: dict[int, tuple[torch.Tensor, dict[str, torch.Tensor]]] = {}
         self.waiting: list[tuple[torch.futures.Future[torch.Tensor], torch.Tensor]] = []
         self.steps = 0
         self.replacement: Any = None  # the script's own hook
@@ -35,7 +38,9 @@ class Hook:
             return self.replacement(bucket)  # type: ignore[no-any-return]
         buffer = bucket.buffer()
         planned = self.average.exchange is not None
-        compressible = not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
+        compressible = (
+            not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
+        )
         if compressible and (gradients := self._gradients_of(bucket, buffer)):
             self.gradients.update(gradients)
             self.buckets.append(gradients)
@@ -43,7 +48,9 @@ class Hook:
             result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
             self.waiting.append((result, buffer))
         else:
-            work = dist.all_reduce(buffer.div_(len(self.average.members)), group=self.process_group, async_op=True)
+            work = dist.all_reduce(
+                buffer.div_(len(self.average.members)), group=self.process_group, async_op=True
+            )
             result = work.get_future().then(lambda done: done.value()[0])
         if planned:
             self.average.send(self.gradients, complete=bucket.is_last())
@@ -62,10 +69,13 @@ class Hook:
 
     def _end_step(self) -> None:
         self.steps += 1
-        if self.steps == 2 and self.gradients:  # DDP has now ordered its buckets as backward completes them
+        if self.steps == 2 and self.gradients:
+            # DDP has now ordered its buckets as backward completes them
             self.average.plan(self.buckets)
         elif self.steps == 2:
-            self.average.context.warn_not_applied(" to a model without dense fp32, bf16 or fp16 gradients")
+            self.average.context.warn_not_applied(
+                " to a model without dense fp32, bf16 or fp16 gradients"
+            )
         for result, buffer in self.waiting:
             result.set_result(buffer)
         self.gradients = {}
@@ -84,9 +94,14 @@ def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
     if model.process_group.size() == 1:
         return None
     registered = torch_private.ddp_comm_hooks(model)
-    if registered or torch_private.uses_python_reducer(model) or not context.groups.has_torch_ranks():
+    if (
+        registered
+        or torch_private.uses_python_reducer(model)
+        or not context.groups.has_torch_ranks()
+    ):
         context.warn_not_applied(
-            ": DDP already has a communication hook or uses its Python reducer, or the script numbers its ranks itself"
+            ": DDP already has a communication hook or uses its Python reducer, or the script "
+            "numbers its ranks itself"
         )
         return None
     hook = Hook(context, model)
@@ -98,7 +113,12 @@ def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
 def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list[list[int]]:
     """Of the trainable parameters of the models that are still alive."""
     alive = [model for reference in models if (model := reference()) is not None]
-    return [list(each.shape) for model in alive for each in model.parameters() if each.requires_grad and each.numel()]
+    return [
+        list(each.shape)
+        for model in alive
+        for each in model.parameters()
+        if each.requires_grad and each.numel()
+    ]
 
 
 def install(context: Context | None, models: list[weakref.ref[DistributedDataParallel]]) -> None:
@@ -108,7 +128,9 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
     hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Hook] = weakref.WeakKeyDictionary()
 
     @functools.wraps(construct)
-    def construct_and_attach(model: DistributedDataParallel, *arguments: Any, **keywords: Any) -> None:
+    def construct_and_attach(
+        model: DistributedDataParallel, *arguments: Any, **keywords: Any
+    ) -> None:
         construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
         if context is not None and (hook := _attach(context, model)) is not None:

@@ -1,6 +1,8 @@
-"""The compressors that run as PyTorch operations on a process group. comm/compress/ has their equations and papers.
+"""The compressors that run as PyTorch operations on a process group. comm/compress/ has their
+equations and papers.
 
-Each averages one flat tensor. None reads a value on the host, so on a GPU they only enqueue work on the current stream.
+Each averages one flat tensor. None reads a value on the host, so on a GPU they only enqueue work on
+the current stream.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
 BLOCK = 256  # values that share a scale
 LEVELS = 127
 ALIGNMENT = 64  # of a tensor among the blocks, as in comm/compress/compressor.h
-VANISHED = 1e-6  # below this fraction of its length, an orthogonalised vector is only rounding error
+# below this fraction of its length, an orthogonalised vector is only rounding error
+VANISHED = 1e-6
 
 
 class Ranks(NamedTuple):
@@ -35,10 +38,13 @@ class Ranks(NamedTuple):
         """`hosts` are those of its members."""
         counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
         is_regular = len(set(counts)) == 1 and counts[0] > 1
-        return Ranks(group, dist.get_rank(group), len(hosts), counts[0] if is_regular else len(hosts))
+        return Ranks(
+            group, dist.get_rank(group), len(hosts), counts[0] if is_regular else len(hosts)
+        )
 
     def _run(self, collective: Callable[..., Any], *arguments: object) -> None:
-        """On NCCL's own stream, in order with DDP's other collectives. Only the current stream waits for it."""
+        """On NCCL's own stream, in order with DDP's other collectives. Only the current stream
+        waits for it."""
         collective(*arguments, group=self.group, async_op=True).wait()
 
     def all_reduce(self, tensor: torch.Tensor) -> torch.Tensor:
@@ -66,20 +72,27 @@ class Ranks(NamedTuple):
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
         """In the order in which stages() have divided them: by local rank, and then by node."""
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
-        self._run(getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows)
+        self._run(
+            getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows
+        )
         if self.per_node == self.size:
             return gathered
-        return gathered.view(-1, self.per_node, rows.numel()).transpose(0, 1).reshape(gathered.shape)
+        return (
+            gathered.view(-1, self.per_node, rows.numel()).transpose(0, 1).reshape(gathered.shape)
+        )
 
 
 class Codec:
-    """An all-reduce of tensors as `dtype`, as in PyTorch's allreduce_hook and fp16_compress_hook."""
+    """An all-reduce of tensors as `dtype`, as in PyTorch's allreduce_hook and
+    fp16_compress_hook."""
 
     def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype = torch.float32) -> None:
         self.ranks = ranks
         self.dtype = dtype
-        self.sizes = {name: each.numel() for name, each in tensors.items()}  # in the flat tensor, with the padding
-        self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)  # sent per step
+        # in the flat tensor, with the padding
+        self.sizes = {name: each.numel() for name, each in tensors.items()}
+        # sent per step
+        self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
         self.pending: list[torch.Tensor] = []  # their values after this step
 
@@ -98,8 +111,8 @@ class Codec:
 class TwoShot(Codec):
     """Each rank receives its chunk of all ranks' encoded values, and sends the encoded mean to all.
 
-    Ranks that share a node add up their values first. Otherwise each would send all of its own over the node's link,
-    which together is more than an uncompressed all-reduce sends.
+    Ranks that share a node add up their values first. Otherwise each would send all of its own over
+    the node's link, which together is more than an uncompressed all-reduce sends.
     """
 
     def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype, feedback: bool) -> None:
@@ -110,7 +123,9 @@ class TwoShot(Codec):
         blocks = [sum(self.sizes.values()) // BLOCK]  # that each stage encodes, and then the owner
         for peers in self.stages:
             blocks.append(blocks[-1] // len(peers))
-        self.bytes = 2 * (blocks[0] - blocks[-1]) * (BLOCK + 2 if dtype == torch.int8 else 2 * BLOCK)
+        self.bytes = (
+            2 * (blocks[0] - blocks[-1]) * (BLOCK + 2 if dtype == torch.int8 else 2 * BLOCK)
+        )
         self.one = torch.ones(1, device=next(iter(tensors.values())).device, dtype=torch.float32)
         if feedback:
             self.state = [self.one.new_zeros(count, BLOCK) for count in blocks]
@@ -132,7 +147,8 @@ class TwoShot(Codec):
         return payload
 
     def _encode(self, blocks: torch.Tensor) -> torch.Tensor:
-        """A row of int8 is the codes and a bfloat16 scale, which is rounded up. It is infinite if a value is not finite."""
+        """A row of int8 is the codes and a bfloat16 scale, which is rounded up. It is infinite if a
+        value is not finite."""
         if self.dtype != torch.int8:
             return blocks.to(self.dtype)
         scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(LEVELS)
@@ -160,7 +176,10 @@ def random_factor(name: str, rank: int, columns: int) -> torch.Tensor:
 
 
 def _batches(flat: torch.Tensor, shapes: Sequence[tuple[int, int, int]]) -> list[torch.Tensor]:
-    return [part.view(shape) for part, shape in zip(flat.split([math.prod(each) for each in shapes]), shapes)]
+    return [
+        part.view(shape)
+        for part, shape in zip(flat.split([math.prod(each) for each in shapes]), shapes)
+    ]
 
 
 class PowerSgd(Codec):
@@ -177,7 +196,10 @@ class PowerSgd(Codec):
         self.p_shapes = [(count, rank, rows) for count, rows, _ in self.m_shapes]
         self.q_shapes = [(count, rank, columns) for count, _, columns in self.m_shapes]
         self.p_size = sum(map(math.prod, self.p_shapes))
-        factors = [random_factor(name, rank, matrix_shape(each)[1]).view(-1) for name, each in tensors.items()]
+        factors = [
+            random_factor(name, rank, matrix_shape(each)[1]).view(-1)
+            for name, each in tensors.items()
+        ]
         start = torch.cat(factors).to(next(iter(tensors.values())).device)
         self.spare = _batches(start.clone(), self.q_shapes)  # for rows of Q that become zero
         self.identity = torch.eye(rank, dtype=torch.float64, device=start.device)
@@ -188,7 +210,11 @@ class PowerSgd(Codec):
         old_q, *residual = self.state
         values = values.float().add_(*residual) if residual else values.float()
         matrices = _batches(values, self.m_shapes)
-        all_p, all_q, mean = values.new_empty(self.p_size), torch.empty_like(old_q), torch.empty_like(values)
+        all_p, all_q, mean = (
+            values.new_empty(self.p_size),
+            torch.empty_like(old_q),
+            torch.empty_like(values),
+        )
         ps, qs = _batches(all_p, self.p_shapes), _batches(all_q, self.q_shapes)
         for m, p, q in zip(matrices, ps, _batches(old_q, self.q_shapes)):
             torch.bmm(q, m.mT, out=p)
@@ -205,14 +231,21 @@ class PowerSgd(Codec):
         return mean
 
     def _orthonormalise(self, all_p: torch.Tensor) -> None:
-        """Cholesky QR, which gives the result of Gram-Schmidt with a few kernels. Dependent rows shrink towards zero."""
+        """Cholesky QR, which gives the result of Gram-Schmidt with a few kernels. Dependent rows
+        shrink towards zero."""
         doubles = all_p.double()
         ps = _batches(doubles, self.p_shapes)
         gram = torch.cat([p.bmm(p.mT) for p in ps])
-        gram.diagonal(dim1=1, dim2=2).mul_(1 + VANISHED**2).add_(torch.finfo(torch.float32).tiny ** 2)
-        inverses = torch.linalg.solve_triangular(torch.linalg.cholesky_ex(gram).L, self.identity, upper=False)
+        gram.diagonal(dim1=1, dim2=2).mul_(1 + VANISHED**2).add_(
+            torch.finfo(torch.float32).tiny ** 2
+        )
+        inverses = torch.linalg.solve_triangular(
+            torch.linalg.cholesky_ex(gram).L, self.identity, upper=False
+        )
         results = torch.empty_like(doubles)
-        for inverse, p, result in zip(inverses.split([len(p) for p in ps]), ps, _batches(results, self.p_shapes)):
+        for inverse, p, result in zip(
+            inverses.split([len(p) for p in ps]), ps, _batches(results, self.p_shapes)
+        ):
             torch.bmm(inverse, p, out=result)
         all_p.copy_(results)
 
@@ -223,6 +256,7 @@ def make_codec(name: str, settings: Mapping[str, Any], ranks: Ranks, tensors: Te
         return Codec(ranks, tensors, next(iter(tensors.values())).dtype)
     if name == "powersgd":
         return PowerSgd(ranks, tensors, settings["rank"], settings["feedback"])
-    if name in HALVES and not settings["feedback"]:  # an all-reduce does not reveal its rounding errors
+    if name in HALVES and not settings["feedback"]:
+        # an all-reduce does not reveal its rounding errors
         return Codec(ranks, tensors, HALVES[name])
     return TwoShot(ranks, tensors, HALVES.get(name, torch.int8), settings["feedback"])

@@ -1,6 +1,8 @@
-"""Averages compressed gradients on their own device, with the collectives of the script's process group.
+"""Averages compressed gradients on their own device, with the collectives of the script's process
+group.
 
-On a GPU, a second stream encodes, waits for NCCL and decodes, while the backward pass continues on the first.
+On a GPU, a second stream encodes, waits for NCCL and decodes, while the backward pass continues on
+the first.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ from ..._base import torch_private
 from .device_codecs import Codec, Ranks, Tensors, make_codec, matrix_shape
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
-EXACT_VALUES = 1 << 18  # uncompressed tensors wait for later buckets until they have this many, to share an all-reduce
+# uncompressed tensors wait for later buckets until they have this many, to share an all-reduce
+EXACT_VALUES = 1 << 18
 
 
 def is_supported(plan: Mapping[str, Any], device: torch.device, group: Any) -> bool:
@@ -32,12 +35,18 @@ def _compressor_of(plan: Mapping[str, Any], name: str, gradient: torch.Tensor) -
     """As in comm/compress/rules.cpp, whose only wildcards are * and ?."""
     if gradient.ndim < 2 or gradient.numel() < plan["min_elements"]:
         return "none"
-    matching = (each for pattern, each in plan["rules"] if fnmatch.fnmatchcase(name, pattern.replace("[", "[[]")))
+    matching = (
+        each
+        for pattern, each in plan["rules"]
+        if fnmatch.fnmatchcase(name, pattern.replace("[", "[[]"))
+    )
     chosen: str = next(matching, plan["name"])
     if chosen != "powersgd":
         return chosen
     settings = plan["on_device"][chosen]
-    shrinks = gradient.numel() >= settings["min_ratio"] * settings["rank"] * sum(matrix_shape(gradient))
+    shrinks = gradient.numel() >= settings["min_ratio"] * settings["rank"] * sum(
+        matrix_shape(gradient)
+    )
     return chosen if shrinks else "none"
 
 
@@ -48,12 +57,17 @@ def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tup
         for name, each in bucket.items():
             groups.setdefault((_compressor_of(plan, name, each), each.dtype), {})[name] = each
         for (compressor, dtype), tensors in list(groups.items()):
-            if compressor != "none" or bucket is buckets[-1] or sum(map(torch.numel, tensors.values())) >= EXACT_VALUES:
+            if (
+                compressor != "none"
+                or bucket is buckets[-1]
+                or sum(map(torch.numel, tensors.values())) >= EXACT_VALUES
+            ):
                 yield compressor, groups.pop((compressor, dtype))
 
 
 class Part:
-    """Copies gradients into the flat tensor of a codec, and the averages back. Each direction is one kernel."""
+    """Copies gradients into the flat tensor of a codec, and the averages back. Each direction is
+    one kernel."""
 
     def __init__(self, codec: Codec, tensors: Tensors) -> None:
         self.codec = codec
@@ -69,10 +83,14 @@ class Part:
     def average(self, gradients: Tensors) -> torch.Tensor:
         """Collective. A missing gradient counts as zeros. Returns the flat result."""
         if not self.names <= gradients.keys():
-            gradients = {**{name: self.zeros.new_zeros(self.shapes[name]) for name in self.names}, **gradients}
+            gradients = {
+                **{name: self.zeros.new_zeros(self.shapes[name]) for name in self.names},
+                **gradients,
+            }
         sources = [gradients[each] if isinstance(each, str) else each for each in self.layout]
         flat = torch_private.flatten_dense_tensors(sources)
-        mean = self.codec.average(flat.clone() if len(sources) == 1 else flat)  # a single tensor is not copied
+        # a single tensor is not copied
+        mean = self.codec.average(flat.clone() if len(sources) == 1 else flat)
         results = torch_private.unflatten_dense_tensors(mean.to(flat.dtype), sources)
         places = [at for at, each in enumerate(self.layout) if isinstance(each, str)]
         torch_private.foreach_copy_([sources[at] for at in places], [results[at] for at in places])
@@ -80,9 +98,12 @@ class Part:
 
 
 class DeviceExchange:
-    """`buckets` are in the order in which backward completes them. The first `exact_steps` are not compressed."""
+    """`buckets` are in the order in which backward completes them. The first `exact_steps` are not
+    compressed."""
 
-    def __init__(self, plan: Mapping[str, Any], ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int) -> None:
+    def __init__(
+        self, plan: Mapping[str, Any], ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int
+    ) -> None:
         self.names = [name for bucket in buckets for name in bucket]
         self.overlap = plan["overlap"]
         self.exact_steps = exact_steps
@@ -94,7 +115,10 @@ class DeviceExchange:
 
         def parts(plan: Mapping[str, Any]) -> list[Part]:
             groups = _divide(plan, buckets)
-            return [Part(make_codec(name, plan["on_device"][name], ranks, each), each) for name, each in groups]
+            return [
+                Part(make_codec(name, plan["on_device"][name], ranks, each), each)
+                for name, each in groups
+            ]
 
         with torch.inference_mode(False), self._on_own_stream():
             self.compressed = parts(plan)
@@ -111,7 +135,8 @@ class DeviceExchange:
             yield
 
     def send(self, gradients: Tensors, complete: bool) -> None:
-        """Collective. Averages the parts whose gradients are all there. If `complete`, the current stream waits."""
+        """Collective. Averages the parts whose gradients are all there. If `complete`, the current
+        stream waits."""
         if not (complete or self.overlap):
             return
         with self._on_own_stream():

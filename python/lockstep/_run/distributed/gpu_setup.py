@@ -17,7 +17,8 @@ from .. import patches
 from ..run_directory import RunDirectory
 from .groups import Groups
 
-GPU_CHOICES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")  # the driver reads them once, when it starts
+# the driver reads them once, when it starts
+GPU_CHOICES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")
 NCCL_LOG_SETTINGS = ("NCCL_DEBUG", "NCCL_CONF_FILE")  # prefixes
 CONNECTED_BY_STEP = 2
 INVALID_ORDINAL = re.compile(r"invalid device (ordinal|id)", re.IGNORECASE)
@@ -35,7 +36,8 @@ def _has_driver_started() -> bool:
 
 
 def install(groups: Groups, directory: RunDirectory) -> None:
-    """After MPI has started, and before the script. Rank 0 speaks for NCCL, whose ranks all use one network."""
+    """After MPI has started, and before the script. Rank 0 speaks for NCCL, whose ranks all use one
+    network."""
     global _network_reporter
     fixed = {name: os.environ.get(name) for name in GPU_CHOICES} if _has_driver_started() else {}
     if directory.rank == 0 and len(set(groups.hosts)) > 1:
@@ -51,8 +53,9 @@ def install(groups: Groups, directory: RunDirectory) -> None:
             if fixed.get(name, text) != text:
                 del fixed[name]
                 directory.note(
-                    f"warning: the script sets {name}={text}, but that has no effect, because the MPI library has "
-                    "already started CUDA; set it before `lockstep run`, or call torch.cuda.set_device()"
+                    f"warning: the script sets {name}={text}, but that has no effect, because the "
+                    "MPI library has already started CUDA; set it before `lockstep run`, or call "
+                    "torch.cuda.set_device()"
                 )
 
         return watched_putenv
@@ -90,7 +93,11 @@ def explain(error: LockstepError, place: Place) -> LockstepError:
 def after_step(step: int) -> None:
     if _network_reporter is None or step != CONNECTED_BY_STEP:
         return
-    if torch.cuda.is_initialized() and dist.is_initialized() and "nccl" in dist.get_backend_config():
+    if (
+        torch.cuda.is_initialized()
+        and dist.is_initialized()
+        and "nccl" in dist.get_backend_config()
+    ):
         library().lockstep_private_nccl_warning.restype = ctypes.c_char_p
         if warning := os.fsdecode(library().lockstep_private_nccl_warning()):
             _network_reporter.note(f"warning: {warning}")

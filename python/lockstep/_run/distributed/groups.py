@@ -1,4 +1,5 @@
-"""The connections of a supervised job, and how many collectives this rank has begun in each process group."""
+"""The connections of a supervised job, and how many collectives this rank has begun in each process
+group."""
 
 from __future__ import annotations
 
@@ -42,7 +43,8 @@ class Groups:
         self.everyone = range(self.world.place.size)
         self.hosts = self.world.allgather_object(socket.gethostname())
         self.connected: list[Group] = []
-        self.control = self.connect(self.everyone, NO_DEADLINE)  # for the thread that exchanges stop requests
+        # for the thread that exchanges stop requests
+        self.control = self.connect(self.everyone, NO_DEADLINE)
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         # The members and the Connection of each process group that backend.py serves, by its name.
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
@@ -51,8 +53,11 @@ class Groups:
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 
-    def connect(self, members: Sequence[int], settings: Mapping[str, object], name: str = "") -> Group:
-        """Collective over `members`. It stays open until the job ends; connections.py explains why."""
+    def connect(
+        self, members: Sequence[int], settings: Mapping[str, object], name: str = ""
+    ) -> Group:
+        """Collective over `members`. It stays open until the job ends; connections.py explains
+        why."""
         group = self.world.subgroup(members, settings)
         self.connected.append(group)
         if name:
@@ -61,19 +66,25 @@ class Groups:
         return group
 
     def has_torch_ranks(self) -> bool:
-        """Whether the ranks of torch.distributed are those of the job. A script may number them itself."""
+        """Whether the ranks of torch.distributed are those of the job. A script may number them
+        itself."""
         return (dist.get_rank(), dist.get_world_size()) == self.world.place[:2]
 
     def counts(self) -> dict[str, Count]:
-        """By a name that is equal on all members, and unique in the job. Any thread; it only reads counters."""
-        found = {name: Count(ranks, group.calls) for name, (ranks, group) in list(self.counted.items())}
+        """By a name that is equal on all members, and unique in the job. Any thread; it only reads
+        counters."""
+        found = {
+            name: Count(ranks, group.calls) for name, (ranks, group) in list(self.counted.items())
+        }
         if (job := current()) is not None and job.place.size == len(self.everyone):
             found["lockstep.init()"] = Count(self.everyone, job.calls)
         for group, name in torch_private.group_names().items():
             # The group may be destroyed meanwhile, and other backends need not count.
             with contextlib.suppress(KeyError, RuntimeError):
                 members = torch_private.group_ranks(group)
-                found[f"process group {name}"] = Count(members, torch_private.collective_count(group), exact=False)
+                found[f"process group {name}"] = Count(
+                    members, torch_private.collective_count(group), exact=False
+                )
         for name, (ranks, connection) in list(self.served.items()):
             # A group for CPUs and GPUs has two backends, and reports the count of only one.
             found[f"CPU backend {name}"] = Count(ranks, connection.collectives)
@@ -82,7 +93,11 @@ class Groups:
     def collectives(self) -> int:
         """How many the script has begun together with other ranks."""
         counts = self.counts().items()
-        return sum(each.collectives for name, each in counts if len(each.members) > 1 and "should_stop" not in name)
+        return sum(
+            each.collectives
+            for name, each in counts
+            if len(each.members) > 1 and "should_stop" not in name
+        )
 
     def notice_messages(self) -> None:
         """Most backends do not count sends and receives, as between the stages of a pipeline."""
@@ -102,7 +117,10 @@ class Groups:
         """Whether collectives() sees every process group. It never sees mpi4py."""
         names = torch_private.group_names().values()
         counts = self.counts()
-        return all(f"process group {name}" in counts for name in names) and "mpi4py.MPI" not in sys.modules
+        return (
+            all(f"process group {name}" in counts for name in names)
+            and "mpi4py.MPI" not in sys.modules
+        )
 
     def lost_host(self) -> str:
         library().lockstep_private_lost_host.restype = c_char_p
@@ -112,9 +130,14 @@ class Groups:
         """Collective. Ends MPI."""
         deadline = time.monotonic() + LAST_COLLECTIVES_S
         ended = [worker.end(deadline - time.monotonic()) for worker in self.workers]
-        if any(self.world.gather_integers(self.failure is not None or not all(ended), "the end of the script")):
+        if any(
+            self.world.gather_integers(
+                self.failure is not None or not all(ended), "the end of the script"
+            )
+        ):
             flush_files()
-            self.abort(exit_code)  # a thread is still waiting inside MPI, as after a timeout that the script has caught
+            # a thread is still waiting inside MPI, as after a timeout that the script has caught
+            self.abort(exit_code)
         for group in self.connected:
             group.close()
         self.world.close()

@@ -1,4 +1,5 @@
-"""Gives the script torchrun's environment. Rank 0 serves the store on a free port, and MPI carries its address."""
+"""Gives the script torchrun's environment. Rank 0 serves the store on a free port, and MPI carries
+its address."""
 
 from __future__ import annotations
 
@@ -35,7 +36,8 @@ TRACE_SIZE = "TORCH_FR_BUFFER_SIZE"
 OLD_TRACE_SIZE = "TORCH_NCCL_TRACE_BUFFER_SIZE"
 # Builds without libuv need this. From 2.16 on, it is ignored with a warning.
 CLIENT_OPTIONS: dict[str, Any] = {"use_libuv": False} if torch.__version__ < "2.16.0.dev0" else {}
-LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")  # and these releases would log an error for the attempt
+# and these releases would log an error for the attempt
+LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")
 
 
 class Rendezvous:
@@ -65,7 +67,8 @@ class Rendezvous:
             self.clients.store = None
 
     def announce_end(self) -> None:
-        """Before this process exits. PyTorch prints a C++ stack trace on each rank that then uses its server."""
+        """Before this process exits. PyTorch prints a C++ stack trace on each rank that then uses
+        its server."""
         if self.server is not None:
             with self.connection() as store:
                 if store is not None:
@@ -78,8 +81,9 @@ class Rendezvous:
 
 
 def peek(store: Store, key: str) -> Any:
-    """The JSON value of a key, or None if it is not set yet. Older releases of PyTorch have no Store.check(), and
-    their compare_set() corrupts Python's heap, because it allocates its result without the GIL."""
+    """The JSON value of a key, or None if it is not set yet. Older releases of PyTorch have no
+    Store.check(), and their compare_set() corrupts Python's heap, because it allocates its result
+    without the GIL."""
     store.append(key, "")  # type: ignore[attr-defined]
     return json.loads(store.get(key) or "null")
 
@@ -97,7 +101,9 @@ def _interfaces() -> dict[str, str]:
 
 def _listen(everywhere: bool) -> socket.socket:
     if everywhere and socket.has_dualstack_ipv6():
-        return socket.create_server(("", 0), family=socket.AF_INET6, backlog=65535, dualstack_ipv6=True)
+        return socket.create_server(
+            ("", 0), family=socket.AF_INET6, backlog=65535, dualstack_ipv6=True
+        )
     return socket.create_server(("" if everywhere else "127.0.0.1", 0), backlog=65535)
 
 
@@ -131,11 +137,16 @@ def _serving_probes() -> Iterator[int]:
 
 
 def _choose_address(world: Group, hosts: list[str]) -> str:
-    """Collective. The first name or address of rank 0 that all nodes reach. Host names do not resolve at all sites."""
+    """Collective. The first name or address of rank 0 that all nodes reach. Host names do not
+    resolve at all sites."""
     rank = world.place.rank
     prober = hosts.index(hosts[rank])  # the rank that connects for this node
     with _serving_probes() if rank == 0 else contextlib.nullcontext(0) as port:
-        names = [*filter(None, [os.environ.get("MASTER_ADDR")]), socket.gethostname(), *_interfaces()]
+        names = [
+            *filter(None, [os.environ.get("MASTER_ADDR")]),
+            socket.gethostname(),
+            *_interfaces(),
+        ]
         port, candidates = world.allgather_object((port, names if rank == 0 else []))[0]
         for address in candidates:
             everyone = world.allgather_object(_reach(address, port) if rank == prober else None)
@@ -144,8 +155,12 @@ def _choose_address(world: Group, hosts: list[str]) -> str:
                 remote = next(each[1] for host, each in ends.items() if host != hosts[0])
                 _choose_gloo_interface(remote if prober == 0 else ends[hosts[rank]][0])
                 return address
-    hint = "allow TCP connections between the nodes, or set MASTER_ADDR to an address of rank 0's node"
-    raise LockstepError(f"not all nodes can reach rank 0 at {', '.join(candidates)}", hint, COMMUNICATION)
+    hint = (
+        "allow TCP connections between the nodes, or set MASTER_ADDR to an address of rank 0's node"
+    )
+    raise LockstepError(
+        f"not all nodes can reach rank 0 at {', '.join(candidates)}", hint, COMMUNICATION
+    )
 
 
 def _choose_gloo_interface(own_address: str) -> None:
@@ -158,9 +173,15 @@ def _choose_gloo_interface(own_address: str) -> None:
 
 
 def _start_server(address: str, port: int, listener: socket.socket) -> object:
-    """The store's own socket would accept connections from other nodes, also in a job on one node."""
+    """The store's own socket would accept connections from other nodes, also in a job on one
+    node."""
     start = functools.partial(
-        TCPStore, address, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+        TCPStore,
+        address,
+        port,
+        is_master=True,
+        wait_for_workers=False,
+        master_listen_fd=listener.detach(),
     )
     if not torch.__version__.startswith(LIBUV_REFUSES_SOCKETS):
         with contextlib.suppress(RuntimeError):  # for example, in a build without libuv
@@ -207,8 +228,9 @@ def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
     def start_own_processes(fn: Callable[..., object], *arguments: Any, **options: Any) -> Any:
         copies = f", and each of the {ranks} ranks starts its own" if ranks > 1 else ""
         directory.note(
-            f"warning: the script starts processes with torch.multiprocessing. They are not supervised{copies}; "
-            "to train with them as ranks, call the worker function directly with the variables RANK and WORLD_SIZE"
+            "warning: the script starts processes with torch.multiprocessing. They are not "
+            f"supervised{copies}; to train with them as ranks, call the worker function directly "
+            "with the variables RANK and WORLD_SIZE"
         )
         return start_processes(functools.partial(_run_worker, port, fn), *arguments, **options)
 
@@ -220,18 +242,23 @@ def _prepare_devices(options: Options) -> None:
     prefix = "" if torch.__version__.startswith("2.1.") else "TORCH_"
     os.environ.setdefault(prefix + "NCCL_ASYNC_ERROR_HANDLING", "1")
     if not (options.accelerator and has_usable_accelerator()):
-        os.environ.setdefault("ACCELERATE_USE_CPU", "true")  # otherwise each rank of Accelerate silently trains alone
+        # otherwise each rank of Accelerate silently trains alone
+        os.environ.setdefault("ACCELERATE_USE_CPU", "true")
     elif not os.environ.keys() & {TRACE_SIZE, OLD_TRACE_SIZE}:
-        # Older releases record no NCCL calls for hangs.py by default, and newer ones warn about the old name.
+        # Older releases record no NCCL calls for hangs.py by default, and newer ones warn about the
+        # old name.
         os.environ[OLD_TRACE_SIZE if torch.__version__ < "2.8" else TRACE_SIZE] = "2000"
 
 
 def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendezvous:
-    """Collective. The variables are those of torch/distributed/elastic/agent/server/local_elastic_agent.py."""
+    """Collective. The variables are those of
+    torch/distributed/elastic/agent/server/local_elastic_agent.py."""
     place = groups.world.place
     store = _serve(groups.world, groups.hosts)
     nodes = list(dict.fromkeys(groups.hosts))
-    restarts = sum(int(os.environ.get(name) or 0) for name in ("SLURM_RESTART_COUNT", "LOCKSTEP_RELAUNCH"))
+    restarts = sum(
+        int(os.environ.get(name) or 0) for name in ("SLURM_RESTART_COUNT", "LOCKSTEP_RELAUNCH")
+    )
     variables = {
         "RANK": place.rank,
         "WORLD_SIZE": place.size,
@@ -246,14 +273,16 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         "MASTER_PORT": store.port,
         "TORCHELASTIC_RESTART_COUNT": restarts,
         "TORCHELASTIC_MAX_RESTARTS": os.environ.get("LOCKSTEP_MAX_RESTARTS", 0),
-        "TORCHELASTIC_RUN_ID": directory.launch,  # Lightning then starts no processes and ignores Slurm's variables
+        # Lightning then starts no processes and ignores Slurm's variables
+        "TORCHELASTIC_RUN_ID": directory.launch,
         AGENT_STORE: True,
         "LOCKSTEP_RUN_DIR": directory.path,
     }
     os.environ.update({name: str(value) for name, value in variables.items()})
     _prepare_devices(options)
     gpu_setup.install(groups, directory)
-    if place.local_size > 1 and "OMP_NUM_THREADS" not in os.environ:  # _launch.py did not recognise the launcher
+    if place.local_size > 1 and "OMP_NUM_THREADS" not in os.environ:
+        # _launch.py did not recognise the launcher
         os.environ["OMP_NUM_THREADS"] = "1"
         torch.set_num_threads(1)
     _allow_own_port(store.port)

@@ -21,7 +21,9 @@ class Worker:
 
     def __init__(self, groups: Groups) -> None:
         self.groups = groups
-        self.tasks: queue.SimpleQueue[tuple[Task, list[torch.Tensor], Future[Any]] | None] = queue.SimpleQueue()
+        self.tasks: queue.SimpleQueue[tuple[Task, list[torch.Tensor], Future[Any]] | None] = (
+            queue.SimpleQueue()
+        )
         self.pending = 0
         self.counting = threading.Lock()  # guards `pending`
         self.running = threading.Lock()
@@ -29,19 +31,25 @@ class Worker:
         self.thread.start()
         groups.workers.append(self)
 
-    def submit(self, task: Task, outputs: list[torch.Tensor], result: Future[Any], asynchronous: bool) -> None:
+    def submit(
+        self, task: Task, outputs: list[torch.Tensor], result: Future[Any], asynchronous: bool
+    ) -> None:
         with self.counting:
             self.pending += 1
-            # A callback of a future runs on the worker, and may wait for the collective that it starts.
-            at_once = (self.pending == 1 and not asynchronous) or threading.current_thread() is self.thread
+            # A callback of a future runs on the worker, and may wait for the collective that it
+            # starts.
+            at_once = (
+                self.pending == 1 and not asynchronous
+            ) or threading.current_thread() is self.thread
         if at_once:
             self._run(task, outputs, result)
         else:
             self.tasks.put((task, outputs, result))
 
     def end(self, timeout_s: float) -> bool:
-        """Whether the thread has completed its tasks and ended. If it were still inside PyTorch's C++ code when the
-        interpreter exits, Python would unwind its stack, and that aborts the process."""
+        """Whether the thread has completed its tasks and ended. If it were still inside PyTorch's
+        C++ code when the interpreter exits, Python would unwind its stack, and that aborts the
+        process."""
         self.tasks.put(None)
         self.thread.join(timeout_s)
         return not self.thread.is_alive()
@@ -54,7 +62,11 @@ class Worker:
     def _run(self, task: Task, outputs: list[torch.Tensor], result: Future[Any]) -> None:
         failure = None
         try:
-            with self.running, torch.inference_mode(any(map(torch.is_inference, outputs))), torch.no_grad():
+            with (
+                self.running,
+                torch.inference_mode(any(map(torch.is_inference, outputs))),
+                torch.no_grad(),
+            ):
                 task()
         except Exception as error:
             failure = error

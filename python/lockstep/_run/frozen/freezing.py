@@ -1,4 +1,5 @@
-"""Freezes a script's project for tools/jobs/frozen_code.cpp. It does not import PyTorch, which a login node may lack."""
+"""Freezes a script's project for tools/jobs/frozen_code.cpp. It does not import PyTorch, which a
+login node may lack."""
 
 from __future__ import annotations
 
@@ -33,7 +34,8 @@ def _size_error(project: Project, paths: list[str]) -> LockstepError:
     largest = ", ".join(f"'{path}' ({size / 2**20:.1f} MiB)" for path, size in sizes.most_common(3))
     limits = f"{LIMIT_BYTES >> 20} MiB, or {PACKED_LIMIT_BYTES >> 20} MiB after compression"
     return LockstepError(
-        f"the code that the script imports exceeds what a job can keep ({limits}); the largest files are {largest}",
+        f"the code that the script imports exceeds what a job can keep ({limits}); the largest "
+        f"files are {largest}",
         "move data out of these files, or install large libraries with pip; or add --freeze off",
     )
 
@@ -43,16 +45,26 @@ def _warnings(project: Project, left_out: list[str]) -> list[str]:
     needed = [path for path in left_out if path not in project.optional]
     packages = {project.snapshot.modules[path].name.partition(".")[0] or path for path in needed}
     if packages:
-        problem = f"{listing(sorted(packages))} is too large to freeze, and is not installed as a copy"
-        warnings.append(f"{problem} (as with `pip install -e`): {CURRENT}, with a warning if it has changed")
+        problem = (
+            f"{listing(sorted(packages))} is too large to freeze, and is not installed as a copy"
+        )
+        warnings.append(
+            f"{problem} (as with `pip install -e`): {CURRENT}, with a warning if it has changed"
+        )
     if project.compiled:
         compiled = listing(sorted(map(_shown, project.compiled)))
         warnings.append(f"compiled modules cannot be frozen ({compiled}): {CURRENT}")
     if others := len(left_out) - len(needed):
-        problem = f"the project is large, so {others} file(s) that no import statement leads to are not frozen"
+        problem = (
+            f"the project is large, so {others} file(s) that no import statement leads to are not "
+            "frozen"
+        )
         warnings.append(f"{problem}; the job warns if it uses one that has changed")
     elif project.is_cut:
-        problem = "the project is large, so some files that no import statement leads to may not be frozen"
+        problem = (
+            "the project is large, so some files that no import statement leads to may not be "
+            "frozen"
+        )
         warnings.append(f"{problem}; the job warns if it imports one")
     return warnings
 
@@ -83,7 +95,9 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
         return {}
     project.collect(request["arguments"])
     environment = "" if request["in_container"] else sys.prefix
-    facts: dict[str, Any] = dict(project.history(), environment=environment, packages=packages, submitted_s=time.time())
+    facts: dict[str, Any] = dict(
+        project.history(), environment=environment, packages=packages, submitted_s=time.time()
+    )
     facts["started"] = project.main or request["command"][1]
     if len(facts["patch"]) > PACKED_LIMIT_BYTES // 4:
         facts["patch"] = "The uncommitted changes were too large to keep as a patch.\n"
@@ -94,20 +108,31 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
         if len(code) <= PACKED_LIMIT_BYTES or not limit_bytes:
             break
         limit_bytes = limit_bytes * 3 // 4
-    whole = {path for path, source in project.snapshot.modules.items() if source.content is not None}
+    whole = {
+        path for path, source in project.snapshot.modules.items() if source.content is not None
+    }
     left_out = [path for path in whole if snapshot.modules[path].content is None]
-    own = [path for path in whole - project.optional if is_below(path, project.home) or path == project.main]
+    own = [
+        path
+        for path in whole - project.optional
+        if is_below(path, project.home) or path == project.main
+    ]
     if len(code) > PACKED_LIMIT_BYTES or not set(own).isdisjoint(left_out):
         raise _size_error(project, own)
     return {"code": code, "warnings": _warnings(project, left_out), "notes": _notes(project)}
 
 
 def _has_trained(run: Path) -> bool:
-    return any(each.stat().st_size for pattern in ("metrics.jsonl", "*/metrics.jsonl") for each in run.glob(pattern))
+    return any(
+        each.stat().st_size
+        for pattern in ("metrics.jsonl", "*/metrics.jsonl")
+        for each in run.glob(pattern)
+    )
 
 
 def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
-    """A resubmitted run keeps its code. Until it has made a step, a mistake in the code can simply be corrected."""
+    """A resubmitted run keeps its code. Until it has made a step, a mistake in the code can simply
+    be corrected."""
     file = Path(request["earlier"], record.ENCODED)
     if not request["earlier"] or not file.exists() or not _has_trained(file.parent):
         return None
@@ -119,11 +144,16 @@ def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
     changed = [
         _shown(path)
         for path, source in sorted(snapshot.modules.items())
-        if source.content is not None and getattr(read_source("", path), "sha256", "") != source.sha256
+        if source.content is not None
+        and getattr(read_source("", path), "sha256", "") != source.sha256
     ]
-    problem = f"the run keeps the code that it was submitted with, without your changes to {listing(changed)}"
+    problem = (
+        "the run keeps the code that it was submitted with, without your changes to "
+        f"{listing(changed)}"
+    )
     project.add_arguments(request["arguments"])
-    snapshot.modules = {**project.snapshot.modules, **snapshot.modules}  # a new argument may name a new file
+    # a new argument may name a new file
+    snapshot.modules = {**project.snapshot.modules, **snapshot.modules}
     code = encode({record.KEY: {**entry, **snapshot.as_json()}})
     return {"code": code, "warnings": [f"{problem}: {NEW_CODE}"] if changed else []}
 
@@ -143,4 +173,6 @@ def serve(file: str) -> None:
         reply = {"error": error.message, "hint": error.hint}
     except OSError as error:
         reply = {"warnings": [f"cannot keep a copy of the code: {error}"]}
-    Path(file).write_bytes(json.dumps({"done": True, **reply}, ensure_ascii=False).encode(errors="replace"))
+    Path(file).write_bytes(
+        json.dumps({"done": True, **reply}, ensure_ascii=False).encode(errors="replace")
+    )

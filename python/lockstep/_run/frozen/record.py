@@ -1,4 +1,5 @@
-"""What a run directory holds of a submitted script: its code, its commit and the versions of its packages."""
+"""What a run directory holds of a submitted script: its code, its commit and the versions of its
+packages."""
 
 from __future__ import annotations
 
@@ -22,8 +23,11 @@ def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
     """Writes a copy for resubmission, and one for the user to read. The job itself uses neither."""
     stored = Path(directory, ENCODED)
     with contextlib.suppress(OSError, ValueError, KeyError):
-        is_outdated = json.loads(Path(directory, RECORD).read_text())["submitted_s"] > entry["submitted_s"]
-        if is_outdated or stored.read_text() == encoded:  # a job that was submitted earlier may start later
+        is_outdated = (
+            json.loads(Path(directory, RECORD).read_text())["submitted_s"] > entry["submitted_s"]
+        )
+        if is_outdated or stored.read_text() == encoded:
+            # a job that was submitted earlier may start later
             return
     snapshot = Snapshot.from_json(entry)
     files = snapshot.store(directory, syncs=False)
@@ -35,7 +39,8 @@ def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
 
 
 def installed_packages() -> dict[str, str]:
-    """Versions by name. They come from the names of directories, because opening each is slow on shared storage."""
+    """Versions by name. They come from the names of directories, because opening each is slow on
+    shared storage."""
     versions: dict[str, str] = {}
     for directory in sys.path:
         with contextlib.suppress(OSError):
@@ -48,7 +53,8 @@ def installed_packages() -> dict[str, str]:
 
 
 def package_changes(entry: dict[str, Any], run: str) -> str:
-    """A warning, or nothing. If the submission could not see the job's environment, the first start stands for it."""
+    """A warning, or nothing. If the submission could not see the job's environment, the first start
+    stands for it."""
     now, file = installed_packages(), Path(run, PACKAGES)
     before, since = entry["packages"], "the job was submitted"
     if entry["environment"] != sys.prefix:
@@ -56,7 +62,9 @@ def package_changes(entry: dict[str, Any], run: str) -> str:
         with contextlib.suppress(OSError, ValueError):
             first = json.loads(file.read_text())
         if first.get("submitted_s") != entry["submitted_s"]:
-            write_json(file, first := {"submitted_s": entry["submitted_s"], "packages": now}, indent=2)
+            write_json(
+                file, first := {"submitted_s": entry["submitted_s"], "packages": now}, indent=2
+            )
         before, since = first["packages"], "the job's first start"
     changes = [
         f"{name} {before.get(name, 'absent')} -> {now.get(name, 'absent')}"
@@ -64,4 +72,8 @@ def package_changes(entry: dict[str, Any], run: str) -> str:
         if before.get(name) != now.get(name)
     ]
     more = f" and {len(changes) - MOST_NAMED} more" if len(changes) > MOST_NAMED else ""
-    return f"packages have changed since {since}: {', '.join(changes[:MOST_NAMED])}{more}" if changes else ""
+    return (
+        f"packages have changed since {since}: {', '.join(changes[:MOST_NAMED])}{more}"
+        if changes
+        else ""
+    )

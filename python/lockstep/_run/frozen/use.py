@@ -1,7 +1,9 @@
-"""Makes a process import and read the submitted versions of a project's files, under their original paths.
+"""Makes a process import and read the submitted versions of a project's files, under their original
+paths.
 
-A file that the run or its sweep has written is its output from then on, so a later start reads the current version.
-A change by a subprocess or a C library looks like an edit by the user, so it gets a warning.
+A file that the run or its sweep has written is its output from then on, so a later start reads the
+current version. A change by a subprocess or a C library looks like an edit by the user, so it gets
+a warning.
 """
 
 from __future__ import annotations
@@ -32,7 +34,8 @@ from . import record
 from .project import CONFIG_SUFFIXES, key_of
 
 SUBMISSION = ".submission.yaml"  # kSubmissionFile in slurm/job.h
-WRITTEN = ".written"  # next to it: an empty file for each frozen file that the run or its sweep has changed
+# next to it: an empty file for each frozen file that the run or its sweep has changed
+WRITTEN = ".written"
 NOT_FROZEN = "warning: {} has changed since the submission, and is not frozen: using the new file"
 CHANGED_IN_LAUNCH = (
     "lockstep: warning: {} has changed since this launch began, but the script reads the submitted "
@@ -50,7 +53,9 @@ class FrozenModules(LocalModules):
 
     def _code_of(self, loader: SourceFileLoader, name: str) -> types.CodeType | None:
         file = os.fspath(loader.path)
-        is_library = file.startswith(LIBRARIES[0]) or any(f"/{each}/" in file for each in SITE_DIRECTORIES)
+        is_library = file.startswith(LIBRARIES[0]) or any(
+            f"/{each}/" in file for each in SITE_DIRECTORIES
+        )
         if is_library and file not in self.kept:
             return self.get_code(loader, name)
         self.used.pop(key_of(file), None)  # the file may have changed before a reload
@@ -64,14 +69,18 @@ class FrozenModules(LocalModules):
 class Frozen:
     """The submitted files, in a rank or in a process that it has spawned."""
 
-    def __init__(self, entry: dict[str, Any], home: str, shared: str, report: Callable[[str], None]) -> None:
-        """`home` is the job's directory on this node, and `shared` the directory of the run or of its sweep."""
+    def __init__(
+        self, entry: dict[str, Any], home: str, shared: str, report: Callable[[str], None]
+    ) -> None:
+        """`home` is the job's directory on this node, and `shared` the directory of the run or of
+        its sweep."""
         self.home, self.shared, self.report = home, shared, report
         self.submitted_s: float = entry["submitted_s"]
         self.files = Snapshot.from_json(entry).moved_to(home).modules
         self.names = {name for path in self.files for name in path.split("/")}
         self.reported: set[str] = set()
-        self.replaced: set[str] = set()  # the files in place of which this process has read the submitted version
+        # the files in place of which this process has read the submitted version
+        self.replaced: set[str] = set()
         self.process = os.getpid()
         self.run = os.environ.get("LOCKSTEP_RUN_DIR", shared)
         self.began_ns = time.time_ns()
@@ -81,13 +90,17 @@ class Frozen:
 
     def install(self) -> None:
         self.modules.install()
-        answers: dict[str, Callable[..., Any]] = {"builtins.open": self._open, "io.open_code": self._open_code}
+        answers: dict[str, Callable[..., Any]] = {
+            "builtins.open": self._open,
+            "io.open_code": self._open_code,
+        }
         answers.update({"os.rename": self._rename, "os.replace": self._rename})
         answers.update({"os.remove": self._remove, "os.unlink": self._remove})
         for name, answer in answers.items():
             patches.assign(name, BuiltIn(name, answer))
         patches.assign("io.open", builtins.open)
-        if accessor := vars(pathlib).get("_normal_accessor"):  # before Python 3.11, it has its own references
+        if accessor := vars(pathlib).get("_normal_accessor"):
+            # before Python 3.11, it has its own references
             vars(accessor).update(rename=os.rename, replace=os.replace, unlink=os.unlink)
             if accessor.open is not os.open:
                 accessor.open = builtins.open
@@ -101,16 +114,23 @@ class Frozen:
             with tempfile.TemporaryFile() as copy:
                 copy.write(content)
                 copy.seek(0)
-                return _open(file, mode, *others, **{**keywords, "opener": lambda *_: os.dup(copy.fileno())})
+                return _open(
+                    file, mode, *others, **{**keywords, "opener": lambda *_: os.dup(copy.fileno())}
+                )
         return UNKNOWN
 
     def _open_code(self, path: str) -> Any:
-        if (key := self._path_of(path)) in self.files and (source := self.modules._use("", key)) and source.content:
+        if (
+            (key := self._path_of(path)) in self.files
+            and (source := self.modules._use("", key))
+            and source.content
+        ):
             show_in_tracebacks(path, source.content)  # it may be edited later
         return self._open(path, "rb") if key in self.files else UNKNOWN
 
     def _reading_data(self, get_data: Callable[[Any, str], bytes]) -> Callable[[Any, str], bytes]:
-        """For pkgutil.get_data(). Python would cache the code of a submitted module as that of the current one."""
+        """For pkgutil.get_data(). Python would cache the code of a submitted module as that of the
+        current one."""
 
         def get_frozen_data(loader: Any, path: str) -> bytes:
             key = "" if os.fspath(path).endswith((".py", ".pyc")) else self._path_of(path)
@@ -120,9 +140,15 @@ class Frozen:
         return get_frozen_data
 
     def _rename(self, src: Any, dst: Any, **keywords: Any) -> object:
-        for target in self._path_of(src, keywords.get("src_dir_fd")), self._path_of(dst, keywords.get("dst_dir_fd")):
+        for target in (
+            self._path_of(src, keywords.get("src_dir_fd")),
+            self._path_of(dst, keywords.get("dst_dir_fd")),
+        ):
             is_directory = target and not os.path.isfile(target)
-            for path in target, *(each for each in self.files if is_directory and is_below(each, target)):
+            for path in (
+                target,
+                *(each for each in self.files if is_directory and is_below(each, target)),
+            ):
                 self._release(path)
         return UNKNOWN
 
@@ -130,29 +156,47 @@ class Frozen:
         self._release(self._path_of(path, dir_fd))
         return UNKNOWN
 
-    def _preparing(self, prepare: Callable[[str], dict[str, Any]]) -> Callable[[str], dict[str, Any]]:
+    def _preparing(
+        self, prepare: Callable[[str], dict[str, Any]]
+    ) -> Callable[[str], dict[str, Any]]:
         """A spawned process unpickles these data before it imports the script."""
         return lambda name: {**prepare(name), "lockstep": self}
 
     def __reduce__(self) -> tuple[Any, ...]:
         """The child has not yet taken over sys.path, so it may not find this package."""
-        load = f"import sys; sys.path.insert(0, {os.path.dirname(LIBRARIES[-1])!r}); import {__name__} as use"
+        load = (
+            f"import sys; sys.path.insert(0, {os.path.dirname(LIBRARIES[-1])!r}); import "
+            f"{__name__} as use"
+        )
         return exec, (f"{load}; use.install_in_child({self.home!r}, {self.shared!r})", {})
 
     def _path_of(self, file: Any, directory: int | None = None) -> str:
-        """Empty unless it may be a submitted file, a directory of one, or another configuration file."""
+        """Empty unless it may be a submitted file, a directory of one, or another configuration
+        file."""
         path = os.fsdecode(file).rstrip("/") if isinstance(file, (str, bytes, os.PathLike)) else ""
         if not path or not (os.path.basename(path) in self.names or path.endswith(CONFIG_SUFFIXES)):
             return ""
         with contextlib.suppress(OSError, ValueError):  # the call itself reports that
-            return key_of(path if directory is None else os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path))
+            return key_of(
+                path
+                if directory is None
+                else os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path)
+            )
         return ""
 
     def _marker(self, path: str) -> Path:
-        return Path(self.shared, WRITTEN, hashlib.sha256(os.fsencode(os.path.relpath(path, self.home))).hexdigest())
+        return Path(
+            self.shared,
+            WRITTEN,
+            hashlib.sha256(os.fsencode(os.path.relpath(path, self.home))).hexdigest(),
+        )
 
     def _is_watched(self, path: str) -> bool:
-        return path.endswith(CONFIG_SUFFIXES) and is_below(path, self.home) and not is_below(path, self.shared)
+        return (
+            path.endswith(CONFIG_SUFFIXES)
+            and is_below(path, self.home)
+            and not is_below(path, self.shared)
+        )
 
     def _release(self, path: str) -> None:
         """Before this process changes a file."""
@@ -167,7 +211,10 @@ class Frozen:
             copy = Path(f"{marker}-{os.path.basename(path)}")
             code.keep_version(copy, current.content or b"", current.readers)
             problem = f"the script overwrites '{path}' after it has read the submitted version"
-            self.report(f"warning: {problem}; the newer one is now in '{copy}'. If jobs share it, use --freeze off")
+            self.report(
+                f"warning: {problem}; the newer one is now in '{copy}'. If jobs share it, use "
+                "--freeze off"
+            )
 
     def _replacement(self, path: str) -> bytes | None:
         """None if the file on the disk is to be read."""
@@ -225,7 +272,8 @@ def install_in_child(home: str, shared: str) -> None:
 def install(command: list[str], run: str, rank: int, report: Callable[[str], None]) -> bool:
     """In a rank, before the script starts. Returns False outside a job with frozen code.
 
-    If a link on the path of the script has been changed, `command` gets the path at which the script was submitted.
+    If a link on the path of the script has been changed, `command` gets the path at which the
+    script was submitted.
     """
     if not (entry := code.submitted_entry(record.KEY)):
         return False
@@ -243,7 +291,9 @@ def install(command: list[str], run: str, rank: int, report: Callable[[str], Non
             report(f"warning: cannot keep a copy of the code in the run directory: {error}")
     home = os.path.realpath(entry["home"]) if os.path.isdir(entry["home"]) else os.getcwd()
     frozen = Frozen(entry, home, shared, report)
-    (started,) = Snapshot(entry["home"], {entry["started"]: Source("", "", None)}).moved_to(home).modules
+    (started,) = (
+        Snapshot(entry["home"], {entry["started"]: Source("", "", None)}).moved_to(home).modules
+    )
     if command[0] != "-m" and not os.path.isdir(command[0]) and key_of(command[0]) != started:
         command[0] = started
     frozen.install()

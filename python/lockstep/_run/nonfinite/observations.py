@@ -1,9 +1,10 @@
 """What one rank knows about NaN and Inf in its training.
 
-Reading all weights in every step would be too slow. Each backward pass yields two numbers instead: its loss, and the
-sum of one gradient before the all-reduce. That is the gradient of the *witness*, an early parameter of the forward pass,
-to which NaN spreads from all later layers. A pass with such a value is a *suspect*. The weights are checked after each
-suspect and every few seconds. If they are still finite, the step was skipped, and the suspect is cleared.
+Reading all weights in every step would be too slow. Each backward pass yields two numbers instead:
+its loss, and the sum of one gradient before the all-reduce. That is the gradient of the *witness*,
+an early parameter of the forward pass, to which NaN spreads from all later layers. A pass with such
+a value is a *suspect*. The weights are checked after each suspect and every few seconds. If they
+are still finite, the step was skipped, and the suspect is cleared.
 """
 
 from __future__ import annotations
@@ -55,7 +56,8 @@ class Findings:
     """A rank's contribution to the report."""
 
     finite_step: int = -1  # after which the weights were last found finite
-    bad_step: int | None = None  # after which they were first found not to be; None while they are finite
+    # after which they were first found not to be; None while they are finite
+    bad_step: int | None = None
     bad_tensors: int = 0
     tensors: int = 0
     on_gpu: bool = False
@@ -69,7 +71,9 @@ def _witness_of(loss: torch.Tensor) -> torch.Tensor | None:
         node: Any = pending.pop()
         for source, _ in getattr(node, "next_functions", ()):
             if isinstance(leaf := getattr(source, "variable", None), torch.nn.Parameter):
-                uses.append((leaf.numel() > LARGEST_WITNESS, torch_private.creation_order(node), leaf))
+                uses.append(
+                    (leaf.numel() > LARGEST_WITNESS, torch_private.creation_order(node), leaf)
+                )
             elif source not in seen:
                 seen.add(source)
                 pending.append(source)
@@ -77,7 +81,8 @@ def _witness_of(loss: torch.Tensor) -> torch.Tensor | None:
 
 
 class Observations(Observer):
-    """The training thread calls all methods. Any thread may call update(), and read `findings` under `lock`."""
+    """The training thread calls all methods. Any thread may call update(), and read `findings`
+    under `lock`."""
 
     subject = "NaN and Inf"
 
@@ -92,13 +97,16 @@ class Observations(Observer):
         self.searches = 0  # for the witness
         self.hook: Any = None
         self.unread: collections.deque[Pass] = collections.deque(maxlen=MOST_PASSES)
-        self.check: tuple[int, Number] | None = None  # in flight: its step, and the number of bad tensors
+        # in flight: its step, and the number of bad tensors
+        self.check: tuple[int, Number] | None = None
         self.checked_step = -1
-        self.suspected_step = self.relieved_step = -1  # of the last suspect, and of the first finite pass after one
+        # of the last suspect, and of the first finite pass after one
+        self.suspected_step = self.relieved_step = -1
         self.next_check = 0.0
         self.device = torch.device("cpu")  # of the last check
         self.last_check: weakref.finalize[Any, Any] | None = None
-        # By the id() of each trained parameter: which of its extremes were infinite from the start, as in a mask.
+        # By the id() of each trained parameter: which of its extremes were infinite from the start,
+        # as in a mask.
         self.allowed: dict[int, torch.Tensor] = {}
         self.passes = 0
         os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
@@ -109,7 +117,11 @@ class Observations(Observer):
         if not isinstance(root, torch.Tensor) or is_capturing():
             return
         loss = local_part(root) if root.numel() == 1 else None
-        current = Pass(self.step + 1, zero if loss is None else self.readback.send(loss), self.samples.delivery())
+        current = Pass(
+            self.step + 1,
+            zero if loss is None else self.readback.send(loss),
+            self.samples.delivery(),
+        )
         with self.lock:
             self.unread.append(current)
         self.passes += 1
@@ -119,7 +131,11 @@ class Observations(Observer):
             self.searches += 1
             found = _witness_of(root)
             self.witness = self.witness if found is None else weakref.ref(found)
-        if (witness := self.witness()) is not None and witness.requires_grad and not torch_private.compiles_backward():
+        if (
+            (witness := self.witness()) is not None
+            and witness.requires_grad
+            and not torch_private.compiles_backward()
+        ):
             self.hook = witness.register_hook(lambda gradient: self._observe(current, gradient))
 
     @isolated
@@ -157,16 +173,23 @@ class Observations(Observer):
     def _check_released(self, groups: list[dict[str, Any]]) -> None:
         if threading.current_thread() is threading.main_thread() and not is_capturing():
             self.update()
-            self._begin_check([each for group in groups for each in group["params"] if id(each) in self.allowed])
+            self._begin_check(
+                [each for group in groups for each in group["params"] if id(each) in self.allowed]
+            )
 
     @isolated
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.step = step
         self._follow(optimizer)
         self.update()
-        # A suspect may have spoilt good weights, and a finite pass after it may show that bad ones have recovered.
+        # A suspect may have spoilt good weights, and a finite pass after it may show that bad ones
+        # have recovered.
         changed_step = self.suspected_step if self.findings.bad_step is None else self.relieved_step
-        if changed_step > self.checked_step or step & (step - 1) == 0 or time.monotonic() >= self.next_check:
+        if (
+            changed_step > self.checked_step
+            or step & (step - 1) == 0
+            or time.monotonic() >= self.next_check
+        ):
             self.check_weights()
 
     @isolated
@@ -177,14 +200,23 @@ class Observations(Observer):
             return
         parameters = (each for group in optimizer.param_groups for each in group["params"])
         state = getattr(optimizer, "state", {})
-        # A parameter that has never been trained may hold anything, such as the contents of torch.empty().
-        self._begin_check([p for p in parameters if id(p) in self.allowed or p.grad is not None or p in state])
+        # A parameter that has never been trained may hold anything, such as the contents of
+        # torch.empty().
+        self._begin_check(
+            [p for p in parameters if id(p) in self.allowed or p.grad is not None or p in state]
+        )
 
     def _begin_check(self, parameters: list[torch.Tensor]) -> None:
         began = time.monotonic()
         locals_ = {id(each): local_part(each) for each in parameters}
-        parts = {key: part for key, part in locals_.items() if part is not None and part.is_floating_point()}
-        self.device = next((each.device for each in parts.values() if each.is_cuda), torch.device("cpu"))
+        parts = {
+            key: part
+            for key, part in locals_.items()
+            if part is not None and part.is_floating_point()
+        }
+        self.device = next(
+            (each.device for each in parts.values() if each.is_cuda), torch.device("cpu")
+        )
         with self.lock, contextlib.suppress(NotImplementedError):  # for their data type
             self.check = self.step, self.readback.send(self._count_bad(parts)) if parts else zero
         self.findings.tensors = len(parts)
@@ -192,11 +224,18 @@ class Observations(Observer):
         self.checked_step = self.step
         self.update()
         interval_s = CHECK_EVERY_S if self.findings.bad_step is None else CHECK_EVERY_S_WHILE_BAD
-        self.next_check = began + max(interval_s, (time.monotonic() - began) / SHARE_OF_CHECKS * (self.step > 2))
+        self.next_check = began + max(
+            interval_s, (time.monotonic() - began) / SHARE_OF_CHECKS * (self.step > 2)
+        )
 
     def _count_bad(self, parts: dict[int, torch.Tensor]) -> torch.Tensor:
-        """The extremes of a tensor are NaN if any element is, and computing them needs no memory."""
-        ends = [end.to(self.device, non_blocking=True) for each in parts.values() for end in torch.aminmax(each)]
+        """The extremes of a tensor are NaN if any element is, and computing them needs no
+        memory."""
+        ends = [
+            end.to(self.device, non_blocking=True)
+            for each in parts.values()
+            for end in torch.aminmax(each)
+        ]
         extremes = torch.stack(ends).view(-1, 2)
         infinite = extremes.isinf()
         if parts.keys() != self.allowed.keys():

@@ -12,10 +12,16 @@ from .observations import GRADIENT, LOSS, Findings
 MOST_INDICES = 64  # in the log
 HINTS = {
     LOSS: "inspect these samples, and the loss for log(0), 0/0 or an overflow",
-    GRADIENT: "the loss was finite: look for sqrt(), norm() or where() at 0, with torch.autograd.detect_anomaly()",
+    GRADIENT: (
+        "the loss was finite: look for sqrt(), norm() or where() at 0, with "
+        "torch.autograd.detect_anomaly()"
+    ),
 }
 ALL_RANKS_HINT = "lower the learning rate, clip the gradients, or use bf16 instead of fp16"
-ONE_REPLICA_HINT = "unless the script changes the weights of single ranks, suspect the memory or the GPU of that host"
+ONE_REPLICA_HINT = (
+    "unless the script changes the weights of single ranks, suspect the memory or the GPU of that "
+    "host"
+)
 
 
 class Suspect(NamedTuple):
@@ -66,29 +72,51 @@ def _where(ranks: list[int], hosts: Sequence[str]) -> str:
 
 def find(everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
     """At least one rank has found bad weights."""
-    bad_steps = {rank: each.findings.bad_step for rank, each in enumerate(everyone) if each.findings.bad_step is not None}
+    bad_steps = {
+        rank: each.findings.bad_step
+        for rank, each in enumerate(everyone)
+        if each.findings.bad_step is not None
+    }
     suspects = [(rank, each) for rank, own in enumerate(everyone) for each in own.suspects]
-    step = min(itertools.chain(bad_steps.values(), (each.step for _, each in suspects if not each.is_cleared)))
+    step = min(
+        itertools.chain(
+            bad_steps.values(), (each.step for _, each in suspects if not each.is_cleared)
+        )
+    )
     at_step = [(rank, each) for rank, each in suspects if each.step == step]
     if not at_step:
-        return _without_suspect(step, [rank for rank, each in bad_steps.items() if each == step], everyone, hosts)
+        return _without_suspect(
+            step, [rank for rank, each in bad_steps.items() if each == step], everyone, hosts
+        )
     kind = LOSS if any(each.kind == LOSS for _, each in at_step) else GRADIENT
-    last = {rank: each for rank, each in at_step if each.kind == kind}  # an earlier pass may have been skipped
+    # an earlier pass may have been skipped
+    last = {rank: each for rank, each in at_step if each.kind == kind}
     ranks = sorted(last)
-    text = f"the weights became NaN or Inf in step {step}, which began in the {kind} of {_where(ranks, hosts)}"
+    text = (
+        f"the weights became NaN or Inf in step {step}, which began in the {kind} of "
+        f"{_where(ranks, hosts)}"
+    )
     hint = ALL_RANKS_HINT if len(ranks) == len(hosts) > 1 and kind == LOSS else HINTS[kind]
-    # A bad loss may be the result of the previous update, unless the weights were checked after that.
+    # A bad loss may be the result of the previous update, unless the weights were checked after
+    # that.
     is_proven = kind == GRADIENT or max(each.findings.finite_step for each in everyone) == step - 1
     text += _batch(ranks[0], last[ranks[0]])
     return Origin(step, ranks, last[ranks[0]].indices, step if is_proven else step - 1, text, hint)
 
 
-def _without_suspect(step: int, ranks: list[int], everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
+def _without_suspect(
+    step: int, ranks: list[int], everyone: list[Contribution], hosts: Sequence[str]
+) -> Origin:
     findings = everyone[ranks[0]].findings
     share = f"{findings.bad_tensors} of {findings.tensors} parameter tensors"
     if step == 0:
-        hint = "the script has probably loaded a checkpoint that holds such values; name an earlier one with --start-from"
-        return Origin(0, ranks, None, 1, f"the weights are NaN or Inf before step 1, in {share}", hint)
+        hint = (
+            "the script has probably loaded a checkpoint that holds such values; name an earlier "
+            "one with --start-from"
+        )
+        return Origin(
+            0, ranks, None, 1, f"the weights are NaN or Inf before step 1, in {share}", hint
+        )
     # If the next loss is the first that shows them, they were still finite one step earlier.
     shows_next = any(each.step == step + 1 for each in everyone[ranks[0]].suspects)
     if not shows_next and findings.finite_step < step - 1:
@@ -97,7 +125,13 @@ def _without_suspect(step: int, ranks: list[int], everyone: list[Contribution], 
         return Origin(step, [], None, first, text, ALL_RANKS_HINT)
     # An update is the same on all replicas, and its overflow would hardly spare all shards but one.
     if shows_next and len(ranks) == 1 < len(hosts) and not findings.on_gpu:
-        text = f"the weights of only {_where(ranks, hosts)} became NaN or Inf between steps {step} and {step + 1}"
+        text = (
+            f"the weights of only {_where(ranks, hosts)} became NaN or Inf between steps {step} "
+            f"and {step + 1}"
+        )
         return Origin(step + 1, ranks, None, step, f"{text}, in {share}", ONE_REPLICA_HINT)
-    text = f"the weights became NaN or Inf in the update of step {step}, in {share}, although its loss was finite"
+    text = (
+        f"the weights became NaN or Inf in the update of step {step}, in {share}, although its "
+        "loss was finite"
+    )
     return Origin(step, [], None, step, text, ALL_RANKS_HINT)

@@ -1,4 +1,5 @@
-"""Reports weights that have become NaN or Inf, and ends the job if they stay so. run.on_nonfinite selects when."""
+"""Reports weights that have become NaN or Inf, and ends the job if they stay so. run.on_nonfinite
+selects when."""
 
 from __future__ import annotations
 
@@ -25,16 +26,25 @@ PATIENCE_S = {"stop": 0, "wait": 600, "warn": float("inf"), "off": float("inf")}
 REPORT_WITHIN_S = 2
 ENDED_WITHIN_S = 30
 PLANS = {
-    "wait": "the job will end with code 7 unless they recover within 10 minutes; run.on_nonfinite changes that",
+    "wait": (
+        "the job will end with code 7 unless they recover within 10 minutes; run.on_nonfinite "
+        "changes that"
+    ),
     "warn": "training continues, because run.on_nonfinite is warn",
 }
 
 
 class Watch:
-    """The training thread reports its steps, and the thread that exchanges stop requests calls exchange()."""
+    """The training thread reports its steps, and the thread that exchanges stop requests calls
+    exchange()."""
 
     def __init__(
-        self, options: Options, groups: Groups, directory: RunDirectory, samples: Samples, steps: Steps
+        self,
+        options: Options,
+        groups: Groups,
+        directory: RunDirectory,
+        samples: Samples,
+        steps: Steps,
     ) -> None:
         self.steps = steps
         self.mode = options.on_nonfinite
@@ -44,7 +54,8 @@ class Watch:
         self.observations = Observations(samples)
         self.observations.failure = "off" * (self.mode == "off")
         samples.before_batch = self.before_batch
-        self.avoid_saves: Callable[[int], None] = lambda step: None  # from this step on; 0 after a recovery
+        # from this step on; 0 after a recovery
+        self.avoid_saves: Callable[[int], None] = lambda step: None
         self.is_bad = False  # on this rank, at a point at which all ranks have observed the cause
         self.origin: origin.Origin | None = None  # while the weights of any rank are bad
         self.has_reported = False
@@ -63,14 +74,23 @@ class Watch:
     def before_batch(self) -> None:
         """A script may skip all further steps because of the bad weights."""
         observations = self.observations
-        if time.monotonic() > observations.next_check + 1 and threading.current_thread() is threading.main_thread():
+        if (
+            time.monotonic() > observations.next_check + 1
+            and threading.current_thread() is threading.main_thread()
+        ):
             observations.check_weights()
             self._publish()
 
     def before_save(self) -> None:
-        """Keeps the script from overwriting a good checkpoint. The save would wait for the GPU anyway."""
-        state = self.observations.step, self.observations.passes  # a sharded save calls it for each tensor
-        if self.mode == "stop" and state != self.saved_at and threading.current_thread() is threading.main_thread():
+        """Keeps the script from overwriting a good checkpoint. The save would wait for the GPU
+        anyway."""
+        # a sharded save calls it for each tensor
+        state = self.observations.step, self.observations.passes
+        if (
+            self.mode == "stop"
+            and state != self.saved_at
+            and threading.current_thread() is threading.main_thread()
+        ):
             self.saved_at = state
             self._check_now()
             self._publish()
@@ -84,7 +104,8 @@ class Watch:
             observations.update()
 
     def _publish(self) -> None:
-        """After a change, it holds the script back until the other thread has acted, because it may save next."""
+        """After a change, it holds the script back until the other thread has acted, because it may
+        save next."""
         was_bad, self.is_bad = self.is_bad, self.observations.findings.bad_step is not None
         if self.is_bad != was_bad and not self.observations.failure:
             limit = time.monotonic() + (ENDED_WITHIN_S if self.mode == "stop" else REPORT_WITHIN_S)
@@ -99,14 +120,19 @@ class Watch:
         group.allreduce_counts(counts, "the check for NaN")
         if counts[0] and self.origin is None:
             everyone = group.allgather_object(self._contribution())
-            if any(each.findings.bad_step is not None for each in everyone):  # or they have just recovered
+            if any(each.findings.bad_step is not None for each in everyone):
+                # or they have just recovered
                 self._report(origin.find(everyone, self.groups.hosts))
         elif not counts[0] and self.origin is not None:
             self.origin = None
             self.avoid_saves(0)
             self.directory.note(f"the weights are finite again after step {self.directory.step}")
             self.has_reported = False
-        if self.origin and self.directory.rank == 0 and time.monotonic() - self.reported_at >= self.patience_s:
+        if (
+            self.origin
+            and self.directory.rank == 0
+            and time.monotonic() - self.reported_at >= self.patience_s
+        ):
             self.avoid_saves(self.unsafe_step)  # also those since the report
             self.directory.abort(self._error(self.origin))
 
@@ -126,7 +152,9 @@ class Watch:
         self.unsafe_step = max(found.unsafe_step - self.steps.has_several, 1)
         self.avoid_saves(self.unsafe_step)
         if self.mode != "stop":
-            self.directory.note(f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}")
+            self.directory.note(
+                f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}"
+            )
             self.has_reported = True
 
     @staticmethod
@@ -134,12 +162,17 @@ class Watch:
         return LockstepError(found.text, found.hint, DIVERGED)
 
     def finish(self) -> tuple[dict[str, object], LockstepError | None]:
-        """Collective, after the script. Returns fields of summary.json, and the error with which the job ends."""
+        """Collective, after the script. Returns fields of summary.json, and the error with which
+        the job ends."""
         self._check_now()
         self.is_bad = self.observations.findings.bad_step is not None
         self.patience_s = float("inf")
         self.exchange(self.groups.world)
         if self.origin is None:
             return {}, None
-        fields = {"step": self.origin.step, "ranks": self.origin.ranks, "indices": self.origin.indices}
+        fields = {
+            "step": self.origin.step,
+            "ranks": self.origin.ranks,
+            "indices": self.origin.indices,
+        }
         return {"nonfinite": fields}, None if self.mode == "warn" else self._error(self.origin)

@@ -1,7 +1,8 @@
 """Counts the elements that a script passes to its model in a few early steps.
 
-A scaling study compares them between rank counts, to see whether the script divides its batch among the ranks. The
-model is the first module that gets a tensor in training mode; gradient accumulation calls it several times per step.
+A scaling study compares them between rank counts, to see whether the script divides its batch among
+the ranks. The model is the first module that gets a tensor in training mode; gradient accumulation
+calls it several times per step.
 """
 
 from __future__ import annotations
@@ -38,7 +39,9 @@ class InputSizes:
 
     def _count(self, module: torch.nn.Module, inputs: Iterable[object]) -> None:
         if self.model in (0, id(module)) and module.training and torch.is_grad_enabled():
-            tensor = next((each for each in inputs if isinstance(each, torch.Tensor) and each.ndim), None)
+            tensor = next(
+                (each for each in inputs if isinstance(each, torch.Tensor) and each.ndim), None
+            )
             if tensor is not None:
                 self.model = id(module)
                 self.elements += tensor.numel()
@@ -47,10 +50,13 @@ class InputSizes:
         if (wrapper := compiled_wrapper_class()) is None:
             self.watching.callback(register_module_forward_pre_hook(self._count).remove)
             return
-        # A global hook would make torch.compile recompile the model, so only its wrapper is watched.
+        # A global hook would make torch.compile recompile the model, so only its wrapper is
+        # watched.
         call = wrapper.__call__
 
-        def count_and_call(module: torch.nn.Module, *arguments: object, **options: object) -> object:
+        def count_and_call(
+            module: torch.nn.Module, *arguments: object, **options: object
+        ) -> object:
             self._count(module, (*arguments, *options.values()))
             return call(module, *arguments, **options)
 

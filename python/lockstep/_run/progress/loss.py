@@ -1,6 +1,8 @@
-"""Finds the loss of a script's step: the sum of the scalars whose backward passes produced the step's gradients.
+"""Finds the loss of a script's step: the sum of the scalars whose backward passes produced the
+step's gradients.
 
-GradScaler's scale is removed. The values of a GPU are copied to the host asynchronously, and read after the step.
+GradScaler's scale is removed. The values of a GPU are copied to the host asynchronously, and read
+after the step.
 """
 
 from __future__ import annotations
@@ -67,20 +69,24 @@ def _parameter_of(loss: torch.Tensor) -> torch.Tensor | None:
 
 
 class Loss(Observer):
-    """Collects the terms of the current step, on one rank. timing/phases.py reports the backward passes."""
+    """Collects the terms of the current step, on one rank. timing/phases.py reports the backward
+    passes."""
 
     subject = "the loss"
 
     def __init__(self, steps: Steps) -> None:
         self.steps = steps
         self.terms: list[Scalar] = []
-        self.cleared: list[Scalar] = []  # the terms of this step whose gradients have left the parameters
+        # the terms of this step whose gradients have left the parameters
+        self.cleared: list[Scalar] = []
         self.scale: Scalar | None = None
         self.other_optimizers = 0  # that had stepped at the last backward pass
-        # One parameter shows whether gradients were cleared between two backward passes, as by L-BFGS or SAM.
+        # One parameter shows whether gradients were cleared between two backward passes, as by
+        # L-BFGS or SAM.
         self.witness: Callable[[], torch.Tensor | None] = unknown
         self.gradient_version: int | None = None
-        self.copies: dict[int, bool] = {}  # whether an optimizer, by id(), updates copies of the parameters
+        # whether an optimizer, by id(), updates copies of the parameters
+        self.copies: dict[int, bool] = {}
 
     def install(self) -> None:
         self._watch_scaler(getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler)
@@ -91,7 +97,8 @@ class Loss(Observer):
             self._drop_unused_terms()
         self.other_optimizers = len(self.steps.others)
         several = isinstance(tensors, (list, tuple))
-        if gradients is not None or len(self.terms) + len(self.cleared) >= MOST_TERMS:  # as in a pipeline stage
+        if gradients is not None or len(self.terms) + len(self.cleared) >= MOST_TERMS:
+            # as in a pipeline stage
             self.terms = [unknown]
             self.cleared = []
         else:
@@ -109,7 +116,8 @@ class Loss(Observer):
         """Returns the loss of the step that this optimizer has just made."""
         terms, scale = self.terms, self.scale
         if self._updates_copies(optimizer):
-            # An engine such as DeepSpeed moves the gradients into its own buffer, and accumulates them there.
+            # An engine such as DeepSpeed moves the gradients into its own buffer, and accumulates
+            # them there.
             terms = self.cleared + terms
             if scale is None and getattr(self.witness(), "dtype", None) == torch.float16:
                 terms = [unknown]  # it also scales the loss, by a factor that only it knows
@@ -118,7 +126,11 @@ class Loss(Observer):
         def total() -> float | None:
             values = [term() for term in terms]
             divisor = scale() if scale else 1.0
-            return sum(filter(None, values)) / divisor if values and None not in values and divisor else None
+            return (
+                sum(filter(None, values)) / divisor
+                if values and None not in values and divisor
+                else None
+            )
 
         return total
 
@@ -151,7 +163,8 @@ class Loss(Observer):
             self.terms = [unknown]
 
     def _watch_scaler(self, scaler_class: Any) -> None:
-        """The scale is read in unscale_() or step(), because scale() may be inside a compiled graph."""
+        """The scale is read in unscale_() or step(), because scale() may be inside a compiled
+        graph."""
 
         def reading_scale(method: Callable[..., Any]) -> Callable[..., Any]:
             @functools.wraps(method)
@@ -172,4 +185,6 @@ class Loss(Observer):
 
         patches.install("torch.amp.GradScaler.unscale_", reading_scale, scaler_class)
         patches.install("torch.amp.GradScaler.step", reading_scale, scaler_class)
-        patches.install("torch.amp.GradScaler.update", lambda _: uncompiled(forget_and_update), scaler_class)
+        patches.install(
+            "torch.amp.GradScaler.update", lambda _: uncompiled(forget_and_update), scaler_class
+        )

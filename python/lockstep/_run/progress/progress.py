@@ -1,4 +1,5 @@
-"""The progress of a script: its loss on rank 0, the samples per second of all ranks, and its total steps."""
+"""The progress of a script: its loss on rank 0, the samples per second of all ranks, and its total
+steps."""
 
 from __future__ import annotations
 
@@ -26,12 +27,15 @@ def _for_json(value: float) -> float | str:
 
 def _sum(group: Group, *values: float) -> array[float]:
     sums = array("d", values)
-    group.call("allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), b"the samples of a script")
+    group.call(
+        "allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), b"the samples of a script"
+    )
     return sums
 
 
 def _rates(interval: Tally) -> tuple[float, float]:
-    """Samples per step and per second. They are 0 on a rank that gets its batches from another one."""
+    """Samples per step and per second. They are 0 on a rank that gets its batches from another
+    one."""
     if interval.steps == 0 or not interval.is_fed:
         return 0.0, 0.0
     return interval.samples / interval.steps, interval.samples / interval.time_s
@@ -47,7 +51,9 @@ class Progress:
         self.step_limit = step_limit
         self.planned_steps: int | None = None  # by a framework
         self.loss: float | None = None  # the latest
-        self.new_losses: collections.deque[tuple[object, float]] = collections.deque(maxlen=MOST_NEW_LOSSES)
+        self.new_losses: collections.deque[tuple[object, float]] = collections.deque(
+            maxlen=MOST_NEW_LOSSES
+        )
         self.samples_per_step: float | None = None  # of all ranks, recently
         self.rounds = 0
         self.summed = Tally()  # at the end of the last interval
@@ -84,7 +90,8 @@ class Progress:
         return {"loss": _for_json(value)}
 
     def status(self) -> dict[str, object]:
-        """For status.json, on any thread. The history has only the steps since the previous call."""
+        """For status.json, on any thread. The history has only the steps since the previous
+        call."""
         return dict(
             total_steps=self.total_steps,
             loss=None if self.loss is None else _for_json(self.loss),
@@ -93,7 +100,8 @@ class Progress:
         )
 
     def exchange(self, group: Group, last: bool = False) -> dict[str, object]:
-        """Collective. Returns a line for metrics.jsonl, or nothing. Each rank measures between its own steps."""
+        """Collective. Returns a line for metrics.jsonl, or nothing. Each rank measures between its
+        own steps."""
         self.rounds += 1
         if self.rounds % ROUNDS_PER_SUM and not last:
             return {}
@@ -106,10 +114,13 @@ class Progress:
         self.samples_per_step = per_step if per_step > 0 else None
         if not (advanced and per_step > 0):
             return {}
-        return dict(event="throughput", step=tally.steps, samples_per_step=per_step, samples_per_s=per_s)
+        return dict(
+            event="throughput", step=tally.steps, samples_per_step=per_step, samples_per_s=per_s
+        )
 
     def summary(self, world: Group, median_ms: float | None) -> dict[str, object]:
-        """Collective, after the script. The fields of summary.json, which mean the same under `lockstep train`."""
+        """Collective, after the script. The fields of summary.json, which mean the same under
+        `lockstep train`."""
         tally = self.samples.tally
         rates = UNKNOWN_RATES if self.samples.failure else _rates(tally.since(self.samples.first))
         samples, per_step, per_s = _sum(world, tally.samples * tally.is_fed, *rates)
@@ -117,5 +128,9 @@ class Progress:
         if self.loss is not None:
             fields["final_train_loss"] = _for_json(self.loss)
         if per_step > 0 and median_ms:
-            fields.update(samples=round(samples), samples_per_s=1e3 * per_step / median_ms, mean_samples_per_s=per_s)
+            fields.update(
+                samples=round(samples),
+                samples_per_s=1e3 * per_step / median_ms,
+                mean_samples_per_s=per_s,
+            )
         return fields

@@ -1,7 +1,8 @@
-"""Counts the samples that a script trains on, from the indices that its DataLoader's batch sampler yields.
+"""Counts the samples that a script trains on, from the indices that its DataLoader's batch sampler
+yields.
 
-The training data is that of the iterator which was read last before a step. The shape of a batch is never used,
-because its first dimension need not count samples.
+The training data is that of the iterator which was read last before a step. The shape of a batch is
+never used, because its first dimension need not count samples.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ class Tally(NamedTuple):
 
 
 class Delivery:
-    """The batch of a backward pass. Its attributes are what the batch sampler has yielded, or empty."""
+    """The batch of a backward pass. Its attributes are what the batch sampler has yielded, or
+    empty."""
 
     batch: Any = ()
     previous: Any = ()  # only if the script may load one batch ahead
@@ -51,7 +53,9 @@ class Delivery:
 
         def plain(batch: Any) -> list[object] | None:
             known = [each for each in batch if each is not None]
-            return [operator.index(each) if _is_integer(each) else str(each) for each in known] or None
+            return [
+                operator.index(each) if _is_integer(each) else str(each) for each in known
+            ] or None
 
         return plain(self.batch), plain(self.previous)
 
@@ -61,14 +65,16 @@ def _is_integer(index: Any) -> bool:
 
 
 class Batches:
-    """The batches of one iterator. Workers get their indices before the script asks for the batch."""
+    """The batches of one iterator. Workers get their indices before the script asks for the
+    batch."""
 
     def __init__(self) -> None:
         self.requested: collections.deque[Sized] = collections.deque()
         self.epoch: int | None = None
         self.in_order = True
         self.looks_ahead: bool | None = None
-        self.may_look_ahead: bool | None = None  # the first step has read one batch more than it has used
+        # the first step has read one batch more than it has used
+        self.may_look_ahead: bool | None = None
         self.held: Sized | None = None  # by a wrapper that looks ahead
         self.recent: collections.deque[Sized] = collections.deque([(), ()], maxlen=MOST_PASSES + 1)
         self.new = 0  # of those, since the last step
@@ -95,7 +101,8 @@ class Samples(Observer):
     def __init__(self) -> None:
         self.iterators: weakref.WeakKeyDictionary[Any, Batches] = weakref.WeakKeyDictionary()
         self.last = Batches()
-        self.passes: collections.deque[Delivery] = collections.deque(maxlen=MOST_PASSES)  # of this step
+        # of this step
+        self.passes: collections.deque[Delivery] = collections.deque(maxlen=MOST_PASSES)
         self.before_batch: Callable[[], None] = lambda: None
         self.after_batch: Callable[[object], None] = lambda batch: None
         # It gets the sampler and the first indices.
@@ -125,7 +132,9 @@ class Samples(Observer):
             batches.requested.clear()
             batches.fed_steps = 0
             self.begin_epoch(batches, sampler_of(iterator), indices)
-        batches.requested.append(indices if epoch is not None and isinstance(indices, Sized) else ())
+        batches.requested.append(
+            indices if epoch is not None and isinstance(indices, Sized) else ()
+        )
 
     def next_batch(self, read: Callable[[Any], Any], iterator: Any) -> Any:
         """timing/phases.py calls it in place of `read`, the iterator's __next__()."""

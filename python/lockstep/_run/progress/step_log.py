@@ -1,7 +1,8 @@
 """Writes metrics.jsonl and summary.json of a script's run, on rank 0.
 
-The host runs ahead of a GPU, so steps on one are timed with CUDA events, and logged once the GPU has passed them.
-A supervising thread writes the lines, so that the training thread never waits for the file system.
+The host runs ahead of a GPU, so steps on one are timed with CUDA events, and logged once the GPU
+has passed them. A supervising thread writes the lines, so that the training thread never waits for
+the file system.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ def device_of(optimizer: Optimizer) -> torch.device:
 
 def learning_rate(optimizer: Optimizer) -> float | None:
     rate = optimizer.param_groups[0].get("lr", math.nan) if optimizer.param_groups else math.nan
-    if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":  # reading it would wait for the GPU
+    if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":
+        # reading it would wait for the GPU
         return None
     with contextlib.suppress(TypeError, ValueError, RuntimeError):
         if math.isfinite(number := float(rate)):
@@ -79,8 +81,14 @@ class StepLog:
         self.last_end: tuple[object, Any] = (None, None)
         self.unwritten: collections.deque[dict[str, object]] = collections.deque()
         self.writing = threading.Lock()
-        self.board = TensorBoard(self.directory) if options.tensorboard and world.place.rank == 0 else None
-        self.file = open(self.directory / "metrics.jsonl", "ab", buffering=0) if world.place.rank == 0 else None
+        self.board = (
+            TensorBoard(self.directory) if options.tensorboard and world.place.rank == 0 else None
+        )
+        self.file = (
+            open(self.directory / "metrics.jsonl", "ab", buffering=0)
+            if world.place.rank == 0
+            else None
+        )
 
     def record(self, step: int, optimizer: Optimizer) -> None:
         """On every rank, after each step. `step` counts from 1 in each launch."""
@@ -89,7 +97,9 @@ class StepLog:
             return
         end: Any = time.perf_counter()
         rate = learning_rate(optimizer)
-        line: dict[str, object] = dict(event="step", step=step, rate=rate, elapsed_s=end - self.began)
+        line: dict[str, object] = dict(
+            event="step", step=step, rate=rate, elapsed_s=end - self.began
+        )
         self.steps = step
         device = device_of(optimizer)
         if device.type == "cuda":
@@ -98,7 +108,9 @@ class StepLog:
         self.pending.append((line, (device, end), loss))
         self._queue_finished()
         if step == 1:
-            self.facts = dict(device=device.type, backend=_backend(device), threads=torch.get_num_threads())
+            self.facts = dict(
+                device=device.type, backend=_backend(device), threads=torch.get_num_threads()
+            )
         if self.options.steps and self.options.measures:  # as in a scaling study
             self.inputs.after_step(step)
 
@@ -111,7 +123,9 @@ class StepLog:
                 return
             last_device, start = self.last_end
             if device == last_device:  # the first step includes the start-up, so it has no time
-                line["step_ms"] = step_ms = start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start)
+                line["step_ms"] = step_ms = (
+                    start.elapsed_time(end) if device.type == "cuda" else 1e3 * (end - start)
+                )
                 self._keep(step_ms)
             self.last_end = self.pending.popleft()[1]
             line.update(self.progress.loss_field(line["step"], loss))
@@ -145,12 +159,20 @@ class StepLog:
         """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
         self._queue_finished(wait=True)
         self.exchange(self.world, last=True)
-        progress = self.progress.summary(self.world, statistics.median(self.times_ms) if self.times_ms else None)
+        progress = self.progress.summary(
+            self.world, statistics.median(self.times_ms) if self.times_ms else None
+        )
         if self.file is None:
             return
-        summary: dict[str, object] = {"status": status, "steps": self.steps, "ranks": self.world.place.size}
+        summary: dict[str, object] = {
+            "status": status,
+            "steps": self.steps,
+            "ranks": self.world.place.size,
+        }
         summary.update(progress)
-        summary.update(self.facts, **fields, model=self.options.name, seconds=time.perf_counter() - self.began)
+        summary.update(
+            self.facts, **fields, model=self.options.name, seconds=time.perf_counter() - self.began
+        )
         if self.times_ms:
             p95 = sorted(self.times_ms)[math.ceil(0.95 * len(self.times_ms)) - 1]
             summary["step_ms"] = {"median": statistics.median(self.times_ms), "p95": p95}

@@ -1,7 +1,7 @@
 """Counts the training steps of a script, through the global hooks of torch.optim.
 
-A script may have several optimizers, and they may wrap each other. The steps are those of one of them, the leader: the
-first to step, until another one steps twice in a row without it.
+A script may have several optimizers, and they may wrap each other. The steps are those of one of
+them, the leader: the first to step, until another one steps twice in a row without it.
 
 The replay of a CUDA graph calls no hooks. It counts as the steps that the graph has captured.
 """
@@ -16,7 +16,10 @@ from typing import Any
 
 import torch
 from torch.optim import Optimizer
-from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+from torch.optim.optimizer import (
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
 
 from ..._base.torch_private import keep_step_hooks_when_compiling, uncompiled
 from .. import patches
@@ -39,9 +42,13 @@ class Steps:
         self.has_several = False  # optimizers
         self.in_captured_step = False
         self.captured: list[weakref.ref[Optimizer]] = []  # the steps of the capture in progress
-        self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = weakref.WeakKeyDictionary()
+        self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = (
+            weakref.WeakKeyDictionary()
+        )
 
-    def install(self, before: Callable[[int, Optimizer], None], after: Callable[[int, Optimizer], None]) -> None:
+    def install(
+        self, before: Callable[[int, Optimizer], None], after: Callable[[int, Optimizer], None]
+    ) -> None:
         """Both get the number of completed steps."""
 
         def before_step(optimizer: Optimizer, *_: object) -> None:
@@ -68,7 +75,9 @@ class Steps:
         register_optimizer_step_post_hook(uncompiled(after_step))
         self._watch_graphs(before_step, after_step)
 
-    def _watch_graphs(self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]) -> None:
+    def _watch_graphs(
+        self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]
+    ) -> None:
         end_capture, replay = torch.cuda.CUDAGraph.capture_end, torch.cuda.CUDAGraph.replay
 
         @functools.wraps(end_capture)
@@ -78,7 +87,11 @@ class Steps:
 
         @functools.wraps(replay)
         def replay_as_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
-            optimizers = [each for reference in self.graphs.get(graph, ()) if (each := reference()) is not None]
+            optimizers = [
+                each
+                for reference in self.graphs.get(graph, ())
+                if (each := reference()) is not None
+            ]
             for index, optimizer in enumerate(optimizers):
                 before_step(optimizer)
                 if index == 0:

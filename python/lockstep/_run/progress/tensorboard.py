@@ -13,7 +13,8 @@ from ..._base.library import check, library
 
 
 class TensorBoard:
-    """Any thread adds lines, and one thread at a time writes them, so that a step does not wait for the file."""
+    """Any thread adds lines, and one thread at a time writes them, so that a step does not wait for
+    the file."""
 
     def __init__(self, directory: Path) -> None:
         """On rank 0, before the first step. The curves continue those of earlier launches."""
@@ -25,5 +26,9 @@ class TensorBoard:
 
     def write(self) -> None:
         if lines := [self.lines.popleft() for _ in range(len(self.lines))]:
-            arguments = os.fsencode(self.directory), c_int64(self.earlier_steps), json.dumps(lines).encode()
+            arguments = (
+                os.fsencode(self.directory),
+                c_int64(self.earlier_steps),
+                json.dumps(lines).encode(),
+            )
             check(library().lockstep_private_tensorboard(*arguments))

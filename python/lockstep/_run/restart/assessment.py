@@ -1,4 +1,5 @@
-"""Assesses one candidate: what it holds, whether it is complete, and which path the script should get."""
+"""Assesses one candidate: what it holds, whether it is complete, and which path the script should
+get."""
 
 from __future__ import annotations
 
@@ -17,14 +18,16 @@ from .record import Record, Save
 # If a directory has a file that matches the pattern, the framework writes the named file last.
 LAST_FILES = {
     r"[^/]*\.distcp": ".metadata",  # torch.distributed.checkpoint
-    r"rng_state(_\d+)?\.pth|training_args\.bin|checkpoint-is-incomplete\.txt": "trainer_state.json",  # Trainer
+    # Trainer
+    r"rng_state(_\d+)?\.pth|training_args\.bin|checkpoint-is-incomplete\.txt": "trainer_state.json",
     r"optimizer\.bin|random_states_\d+\.pkl": "random_states_0.pkl",  # Accelerate
 }
 COMPARED_PREDECESSORS = 3
 
 
 class Grade(enum.IntEnum):
-    """How much of the training state a candidate holds. A higher grade is preferred to a newer candidate."""
+    """How much of the training state a candidate holds. A higher grade is preferred to a newer
+    candidate."""
 
     HARMLESS = 0  # certainly no checkpoint
     DOUBTFUL = 1  # nothing shows that it is one
@@ -62,16 +65,21 @@ class Assessment:
 
 
 def predecessors(series: list[Candidate], index: int) -> list[Candidate]:
-    """Returns the members with which the one at `index` is compared. The series is sorted newest first."""
+    """Returns the members with which the one at `index` is compared. The series is sorted newest
+    first."""
     return series[index + 1 : index + 1 + COMPARED_PREDECESSORS]
 
 
-def assess(candidate: Candidate, older: list[Candidate], record: Record, is_seen: bool = False) -> Assessment:
+def assess(
+    candidate: Candidate, older: list[Candidate], record: Record, is_seen: bool = False
+) -> Assessment:
     """`older` are its predecessors(). `is_seen` means that it has just been saved."""
     held = [contents.of(file) for file in candidate.files]
     save = record.save_of(candidate)
     earlier = record.save_at(candidate.path)
-    is_repeated = is_seen or bool(earlier) or any(each.path.parent == candidate.path.parent for each in older)
+    is_repeated = (
+        is_seen or bool(earlier) or any(each.path.parent == candidate.path.parent for each in older)
+    )
     result = Assessment(
         candidate,
         save,
@@ -96,20 +104,30 @@ def _has_plain_name(file: File) -> bool:
 
 
 def _last_files(candidate: Candidate) -> list[str]:
-    """Returns the files that must exist, if a known framework has written this directory or one inside it."""
+    """Returns the files that must exist, if a known framework has written this directory or one
+    inside it."""
     paths = [Path(name) for name in candidate.versions] if candidate.is_directory else []
-    last = {name for pattern, name in LAST_FILES.items() if any(re.fullmatch(pattern, str(path)) for path in paths)}
+    last = {
+        name
+        for pattern, name in LAST_FILES.items()
+        if any(re.fullmatch(pattern, str(path)) for path in paths)
+    }
     if "trainer_state.json" in last:  # Trainer also uses the files of the others, in its own way
         return ["trainer_state.json"]
-    return sorted(last | {str(path.with_name(".metadata")) for path in paths if path.suffix == ".distcp"})
+    return sorted(
+        last | {str(path.with_name(".metadata")) for path in paths if path.suffix == ".distcp"}
+    )
 
 
 def _grade_of_text(file: File, parameters: int) -> Grade:
-    """A JSON document named after its epoch may be a checkpoint, but not if it is too small for the weights."""
+    """A JSON document named after its epoch may be a checkpoint, but not if it is too small for the
+    weights."""
     if not CHECKPOINT_WORD.search(file.path.stem):
         return Grade.HARMLESS
     is_too_small = file.size < parameters
-    may_be_results = re.match("step|epoch|iter", file.path.stem) and (is_too_small or parameters == 0)
+    may_be_results = re.match("step|epoch|iter", file.path.stem) and (
+        is_too_small or parameters == 0
+    )
     if _has_plain_name(file) and not may_be_results:
         return Grade.NAMED
     return Grade.HARMLESS if is_too_small else Grade.DOUBTFUL
@@ -122,7 +140,9 @@ def _grade_of_file(file: File, held: Contents, parameters: int, is_repeated: boo
     is_plain = _has_plain_name(file)
     if held.kind <= Kind.TEXT:
         return _grade_of_text(file, parameters) if held.kind == Kind.TEXT else Grade.HARMLESS
-    if held.kind == Kind.UNKNOWN and not (has_word or is_plain or STATE_SUFFIX.search(file.path.name)):
+    if held.kind == Kind.UNKNOWN and not (
+        has_word or is_plain or STATE_SUFFIX.search(file.path.name)
+    ):
         return Grade.HARMLESS
     if held.has_optimizer and not is_companion(file):
         return Grade.FULL
@@ -147,10 +167,14 @@ def _grade_of_file(file: File, held: Contents, parameters: int, is_repeated: boo
 
 def _grade(candidate: Candidate, held: list[Contents], parameters: int, is_repeated: bool) -> Grade:
     is_repeated = is_repeated or candidate.is_directory or len(held) > 1
-    pairs = zip(candidate.files, held) if candidate.is_directory else [(candidate.files[0], held[0])]
+    pairs = (
+        zip(candidate.files, held) if candidate.is_directory else [(candidate.files[0], held[0])]
+    )
     grade = max(_grade_of_file(file, each, parameters, is_repeated) for file, each in pairs)
     is_binary = any(each.kind >= Kind.ARRAY for each in held)
-    if candidate.is_directory and (_last_files(candidate) or any(each.has_optimizer for each in held)):
+    if candidate.is_directory and (
+        _last_files(candidate) or any(each.has_optimizer for each in held)
+    ):
         return Grade.FULL
     if grade == Grade.WEIGHTS and any(each.has_optimizer for each in held):
         return Grade.PAIRED
@@ -178,7 +202,9 @@ def _damage(candidate: Candidate, held: list[Contents], record: Record) -> str:
     for file, each in zip(candidate.files, held):
         subject = file.path.name if len(held) > 1 or candidate.is_directory else "it"
         is_named = _has_plain_name(file) or bool(CHECKPOINT_WORD.search(file.path.stem))
-        if each.damage and (each.kind > Kind.TEXT or candidate.is_directory or is_named or is_expected):
+        if each.damage and (
+            each.kind > Kind.TEXT or candidate.is_directory or is_named or is_expected
+        ):
             return f"{subject} {each.damage}"
         if file.size == 0 and not candidate.is_directory and (_has_plain_name(file) or is_expected):
             return f"{subject} is empty"
@@ -189,25 +215,37 @@ def _damage(candidate: Candidate, held: list[Contents], record: Record) -> str:
 
 
 def _kinds(versions: dict[str, list[int]], all_files: bool) -> collections.Counter[str]:
-    return collections.Counter(without_numbers(name) for name in versions if all_files or STATE_SUFFIX.search(name))
+    return collections.Counter(
+        without_numbers(name) for name in versions if all_files or STATE_SUFFIX.search(name)
+    )
 
 
-def _predecessor(candidate: Candidate, older: list[Candidate], record: Record) -> dict[str, list[int]]:
-    """Returns the files of the save that this one should resemble, without those that were added to it later."""
+def _predecessor(
+    candidate: Candidate, older: list[Candidate], record: Record
+) -> dict[str, list[int]]:
+    """Returns the files of the save that this one should resemble, without those that were added to
+    it later."""
     if (overwritten := record.save_at(candidate.path)) is not None:
         return overwritten.files
     for save in reversed(record.saves):
         if save.series == candidate.series:
             return save.files
     choices = [
-        {name: version for name, version in each.versions.items() if version[1] <= candidate.modified_ns}
+        {
+            name: version
+            for name, version in each.versions.items()
+            if version[1] <= candidate.modified_ns
+        }
         for each in older
     ]
     return max(choices, key=len, default={})
 
 
-def _compare(result: Assessment, held: list[Contents], older: list[Candidate], record: Record, is_seen: bool) -> None:
-    """Looks for signs that a kill has interrupted this save between two files, or in a file of unknown format."""
+def _compare(
+    result: Assessment, held: list[Contents], older: list[Candidate], record: Record, is_seen: bool
+) -> None:
+    """Looks for signs that a kill has interrupted this save between two files, or in a file of
+    unknown format."""
     candidate = result.candidate
     may_be_cut = record.may_be_cut(candidate)
     before = _predecessor(candidate, older, record)
@@ -218,7 +256,11 @@ def _compare(result: Assessment, held: list[Contents], older: list[Candidate], r
         return
     all_files = may_be_cut and not is_finished
     expected, found = _kinds(before, all_files), _kinds(candidate.versions, all_files)
-    changing = [name for name, each in zip(candidate.versions, held) if each.model or each.has_optimizer or each.is_opaque]
+    changing = [
+        name
+        for name, each in zip(candidate.versions, held)
+        if each.model or each.has_optimizer or each.is_opaque
+    ]
     stale = [name for name in changing if before.get(name) == candidate.versions[name]]
     if len(before) > 1 and (lacking := sorted(expected.keys() - found.keys())):
         name = next(each for each in before if without_numbers(each) == lacking[0])
@@ -228,7 +270,10 @@ def _compare(result: Assessment, held: list[Contents], older: list[Candidate], r
     elif may_be_cut and stale and record.save_at(candidate.path) is not None:
         result.gap = f"it was overwritten only in part: {stale[0]} is from the previous save"
     elif short := _shorter_file(candidate, held, before):
-        result.doubt = f"{short} is smaller than in the previous save, and its format does not show whether it is whole"
+        result.doubt = (
+            f"{short} is smaller than in the previous save, and its format does not show whether "
+            "it is whole"
+        )
     elif may_be_cut and not (before or is_finished or is_seen):
         result.doubt = "the launch ended while it may have been writing this first save"
     if may_be_cut and before and result.doubt:
@@ -240,7 +285,9 @@ def _shorter_file(candidate: Candidate, held: list[Contents], before: dict[str, 
     for name, (size, _) in before.items():
         sizes[without_numbers(name)] = min(size, sizes.get(without_numbers(name), size))
     for (name, (size, _)), each in zip(candidate.versions.items(), held):
-        is_checked = each.kind != Kind.UNKNOWN or name.endswith(".distcp") or size < contents.HEAD_BYTES
+        is_checked = (
+            each.kind != Kind.UNKNOWN or name.endswith(".distcp") or size < contents.HEAD_BYTES
+        )
         if not is_checked and size < sizes.get(without_numbers(name), 0):
             return name
     return ""
@@ -251,9 +298,13 @@ def path_for_script(chosen: Assessment, record: Record, root: Path) -> Path | No
     candidate = chosen.candidate
     path, directory = candidate.path, candidate.path.parent
     if candidate.is_directory and not STEP_NAME.fullmatch(path.name):
-        for file in candidate.files:  # lr_step30/model.pt is overwritten, and has only now reached step 30
+        for file in candidate.files:
+            # lr_step30/model.pt is overwritten, and has only now reached step 30
             earlier = record.save_at(file.path)
-            if earlier is not None and earlier.files[file.path.name] != [file.size, file.modified_ns]:
+            if earlier is not None and earlier.files[file.path.name] != [
+                file.size,
+                file.modified_ns,
+            ]:
                 return file.path
     is_numbered = re.search(r"\d", path.stem) and not re.search("rank|shard", path.stem)
     if candidate.is_declared or candidate.is_directory or directory == root or is_numbered:

@@ -1,4 +1,5 @@
-"""Reads what a file holds, and whether it is whole. It reads only headers and pickles, and executes nothing."""
+"""Reads what a file holds, and whether it is whole. It reads only headers and pickles, and executes
+nothing."""
 
 from __future__ import annotations
 
@@ -94,24 +95,30 @@ def _read_zip(stream: IO[bytes]) -> Contents:
     with zipfile.ZipFile(stream) as archive:
         name = next((each for each in archive.namelist() if each.endswith("/data.pkl")), None)
         if name is None and all(each.endswith(".npy") for each in archive.namelist()):
-            return _of_objects(Summary(tensors=[each.removesuffix(".npy") for each in archive.namelist()]))
+            return _of_objects(
+                Summary(tensors=[each.removesuffix(".npy") for each in archive.namelist()])
+            )
         if name is None:
             return OPAQUE_OBJECTS
         try:
             summary = summarise(Unpickler(archive.open(name)).load())
-        except (pickle.UnpicklingError, AttributeError, LookupError, TypeError, ValueError):  # an unusual class
+        except (pickle.UnpicklingError, AttributeError, LookupError, TypeError, ValueError):
+            # an unusual class
             return replace(OPAQUE_OBJECTS, has_optimizer=b"param_groups" in archive.read(name))
         steps = summary.optimizer_steps
         for index, step in enumerate(steps):
             if isinstance(step, Storage) and (step.type_name, step.values) == ("FloatStorage", 1):
-                (steps[index],) = struct.unpack("f", archive.read(f"{name.removesuffix('.pkl')}/{step.key}"))
+                (steps[index],) = struct.unpack(
+                    "f", archive.read(f"{name.removesuffix('.pkl')}/{step.key}")
+                )
     if counted := [each for each in steps if isinstance(each, (int, float))]:
         summary.counters["optimizer"] = sum(counted)
     return _of_objects(summary)
 
 
 def _read_pickle(stream: IO[bytes], size: int) -> Contents:
-    """The old format of torch.save() has five pickles, of which the fourth is the object, and then the storages."""
+    """The old format of torch.save() has five pickles, of which the fourth is the object, and then
+    the storages."""
     is_old_torch = stream.read(14)[4:] == OLD_TORCH_MAGIC.to_bytes(10, "little")
     if size > LARGEST_PARSED_BYTES and not is_old_torch:
         return UNKNOWN_FORMAT
@@ -126,7 +133,10 @@ def _read_pickle(stream: IO[bytes], size: int) -> Contents:
     if not is_old_torch:
         return _of_objects(summarise(objects[0]))
     storages = readers[3].storages.values()
-    data_bytes = sum(8 + each.values * ELEMENT_BYTES.get(each.type_name.removesuffix("Storage"), 1) for each in storages)
+    data_bytes = sum(
+        8 + each.values * ELEMENT_BYTES.get(each.type_name.removesuffix("Storage"), 1)
+        for each in storages
+    )
     if size < stream.tell() + data_bytes:
         raise EOFError
     return _of_objects(summarise(objects[3]))
@@ -177,7 +187,9 @@ def _read_other(stream: IO[bytes], head: bytes, file: File) -> Contents:
     if STATE_SUFFIX.search(name):
         may_be_cut = any(magic.startswith(head) for magic in (ZIP, PICKLE, NUMPY, HDF5))
         is_unused_shard = name.endswith(".distcp")  # a rank may have nothing to write
-        return replace(UNKNOWN_FORMAT, damage=TRUNCATED if may_be_cut and not is_unused_shard else "")
+        return replace(
+            UNKNOWN_FORMAT, damage=TRUNCATED if may_be_cut and not is_unused_shard else ""
+        )
     if re.search(rb"[\x00-\x06\x0e-\x1a]", head) or head == PICKLE:
         return UNKNOWN_FORMAT
     is_one_line = len(head.splitlines()) == 1 and file.size < HEAD_BYTES
@@ -207,7 +219,9 @@ def is_log_or_media(name: str) -> bool:
     if STATE_SUFFIX.search(name):
         return False
     media_type = mimetypes.types_map.get(os.path.splitext(name)[1].lower(), "")
-    return bool(LOG_NAME.search(name)) or media_type.startswith(("image/", "audio/", "video/", "application/pdf"))
+    return bool(LOG_NAME.search(name)) or media_type.startswith(
+        ("image/", "audio/", "video/", "application/pdf")
+    )
 
 
 @functools.lru_cache(maxsize=1 << 16)

@@ -1,7 +1,9 @@
-"""Chooses the checkpoint from which a script resumes. docs/guides/resuming-scripts.md states the rule.
+"""Chooses the checkpoint from which a script resumes. docs/guides/resuming-scripts.md states the
+rule.
 
-What the user declares comes first, then what Lockstep saw being saved, and then the files themselves. The result is
-the newest complete checkpoint, or nothing if no file can be one. In any other case the finder does not choose.
+What the user declares comes first, then what Lockstep saw being saved, and then the files
+themselves. The result is the newest complete checkpoint, or nothing if no file can be one. In any
+other case the finder does not choose.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ class Order(enum.Enum):
 
 def order_of(first: dict[str, float], second: dict[str, float]) -> Order:
     """Compares the counters that both have."""
-    signs = {(first[key] > second[key]) - (first[key] < second[key]) for key in first.keys() & second.keys()}
+    signs = {
+        (first[key] > second[key]) - (first[key] < second[key])
+        for key in first.keys() & second.keys()
+    }
     if signs == {0}:
         return Order.EQUAL
     signs.discard(0)
@@ -45,8 +50,10 @@ class Choice:
 
     chosen: Assessment | None = None
     path: Path | None = None  # for the script
-    rejected: dict[Path, str] = field(default_factory=dict)  # with the reasons; if one is chosen, only newer ones
-    examples: list[Assessment] = field(default_factory=list)  # complete candidates that the user could name
+    # with the reasons; if one is chosen, only newer ones
+    rejected: dict[Path, str] = field(default_factory=dict)
+    # complete candidates that the user could name
+    examples: list[Assessment] = field(default_factory=list)
     has_rivals: bool = False  # which does not matter to a script that needs no path
 
     @property
@@ -66,7 +73,8 @@ class Finder:
     """Applies the rule to one place and one record."""
 
     def __init__(self, place: Place, record: Record, is_named: bool = True) -> None:
-        """`is_named` says whether the user has named the place. If not, saves outside it count too."""
+        """`is_named` says whether the user has named the place. If not, saves outside it count
+        too."""
         self.place = place
         self.record = record
         self.is_named = is_named
@@ -80,7 +88,9 @@ class Finder:
         found.update((each.path, each) for each in _candidates_at(recorded))
         for save in self.record.saves:
             if save.declared and (declared := candidate_at(Path(save.path), is_declared=True)):
-                found = {path: each for path, each in found.items() if not path.is_relative_to(save.path)}
+                found = {
+                    path: each for path, each in found.items() if not path.is_relative_to(save.path)
+                }
                 found[declared.path] = declared
         return list(found.values())
 
@@ -118,10 +128,16 @@ class Finder:
             conflicts = {chosen.candidate.path: "the script may expect this file, or its directory"}
             examples = [chosen]
         if conflicts and needs_path:
-            unlikely = {each.candidate.path for each in assessed if each.is_complete and each.grade == Grade.DOUBTFUL}
+            unlikely = {
+                each.candidate.path
+                for each in assessed
+                if each.is_complete and each.grade == Grade.DOUBTFUL
+            }
             reasons = {path: why for path, why in reasons.items() if path not in unlikely}
             return Choice(rejected=conflicts | reasons, examples=examples)
-        newer = [each for each in assessed if each.time_ns >= chosen.time_ns and not each.is_complete]
+        newer = [
+            each for each in assessed if each.time_ns >= chosen.time_ns and not each.is_complete
+        ]
         skipped = {each.candidate.path: _objection(each) for each in newer}
         return Choice(chosen, path or chosen.candidate.path, skipped, has_rivals=bool(conflicts))
 
@@ -132,9 +148,12 @@ class Finder:
         return not candidate.is_aside or self.record.is_familiar(candidate)
 
     def _declared_first(self, candidates: list[Candidate]) -> list[Candidate]:
-        """After a kill, a save that the script has not yet passed to lockstep.saved() does not count."""
+        """After a kill, a save that the script has not yet passed to lockstep.saved() does not
+        count."""
         saves = [each for each in self.record.saves if each.step > 0 or each.declared]
-        declared = [each for each in candidates if each.is_declared and self.record.save_at(each.path)]
+        declared = [
+            each for each in candidates if each.is_declared and self.record.save_at(each.path)
+        ]
         if not (saves and saves[-1].declared and declared):
             return candidates
         series = {each.series for each in declared}
@@ -142,14 +161,19 @@ class Finder:
         return declared + [each for each in others if not self.record.may_be_cut(each)]
 
     def _contenders(self, members: list[Candidate]) -> Iterator[Assessment]:
-        """Assesses a series down to its newest full checkpoint, by time and by number. The others are not opened."""
+        """Assesses a series down to its newest full checkpoint, by time and by number. The others
+        are not opened."""
         done: dict[Path, Assessment] = {}
         for ordered in members, sorted(members, key=lambda each: each.numbers, reverse=True):
             for index, candidate in enumerate(ordered):
                 if candidate.path not in done:
-                    done[candidate.path] = assess(candidate, predecessors(ordered, index), self.record)
+                    done[candidate.path] = assess(
+                        candidate, predecessors(ordered, index), self.record
+                    )
                     yield done[candidate.path]
-                if done[candidate.path].grade >= Grade.PAIRED and not _objection(done[candidate.path]):
+                if done[candidate.path].grade >= Grade.PAIRED and not _objection(
+                    done[candidate.path]
+                ):
                     break
 
     @staticmethod
@@ -160,10 +184,16 @@ class Finder:
         return assessed.grade > Grade.HARMLESS
 
     def _missed(self) -> list[Assessment]:
-        """Returns the newest complete member of each series that is a checkpoint, but not in the place."""
+        """Returns the newest complete member of each series that is a checkpoint, but not in the
+        place."""
         missed = []
-        for members in by_series([each for each in self.unmatched() if not self.record.ignores(each)]).values():
-            assessed = (assess(each, predecessors(members, index), self.record) for index, each in enumerate(members))
+        for members in by_series(
+            [each for each in self.unmatched() if not self.record.ignores(each)]
+        ).values():
+            assessed = (
+                assess(each, predecessors(members, index), self.record)
+                for index, each in enumerate(members)
+            )
             newest = next((each for each in assessed if each.is_complete), None)
             if newest is None:
                 continue
@@ -176,8 +206,11 @@ class Finder:
         """A directory that cannot be listed is not empty."""
         return Listing(self.place.directory).errors if self.place.is_pattern else self.place.errors
 
-    def _newest(self, usable: list[Assessment], needs_path: bool) -> tuple[Assessment, dict[Path, str]]:
-        """`usable` is sorted newest first. Also returns a conflict between two of them, if there is one."""
+    def _newest(
+        self, usable: list[Assessment], needs_path: bool
+    ) -> tuple[Assessment, dict[Path, str]]:
+        """`usable` is sorted newest first. Also returns a conflict between two of them, if there is
+        one."""
         grade = max(each.grade for each in usable)
         rivals = [each for each in usable if each.grade == grade]
         if grade < Grade.FULL:
@@ -187,20 +220,33 @@ class Finder:
             winner = self._between(newest, older, needs_path)
             if isinstance(winner, str):
                 conflict = {newest.candidate.path: winner.format(older.candidate.path.name)}
-                return newest, {**conflict, older.candidate.path: f"it is older than {newest.candidate.path.name}"}
+                return newest, {
+                    **conflict,
+                    older.candidate.path: f"it is older than {newest.candidate.path.name}",
+                }
             newest = winner
         return newest, {}
 
     def _between(self, new: Assessment, old: Assessment, needs_path: bool) -> Assessment | str:
-        """Returns the one to resume from, or why that cannot be decided. `new` was written later."""
-        same_save = new.save and old.save and (new.save.launch, new.save.step) == (old.save.launch, old.save.step)
+        """Returns the one to resume from, or why that cannot be decided. `new` was written
+        later."""
+        same_save = (
+            new.save
+            and old.save
+            and (new.save.launch, new.save.step) == (old.save.launch, old.save.step)
+        )
         if new.save is not None and not same_save:
             return new
         order = order_of(new.counters, old.counters)
         together = same_save or new.time_ns == old.time_ns
         if order == Order.BEHIND:  # a copy
             return old if old.save or together else "it is the newest, but has fewer steps than {}"
-        differ = new.model and old.model and new.model != old.model and new.candidate.series != old.candidate.series
+        differ = (
+            new.model
+            and old.model
+            and new.model != old.model
+            and new.candidate.series != old.candidate.series
+        )
         if differ and needs_path and order != Order.AHEAD and not (new.is_best or old.is_best):
             return "it holds another model than {}"
         if order == Order.EQUAL or (together and order == Order.UNKNOWN):
@@ -210,24 +256,47 @@ class Finder:
             return "it is newer than {}, but this run was not seen to save it"
         return new
 
-    def _obstacles(self, chosen: Assessment, assessed: list[Assessment], series: Container[str]) -> dict[Path, str]:
-        """Returns what may be a better checkpoint than the chosen one, so that resuming could lose work."""
+    def _obstacles(
+        self, chosen: Assessment, assessed: list[Assessment], series: Container[str]
+    ) -> dict[Path, str]:
+        """Returns what may be a better checkpoint than the chosen one, so that resuming could lose
+        work."""
         own = chosen.candidate.series
-        lesser = {chosen.candidate.path: "it has no optimizer state, and may not be what the script resumes from"}
+        lesser = {
+            chosen.candidate.path: (
+                "it has no optimizer state, and may not be what the script resumes from"
+            )
+        }
         for other in assessed:
             may_be_later = order_of(other.counters, chosen.counters) in (Order.AHEAD, Order.UNKNOWN)
-            if other.doubt and other.grade >= chosen.grade and other.time_ns >= chosen.time_ns and may_be_later:
+            if (
+                other.doubt
+                and other.grade >= chosen.grade
+                and other.time_ns >= chosen.time_ns
+                and may_be_later
+            ):
                 return {chosen.candidate.path: f"it is older than {other.candidate.path.name}"}
             if chosen.grade == Grade.FULL or other.candidate.series == own or other.is_best:
                 continue
             was_latest = other.candidate.series == without_numbers(self.record.latest or "")
             if chosen.save is not None and other.time_ns < chosen.time_ns and not was_latest:
                 continue
-            is_binary = chosen.grade == Grade.NAMED and other.grade == Grade.DOUBTFUL and other.model
-            if is_binary or other.damage or (other.grade > chosen.grade and not other.candidate.is_temporary):
+            is_binary = (
+                chosen.grade == Grade.NAMED and other.grade == Grade.DOUBTFUL and other.model
+            )
+            if (
+                is_binary
+                or other.damage
+                or (other.grade > chosen.grade and not other.candidate.is_temporary)
+            ):
                 return lesser
         latest = self.record.latest
-        if chosen.grade < Grade.FULL and latest and not Path(latest).exists() and without_numbers(latest) not in series:
+        if (
+            chosen.grade < Grade.FULL
+            and latest
+            and not Path(latest).exists()
+            and without_numbers(latest) not in series
+        ):
             return {Path(latest): "it was the latest checkpoint, but no longer exists", **lesser}
         return {}
 

@@ -1,8 +1,8 @@
 """Groups the files in the place where a script saves into candidates for a checkpoint.
 
-A candidate is a file, a file with its companions such as `optimizer.pt`, or a directory such as `checkpoint-500`.
-Candidates whose paths differ only in their numbers form a series. Names can make something a candidate, but
-finder.py decides whether it is a checkpoint.
+A candidate is a file, a file with its companions such as `optimizer.pt`, or a directory such as
+`checkpoint-500`. Candidates whose paths differ only in their numbers form a series. Names can make
+something a candidate, but finder.py decides whether it is a checkpoint.
 """
 
 from __future__ import annotations
@@ -27,12 +27,21 @@ STEP_NAME = re.compile(rf"((global_?)?{STEP_WORD}[=_+-]?\d[\d._+-]*)+|.*\.ckpt",
 # An experiment may have such a name too: lr_step30, resnet_epochs90.
 ENDS_IN_STEP = re.compile(rf"({STEP_WORD})([a-z]*)[=_-]?(\d+)$", re.IGNORECASE)
 POINTER_NAME = re.compile(r"(?<![a-z])(last|latest|best)(?![a-z])", re.IGNORECASE)
-CHECKPOINT_WORD = re.compile(rf"(?<![a-z])({STEP_WORD}|snapshot|state|last|latest)s?(?![a-z])", re.IGNORECASE)
+CHECKPOINT_WORD = re.compile(
+    rf"(?<![a-z])({STEP_WORD}|snapshot|state|last|latest)s?(?![a-z])", re.IGNORECASE
+)
 # A name that says nothing but "checkpoint", unlike `predictions_epoch3`.
-PLAIN_NAME = re.compile(rf"({STEP_WORD}|snapshot|state|last|latest|model|train(ing)?|global|pth|[\d._=+-])+", re.I)
-COMPANION = re.compile(r"(opt|optim(izer)?|(lr_)?scheduler|scaler|rng|training_args|trainer_state)([\d._-]|$)")
-TEMPORARY = re.compile(r"\.(tmp|temp|part|partial|incomplete)[/._-]|/tmp([._-]|[a-z0-9_]{8}/)|[_-]tmp/|/\.[^/]*/$")
-# These files show that their directory is one checkpoint, of torch.distributed.checkpoint or of Accelerate.
+PLAIN_NAME = re.compile(
+    rf"({STEP_WORD}|snapshot|state|last|latest|model|train(ing)?|global|pth|[\d._=+-])+", re.I
+)
+COMPANION = re.compile(
+    r"(opt|optim(izer)?|(lr_)?scheduler|scaler|rng|training_args|trainer_state)([\d._-]|$)"
+)
+TEMPORARY = re.compile(
+    r"\.(tmp|temp|part|partial|incomplete)[/._-]|/tmp([._-]|[a-z0-9_]{8}/)|[_-]tmp/|/\.[^/]*/$"
+)
+# These files show that their directory is one checkpoint, of torch.distributed.checkpoint or of
+# Accelerate.
 MEMBER = re.compile(r".*\.distcp|optimizer\.bin|random_states_\d+\.pkl")
 LINKED_ENTRIES = 2000  # to list behind a link that may lead to a data set
 
@@ -77,7 +86,10 @@ class Candidate:
     def versions(self) -> dict[str, list[int]]:
         """The size and the time of each file, by its name within the candidate."""
         directory = self.path if self.is_directory else self.path.parent
-        return {str(file.path.relative_to(directory)): [file.size, file.modified_ns] for file in self.files}
+        return {
+            str(file.path.relative_to(directory)): [file.size, file.modified_ns]
+            for file in self.files
+        }
 
     @functools.cached_property
     def signature(self) -> int:
@@ -95,7 +107,8 @@ def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
 
 
 def is_one_save(directory: Path, files: list[File]) -> bool | None:
-    """Tells `gpt_step_30`, which is one save, from the experiment `lr_step30`. Returns None if its files do not."""
+    """Tells `gpt_step_30`, which is one save, from the experiment `lr_step30`. Returns None if its
+    files do not."""
     name = ENDS_IN_STEP.search(directory.name)
     if name is None:
         return False
@@ -105,7 +118,11 @@ def is_one_save(directory: Path, files: list[File]) -> bool | None:
         if POINTER_NAME.search(file.path.name) or (own and int(own[3]) != number):
             return False
     counters = contents.of(max(files, key=lambda each: each.modified_ns)).counters
-    values = [value for key, value in counters.items() if word[:4] in key or word in ("checkpoint", "ckpt")]
+    values = [
+        value
+        for key, value in counters.items()
+        if word[:4] in key or word in ("checkpoint", "ckpt")
+    ]
     if any(abs(value - number) <= 1 for value in values):
         return None if is_plural else True
     return False if values or is_plural else None
@@ -116,7 +133,8 @@ class _Directories:
 
     def __init__(self, root: Path, files: list[File]) -> None:
         self.root = root
-        self.files: dict[Path, list[File]] = collections.defaultdict(list)  # those that may hold tensors
+        # those that may hold tensors
+        self.files: dict[Path, list[File]] = collections.defaultdict(list)
         for file in files:
             if STATE_SUFFIX.search(file.path.name):
                 self.files[file.path.parent].append(file)
@@ -125,8 +143,15 @@ class _Directories:
             for each in self._down_to(directory):
                 self.below[each] += inside
         directories = self.below.keys() - {root}
-        self.series = collections.Counter((each.parent, without_numbers(each.name)) for each in directories)
-        self.outer = {outer for each in directories if STEP_NAME.fullmatch(each.name) for outer in each.parents}
+        self.series = collections.Counter(
+            (each.parent, without_numbers(each.name)) for each in directories
+        )
+        self.outer = {
+            outer
+            for each in directories
+            if STEP_NAME.fullmatch(each.name)
+            for outer in each.parents
+        }
         self.owner_of = functools.cache(self._owner_of)
 
     def _down_to(self, directory: Path) -> list[Path]:
@@ -148,14 +173,19 @@ class _Directories:
         if not below or any(name.isdigit() or ENDS_IN_STEP.search(name) for name in inner):
             return False
         verdict = is_one_save(directory, below)
-        return self.series[directory.parent, without_numbers(directory.name)] > 1 if verdict is None else verdict
+        return (
+            self.series[directory.parent, without_numbers(directory.name)] > 1
+            if verdict is None
+            else verdict
+        )
 
     def _owner_of(self, directory: Path) -> Path | None:
         return next(filter(self._is_checkpoint, self._down_to(directory)), None)
 
 
 def checkpoint_of(file: Path, root: Path) -> Path:
-    """Returns the directory below `root` that is a checkpoint and has this file, or else the file. It need not exist."""
+    """Returns the directory below `root` that is a checkpoint and has this file, or else the file.
+    It need not exist."""
     if not file.parent.is_relative_to(root):
         root = Path(os.path.commonpath([root, file.parent]))
     beside = [File(file, 0, 0), *Listing(file.parent, LINKED_ENTRIES).files]
@@ -172,14 +202,19 @@ def is_companion(file: File) -> bool:
 
 
 def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:
-    """Joins `model_10.pt` and `optimizer_10.pt`. It opens one file of each series, and those that have companions."""
-    largest = {without_numbers(str(file.path)): file for file in sorted(files, key=lambda each: each.size)}
+    """Joins `model_10.pt` and `optimizer_10.pt`. It opens one file of each series, and those that
+    have companions."""
+    largest = {
+        without_numbers(str(file.path)): file for file in sorted(files, key=lambda each: each.size)
+    }
     saves = collections.defaultdict(list)
     for file in files:
         number = re.search(r"\d+", file.path.stem)
         saves[file.path.parent, number and int(number[0]), "best" in file.path.name].append(file)
     for together in saves.values():
-        companions = [file for file in together if is_companion(largest[without_numbers(str(file.path))])]
+        companions = [
+            file for file in together if is_companion(largest[without_numbers(str(file.path))])
+        ]
         others = [file for file in together if file not in companions] if companions else together
         weights = [file for file in others if companions and _has_only_weights(file)]
         if len(weights) > 1:  # the others are exports, or initial weights
@@ -207,7 +242,8 @@ def _grouped(root: Path, files: list[File]) -> Iterator[Candidate]:
 
 
 class Place:
-    """The value of --checkpoints: a directory to search, or a pattern of which each match is a checkpoint."""
+    """The value of --checkpoints: a directory to search, or a pattern of which each match is a
+    checkpoint."""
 
     def __init__(self, text: str) -> None:
         self.path = Path(text).absolute()
@@ -251,7 +287,9 @@ class Place:
         """In a directory, it lists at most `limit` entries."""
         found = self._matches() if self.is_pattern else self._search(limit)
         directory = self.directory
-        ignores_names = self.is_pattern and TEMPORARY.search(f"/{self.path.relative_to(directory)}/")
+        ignores_names = self.is_pattern and TEMPORARY.search(
+            f"/{self.path.relative_to(directory)}/"
+        )
         for index, candidate in enumerate(found):
             relative = candidate.path.relative_to(directory)
             if relative.parts and TEMPORARY.search(f"/{relative}/") and not ignores_names:
@@ -279,4 +317,7 @@ class Place:
                 unnamed.append(link)
         grouped = _grouped(self.path, files)
         found = [replace(each, is_aside=is_aside(each.path, self.path)) for each in grouped]
-        return [replace(each, is_linked=True) if any(map(each.path.is_relative_to, unnamed)) else each for each in found]
+        return [
+            replace(each, is_linked=True) if any(map(each.path.is_relative_to, unnamed)) else each
+            for each in found
+        ]

@@ -33,7 +33,8 @@ def is_aside(path: Path, root: Path) -> bool:
 
 
 class Listing:
-    """Lists breadth first, until it has seen `limit` entries. It notes what it has not looked into."""
+    """Lists breadth first, until it has seen `limit` entries. It notes what it has not looked
+    into."""
 
     def __init__(self, root: Path, limit: float = math.inf, with_logs: bool = False) -> None:
         """Without `with_logs`, it skips logs and media, which saves a system call for each."""

@@ -11,7 +11,8 @@ from typing import IO, Any, NamedTuple
 
 COUNTER = re.compile(r"(global_?|start_)?(step|epoch|iter(ation)?)(_num)?|global_steps")
 DEEPEST_COUNTER = 2  # deeper ones belong to configurations and schedulers
-ARRAY_BUILDERS = ("_reconstruct", "_frombuffer", "_load_from_bytes")  # of NumPy, and of a tensor in a plain pickle
+# of NumPy, and of a tensor in a plain pickle
+ARRAY_BUILDERS = ("_reconstruct", "_frombuffer", "_load_from_bytes")
 MOST_OBJECTS = 200_000
 MOST_ITEMS = 2000  # of one list; a longer one is a history
 SAMPLED_STATES = 8  # of one optimizer, since some parameters may be frozen
@@ -79,7 +80,8 @@ class Summary:
     values: int = 0
     has_optimizer: bool = False
     is_only_optimizer: bool = False
-    optimizer_steps: list[Any] = field(default_factory=list)  # numbers or Storages, of some parameters
+    # numbers or Storages, of some parameters
+    optimizer_steps: list[Any] = field(default_factory=list)
     counters: dict[str, float] = field(default_factory=dict)
 
 

@@ -1,4 +1,5 @@
-"""The record of a run's saves, which rank 0 keeps in the run directory for later launches and for the Slurm job."""
+"""The record of a run's saves, which rank 0 keeps in the run directory for later launches and for
+the Slurm job."""
 
 from __future__ import annotations
 
@@ -16,7 +17,8 @@ from ..._base.library import CHECKPOINT, LockstepError
 from ..options import SCRIPT_FILE
 from .layout import Candidate, shown, without_numbers
 
-RECORD_FILE = ".saves.json"  # hidden, because stored batch scripts take any other JSON file for a checkpoint
+# hidden, because stored batch scripts take any other JSON file for a checkpoint
+RECORD_FILE = ".saves.json"
 FORMAT = 1
 MOST_SAVES = 64
 MOST_OTHER_RUNS = 2000
@@ -58,13 +60,17 @@ class Record:
     command: list[str] = field(default_factory=list)  # of the last launch that has made a step
     start_from: str = ""  # the value of that option, once it has been applied
     saves: list[Save] = field(default_factory=list)  # oldest first
-    # These four map a path to its Candidate.signature, so that an entry lapses when the file is written again.
+    # These four map a path to its Candidate.signature, so that an entry lapses when the file is
+    # written again.
     ignored: dict[str, int] = field(default_factory=dict)  # no checkpoints
     seen: dict[str, int] = field(default_factory=dict)  # all that the last launch found at rest
-    suspects: dict[str, int] = field(default_factory=dict)  # what earlier launches may have left unfinished
-    nonfinite: dict[str, int] = field(default_factory=dict)  # saved while the weights were NaN or Inf
+    # what earlier launches may have left unfinished
+    suspects: dict[str, int] = field(default_factory=dict)
+    # saved while the weights were NaN or Inf
+    nonfinite: dict[str, int] = field(default_factory=dict)
     nonfinite_step: int = 0  # of the last launch, since which they have been so; 0: they are finite
-    elsewhere: list[str] = field(default_factory=list)  # what torch.save() has written outside --checkpoints
+    # what torch.save() has written outside --checkpoints
+    elsewhere: list[str] = field(default_factory=list)
 
     @staticmethod
     def read(directory: Path) -> Record:
@@ -92,9 +98,12 @@ class Record:
         return next((each for each in self.saves if each.path == str(path)), None)
 
     def save_of(self, candidate: Candidate) -> Save | None:
-        """Returns the save whose files are still unchanged. Files that were added later do not matter."""
+        """Returns the save whose files are still unchanged. Files that were added later do not
+        matter."""
         save = self.save_at(candidate.path)
-        if save is None or any(candidate.versions.get(name) != version for name, version in save.files.items()):
+        if save is None or any(
+            candidate.versions.get(name) != version for name, version in save.files.items()
+        ):
             return None
         return save
 
@@ -134,7 +143,9 @@ class Record:
         return save.launch == self.launch and 0 < self.nonfinite_step <= save.step
 
     def list_nonfinite(self, candidates: list[Candidate]) -> None:
-        self.nonfinite = {str(each.path): each.signature for each in candidates if self.is_nonfinite(each)}
+        self.nonfinite = {
+            str(each.path): each.signature for each in candidates if self.is_nonfinite(each)
+        }
 
     def end_nonfinite(self, candidates: list[Candidate]) -> None:
         """Later saves are good again."""

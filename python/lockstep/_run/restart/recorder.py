@@ -1,7 +1,8 @@
 """Keeps the record of a script's saves up to date, on rank 0.
 
-It looks at the files at the end of a step, when no rank is in the middle of a synchronous save: after each step that
-follows a call of torch.save(), and otherwise every few seconds. Whatever has changed and is complete has been saved.
+It looks at the files at the end of a step, when no rank is in the middle of a synchronous save:
+after each step that follows a call of torch.save(), and otherwise every few seconds. Whatever has
+changed and is complete has been saved.
 """
 
 from __future__ import annotations
@@ -52,9 +53,12 @@ class Recorder(Observer):
         self.saves = saves
         self.directory = directory
         self.lock = threading.RLock()
-        self.reading: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext  # around its own reads
-        self.unconfirmed: dict[Path, int] = {}  # they differ from the previous save, and may still grow
-        self.destinations: dict[Path, int] = {}  # of torch.save() outside the place, with their inodes
+        # around its own reads
+        self.reading: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext
+        # they differ from the previous save, and may still grow
+        self.unconfirmed: dict[Path, int] = {}
+        # of torch.save() outside the place, with their inodes
+        self.destinations: dict[Path, int] = {}
         self.newest: Assessment | None = None
         self.status: dict[str, object] = {}  # the latest save of this launch, for `lockstep watch`
         self.is_declaring = False  # the script has called lockstep.saved()
@@ -88,14 +92,17 @@ class Recorder(Observer):
         if self.newest is not None and self.newest.save is None and not choice.has_rivals:
             record.add(self.newest.candidate, step=0)
         if record.ignored:
-            record.ignored = _signatures(filter(record.ignores, candidates + self.finder.unmatched()))
+            record.ignored = _signatures(
+                filter(record.ignores, candidates + self.finder.unmatched())
+            )
         record.suspects = _signatures(filter(record.may_be_cut, candidates))
         record.seen = _signatures(candidates)
         record.phase = STARTING
         self._write()
 
     def _ignore_new(self, candidates: list[Candidate]) -> None:
-        """What is written before the first step is no checkpoint, unless it is in the series of the one just loaded."""
+        """What is written before the first step is no checkpoint, unless it is in the series of the
+        one just loaded."""
         record = self.record
         resumed = self.newest.candidate.series if self.newest else None
         for each in candidates:
@@ -146,7 +153,8 @@ class Recorder(Observer):
 
     @isolated
     def declare(self, path: Path) -> str:
-        """Records a call of lockstep.saved(). Returns why the path is no complete checkpoint, or nothing."""
+        """Records a call of lockstep.saved(). Returns why the path is no complete checkpoint, or
+        nothing."""
         with self.lock, self.reading():
             candidate = candidate_at(path, is_declared=True)
             if candidate is None:
@@ -161,7 +169,8 @@ class Recorder(Observer):
 
     @isolated
     def avoid_saves(self, step: int) -> None:
-        """No launch resumes from what is saved after this step. With 0, the weights have recovered. Any thread."""
+        """No launch resumes from what is saved after this step. With 0, the weights have recovered.
+        Any thread."""
         with self.lock, self.reading():
             self._scan(is_last=False)  # the saves that precede it
             candidates = self.finder.candidates()
@@ -173,17 +182,27 @@ class Recorder(Observer):
 
     @isolated
     def end(self, in_order: bool) -> None:
-        """`in_order` means that the script has ended on all ranks, so that no save is in progress."""
+        """`in_order` means that the script has ended on all ranks, so that no save is in
+        progress."""
         with self.lock, self.reading():
             if in_order:
                 self._scan(is_last=True)
                 self.record.phase = ENDED
-            elif self.is_due and self.saves.steps > 0 and time.time() - self.saves.time_s > SCAN_EVERY_S:
-                self._scan(is_last=False)  # the script has saved, and was then stopped in a long evaluation
+            elif (
+                self.is_due
+                and self.saves.steps > 0
+                and time.time() - self.saves.time_s > SCAN_EVERY_S
+            ):
+                # the script has saved, and was then stopped in a long evaluation
+                self._scan(is_last=False)
             else:
                 candidates = self.finder.candidates()
                 if self.saves.steps == 0 and _has_created_optimizer():
-                    doubtful = [each for each in candidates if assess(each, [], self.record).grade == Grade.DOUBTFUL]
+                    doubtful = [
+                        each
+                        for each in candidates
+                        if assess(each, [], self.record).grade == Grade.DOUBTFUL
+                    ]
                     self._ignore_new(doubtful)
                 self._update(candidates, self._has_new_steps())
             self._write()
@@ -194,9 +213,15 @@ class Recorder(Observer):
             return False
         path = str(checkpoint_of(file, Path.cwd()))
         before = self.record.elsewhere
-        alike = [each for each in before if each != path and without_numbers(each) == without_numbers(path)]
+        alike = [
+            each
+            for each in before
+            if each != path and without_numbers(each) == without_numbers(path)
+        ]
         dropped = {path, *alike[:-MOST_OF_A_SERIES]}
-        self.record.elsewhere = [*(each for each in before if each not in dropped), path][-MOST_ELSEWHERE:]
+        self.record.elsewhere = [*(each for each in before if each not in dropped), path][
+            -MOST_ELSEWHERE:
+        ]
         return path not in before
 
     def _follow_renames(self) -> None:
@@ -219,7 +244,9 @@ class Recorder(Observer):
             for members in by_series(candidates).values():
                 for index, each in reversed(list(enumerate(members))):
                     if self.record.seen.get(str(each.path)) != each.signature:
-                        assessed = assess(each, predecessors(members, index), self.record, is_seen=True)
+                        assessed = assess(
+                            each, predecessors(members, index), self.record, is_seen=True
+                        )
                         changed |= self._consider(assessed, was_due, is_last)
             if self.record.nonfinite_step:
                 self.record.list_nonfinite(candidates)
@@ -228,11 +255,16 @@ class Recorder(Observer):
                 self._write()
 
     def _consider(self, assessed: Assessment, was_due: bool, is_last: bool) -> bool:
-        """Records a candidate that has changed, if it is a complete save. Returns whether it has been dealt with."""
+        """Records a candidate that has changed, if it is a complete save. Returns whether it has
+        been dealt with."""
         candidate = assessed.candidate
         if assessed.damage or candidate.is_temporary:
             return False
-        if assessed.gap and not is_last and self.unconfirmed.get(candidate.path) != candidate.signature:
+        if (
+            assessed.gap
+            and not is_last
+            and self.unconfirmed.get(candidate.path) != candidate.signature
+        ):
             self.unconfirmed[candidate.path] = candidate.signature
             return False
         self.record.seen[str(candidate.path)] = candidate.signature
@@ -240,26 +272,42 @@ class Recorder(Observer):
             return assessed.grade == Grade.DOUBTFUL
         if assessed.save is not None:  # it has only gained files
             if self.newest is not None and self.newest.candidate.path == candidate.path:
-                added = {name: each for name, each in candidate.versions.items() if STATE_SUFFIX.search(name)}
+                added = {
+                    name: each
+                    for name, each in candidate.versions.items()
+                    if STATE_SUFFIX.search(name)
+                }
                 assessed.save.files.update(added)
             return True
-        is_behind = self.newest is not None and order_of(assessed.counters, self.newest.counters) == Order.BEHIND
-        if is_behind and self.saves.step > 0 and not was_due:  # somebody has copied an older checkpoint
+        is_behind = (
+            self.newest is not None
+            and order_of(assessed.counters, self.newest.counters) == Order.BEHIND
+        )
+        if is_behind and self.saves.step > 0 and not was_due:
+            # somebody has copied an older checkpoint
             return False
         self.record.add(candidate, self.saves.step_of(candidate, is_last_save=was_due))
         return True
 
     def _has_new_steps(self) -> bool:
-        """Saving again without a new step is no progress, unless the script has no steps that could be counted."""
+        """Saving again without a new step is no progress, unless the script has no steps that could
+        be counted."""
         return self.saves.steps > self.counted_step or self.record.parameters == 0
 
     def _update(self, candidates: list[Candidate], counts: bool) -> Choice:
-        """Sets the fields that the Slurm job reads. `counts` says whether a change would be progress."""
+        """Sets the fields that the Slurm job reads. `counts` says whether a change would be
+        progress."""
         choice = self.finder.choose(needs_path=False, candidates=candidates)
         self.newest = choice.chosen
         self.record.latest = str(choice.path) if choice.path else None
         chosen = choice.chosen
-        if chosen and chosen.save and self.saves.steps and chosen.save.launch == self.record.launch and chosen.save.step:
+        if (
+            chosen
+            and chosen.save
+            and self.saves.steps
+            and chosen.save.launch == self.record.launch
+            and chosen.save.step
+        ):
             path = os.fsencode(shown(choice.path or chosen.candidate.path)).decode(errors="replace")
             self.status = dict(step=chosen.save.step, path=path, time_s=chosen.time_ns / 1e9)
         identity = self._identity(candidates, [each.candidate.path for each in choice.examples])
@@ -270,16 +318,25 @@ class Recorder(Observer):
         return choice
 
     def _identity(self, candidates: list[Candidate], doubtful: list[Path]) -> str:
-        """Changes with each new checkpoint. A doubt about which file that is must not end a job that saves."""
+        """Changes with each new checkpoint. A doubt about which file that is must not end a job
+        that saves."""
         if self.newest is not None and "optimizer" in self.newest.counters:
             return json.dumps([self.record.latest, self.newest.counters], sort_keys=True)
         if self.newest is not None:
             files = list(self.newest.candidate.files)
         elif self.record.parameters:
-            files = [file for each in candidates if each.path in doubtful[:1] for file in each.files]
-        else:  # a script that is stuck has written its files early in the launch, and one that saves writes late too
+            files = [
+                file for each in candidates if each.path in doubtful[:1] for file in each.files
+            ]
+        else:
+            # a script that is stuck has written its files early in the launch, and one that saves
+            # writes late too
             middle_ns = (self.began_s + now()) / 2 * 1e9 - SAME_TIME_NS
-            late = [each for each in candidates if each.modified_ns >= middle_ns and not self.record.ignores(each)]
+            late = [
+                each
+                for each in candidates
+                if each.modified_ns >= middle_ns and not self.record.ignores(each)
+            ]
             files = [file for each in late if not each.is_temporary for file in each.files]
         files.sort(key=lambda each: each.modified_ns, reverse=True)
         whole = (file for file in files if self.newest is not None or _is_whole(file))

@@ -1,8 +1,10 @@
-"""Recognises a start of a script that repeats the work of the previous one, because it has not resumed.
+"""Recognises a start of a script that repeats the work of the previous one, because it has not
+resumed.
 
-Rank 0 stores a trajectory: a few weights after 0, 1, 2, 4, ... steps. A seeded script repeats it exactly. Any other
-script counts as repeating only if it begins with untrained weights, reads nothing that the previous start wrote, and
-saves under no new name. A script that trains several models in turn does one of the last two.
+Rank 0 stores a trajectory: a few weights after 0, 1, 2, 4, ... steps. A seeded script repeats it
+exactly. Any other script counts as repeating only if it begins with untrained weights, reads
+nothing that the previous start wrote, and saves under no new name. A script that trains several
+models in turn does one of the last two.
 """
 
 from __future__ import annotations
@@ -37,8 +39,11 @@ TENSORS = 32
 ELEMENTS = 32  # of each tensor
 WATCHED_FILES = 256
 IN_ACCESS_OR_CLOSE_NOWRITE = 0x11
-# The numbers in a path that differ between two starts that do the same work: steps, versions, dates and metrics.
-INCIDENTAL = re.compile(r"(checkpoint|ckpt|step|epoch|iter|version|-v)[a-z]*[=_-]?\d+|\d+\.\d+|\d{4}[\d_/:-]*")
+# The numbers in a path that differ between two starts that do the same work: steps, versions, dates
+# and metrics.
+INCIDENTAL = re.compile(
+    r"(checkpoint|ckpt|step|epoch|iter|version|-v)[a-z]*[=_-]?\d+|\d+\.\d+|\d{4}[\d_/:-]*"
+)
 # Of the run directory. Lockstep replaces some of them, and `lockstep watch` reads them.
 OWN_FILES = re.compile(
     r"(status|outcome|script|summary|code|packages)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log|code\.patch"
@@ -55,7 +60,8 @@ class Start:
     trajectory: list[Sample] = dataclasses.field(default_factory=list)  # of the last optimizer
     optimizers: int = 0  # that have led in turn
     trained_at: float = math.inf  # the end of the first step
-    names: list[str] = dataclasses.field(default_factory=list)  # of the checkpoints that existed before it
+    # of the checkpoints that existed before it
+    names: list[str] = dataclasses.field(default_factory=list)
     repeats: int = 0  # earlier starts in a row that began at the same point
 
 
@@ -67,7 +73,9 @@ class Reads:
         self.descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         self.seen = self.descriptor < 0  # without evidence, assume that the script has resumed
         for file in sorted(files, key=lambda each: -each.modified_ns)[:WATCHED_FILES]:
-            watch = libc.inotify_add_watch(self.descriptor, os.fsencode(file.path), IN_ACCESS_OR_CLOSE_NOWRITE)
+            watch = libc.inotify_add_watch(
+                self.descriptor, os.fsencode(file.path), IN_ACCESS_OR_CLOSE_NOWRITE
+            )
             self.seen = self.seen or watch < 0
 
     def any(self) -> bool:
@@ -89,12 +97,18 @@ class Reads:
 
 
 def _sample(optimizer: Optimizer) -> Sample:
-    parameters = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
+    parameters = [
+        each for group in optimizer.param_groups for each in group["params"] if each.requires_grad
+    ]
     sample = []
     with torch.no_grad():
         for parameter in parameters[:: len(parameters) // TENSORS + 1]:
             local = parameter.to_local() if hasattr(parameter, "to_local") else parameter
-            if is_comparable(local) and local.is_floating_point() and local.untyped_storage().size() > 0:
+            if (
+                is_comparable(local)
+                and local.is_floating_point()
+                and local.untyped_storage().size() > 0
+            ):
                 sample.append(local.flatten()[:: local.numel() // ELEMENTS + 1].tolist())
     return sample
 
@@ -105,7 +119,8 @@ def _is_replay(old: list[Sample], new: list[Sample]) -> bool:
 
 
 def _is_untrained(old: list[Sample], first: Sample) -> bool:
-    """Whether each tensor of `first` has its old initial value, or an unrelated one from a random initialisation."""
+    """Whether each tensor of `first` has its old initial value, or an unrelated one from a random
+    initialisation."""
     if old[0] == old[-1] or any(list(map(len, sample)) != list(map(len, first)) for sample in old):
         return False
     different = [index for index, values in enumerate(first) if values != old[0][index]]
@@ -114,7 +129,9 @@ def _is_untrained(old: list[Sample], first: Sample) -> bool:
         return [value for index in different for value in sample[index]]
 
     # Two random initialisations are 1.4 times their norm apart.
-    return all(math.dist(joined(first), joined(sample)) >= math.hypot(*joined(first)) for sample in old)
+    return all(
+        math.dist(joined(first), joined(sample)) >= math.hypot(*joined(first)) for sample in old
+    )
 
 
 def _names(checkpoints: Iterable[Candidate]) -> set[str]:
@@ -143,14 +160,21 @@ class Repeats:
             since = self.previous.trained_at
             existing = list(saves.checkpoints(since=0))
             self.start.names = sorted(_names(existing))
-            self.previous_kinds = _kinds(each for each in existing if each.modified_ns / 1e9 >= since)
-            listings = (Listing(place.directory, limit, with_logs=True) for place, limit in saves.places)
+            self.previous_kinds = _kinds(
+                each for each in existing if each.modified_ns / 1e9 >= since
+            )
+            listings = (
+                Listing(place.directory, limit, with_logs=True) for place, limit in saves.places
+            )
             files = (file for listing in listings for file in listing.files)
             recent = (file for file in files if file.modified_ns / 1e9 >= since)
             self.reads = Reads(file for file in recent if not self._is_own(file.path))
 
     def _is_own(self, path: Path) -> bool:
-        return bool(OWN_FILES.fullmatch(path.name)) and path.parent.resolve() == self.directory.resolve()
+        return (
+            bool(OWN_FILES.fullmatch(path.name))
+            and path.parent.resolve() == self.directory.resolve()
+        )
 
     def _read_previous(self) -> Start | None:
         with contextlib.suppress(OSError, TypeError, ValueError):
@@ -180,7 +204,8 @@ class Repeats:
             self.steps = 0
             self.start.trajectory = []
             self.start.optimizers += 1
-        if self.steps == 0 and learning_rate(optimizer) == 0:  # such a step creates the state that is then loaded
+        if self.steps == 0 and learning_rate(optimizer) == 0:
+            # such a step creates the state that is then loaded
             return
         if self.steps & (self.steps - 1) == 0:
             self.start.trajectory.append(_sample(optimizer))
@@ -193,7 +218,9 @@ class Repeats:
         self.start.trained_at = self.saves.step_ends[0] if self.saves.step_ends else now()
         self.start.repeats = 0
         if (previous := self.previous) is not None:
-            if self._replays(previous) or (self._begins_anew(previous) and self.start.names == previous.names):
+            if self._replays(previous) or (
+                self._begins_anew(previous) and self.start.names == previous.names
+            ):
                 self.start.repeats = previous.repeats + 1
         self._write(START_FILE, json.dumps(vars(self.start)))
         self._write(VERDICT_FILE, self._chain())
@@ -201,7 +228,10 @@ class Repeats:
     def _chain(self) -> str:
         if self.start.repeats < MOST_REPEATS:
             return ""
-        return f"{self.start.repeats + 1} launches in a row have repeated the same steps; {self.advice}"
+        return (
+            f"{self.start.repeats + 1} launches in a row have repeated the same steps; "
+            f"{self.advice}"
+        )
 
     def _replays(self, previous: Start) -> bool:
         return _is_replay(previous.trajectory, self.start.trajectory)
@@ -215,16 +245,18 @@ class Repeats:
         """After a stop: why another start would be in vain, or ""."""
         if self.previous is None or not self.saves.step_ends:
             return ""
-        began_anew = self._begins_anew(self.previous)  # first, because the search for checkpoints reads them
+        # first, because the search for checkpoints reads them
+        began_anew = self._begins_anew(self.previous)
         written = list(self.saves.checkpoints(since=self.saves.step_ends[0]))
         same_names = _names(written) <= set(self.start.names)
         verdict = self._chain()
-        if not _kinds(written) <= self.previous_kinds:  # the previous start may have ended before its first checkpoint
+        if not _kinds(written) <= self.previous_kinds:
+            # the previous start may have ended before its first checkpoint
             verdict = ""
         elif written and (self._replays(self.previous) or (began_anew and same_names)):
             verdict = (
-                "this launch repeated the steps of the previous one instead of resuming from its checkpoint; "
-                + self.advice
+                "this launch repeated the steps of the previous one instead of resuming from its "
+                "checkpoint; " + self.advice
             )
         self._write(VERDICT_FILE, verdict)
         return verdict

@@ -1,4 +1,5 @@
-"""Connects one launch of a script with the next: adds the arguments of --on-restart, and reports work that is lost."""
+"""Connects one launch of a script with the next: adds the arguments of --on-restart, and reports
+work that is lost."""
 
 from __future__ import annotations
 
@@ -36,7 +37,8 @@ def _record_start_from(record: Record, run: Path) -> None:
 
 
 class Restart:
-    """The command line of this launch, and what it leaves for the next one. Only rank 0 looks at the files."""
+    """The command line of this launch, and what it leaves for the next one. Only rank 0 looks at
+    the files."""
 
     def __init__(self, options: Options, groups: Groups, directory: RunDirectory) -> None:
         """Collective. Ends the job if a checkpoint may exist, but none can be chosen."""
@@ -50,7 +52,8 @@ class Restart:
         self.repeats: Repeats | None = None
         self.measured_save: Save | None = None
         self.first_progress = 0  # of the record, before the script starts
-        self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)  # the path and the bytes, for another thread
+        # the path and the bytes, for another thread
+        self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)
         # Other nodes may have cached an older listing.
         added = self.world.allgather_object(self._begin() if directory.rank == 0 else None)[0]
         if isinstance(added, LockstepError):
@@ -58,7 +61,9 @@ class Restart:
         self.added: list[str] = added or []
         self.command = options.command + self.added
         if directory.rank == 0:
-            self.repeats = Repeats(Path(directory.path), options.command, self.saves, self._how_to_resume())
+            self.repeats = Repeats(
+                Path(directory.path), options.command, self.saves, self._how_to_resume()
+            )
             if self.recorder is not None and self.repeats.previous is not None:
                 self.recorder.reading = self.repeats.reads.paused
             directory.report_loss = self._after_abrupt_stop
@@ -112,17 +117,29 @@ class Restart:
     def _declare(self, path: Path) -> None:
         """This is lockstep.saved()."""
         self.saves.step = self.saves.steps
-        if self.recorder is not None and os.getpid() == self.saves.process and (problem := self.recorder.declare(path)):
-            self.directory.note(f"warning: lockstep.saved() got {path}, which is no complete checkpoint: {problem}")
+        if (
+            self.recorder is not None
+            and os.getpid() == self.saves.process
+            and (problem := self.recorder.declare(path))
+        ):
+            self.directory.note(
+                f"warning: lockstep.saved() got {path}, which is no complete checkpoint: {problem}"
+            )
 
     def _how_to_resume(self) -> str:
         if self.added:
             return f"check that the script resumes when it is given {shlex.join(self.added)}"
         if self.options.on_restart:
-            return f"--on-restart found no checkpoint in {self.place.path}: pass the right directory with --checkpoints"
+            return (
+                f"--on-restart found no checkpoint in {self.place.path}: pass the right directory "
+                "with --checkpoints"
+            )
         if self.options.suggestion:
             return f"to resume, add --on-restart {shlex.quote(self.options.suggestion)}"
-        return "make the script load its checkpoint, or pass its argument as in --on-restart '--resume {checkpoint}'"
+        return (
+            "make the script load its checkpoint, or pass its argument as in --on-restart "
+            "'--resume {checkpoint}'"
+        )
 
     def before_step(self, optimizer: Optimizer) -> None:
         if self.repeats is not None:
@@ -136,7 +153,8 @@ class Restart:
         self._measure_save()
 
     def _measure_save(self) -> None:
-        """The recorder sees all files of a checkpoint, whatever has written them, but only those in its place."""
+        """The recorder sees all files of a checkpoint, whatever has written them, but only those in
+        its place."""
         written, self.saves.unreported_bytes = self.saves.unreported_bytes, 0
         if self.recorder is not None and self.recorder.status:
             if (save := self.recorder.record.saves[-1]) is not self.measured_save:
@@ -146,7 +164,8 @@ class Restart:
             self.new_saves.append((self.saves.path, written))
 
     def latest_save(self) -> dict[str, object]:
-        """Returns the field `checkpoint` of status.json, on any thread. Without a place, any torch.save() counts."""
+        """Returns the field `checkpoint` of status.json, on any thread. Without a place, any
+        torch.save() counts."""
         if self.recorder is not None and self.recorder.status:
             return self.recorder.status
         if self.saves.step > 0 and not self.options.checkpoints:
@@ -155,7 +174,8 @@ class Restart:
         return {}
 
     def end(self, stopped: bool) -> dict[str, object]:
-        """Collective, after the script. Prints the warnings of a stop, and returns fields for summary.json."""
+        """Collective, after the script. Prints the warnings of a stop, and returns fields for
+        summary.json."""
         saved_step = max(self.world.allgather_object(self.saves.step))
         if self.recorder is None or self.repeats is None:
             return {}
@@ -176,15 +196,22 @@ class Restart:
         elif suggests and self.repeats.previous is None:
             self.directory.note(f"this command probably does not resume; {self._how_to_resume()}")
         elif self.recorder.status and self._resumes_when_repeated():
-            self.directory.note(f"to resume from {self.recorder.status['path']}, repeat the command")
+            self.directory.note(
+                f"to resume from {self.recorder.status['path']}, repeat the command"
+            )
         if suggests:
             fields["suggested_on_restart"] = self.options.suggestion
         return fields
 
     def _resumes_when_repeated(self) -> bool:
-        """Whether that is certain even in a new run directory. A Slurm job requeues itself instead."""
+        """Whether that is certain even in a new run directory. A Slurm job requeues itself
+        instead."""
         options = self.options
-        return bool(options.on_restart and options.checkpoints) and not options.start_from and "SLURM_JOB_ID" not in os.environ
+        return (
+            bool(options.on_restart and options.checkpoints)
+            and not options.start_from
+            and "SLURM_JOB_ID" not in os.environ
+        )
 
     def _after_abrupt_stop(self) -> None:
         if self.recorder is not None:

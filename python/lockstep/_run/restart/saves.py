@@ -1,6 +1,8 @@
-"""Finds out after which step the script has last saved, in order to report the steps that a stop loses.
+"""Finds out after which step the script has last saved, in order to report the steps that a stop
+loses.
 
-Nearly all scripts and frameworks call torch.save(). For the others, the age of their files gives the step.
+Nearly all scripts and frameworks call torch.save(). For the others, the age of their files gives
+the step.
 """
 
 from __future__ import annotations
@@ -27,10 +29,12 @@ from .async_saves import AsyncSaves, Call
 from .layout import Candidate, Place
 from .record import Record
 
-GUESSED_ENTRIES = 2000  # to search in a directory that the user has not named, which may hold a dataset
+# to search in a directory that the user has not named, which may hold a dataset
+GUESSED_ENTRIES = 2000
 MOST_STEP_ENDS = 1 << 16  # then every other one of the older half is dropped
 CLOCK_ROUNDING_S = 1e-6  # a float has no room for the nanoseconds
-FILE_CLOCK = 5  # Linux's CLOCK_REALTIME_COARSE. A file can be older than a time.time() from before it was written.
+# Linux's CLOCK_REALTIME_COARSE. A file can be older than a time.time() from before it was written.
+FILE_CLOCK = 5
 
 
 def now() -> float:
@@ -48,9 +52,11 @@ class Saves:
     """The saves of this rank, and the checkpoints that this launch has written."""
 
     def __init__(self, place: Place, options: Options) -> None:
-        """Without --checkpoints, `place` is the run directory, and the script may well save elsewhere."""
+        """Without --checkpoints, `place` is the run directory, and the script may well save
+        elsewhere."""
         guesses = [(Place(each), GUESSED_ENTRIES) for each in _guesses(options.command)]
-        self.places = [(place, math.inf), *guesses]  # the guesses serve only warnings, never the choice of a checkpoint
+        # the guesses serve only warnings, never the choice of a checkpoint
+        self.places = [(place, math.inf), *guesses]
         self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
         self.command = options.command
         self.process = os.getpid()
@@ -69,7 +75,8 @@ class Saves:
 
     def install(self) -> None:
         replacement = patches.install("torch.save", self._noticing)
-        patches.assign("torch.serialization.save", replacement)  # pickle requires both to be the same
+        # pickle requires both to be the same
+        patches.assign("torch.serialization.save", replacement)
         self.asynchronous.install()
 
     def _after_async_save(self, call: Call) -> None:
@@ -87,7 +94,8 @@ class Saves:
             try:
                 save(obj, *arguments, **keywords)
             except Exception as error:
-                if disk := exhaustion.note_failed_save(error, destination):  # the script may catch the error
+                if disk := exhaustion.note_failed_save(error, destination):
+                    # the script may catch the error
                     self.warn(f"warning: torch.save() has failed: {disk}")
                 raise
             is_background = threading.current_thread() is not threading.main_thread()
@@ -95,7 +103,9 @@ class Saves:
                 return
             self.step = self.steps
             self.time_s = time.time()
-            self.path = os.fsdecode(destination) if isinstance(destination, (str, os.PathLike)) else ""
+            self.path = (
+                os.fsdecode(destination) if isinstance(destination, (str, os.PathLike)) else ""
+            )
             with contextlib.suppress(OSError):
                 self.unreported_bytes += os.path.getsize(self.path)
             self.after_save(self.path)
@@ -108,7 +118,10 @@ class Saves:
         self.step_ends.append(now())
         self.ended_steps.append(self.steps)
         if len(self.step_ends) > MOST_STEP_ENDS:
-            del self.step_ends[1 : MOST_STEP_ENDS // 2 : 2], self.ended_steps[1 : MOST_STEP_ENDS // 2 : 2]
+            del (
+                self.step_ends[1 : MOST_STEP_ENDS // 2 : 2],
+                self.ended_steps[1 : MOST_STEP_ENDS // 2 : 2],
+            )
 
     def checkpoints(self, since: float) -> Iterator[Candidate]:
         """Yields what was written since that time, is complete, and may be a checkpoint."""

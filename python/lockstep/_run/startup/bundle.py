@@ -1,8 +1,10 @@
-"""A bundle is a snapshot of the files that a start has used in Python's library directories, which are its roots.
+"""A bundle is a snapshot of the files that a start has used in Python's library directories, which
+are its roots.
 
-It has the status of each path, the listings of directories and the contents of files. It is valid while each of these
-paths has the same signature. A path that did not exist is covered by the signature of its directory. A .pyc file that is
-newer than its source is covered by the signature of that source.
+It has the status of each path, the listings of directories and the contents of files. It is valid
+while each of these paths has the same signature. A path that did not exist is covered by the
+signature of its directory. A .pyc file that is newer than its source is covered by the signature of
+that source.
 """
 
 from __future__ import annotations
@@ -33,9 +35,11 @@ Signature = tuple[int, ...]
 
 
 class Index(NamedTuple):
-    """All but the contents, by path. The import system has its own spelling of each path, and that is kept."""
+    """All but the contents, by path. The import system has its own spelling of each path, and that
+    is kept."""
 
-    statuses: dict[str, tuple[Any, ...]]  # the fields of os.stat_result; empty if the path does not exist
+    # the fields of os.stat_result; empty if the path does not exist
+    statuses: dict[str, tuple[Any, ...]]
     links: set[str]
     listings: dict[str, dict[str, int]]
     contents: dict[str, tuple[int, int]]  # where they start and end
@@ -43,7 +47,8 @@ class Index(NamedTuple):
 
 
 def signature(status: os.stat_result) -> Signature:
-    """The change time also reveals an edit that has kept the size and restored the modification time."""
+    """The change time also reveals an edit that has kept the size and restored the modification
+    time."""
     return status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
@@ -66,7 +71,8 @@ class Bundle:
         return signature(os.stat_result(fields)) if fields else ()
 
     def changed_path(self, roots: Iterable[str]) -> str:
-        """Empty if the bundle is valid. The roots come first, because an installation changes one of them."""
+        """Empty if the bundle is valid. The roots come first, because an installation changes one
+        of them."""
         for paths in list(roots), [path for path, fields in self.index.statuses.items() if fields]:
             for path, current in zip(paths, in_parallel(current_signature, paths)):
                 if current != self.signature(path):
@@ -76,11 +82,15 @@ class Bundle:
     def write(self, path: str) -> int:
         """Replaces the file atomically, and returns its size."""
         starts = range(0, len(self.memory), CHUNK_BYTES)
-        chunks = in_parallel(lambda start: zlib.compress(self.memory[start : start + CHUNK_BYTES], 1), starts)
+        chunks = in_parallel(
+            lambda start: zlib.compress(self.memory[start : start + CHUNK_BYTES], 1), starts
+        )
         data = marshal.dumps((len(self.memory), chunks))
         partial = f"{path}.{os.urandom(4).hex()}"
         try:
-            with open(partial, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            with open(
+                partial, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)
+            ) as file:
                 file.writelines([MAGIC, zlib.crc32(data).to_bytes(4, "little"), data])
             os.replace(partial, path)
         finally:
@@ -90,9 +100,12 @@ class Bundle:
 
     @staticmethod
     def read(path: str) -> Bundle:
-        """Raises ValueError if the file is damaged, or if somebody else could have written its code."""
+        """Raises ValueError if the file is damaged, or if somebody else could have written its
+        code."""
         with open(path, "rb", buffering=0) as file:
-            if (status := os.fstat(file.fileno())).st_uid != os.getuid() or status.st_mode & stat.S_IWOTH:
+            if (
+                status := os.fstat(file.fileno())
+            ).st_uid != os.getuid() or status.st_mode & stat.S_IWOTH:
                 raise ValueError("another user can write to it")
             whole = memoryview(file.readall())
         data = whole[len(MAGIC) + 4 :]
@@ -102,7 +115,9 @@ class Bundle:
         memory = new_memory(size)
 
         def unpack(number: int) -> None:
-            memory[number * CHUNK_BYTES : (number + 1) * CHUNK_BYTES] = zlib.decompress(chunks[number], bufsize=CHUNK_BYTES)
+            memory[number * CHUNK_BYTES : (number + 1) * CHUNK_BYTES] = zlib.decompress(
+                chunks[number], bufsize=CHUNK_BYTES
+            )
 
         in_parallel(unpack, range(len(chunks)))
         return Bundle(memory)
@@ -136,7 +151,13 @@ def _look_up(path: str) -> tuple[os.stat_result | None, bool] | None:
 
 
 def _kind_of(entry: os.DirEntry[str]) -> int:
-    return DIRECTORY if entry.is_dir(follow_symlinks=False) else FILE if entry.is_file(follow_symlinks=False) else OTHER
+    return (
+        DIRECTORY
+        if entry.is_dir(follow_symlinks=False)
+        else FILE
+        if entry.is_file(follow_symlinks=False)
+        else OTHER
+    )
 
 
 def _fetch(use: Use) -> dict[str, int] | bytes | None:
@@ -158,7 +179,8 @@ def _fields_of(status: os.stat_result) -> tuple[Any, ...]:
 
 
 def _statuses(paths: list[str], began_ns: int) -> tuple[dict[str, tuple[Any, ...]], set[str]]:
-    """Leaves out the files that have changed since the launch began, because the script may write them every time."""
+    """Leaves out the files that have changed since the launch began, because the script may write
+    them every time."""
     statuses: dict[str, tuple[Any, ...]] = {}
     links = set()
     for path, found in zip(paths, in_parallel(_look_up, paths)):  # a directory precedes its entries
@@ -175,7 +197,8 @@ def _statuses(paths: list[str], began_ns: int) -> tuple[dict[str, tuple[Any, ...
 
 
 def _add_old_bytecode(statuses: dict[str, tuple[Any, ...]], paths: list[str]) -> None:
-    """Python misses an edit that keeps a source's size and time, until the user removes the .pyc file."""
+    """Python misses an edit that keeps a source's size and time, until the user removes the .pyc
+    file."""
     for path, found in zip(paths, in_parallel(_look_up, paths)):
         if found and found[0] and (source := statuses.get(importlib.util.source_from_cache(path))):
             if os.stat_result(source).st_ctime > found[0].st_ctime + COPY_S:
@@ -183,14 +206,20 @@ def _add_old_bytecode(statuses: dict[str, tuple[Any, ...]], paths: list[str]) ->
 
 
 def record(uses: set[Use], roots: list[str], began_ns: int) -> Bundle:
-    """Takes the signatures first, and reads after the next tick of the file system's clock. So whatever changes
-    during or after the read has a new signature."""
-    statuses, links = _statuses(_with_ancestors((path for path, kind in uses if kind != BYTECODE), roots), began_ns)
+    """Takes the signatures first, and reads after the next tick of the file system's clock. So
+    whatever changes during or after the read has a new signature."""
+    statuses, links = _statuses(
+        _with_ancestors((path for path, kind in uses if kind != BYTECODE), roots), began_ns
+    )
     _add_old_bytecode(statuses, sorted(path for path, kind in uses if kind == BYTECODE))
-    has_whole_seconds = all(os.stat_result(fields).st_ctime_ns % 10**9 == 0 for fields in statuses.values() if fields)
+    has_whole_seconds = all(
+        os.stat_result(fields).st_ctime_ns % 10**9 == 0 for fields in statuses.values() if fields
+    )
     time.sleep(1.1 if has_whole_seconds else 0.02)  # as on Lustre
     index = Index(statuses, links, {}, {}, uses)
-    wanted = sorted(use for use in uses if use[1] == BYTECODE or (use[1] != STATUS and statuses.get(use[0])))
+    wanted = sorted(
+        use for use in uses if use[1] == BYTECODE or (use[1] != STATUS and statuses.get(use[0]))
+    )
     pieces, size = [], 0
     for (path, _), found in zip(wanted, in_parallel(_fetch, wanted)):
         if isinstance(found, dict):

@@ -1,7 +1,8 @@
 """Divides the time before the end of step 1, on rank 0.
 
-Until the script starts, the parts are timed directly. Then samples of the main thread's stack show what it is doing.
-Hooks would be more exact, but they would appear in tracebacks and in the guards of torch.compile.
+Until the script starts, the parts are timed directly. Then samples of the main thread's stack show
+what it is doing. Hooks would be more exact, but they would appear in tracebacks and in the guards
+of torch.compile.
 """
 
 from __future__ import annotations
@@ -35,14 +36,18 @@ def _launch_time(otherwise: float) -> float:
     """When the launcher was started, or else this process."""
     with contextlib.suppress(KeyError, ValueError):
         return float(os.environ[LAUNCH_TIME].replace(",", "."))
-    with contextlib.suppress(OSError, ValueError, IndexError), open("/proc/self/stat", "rb") as file:
+    with (
+        contextlib.suppress(OSError, ValueError, IndexError),
+        open("/proc/self/stat", "rb") as file,
+    ):
         since_boot_s = int(file.read().rpartition(b")")[2].split()[19]) / os.sysconf("SC_CLK_TCK")
         return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + since_boot_s
     return otherwise
 
 
 def _part_of(stack: lines.Stack) -> str:
-    """The innermost frame decides, because a script may train while one of its modules is imported."""
+    """The innermost frame decides, because a script may train while one of its modules is
+    imported."""
     for code, _ in stack:
         if code.co_filename.startswith("<frozen importlib._bootstrap"):
             return IMPORTS
@@ -60,7 +65,12 @@ class Clock:
         self.began = min(_launch_time(early.began), early.began)
         self.last = time.time()
         imports_s = self.last - early.began - early.connecting_s
-        self.seconds = {LAUNCH: self.last - self.began - imports_s, IMPORTS: imports_s, DATA: 0.0, FIRST_STEP: 0.0}
+        self.seconds = {
+            LAUNCH: self.last - self.began - imports_s,
+            IMPORTS: imports_s,
+            DATA: 0.0,
+            FIRST_STEP: 0.0,
+        }
         self.stopped = threading.Event()
         self.thread = threading.get_ident()
         self.sampler = threading.Thread(target=self._sample, name="lockstep start", daemon=True)
@@ -88,12 +98,22 @@ class Clock:
 
     def text(self) -> str:
         launch, imports, data, step = self.seconds.values()
-        parts = f"launch {launch:.1f} s, imports {imports:.1f} s, data and setup {data:.1f} s, first step {step:.1f} s"
+        parts = (
+            f"launch {launch:.1f} s, imports {imports:.1f} s, data and setup {data:.1f} s, first "
+            f"step {step:.1f} s"
+        )
         return f"step 1 ended after {self.last - self.began:.1f} s: {parts}"
 
     def slow_file_system(self) -> str:
-        """Empty unless the imports were slow, and the file system that holds PyTorch is slow too."""
-        if self.seconds[IMPORTS] < SLOW_IMPORTS_S or (latency_s := lookup_latency_s(lines.TORCH_FILES)) < SLOW_LOOKUP_S:
+        """Empty unless the imports were slow, and the file system that holds PyTorch is slow
+        too."""
+        if (
+            self.seconds[IMPORTS] < SLOW_IMPORTS_S
+            or (latency_s := lookup_latency_s(lines.TORCH_FILES)) < SLOW_LOOKUP_S
+        ):
             return ""
         point, kind = mount_of(lines.TORCH_FILES)
-        return f"the Python environment is on a slow file system: {point} ({kind}) takes {1e3 * latency_s:.1f} ms per lookup"
+        return (
+            f"the Python environment is on a slow file system: {point} ({kind}) takes "
+            f"{1e3 * latency_s:.1f} ms per lookup"
+        )

@@ -1,8 +1,9 @@
-"""Keeps the caches of Inductor and Triton on a local disk, and carries them from one start of a Slurm job to the next.
+"""Keeps the caches of Inductor and Triton on a local disk, and carries them from one start of a
+Slurm job to the next.
 
-Triton's default is the home directory, where ranks on several nodes overwrite each other's files. A run that Slurm may
-start again has a cache of its own. Rank 0 archives it in the run directory, and the first rank of each node unpacks
-that. Other runs share one cache, as they do by default.
+Triton's default is the home directory, where ranks on several nodes overwrite each other's files. A
+run that Slurm may start again has a cache of its own. Rank 0 archives it in the run directory, and
+the first rank of each node unpacks that. Other runs share one cache, as they do by default.
 """
 
 from __future__ import annotations
@@ -25,11 +26,13 @@ from ..options import SCRIPT_FILE
 from .disks import local_directory
 
 INDUCTOR, TRITON = "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR"
-SKIPPED = ("locks", "precompiled_headers")  # the latter are large, and a cached kernel does not need them
+# the latter are large, and a cached kernel does not need them
+SKIPPED = ("locks", "precompiled_headers")
 SETTLED_S = 2  # a compiler may still be writing a newer file
 INTERVAL_S = 600
 OTHER_NAMES = 3  # that the ranks of a node try, before each takes a random one
-MOST_BYTES = 1 << 30  # the archive competes with checkpoints for the quota, and for the time before a kill
+# the archive competes with checkpoints for the quota, and for the time before a kill
+MOST_BYTES = 1 << 30
 
 
 def _own_directory(wanted: str) -> str:
@@ -45,18 +48,23 @@ def _own_directory(wanted: str) -> str:
 
 
 def use_local_caches(given: set[str], run_directory: str, warn: Callable[[str], None]) -> str:
-    """Sets the variables that are not among the user's. Returns the directory if it is the run's own.
+    """Sets the variables that are not among the user's. Returns the directory if it is the run's
+    own.
 
     Its path is the same in each launch, because Triton stores absolute paths.
     """
-    wanted = [INDUCTOR] * (INDUCTOR not in given) + [TRITON] * given.isdisjoint([TRITON, "TRITON_HOME", INDUCTOR])
-    if not wanted or not (place := local_directory()) or os.statvfs(place).f_flag & os.ST_NOEXEC:  # they load libraries
+    wanted = [INDUCTOR] * (INDUCTOR not in given) + [TRITON] * given.isdisjoint(
+        [TRITON, "TRITON_HOME", INDUCTOR]
+    )
+    if not wanted or not (place := local_directory()) or os.statvfs(place).f_flag & os.ST_NOEXEC:
+        # they load libraries
         return ""
     user = f"uid_{os.getuid()}"
     with contextlib.suppress(KeyError, OSError):
         user = getpass.getuser()
     root = f"{place}/torchinductor_" + re.sub(r'[\\/:*?"<>|]', "_", user)  # as PyTorch names it
-    is_own = bool(run_directory) and "SLURM_JOB_ID" in os.environ  # no later launch finds a directory without a name
+    # no later launch finds a directory without a name
+    is_own = bool(run_directory) and "SLURM_JOB_ID" in os.environ
     if is_own:
         root += "_" + hashlib.sha256(os.fsencode(os.path.realpath(run_directory))).hexdigest()[:12]
     with contextlib.suppress(OSError):
@@ -85,7 +93,9 @@ class CacheArchive:
         self.warn = warn
         self.names: set[str] = set()  # in the archive
         self.ended = threading.Event()
-        self.thread = threading.Thread(target=self._save_periodically, name="lockstep caches", daemon=True)
+        self.thread = threading.Thread(
+            target=self._save_periodically, name="lockstep caches", daemon=True
+        )
 
     def restore(self) -> int:
         """Returns the number of files in the archive. Those that the node has stay as they are."""
@@ -93,7 +103,11 @@ class CacheArchive:
             require_own_file(self.path, own_user_ids(self.path.with_name(SCRIPT_FILE)))
             with zipfile.ZipFile(self.path) as archive:
                 for name in archive.namelist():
-                    if not (path := Path(self.root, name)).exists() and path.is_relative_to(self.root) and ".." not in name:
+                    if (
+                        not (path := Path(self.root, name)).exists()
+                        and path.is_relative_to(self.root)
+                        and ".." not in name
+                    ):
                         data = archive.read(name)  # verifies the checksum
                         path.parent.mkdir(parents=True, exist_ok=True)
                         (partial := Path(self.root, f"tmp.{os.urandom(8).hex()}")).write_bytes(data)
@@ -101,14 +115,23 @@ class CacheArchive:
                     self.names.add(name)
         except FileNotFoundError:
             pass
-        except (OSError, EOFError, zipfile.BadZipFile, NotImplementedError, RuntimeError, ValueError) as error:
+        except (
+            OSError,
+            EOFError,
+            zipfile.BadZipFile,
+            NotImplementedError,
+            RuntimeError,
+            ValueError,
+        ) as error:
             self.warn(f"warning: cannot restore the compiler caches from {self.path}: {error}")
         return len(self.names)
 
     def _files(self) -> dict[str, tuple[int, float]]:
         found = {}
         for directory, children, names in os.walk(self.root):
-            children[:] = [each for each in children if each not in SKIPPED and not each.startswith("tmp.")]
+            children[:] = [
+                each for each in children if each not in SKIPPED and not each.startswith("tmp.")
+            ]
             for path in (f"{directory}/{name}" for name in names if not name.endswith(".tmp")):
                 with contextlib.suppress(OSError):
                     if (status := os.stat(path)).st_size > 0:
@@ -119,14 +142,21 @@ class CacheArchive:
         found = self._files()
         if found.keys() <= self.names or sum(size for size, _ in found.values()) > MOST_BYTES:
             return
-        time.sleep(min(max(SETTLED_S + max(each for _, each in found.values()) - time.time(), 0), SETTLED_S))
+        time.sleep(
+            min(
+                max(SETTLED_S + max(each for _, each in found.values()) - time.time(), 0), SETTLED_S
+            )
+        )
         settled = {name for name, state in self._files().items() if found.get(name) == state}
         partial = self.path.with_suffix(".partial")
         try:
             create(partial, OWNER)  # as private as the cache
             with zipfile.ZipFile(partial, "w") as archive:
                 for name in sorted(self.names | settled):
-                    with contextlib.suppress(FileNotFoundError), open(f"{self.root}/{name}", "rb") as file:
+                    with (
+                        contextlib.suppress(FileNotFoundError),
+                        open(f"{self.root}/{name}", "rb") as file,
+                    ):
                         with archive.open(name, "w") as copy:
                             shutil.copyfileobj(file, copy)
             partial.replace(self.path)

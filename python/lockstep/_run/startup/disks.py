@@ -1,4 +1,5 @@
-"""Tells node-local disks from shared file systems, and hides the latency of the latter with threads."""
+"""Tells node-local disks from shared file systems, and hides the latency of the latter with
+threads."""
 
 from __future__ import annotations
 
@@ -13,14 +14,19 @@ from typing import TypeVar
 T = TypeVar("T")
 R = TypeVar("R")
 THREADS = 32  # requests that one client keeps in flight
-SHARED = re.compile(r"nfs|lustre|gpfs|beegfs|ceph|cifs|smb|panfs|wekafs|dvs|afs|9p|virtiofs|fuse(?!blk|.*overlay)")
+SHARED = re.compile(
+    r"nfs|lustre|gpfs|beegfs|ceph|cifs|smb|panfs|wekafs|dvs|afs|9p|virtiofs|fuse(?!blk|.*overlay)"
+)
 
 
 def mount_of(path: str) -> tuple[str, str]:
     """The mount point and the type of its file system."""
     found = "/", "unknown"
     path = os.path.join(os.path.realpath(path), "")
-    with contextlib.suppress(OSError), open("/proc/self/mounts", errors="surrogateescape") as mounts:
+    with (
+        contextlib.suppress(OSError),
+        open("/proc/self/mounts", errors="surrogateescape") as mounts,
+    ):
         for _, point, kind, *_ in map(str.split, mounts):
             point = point.replace("\\040", " ")
             if path.startswith(os.path.join(point, "")) and len(point) >= len(found[0]):
@@ -31,7 +37,11 @@ def mount_of(path: str) -> tuple[str, str]:
 def local_directory() -> str:
     """For temporary files on this node. Empty if there is none."""
     for path in filter(None, (os.environ.get("SLURM_TMPDIR"), os.environ.get("TMPDIR"), "/tmp")):
-        if os.path.isdir(path) and os.access(path, os.W_OK | os.X_OK) and not SHARED.match(mount_of(path)[1]):
+        if (
+            os.path.isdir(path)
+            and os.access(path, os.W_OK | os.X_OK)
+            and not SHARED.match(mount_of(path)[1])
+        ):
             return os.path.abspath(path)
     return ""
 
@@ -48,9 +58,11 @@ def lookup_latency_s(directory: str) -> float:
 
 
 def in_parallel(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
-    """Each thread takes consecutive items, because a client may serialise the requests for one directory.
+    """Each thread takes consecutive items, because a client may serialise the requests for one
+    directory.
 
-    Unlike concurrent.futures, it still works after the script has ended, and if no more threads can be started.
+    Unlike concurrent.futures, it still works after the script has ended, and if no more threads can
+    be started.
     """
     size = len(items) // (4 * THREADS) + 1
     firsts = range(0, len(items), size)

@@ -17,17 +17,19 @@ NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
 
 
 def _is_loaded(path: str) -> bool:
-    """Unlike sys.modules, this shows an extension module while it initialises itself, and imports NumPy."""
+    """Unlike sys.modules, this shows an extension module while it initialises itself, and imports
+    NumPy."""
     with contextlib.suppress(OSError), open("/proc/self/maps", "rb") as maps:
         return os.fsencode(path) in maps.read()
     return False
 
 
 class Early:
-    """Starts MPI. With --stage-python, it does so in the middle of `import torch`, as a finder in sys.meta_path.
+    """Starts MPI. With --stage-python, it does so in the middle of `import torch`, as a finder in
+    sys.meta_path.
 
-    PyTorch's extension module must be loaded first, so that PyTorch gets its own NCCL, cuDNN and OpenMP, and not those
-    of liblockstep. Nearly all of its Python modules follow that one.
+    PyTorch's extension module must be loaded first, so that PyTorch gets its own NCCL, cuDNN and
+    OpenMP, and not those of liblockstep. Nearly all of its Python modules follow that one.
     """
 
     def __init__(self, options: Options) -> None:
@@ -52,8 +54,11 @@ class Early:
             self.connect()
         elif name.startswith("torch.") and name.count(".") == 1:
             spec = importlib.machinery.PathFinder.find_spec(name, path)  # type: ignore[arg-type]
-            if spec is not None and isinstance(spec.loader, importlib.machinery.ExtensionFileLoader):
-                self.extension = os.path.realpath(spec.loader.path)  # PyTorch may only be looking for it
+            if spec is not None and isinstance(
+                spec.loader, importlib.machinery.ExtensionFileLoader
+            ):
+                # PyTorch may only be looking for it
+                self.extension = os.path.realpath(spec.loader.path)
 
     def connect(self) -> Group:
         """Collective. Returns all ranks, for the main thread."""
@@ -62,9 +67,14 @@ class Early:
             return self.world
         began = time.time()
         with contextlib.suppress(ImportError):
-            importlib.import_module("ssl")  # with Python's OpenSSL, which may be newer than that of liblockstep
+            # with Python's OpenSSL, which may be newer than that of liblockstep
+            importlib.import_module("ssl")
         context, directory = c_void_p(), os.fsencode(self.options.run_directory)
-        check(library().lockstep_private_init_world(c_double(self.options.deadline_s), directory, byref(context)))
+        check(
+            library().lockstep_private_init_world(
+                c_double(self.options.deadline_s), directory, byref(context)
+            )
+        )
         if self.options.hides_cuda:
             os.environ.pop("UCX_MODULES", None)
         self.world = Group.connect(context, NO_DEADLINE)

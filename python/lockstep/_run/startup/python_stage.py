@@ -1,6 +1,8 @@
-"""`--stage-python`: rank 0 reads and validates the bundle, all ranks import from it, and rank 0 records the next one.
+"""`--stage-python`: rank 0 reads and validates the bundle, all ranks import from it, and rank 0
+records the next one.
 
-Only installed packages and Python's own library are bundled. The user's modules and editable installs are not.
+Only installed packages and Python's own library are bundled. The user's modules and editable
+installs are not.
 """
 
 from __future__ import annotations
@@ -26,8 +28,16 @@ RECORDED = "; recording it after step 1"
 
 def library_roots() -> list[str]:
     package = os.path.abspath(__file__).rpartition("/_run/")[0]
-    entries = [entry for entry in sys.path if os.path.isabs(entry) and os.path.basename(entry) in SITE_DIRECTORIES]
-    return [root for root in dict.fromkeys([os.path.dirname(os.__file__), *entries, package]) if os.path.isdir(root)]
+    entries = [
+        entry
+        for entry in sys.path
+        if os.path.isabs(entry) and os.path.basename(entry) in SITE_DIRECTORIES
+    ]
+    return [
+        root
+        for root in dict.fromkeys([os.path.dirname(os.__file__), *entries, package])
+        if os.path.isdir(root)
+    ]
 
 
 def _remove_oldest(directory: str) -> None:
@@ -43,8 +53,13 @@ class PythonStage:
     def __init__(self, script: str) -> None:
         self.began_ns = time.time_ns()
         self.roots = library_roots()
-        # Its roots determine the environment. Scripts with different names usually import different packages.
-        key = hashlib.sha256(ascii([sys.version, sys.flags.optimize, sys.pycache_prefix, self.roots, script]).encode())
+        # Its roots determine the environment. Scripts with different names usually import different
+        # packages.
+        key = hashlib.sha256(
+            ascii(
+                [sys.version, sys.flags.optimize, sys.pycache_prefix, self.roots, script]
+            ).encode()
+        )
         cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
         self.path = os.path.abspath(f"{cache}/lockstep/python/{key.hexdigest()[:16]}.bundle")
         self.prefetch = Prefetch(self.path.removesuffix("bundle") + "blocks")
@@ -58,7 +73,11 @@ class PythonStage:
         """Collective."""
         self.is_first_rank = world.place.rank == 0
         self.bundle = self._read() if self.is_first_rank else None
-        size = max(world.gather_integers(len(self.bundle.memory) if self.bundle else 0, "the size of the bundle"))
+        size = max(
+            world.gather_integers(
+                len(self.bundle.memory) if self.bundle else 0, "the size of the bundle"
+            )
+        )
         if size and world.place.size > 1:
             memory = self.bundle.memory if self.bundle else new_memory(size)
             world.broadcast_into((ctypes.c_char * size).from_buffer(memory), 0, "the bundle")
@@ -84,7 +103,10 @@ class PythonStage:
             self.note = f"ignoring the bundle {self.path}: {error}{RECORDED}"
             return None
         if changed:
-            self.note = f"the bundle of Python modules is out of date, because {changed} has changed{RECORDED}"
+            self.note = (
+                f"the bundle of Python modules is out of date, because {changed} has "
+                f"changed{RECORDED}"
+            )
             return None
         with contextlib.suppress(OSError):
             for path in self.path, self.prefetch.path:
@@ -99,10 +121,14 @@ class PythonStage:
         self.server.uninstall()
         if self.is_first_rank and self.bundle and (changed := self.bundle.changed_path(self.roots)):
             self.bundle = None
-            note(f"warning: {changed} has changed during the start, so the ranks may run its earlier version")
+            note(
+                f"warning: {changed} has changed during the start, so the ranks may run its "
+                "earlier version"
+            )
 
     def end(self, note: Callable[[str], None]) -> None:
-        """After stop_serving(). Frees the bundle, and records a new one if the next start needs it."""
+        """After stop_serving(). Frees the bundle, and records a new one if the next start needs
+        it."""
         server, bundle, self.server, self.bundle = self.server, self.bundle, None, None
         if server is None:
             return
@@ -114,8 +140,14 @@ class PythonStage:
             bundle = record(uses | bundle.index.uses if bundle else uses, self.roots, self.began_ns)
             size = bundle.write(self.path)
         except OSError as error:
-            note(f"warning: cannot write the bundle of Python modules: {error}; XDG_CACHE_HOME chooses its directory")
+            note(
+                f"warning: cannot write the bundle of Python modules: {error}; XDG_CACHE_HOME "
+                "chooses its directory"
+            )
             return
-        note(f"recorded {len(bundle.index.contents)} files ({size / 2**20:.1f} MiB) in the bundle {self.path}")
+        note(
+            f"recorded {len(bundle.index.contents)} files ({size / 2**20:.1f} MiB) in the bundle "
+            f"{self.path}"
+        )
         self.prefetch.write()
         _remove_oldest(os.path.dirname(self.path))

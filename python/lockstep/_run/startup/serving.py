@@ -1,8 +1,9 @@
 """Answers Python's calls to the file system from a bundle, and notes which calls a start makes.
 
-It replaces the functions below the import system, so finders, loaders and the modules' attributes are the usual ones.
-That also serves libraries that scan their own files, as Transformers does. Each method of Server returns UNKNOWN for
-what the bundle does not have, and the real function is then called.
+It replaces the functions below the import system, so finders, loaders and the modules' attributes
+are the usual ones. That also serves libraries that scan their own files, as Transformers does. Each
+method of Server returns UNKNOWN for what the bundle does not have, and the real function is then
+called.
 """
 
 from __future__ import annotations
@@ -18,7 +19,18 @@ from typing import Any
 
 from .. import patches
 from ..patches import UNKNOWN, BuiltIn
-from .bundle import BYTECODE, CONTENTS, DIRECTORY, FILE, LISTING, OTHER, STATUS, Bundle, Use, current_signature
+from .bundle import (
+    BYTECODE,
+    CONTENTS,
+    DIRECTORY,
+    FILE,
+    LISTING,
+    OTHER,
+    STATUS,
+    Bundle,
+    Use,
+    current_signature,
+)
 
 READ_MODES = ("r", "rb", "rt", "br", "tr")
 _open: Callable[..., Any] = open
@@ -33,10 +45,14 @@ class Entry:
         self.kind = kind
 
     def is_dir(self, *, follow_symlinks: bool = True) -> bool:
-        return self.kind == DIRECTORY or (self.kind == OTHER and follow_symlinks and os.path.isdir(self.path))
+        return self.kind == DIRECTORY or (
+            self.kind == OTHER and follow_symlinks and os.path.isdir(self.path)
+        )
 
     def is_file(self, *, follow_symlinks: bool = True) -> bool:
-        return self.kind == FILE or (self.kind == OTHER and follow_symlinks and os.path.isfile(self.path))
+        return self.kind == FILE or (
+            self.kind == OTHER and follow_symlinks and os.path.isfile(self.path)
+        )
 
     def is_symlink(self) -> bool:
         return self.kind == OTHER and os.path.islink(self.path)
@@ -72,14 +88,16 @@ class Entries(contextlib.AbstractContextManager["Entries"]):
 
 
 class Collector:
-    """Postpones full garbage collections while libraries are imported. Each would traverse all modules again and find
-    next to nothing, which takes a sixth of the time of a start. The younger generations are collected as usual."""
+    """Postpones full garbage collections while libraries are imported. Each would traverse all
+    modules again and find next to nothing, which takes a sixth of the time of a start. The younger
+    generations are collected as usual."""
 
     def __init__(self) -> None:
         self.usual = self.own = gc.get_threshold()
 
     def postpone(self) -> None:
-        """A full collection needs the usual number of younger ones from now on, unless the script sets thresholds."""
+        """A full collection needs the usual number of younger ones from now on, unless the script
+        sets thresholds."""
         if gc.get_threshold() == self.own:
             gc.set_threshold(*self.usual[:2], self.usual[2] + gc.get_count()[2])
             self.own = gc.get_threshold()
@@ -96,16 +114,24 @@ class Server:
         self.prefixes = tuple(root + "/" for root in roots)
         self.uses: set[Use] = set()
         self.bundle = bundle
-        # A node may have its own installation at the same path, as it often has of Python's standard library.
-        shared = [root for root in roots if bundle is not None and current_signature(root) == bundle.signature(root)]
+        # A node may have its own installation at the same path, as it often has of Python's
+        # standard library.
+        shared = [
+            root
+            for root in roots
+            if bundle is not None and current_signature(root) == bundle.signature(root)
+        ]
         self.devices = {root + "/": os.stat(root).st_dev for root in shared}
         self.foreign = tuple(prefix for prefix in self.prefixes if prefix not in self.devices)
         self.replacements: list[BuiltIn] = []
-        self.statuses: dict[str, os.stat_result] = {}  # inspect.getmodule() asks for the same directories all the time
+        # inspect.getmodule() asks for the same directories all the time
+        self.statuses: dict[str, os.stat_result] = {}
         self.collector = Collector()
 
     def install(self) -> None:
-        answers: dict[str, Callable[..., Any]] = dict(stat=self.stat, lstat=self.lstat, listdir=self.listdir)
+        answers: dict[str, Callable[..., Any]] = dict(
+            stat=self.stat, lstat=self.lstat, listdir=self.listdir
+        )
         answers.update(scandir=self.scandir, open=self.open, open_code=self.open_code)
         made: dict[str, BuiltIn] = {}
         for name in patches.FILE_FUNCTIONS:
@@ -149,15 +175,20 @@ class Server:
         if (bundle := self.bundle) is not None and (status := self.statuses.get(path)) is not None:
             return status
         if bundle is not None and path + "/" in self.devices:
-            # The import system asks before each top-level import. The script may have installed a package.
+            # The import system asks before each top-level import. The script may have installed a
+            # package.
             if current_signature(path) != bundle.signature(path):
                 self.bundle = None
             return UNKNOWN
-        if (bundle := self._bundle_for(path, STATUS)) is None or (fields := bundle.index.statuses.get(path)) is None:
+        if (bundle := self._bundle_for(path, STATUS)) is None or (
+            fields := bundle.index.statuses.get(path)
+        ) is None:
             return UNKNOWN
         if not fields:
             return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-        status = self.statuses[path] = os.stat_result((*fields[:2], self.devices[self._root_of(path)], *fields[3:]))
+        status = self.statuses[path] = os.stat_result(
+            (*fields[:2], self.devices[self._root_of(path)], *fields[3:])
+        )
         return status
 
     def lstat(self, given: object = None, *others: object, **options: object) -> object:
@@ -177,7 +208,8 @@ class Server:
         return UNKNOWN if listing is None else Entries(path, listing)
 
     def open_code(self, path: object = None, *others: object, **options: object) -> object:
-        """How the import system reads a module. Its bytecode may be outside the roots, in PYTHONPYCACHEPREFIX."""
+        """How the import system reads a module. Its bytecode may be outside the roots, in
+        PYTHONPYCACHEPREFIX."""
         if type(path) is not str or others or options:
             return UNKNOWN
         source = path
@@ -190,7 +222,11 @@ class Server:
         if source is not path and (source, STATUS) in self.uses:
             self.uses.add((path, BYTECODE))
             self.collector.postpone()
-        if bundle is None or not bundle.index.statuses.get(source) or (span := bundle.index.contents.get(path)) is None:
+        if (
+            bundle is None
+            or not bundle.index.statuses.get(source)
+            or (span := bundle.index.contents.get(path)) is None
+        ):
             return UNKNOWN
         return io.BytesIO(bundle.memory[span[0] : span[1]])
 
@@ -203,7 +239,9 @@ class Server:
             if "/__pycache__/" not in path:  # the script is changing a library
                 self.bundle = None
             return UNKNOWN
-        if (bundle := self._bundle_for(path, CONTENTS)) is None or (span := bundle.index.contents.get(path)) is None:
+        if (bundle := self._bundle_for(path, CONTENTS)) is None or (
+            span := bundle.index.contents.get(path)
+        ) is None:
             return UNKNOWN
         try:
             copy = os.memfd_create("lockstep bundle")

@@ -49,7 +49,10 @@ class Startup:
             directory.note(self.python.note)
         self._restore_caches(world)
         if self.data is None and "{stage}" in command:
-            directory.note("warning: the script's arguments have {stage}, which is replaced only with --stage DIR")
+            directory.note(
+                "warning: the script's arguments have {stage}, which is replaced only with "
+                "--stage DIR"
+            )
         if self.data is not None:
             self.clock.add(LAUNCH)
             command = self.data.fill_in(command)
@@ -62,7 +65,9 @@ class Startup:
         if self.caches:
             archive = CacheArchive(self.caches, self.directory.path, self.directory.print)
             if files := archive.restore():
-                self.directory.note(f"restored {files} files of the compiler caches to {self.caches}")
+                self.directory.note(
+                    f"restored {files} files of the compiler caches to {self.caches}"
+                )
             self.archive = archive if world.place.rank == 0 else None
         world.gather_integers(0, "the compiler caches")
 
@@ -78,10 +83,18 @@ class Startup:
             self.python.stop_serving(note)
             self.clock.add(IMPORTS)
         if self.is_measured:
-            self.summary = {"startup_s": {part: round(seconds, 3) for part, seconds in self.clock.seconds.items()}}
+            self.summary = {
+                "startup_s": {
+                    part: round(seconds, 3) for part, seconds in self.clock.seconds.items()
+                }
+            }
             note(self.clock.text())
             if slow := self.clock.slow_file_system():
-                note(slow if self.python is not None else f"{slow}; --stage-python shortens later starts")
+                note(
+                    slow
+                    if self.python is not None
+                    else f"{slow}; --stage-python shortens later starts"
+                )
         if self.python is not None:
             self.python.end(note)
         if self.archive is not None:

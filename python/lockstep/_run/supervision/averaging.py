@@ -1,7 +1,8 @@
 """Tells local SGD from a script that has forgotten to synchronise its ranks.
 
-The two look the same until the first average. So what would be a warning is only a note at first. It is withdrawn when
-the ranks average their weights, and becomes a warning if they have not done so after many steps or at the end.
+The two look the same until the first average. So what would be a warning is only a note at first.
+It is withdrawn when the ranks average their weights, and becomes a warning if they have not done so
+after many steps or at the end.
 """
 
 from __future__ import annotations
@@ -26,14 +27,17 @@ def elements_of(parameter: torch.Tensor) -> torch.Tensor:
 
 
 class Averaging:
-    """Watches one parameter. A change between two optimizer steps, along with a collective, counts as an average."""
+    """Watches one parameter. A change between two optimizer steps, along with a collective, counts
+    as an average."""
 
     def __init__(self, groups: Groups, directory: RunDirectory) -> None:
         self.groups = groups
         self.directory = directory
         self.seen = False
-        self.watched: tuple[torch.Tensor, torch.Tensor, int] | None = None  # a parameter, its elements, collectives
-        self.changed: torch.Tensor | bool = False  # on the parameter's device, since reading it waits for the GPU
+        # a parameter, its elements, collectives
+        self.watched: tuple[torch.Tensor, torch.Tensor, int] | None = None
+        # on the parameter's device, since reading it waits for the GPU
+        self.changed: torch.Tensor | bool = False
         self.suspicions: list[tuple[int, str]] = []  # steps and messages; any thread appends
 
     def watch(self, optimizer: Optimizer) -> None:
@@ -45,16 +49,24 @@ class Averaging:
                 self.watched = first, elements_of(first).clone(), self.groups.collectives()
 
     def update(self, may_wait: bool) -> None:
-        """Before a step. Unless `may_wait`, it waits for the GPU only while there is a suspicion."""
+        """Before a step. Unless `may_wait`, it waits for the GPU only while there is a
+        suspicion."""
         watched, self.watched = self.watched, None
-        if watched is not None and watched[2] != self.groups.collectives() and is_comparable(watched[0]):
-            with contextlib.suppress(RuntimeError):  # likewise, or the script has moved it to another device
+        if (
+            watched is not None
+            and watched[2] != self.groups.collectives()
+            and is_comparable(watched[0])
+        ):
+            with contextlib.suppress(RuntimeError):
+                # likewise, or the script has moved it to another device
                 self.changed = (elements_of(watched[0]) != watched[1]).any() | self.changed
         if may_wait or self.suspicions:
             self.seen = bool(self.changed)
         if self.suspicions and self.seen:
             self.suspicions.clear()
-            self.directory.print("the ranks have averaged their weights, so they do not train independently")
+            self.directory.print(
+                "the ranks have averaged their weights, so they do not train independently"
+            )
         elif self.suspicions and self.directory.step - self.suspicions[0][0] >= LONGEST_PERIOD:
             self.warn()
 

@@ -1,7 +1,7 @@
 """Warns when the ranks train alone, or when their replicas drift apart.
 
-Before steps 2, 3, 5, 9 and so on, each rank samples its weights, and later compares them with the first rank's through
-the store. No collective is added to the script's, so a check cannot deadlock.
+Before steps 2, 3, 5, 9 and so on, each rank samples its weights, and later compares them with the
+first rank's through the store. No collective is added to the script's, so a check cannot deadlock.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class Sample(NamedTuple):
 
 
 def _leaves_to_script(model: DistributedDataParallel) -> bool:
-    """Whether its last forward pass ran under no_sync(), or the script's own hook reduces its gradients."""
+    """Whether its last forward pass ran under no_sync(), or the script's own hook reduces its
+    gradients."""
     return not model.require_forward_param_sync or bool(torch_private.ddp_comm_hooks(model))
 
 
@@ -79,12 +80,16 @@ class Drift:
         self.due = next_check(completed, LONGEST_INTERVAL)
         if completed <= ALONE_AFTER:
             self._check_alone(completed)
-        if self.enabled and not self.groups.own_loop:  # DistributedOptimizer compares its replicas itself
-            with contextlib.suppress(RuntimeError):  # a wrapper may have released the storage of a parameter
+        if self.enabled and not self.groups.own_loop:
+            # DistributedOptimizer compares its replicas itself
+            with contextlib.suppress(RuntimeError):
+                # a wrapper may have released the storage of a parameter
                 self._sample(completed, optimizer)
 
     def after_step(self, optimizer: Optimizer) -> None:
-        if (self.enabled and not self.groups.own_loop and self._may_average()) or self.averaging.suspicions:
+        if (
+            self.enabled and not self.groups.own_loop and self._may_average()
+        ) or self.averaging.suspicions:
             self.averaging.watch(optimizer)
 
     def finish(self, stopped: bool) -> None:
@@ -106,11 +111,18 @@ class Drift:
         if self.groups.counts_all() and not self.groups.has_messages:
             self.enabled = False
             cause = (
-                "call the DistributedDataParallel wrapper instead of its .module, and not always under no_sync()"
+                "call the DistributedDataParallel wrapper instead of its .module, and not always "
+                "under no_sync()"
                 if self.models
-                else "wrap the model in DistributedDataParallel, or choose a distributed strategy in your framework"
+                else (
+                    "wrap the model in DistributedDataParallel, or choose a distributed strategy "
+                    "in your framework"
+                )
             )
-            problem = f"each of the {len(self.groups.everyone)} ranks trains alone: they made no collective call"
+            problem = (
+                f"each of the {len(self.groups.everyone)} ranks trains alone: they made no "
+                "collective call"
+            )
             if self.rank == 0:
                 self._report(f"{problem} in steps 3 and 4; {cause}", self._may_average())
 
@@ -119,19 +131,41 @@ class Drift:
         models = self._live_models()
         for index, model in enumerate(models):
             ignored = model.parameters_to_ignore
-            named = {name: each for name, each in model.module.named_parameters() if name not in ignored}
-            # With join(), ranks count different steps. Then they have also begun different numbers of collectives.
-            count = counts.get(f"process group {torch_private.group_names().get(model.process_group)}")
+            named = {
+                name: each for name, each in model.module.named_parameters() if name not in ignored
+            }
+            # With join(), ranks count different steps. Then they have also begun different numbers
+            # of collectives.
+            count = counts.get(
+                f"process group {torch_private.group_names().get(model.process_group)}"
+            )
             if count is not None and self.groups.has_torch_ranks():
-                self._keep(named, f"{completed}/{index}", count.collectives, min(count.members), wrapped=True)
+                self._keep(
+                    named,
+                    f"{completed}/{index}",
+                    count.collectives,
+                    min(count.members),
+                    wrapped=True,
+                )
         parameters = [each for group in optimizer.param_groups for each in group["params"]]
-        has_shapes = any(each.ndim > 1 for each in parameters)  # the shards of FSDP1 and DeepSpeed are flat
+        # the shards of FSDP1 and DeepSpeed are flat
+        has_shapes = any(each.ndim > 1 for each in parameters)
         if not models and has_shapes and not self.groups.has_messages:
-            named = {str(index): each for index, each in enumerate(parameters) if each.requires_grad}
-            self._keep(named, str(completed), self.groups.collectives(), first_rank=0, wrapped=False)
+            named = {
+                str(index): each for index, each in enumerate(parameters) if each.requires_grad
+            }
+            self._keep(
+                named, str(completed), self.groups.collectives(), first_rank=0, wrapped=False
+            )
 
-    def _keep(self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool) -> None:
-        plain = {name: each for name, each in parameters.items() if is_comparable(each) and each.is_floating_point()}
+    def _keep(
+        self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool
+    ) -> None:
+        plain = {
+            name: each
+            for name, each in parameters.items()
+            if is_comparable(each) and each.is_floating_point()
+        }
         if plain and (wrapped or len(plain) == len(parameters)):
             parts = list(map(elements_of, plain.values()))
             sample = Sample(
@@ -140,18 +174,22 @@ class Drift:
                 wrapped=wrapped,
                 layout=[collectives, [list(each.shape) for each in plain.values()]],
                 sizes=dict(zip(plain, map(len, parts))),
-                values=torch.cat([each.to(parts[0].device, torch.float32) for each in parts]).tolist(),
+                values=torch.cat(
+                    [each.to(parts[0].device, torch.float32) for each in parts]
+                ).tolist(),
                 tolerance=max(map(tolerance_of, parts)),
                 may_average=self._may_average(),
             )
             self.samples.append(sample)
 
     def poll(self, store: Store) -> None:
-        """On a supervising thread. Publishes this rank's samples, or compares them once the first rank's are there."""
+        """On a supervising thread. Publishes this rank's samples, or compares them once the first
+        rank's are there."""
         samples = [self.samples.popleft() for _ in range(len(self.samples))]
         keys = [f"weights/{each.first_rank}/{each.key}" for each in samples]
         others = [key for key, sample in zip(keys, samples) if sample.first_rank != self.rank]
-        found = {key: peek(store, key) for key in reversed(others)}  # in this order, no earlier step is missed
+        # in this order, no earlier step is missed
+        found = {key: peek(store, key) for key in reversed(others)}
         for key, sample in zip(keys, samples):
             if sample.first_rank == self.rank:
                 store.set(key, json.dumps([sample.layout, sample.values]))
@@ -168,13 +206,20 @@ class Drift:
         if layout != mine.layout:
             return ""
         sizes = list(mine.sizes.values())
-        own, other = (torch.tensor(each, device="cpu").split(sizes) for each in (mine.values, values))
-        differing = [name for index, name in enumerate(mine.sizes) if drift(own[index], other[index], mine.tolerance)]
+        own, other = (
+            torch.tensor(each, device="cpu").split(sizes) for each in (mine.values, values)
+        )
+        differing = [
+            name
+            for index, name in enumerate(mine.sizes)
+            if drift(own[index], other[index], mine.tolerance)
+        ]
         ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.key.partition('/')[0]}"
         if mine.wrapped and differing:
             return (
                 f"{DRIFTING}: {listing(differing)} differ between {ranks}; unless that is "
-                "intended, look for a learning rate, a checkpoint or a change to the weights that only some ranks get"
+                "intended, look for a learning rate, a checkpoint or a change to the weights that "
+                "only some ranks get"
             )
         # Under tensor or expert parallelism, some parameters are still replicated.
         if not mine.wrapped and len(differing) == len(sizes):

@@ -1,4 +1,5 @@
-"""The fork server of multiprocessing imports this module, and then outlives SIGTERM. Its children do not."""
+"""The fork server of multiprocessing imports this module, and then outlives SIGTERM. Its children
+do not."""
 
 import os
 import signal

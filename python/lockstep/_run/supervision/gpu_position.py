@@ -1,7 +1,8 @@
 """Finds the collective that a rank's GPU has reached, for the report of a hang.
 
-NCCL counts a collective when the host enqueues it, and the host runs ahead. So an event is recorded before each one.
-While the GPU has not passed that event, it has not begun the collective. The events are read only during an inquiry.
+NCCL counts a collective when the host enqueues it, and the host runs ahead. So an event is recorded
+before each one. While the GPU has not passed that event, it has not begun the collective. The
+events are read only during an inquiry.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ class Reading(NamedTuple):
     """The state of a GPU."""
 
     busy: bool = False  # it has unfinished work
-    counts: dict[str, int] | None = None  # by the name of a group, where they are below the host's; None: unknown
+    # by the name of a group, where they are below the host's; None: unknown
+    counts: dict[str, int] | None = None
     calls: tuple[tuple[str, int, str], ...] = ()  # the last marks that it has passed
 
 
@@ -54,7 +56,8 @@ class GpuPosition(Observer):
 
     @isolated
     def follow(self, device: torch.device) -> None:
-        """On the training thread, after a step. It follows that thread's current stream from now on."""
+        """On the training thread, after a step. It follows that thread's current stream from now
+        on."""
         if device.type == "cuda" and torch.version.hip is None:
             with contextlib.suppress(OSError), torch.cuda.device(device):
                 ctypes.CDLL("libcuda.so.1").cuCtxGetCurrent(byref(self.context))
@@ -72,7 +75,11 @@ class GpuPosition(Observer):
     def mark(self, group: Any, count: int | None, call: str) -> None:
         if count is None or torch.cuda.is_current_stream_capturing():
             return
-        event = self.marks.popleft().event if len(self.marks) >= MOST_MARKS else vars(torch.cuda)["Event"]()
+        event = (
+            self.marks.popleft().event
+            if len(self.marks) >= MOST_MARKS
+            else vars(torch.cuda)["Event"]()
+        )
         event.record(torch.cuda.current_stream(self.stream.device_index))
         self.marks.append(Mark(group.group_name, count, event, call))
 
@@ -89,12 +96,16 @@ class GpuPosition(Observer):
     def _query(self) -> Reading:
         driver = ctypes.CDLL("libcuda.so.1")
         driver.cuCtxSetCurrent(self.context)
-        driver.cuThreadExchangeStreamCaptureMode(byref(c_int(RELAXED)))  # or a query would break a graph capture
+        # or a query would break a graph capture
+        driver.cuThreadExchangeStreamCaptureMode(byref(c_int(RELAXED)))
         marks = self.marks.copy()
         counts: dict[str, int] = {}
         calls = []
         for mark in marks:
-            if mark.group not in counts and driver.cuEventQuery(c_void_p(mark.event.cuda_event)) == NOT_READY:
+            if (
+                mark.group not in counts
+                and driver.cuEventQuery(c_void_p(mark.event.cuda_event)) == NOT_READY
+            ):
                 counts[mark.group] = mark.collectives
             elif mark.group not in counts:
                 calls.append((mark.group, mark.collectives, mark.call))

@@ -1,7 +1,8 @@
 """Stands between the stop signals and the script's handlers of them.
 
-One request often arrives several times: from Slurm or the MPI launcher, from the shell that wraps the rank, and through
-the stop file. A handler that saves a checkpoint or calls a collective must run only once for it.
+One request often arrives several times: from Slurm or the MPI launcher, from the shell that wraps
+the rank, and through the stop file. A handler that saves a checkpoint or calls a collective must
+run only once for it.
 """
 
 from __future__ import annotations
@@ -16,12 +17,19 @@ from typing import Any
 from ..._base.stop import SIGNALS
 from .. import patches
 
-# A signal within this time is a duplicate. A person who presses Ctrl-C again after a second means it.
-DUPLICATE_WITHIN_S: dict[int, float] = {signal.SIGINT: 1, signal.SIGTERM: 10, signal.SIGUSR1: 10, signal.SIGUSR2: 10}
+# A signal within this time is a duplicate. A person who presses Ctrl-C again after a second means
+# it.
+DUPLICATE_WITHIN_S: dict[int, float] = {
+    signal.SIGINT: 1,
+    signal.SIGTERM: 10,
+    signal.SIGUSR1: 10,
+    signal.SIGUSR2: 10,
+}
 
 
 class Handlers:
-    """Replaces signal.signal() and signal.getsignal(), so that the script sees only its own handlers."""
+    """Replaces signal.signal() and signal.getsignal(), so that the script sees only its own
+    handlers."""
 
     def __init__(self) -> None:
         self.holds_sigterm = True  # its handler is not called when the signal arrives
@@ -42,12 +50,14 @@ class Handlers:
         patches.assign("signal.signal", self._replace)
         patches.assign("signal.getsignal", self._look_up)
         os.register_at_fork(after_in_child=self._restore_in_child)
-        # cli/run.cpp has blocked all stop signals. SIGUSR1 and SIGUSR2 stay blocked for DataLoader workers to inherit,
-        # because launchers send them to the whole process group. A supervising thread receives them.
+        # cli/run.cpp has blocked all stop signals. SIGUSR1 and SIGUSR2 stay blocked for DataLoader
+        # workers to inherit, because launchers send them to the whole process group. A supervising
+        # thread receives them.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 
     def received(self) -> set[int]:
-        """The stop signals so far. The descriptor has them before the main thread has run a handler."""
+        """The stop signals so far. The descriptor has them before the main thread has run a
+        handler."""
         with contextlib.suppress(BlockingIOError):
             numbers = self._of_script.keys() & os.read(self._pipe, 4096)
             self._received.update(numbers)
@@ -61,9 +71,13 @@ class Handlers:
         return number in self._called_at
 
     def call(self, number: int, frame: object) -> None:
-        """Calls the script's handler, if it has one and this is not a duplicate. On the main thread."""
+        """Calls the script's handler, if it has one and this is not a duplicate. On the main
+        thread."""
         now = time.monotonic()
-        if self.exists(number) and now - self._called_at.get(number, -math.inf) >= DUPLICATE_WITHIN_S[number]:
+        if (
+            self.exists(number)
+            and now - self._called_at.get(number, -math.inf) >= DUPLICATE_WITHIN_S[number]
+        ):
             self._called_at[number] = now
             self._of_script[number](number, frame)
 
@@ -92,12 +106,17 @@ class Handlers:
         return previous
 
     def _look_up(self, signalnum: int) -> Any:
-        return self._of_script[signalnum] if self._is_ours(signalnum) else self._get_handler(signalnum)
+        return (
+            self._of_script[signalnum] if self._is_ours(signalnum) else self._get_handler(signalnum)
+        )
 
     def _restore_in_child(self) -> None:
-        """A pool ends its workers with SIGTERM. No worker may die of the signal that precedes the time limit."""
+        """A pool ends its workers with SIGTERM. No worker may die of the signal that precedes the
+        time limit."""
         signal.set_wakeup_fd(-1)
         for number, handler in self._of_script.items():
             is_warning = number in (signal.SIGUSR1, signal.SIGUSR2)
-            if self._get_handler(number) == self._on_signal and (callable(handler) or not is_warning):
+            if self._get_handler(number) == self._on_signal and (
+                callable(handler) or not is_warning
+            ):
                 self._set_handler(number, handler)

@@ -1,9 +1,11 @@
-"""Reports which ranks have not arrived at a collective, and the line of Python that each rank has reached.
+"""Reports which ranks have not arrived at a collective, and the line of Python that each rank has
+reached.
 
-A rank is blocked while its stack, its step and its counts of collectives stay the same. After run.deadline_s it starts
-an inquiry, which the others answer through the store. Only a rank that waits reports, unless none does. PyTorch's
-watchdog aborts the process when an NCCL collective times out, so there is also an inquiry after half of that time.
-A stop signal starts one too if it finds a rank blocked, since users rarely wait for the deadline.
+A rank is blocked while its stack, its step and its counts of collectives stay the same. After
+run.deadline_s it starts an inquiry, which the others answer through the store. Only a rank that
+waits reports, unless none does. PyTorch's watchdog aborts the process when an NCCL collective times
+out, so there is also an inquiry after half of that time. A stop signal starts one too if it finds a
+rank blocked, since users rarely wait for the deadline.
 """
 
 from __future__ import annotations
@@ -35,9 +37,11 @@ from .stack_timer import StackTimer
 
 BLOCKED_AT_A_STOP_S = 5
 KILLED_AFTER_S = 30  # torchrun kills its workers that long after SIGINT or SIGTERM
-AFTER_AN_END_S = 3  # once a rank has finished the script, those that wait for it need not wait for the deadline
+# once a rank has finished the script, those that wait for it need not wait for the deadline
+AFTER_AN_END_S = 3
 AFTER_A_HANG_S = 30  # an error within this time is its result
-WHILE_TRAINING_S = 1  # between two polls while the steps advance, because each poll takes the GIL from them
+# between two polls while the steps advance, because each poll takes the GIL from them
+WHILE_TRAINING_S = 1
 ABORTING = "1", "3"  # the modes in which the watchdog ends the process
 LET_CAUSE_REPORT_S = 2.0  # a communication error is usually the result of another rank's error
 COMMUNICATING = (
@@ -55,7 +59,9 @@ COMMUNICATING_ITSELF = ("torch/nn/parallel/distributed.py", "torch/distributed/u
 class Hangs:
     """Watches the main thread from a supervising thread, and starts and answers inquiries."""
 
-    def __init__(self, options: Options, groups: Groups, directory: RunDirectory, steps: Steps) -> None:
+    def __init__(
+        self, options: Options, groups: Groups, directory: RunDirectory, steps: Steps
+    ) -> None:
         self.groups = groups
         self.directory = directory
         self.steps = steps
@@ -68,10 +74,12 @@ class Hangs:
         self.some_ended = self.ended = False
         self.state: object = None
         self.polled_step = 0
-        self.failed_at: traceback.StackSummary | None = None  # the main thread has left the script with an error
+        # the main thread has left the script with an error
+        self.failed_at: traceback.StackSummary | None = None
         self.left_at = 0.0  # the time of that error
         self.changed_at = self.armed_at = self.asked_at = 0.0
-        self.reported_s = 0.0  # the longest limit that has been investigated since the state has changed
+        # the longest limit that has been investigated since the state has changed
+        self.reported_s = 0.0
         self.hang: Positions | None = None  # the result of the last such investigation
         self.hung_at = 0.0  # when this rank was last seen in that state
         self.nccl_failed_at: float | None = None
@@ -102,7 +110,9 @@ class Hangs:
         if self.failed_at is not None:
             return self.inquiries.poll(store)
         step, self.polled_step = self.polled_step, self.steps.count
-        if step != self.polled_step and now - self.changed_at < min(WHILE_TRAINING_S, self.deadline_s / 8):
+        if step != self.polled_step and now - self.changed_at < min(
+            WHILE_TRAINING_S, self.deadline_s / 8
+        ):
             return
         if (state := (self._stack(), self.steps.count, self.groups.counts())) != self.state:
             self.state = state
@@ -112,13 +122,17 @@ class Hangs:
         elif self.reported_s:
             self.hung_at = now
         if now - self.armed_at > self.deadline_s / 8:
-            # If a call holds the GIL, this thread cannot answer, but the timer still writes the stacks.
+            # If a call holds the GIL, this thread cannot answer, but the timer still writes the
+            # stacks.
             timer.set(max(self.deadline_s, ANSWER_WITHIN_S) * 0.9)
             self.armed_at = now
         self.inquiries.poll(store)
         blocked_s = now - self.changed_at
         self.is_blocked = blocked_s >= BLOCKED_AT_A_STOP_S and not ended
-        limits = self.deadline_s, *(each / 2 for each in torch_private.nccl_timeouts() if each / 2 < self.deadline_s)
+        limits = (
+            self.deadline_s,
+            *(each / 2 for each in torch_private.nccl_timeouts() if each / 2 < self.deadline_s),
+        )
         limit_s = max((each for each in limits if self.reported_s < each <= blocked_s), default=0.0)
         abandoned = self.some_ended and min(blocked_s, (now - self.asked_at) / 4) >= AFTER_AN_END_S
         if not ended and (limit_s or abandoned):
@@ -127,18 +141,24 @@ class Hangs:
             self._investigate(store, limit_s)
 
     def _stack(self) -> list[tuple[int, int]]:
-        """Stays the same while the main thread is in one call, or waits for one batch from the workers of a loader."""
+        """Stays the same while the main thread is in one call, or waits for one batch from the
+        workers of a loader."""
         stack: list[tuple[int, int]] = []
         for frame, _ in self._frames():
-            awaited = torch_private.awaited_batch(frame)  # that function polls, so the calls inside it change
+            # that function polls, so the calls inside it change
+            awaited = torch_private.awaited_batch(frame)
             stack = [awaited] if awaited else [*stack, (id(frame), frame.f_lasti)]
         return stack
 
     def _locate(self) -> Position:
-        stack = self.failed_at or traceback.StackSummary.from_list(traceback.StackSummary.extract(self._frames())[::-1])
+        stack = self.failed_at or traceback.StackSummary.from_list(
+            traceback.StackSummary.extract(self._frames())[::-1]
+        )
         counts = {name: count.collectives for name, count in self.groups.counts().items()}
         gpu = self.gpu.read()
-        counts.update({f"process group {name}": count for name, count in (gpu.counts or {}).items()})
+        counts.update(
+            {f"process group {name}": count for name, count in (gpu.counts or {}).items()}
+        )
         files = [each.filename for each in stack]
         communicates = any(each.endswith(COMMUNICATING) for each in files)
         communicates = communicates or files[-1].endswith(COMMUNICATING_ITSELF)
@@ -174,7 +194,9 @@ class Hangs:
     def _is_abandoned(self, positions: Positions) -> bool:
         """Whether a rank has finished the script without a collective that this one has begun."""
         own = positions.answers[self.rank].counts
-        exact = [name for name, count in self.groups.counts().items() if count.exact and name in own]
+        exact = [
+            name for name, count in self.groups.counts().items() if count.exact and name in own
+        ]
         ended = [each.counts for each in positions.answers.values() if each.ended]
         return any(counts.get(name, own[name]) < own[name] for counts in ended for name in exact)
 
@@ -183,18 +205,27 @@ class Hangs:
         positions = self._inquire(store, is_hang=limit_s > 0)
         report = positions.report(self.records)
         if self._is_abandoned(positions):
-            problem = "a collective cannot complete, because a rank has finished the script without it"
+            problem = (
+                "a collective cannot complete, because a rank has finished the script without it"
+            )
             self.directory.abort(LockstepError(f"{problem}\n{report}", SAME_CALLS, COMMUNICATION))
         if not limit_s:
             return
         self.hang, self.hung_at = positions, time.monotonic()
         answers = positions.answers
         waits = self.rank in positions.waiting or bool(positions.silent)
-        all_blocked = all(each.blocked_s >= limit_s / 2 and not each.ended for each in answers.values())
+        all_blocked = all(
+            each.blocked_s >= limit_s / 2 and not each.ended for each in answers.values()
+        )
         if not (waits or (all_blocked and not positions.waiting)):
             return
-        stalled = "and all others have made no progress" if len(answers) > 1 else "has made no progress"
-        text = f"rank {self.rank} {'has waited for other ranks' if waits else stalled} for {limit_s:g} s\n{report}"
+        stalled = (
+            "and all others have made no progress" if len(answers) > 1 else "has made no progress"
+        )
+        text = (
+            f"rank {self.rank} {'has waited for other ranks' if waits else stalled} for "
+            f"{limit_s:g} s\n{report}"
+        )
         if self.ends_job and limit_s == self.deadline_s:
             work = "between two collectives" if waits else "for one call"
             hint = positions.hint() or f"if a rank needs longer {work}, increase run.deadline_s"
@@ -247,23 +278,37 @@ class Hangs:
         return self.groups.hosts[min(positions.stuck_gpus)] if positions.stuck_gpus else ""
 
     def watch_nccl(self) -> None:
-        """Raises if the watchdog is about to abort this process. It aborts all that wait, so none could report later."""
-        if os.environ.get("TORCH_NCCL_ASYNC_ERROR_HANDLING") not in ABORTING or not torch_private.nccl_has_failed():
+        """Raises if the watchdog is about to abort this process. It aborts all that wait, so none
+        could report later."""
+        if (
+            os.environ.get("TORCH_NCCL_ASYNC_ERROR_HANDLING") not in ABORTING
+            or not torch_private.nccl_has_failed()
+        ):
             self.nccl_failed_at = None
         elif self.nccl_failed_at is None:
-            self.nccl_failed_at = time.monotonic()  # the script's next collective raises an error with a traceback
+            # the script's next collective raises an error with a traceback
+            self.nccl_failed_at = time.monotonic()
         elif time.monotonic() - self.nccl_failed_at > LET_CAUSE_REPORT_S:
             hint = "PyTorch has printed NCCL's error above; NCCL_DEBUG=WARN shows its cause"
             raise LockstepError("an NCCL collective has failed or timed out", hint, COMMUNICATION)
 
     def explain(self, error: LockstepError, server: Rendezvous) -> LockstepError:
-        """Adds the positions to a communication error. Unless a rank is lost, it first lets the cause be reported."""
+        """Adds the positions to a communication error. Unless a rank is lost, it first lets the
+        cause be reported."""
         hang = self.hang if time.monotonic() - self.hung_at < AFTER_A_HANG_S else None
         if hang is not None and hang.on_gpu and not hang.silent:
-            # The ranks that the watchdog has released or aborted are those that have waited, so they are healthy.
+            # The ranks that the watchdog has released or aborted are those that have waited, so
+            # they are healthy.
             self.directory.blamed_host = self._stuck_host(hang)
-            hint = hang.hint() or "if a rank needs longer between two collectives, increase the process group's timeout"
-            return LockstepError(f"{error.message}\nwhile the ranks waited:\n{hang.report(self.records)}", hint, error.status)
+            hint = hang.hint() or (
+                "if a rank needs longer between two collectives, increase the process group's "
+                "timeout"
+            )
+            return LockstepError(
+                f"{error.message}\nwhile the ranks waited:\n{hang.report(self.records)}",
+                hint,
+                error.status,
+            )
         if not self.groups.lost_host():
             time.sleep(LET_CAUSE_REPORT_S)
         if self.groups.lost_host():

@@ -60,7 +60,8 @@ SAME_FILE = (
 
 
 def remedy_for(warning: str) -> str:
-    """Returns the remedy if this is the text of a warning about a mistake, and otherwise nothing."""
+    """Returns the remedy if this is the text of a warning about a mistake, and otherwise
+    nothing."""
     for problem, remedy in SAME_BATCHES, SAME_ORDER, SAME_FILE:
         if problem.format(ranks="", path="") in warning:
             return remedy

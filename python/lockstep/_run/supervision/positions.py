@@ -1,4 +1,5 @@
-"""Where each rank is during a hang, and what follows from that: who waits, who is missing, and the report."""
+"""Where each rank is during a hang, and what follows from that: who waits, who is missing, and the
+report."""
 
 from __future__ import annotations
 
@@ -38,19 +39,26 @@ class Position(NamedTuple):
 def line_of(stack: traceback.StackSummary, home: str) -> str:
     """The innermost line of the user's code, and the library function that it is in."""
     own = [each for each in stack if is_users_code(each.filename, home)]
-    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(stack)
+    outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(
+        stack
+    )
     frame = (own or outside)[-1]
     inner = outside[-1]
     text = f"{frame.filename}:{frame.lineno}: {frame.line}"
     if inner is frame:
         return text
-    return f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
+    return (
+        f"{text} (in {inner.name}() at {inner.filename.rpartition('-packages/')[2]}:{inner.lineno})"
+    )
 
 
 def _ranks_text(ranks: Iterable[int]) -> str:
     """ "rank 3" or "ranks 0-2, 5"."""
     ordered = sorted(ranks)
-    runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda at: at[1] - at[0])]
+    runs = [
+        [rank for _, rank in run]
+        for _, run in itertools.groupby(enumerate(ordered), lambda at: at[1] - at[0])
+    ]
     listed = ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
     return f"ranks {listed}" if len(ordered) > 1 else f"rank {listed}"
 
@@ -64,13 +72,17 @@ def ranks_on_hosts(ranks: Collection[int], hosts: Sequence[str]) -> str:
 class Positions:
     """The answers to one inquiry. Each attribute that is a set holds ranks."""
 
-    def __init__(self, answers: dict[int, Position], hosts: Sequence[str], asker: int, is_hang: bool) -> None:
+    def __init__(
+        self, answers: dict[int, Position], hosts: Sequence[str], asker: int, is_hang: bool
+    ) -> None:
         """`is_hang`: the asking rank has exceeded a time limit."""
         self.answers = answers
         self.hosts = hosts
         self.silent = set(range(len(hosts))) - answers.keys()
         long_s = answers[asker].blocked_s / 2  # the GPU of a rank that works on alone is busy too
-        self.on_gpu = {rank for rank, each in answers.items() if each.gpu_busy and each.blocked_s >= long_s}
+        self.on_gpu = {
+            rank for rank, each in answers.items() if each.gpu_busy and each.blocked_s >= long_s
+        }
         communicating = {rank for rank, each in answers.items() if each.communicating}
         ahead, behind = self._differing_from(min), self._differing_from(max)
         self.is_uncertain = any(each.runs_ahead for each in answers.values())
@@ -114,17 +126,28 @@ class Positions:
         for each in self.answers.values():
             for name, count in each.counts.items():
                 extremes[name] = extreme(count, extremes.get(name, count))
-        return {rank for rank, each in self.answers.items() if not each.counts.items() <= extremes.items()}
+        return {
+            rank
+            for rank, each in self.answers.items()
+            if not each.counts.items() <= extremes.items()
+        }
 
     def hint(self) -> str:
         """Returns the remedy for a deadlock or a fault of the GPUs, and otherwise nothing."""
         if self.is_deadlock:
             return f"this is a deadlock, as the ranks are in different collectives: {SAME_CALLS}"
         if self.stuck_gpus:
-            return "look for Xid messages in dmesg on that host; if it recurs, find the kernel with CUDA_LAUNCH_BLOCKING=1"
+            return (
+                "look for Xid messages in dmesg on that host; if it recurs, find the kernel with "
+                "CUDA_LAUNCH_BLOCKING=1"
+            )
         if not self.on_gpu or self.absent or self.silent:
             return ""
-        links = "the network, with `lockstep doctor`" if len(set(self.hosts)) > 1 else "the links between the GPUs"
+        links = (
+            "the network, with `lockstep doctor`"
+            if len(set(self.hosts)) > 1
+            else "the links between the GPUs"
+        )
         if self.is_uncertain:
             return f"a kernel or an NCCL collective does not complete: check the GPUs and {links}"
         return f"all GPUs have begun the same collectives: set NCCL_DEBUG=INFO, and check {links}"
@@ -135,14 +158,22 @@ class Positions:
         for rank, each in self.answers.items():
             state = " did not arrive" if rank in self.absent else ""
             if rank in self.on_gpu:
-                state += " (GPU stuck in a kernel)" if rank in self.stuck_gpus else " (waiting for the GPU)"
-            alike.setdefault((rank not in self.absent, state, each.step, each.line), []).append(rank)
+                state += (
+                    " (GPU stuck in a kernel)"
+                    if rank in self.stuck_gpus
+                    else " (waiting for the GPU)"
+                )
+            alike.setdefault((rank not in self.absent, state, each.step, each.line), []).append(
+                rank
+            )
         lines = []
         if self.silent:
             lines.append(
-                f"  {ranks_on_hosts(self.silent, self.hosts)} did not answer: stopped, cut off, or in a call that "
-                f"holds the GIL; see rank-{min(self.silent)}.log"
+                f"  {ranks_on_hosts(self.silent, self.hosts)} did not answer: stopped, cut off, "
+                f"or in a call that holds the GIL; see rank-{min(self.silent)}.log"
             )
         for (_, state, step, line), ranks in sorted(alike.items()):
             lines.append(f"  {ranks_on_hosts(ranks, self.hosts)}{state}, after step {step}, {line}")
-        return "\n".join(lines[:MOST_LINES] + ([f"  ... see {records}"] if len(lines) > MOST_LINES else []))
+        return "\n".join(
+            lines[:MOST_LINES] + ([f"  ... see {records}"] if len(lines) > MOST_LINES else [])
+        )

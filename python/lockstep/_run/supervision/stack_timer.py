@@ -1,7 +1,8 @@
 """Writes the stacks of all threads to a file after a delay, even while a call holds the GIL.
 
-faulthandler.dump_traceback_later() does the same, but a process has only one such timer, and the script may use it.
-This one is a POSIX timer, whose signal goes to the thread that created it and so interrupts no call of the script.
+faulthandler.dump_traceback_later() does the same, but a process has only one such timer, and the
+script may use it. This one is a POSIX timer, whose signal goes to the thread that created it and so
+interrupts no call of the script.
 """
 
 from __future__ import annotations
@@ -29,13 +30,19 @@ class Event(ctypes.Structure):
 
 
 class StackTimer:
-    """Create, set and close it on the same thread. Without the resources for a timer, it does nothing."""
+    """Create, set and close it on the same thread. Without the resources for a timer, it does
+    nothing."""
 
     def __init__(self, descriptor: int) -> None:
         self.library = ctypes.CDLL("librt.so.1")
         self.timer = ctypes.c_void_p()
         event = Event(signal=SIGNAL, notify=SIGEV_THREAD_ID, thread=threading.get_native_id())
-        self.exists = self.library.timer_create(CLOCK_MONOTONIC, ctypes.byref(event), ctypes.byref(self.timer)) == 0
+        self.exists = (
+            self.library.timer_create(
+                CLOCK_MONOTONIC, ctypes.byref(event), ctypes.byref(self.timer)
+            )
+            == 0
+        )
         faulthandler.register(SIGNAL, descriptor)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [SIGNAL])
 

@@ -1,11 +1,13 @@
-"""Turns a stop signal to any rank into something that the script understands, at the same step on all ranks.
-A request in the stop file counts as a signal to rank 0.
+"""Turns a stop signal to any rank into something that the script understands, at the same step on
+all ranks. A request in the stop file counts as a signal to rank 0.
 
-A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with a SIGTERM handler
-gets that signal, and any other is ended. Between two steps it is not in the middle of saving a checkpoint.
+A script that calls lockstep.should_stop() gets True. Otherwise, after an agreed step, a script with
+a SIGTERM handler gets that signal, and any other is ended. Between two steps it is not in the
+middle of saving a checkpoint.
 
-The script's SIGTERM handler also waits for that step if the signal comes from outside. Lightning's handler calls a
-collective, and the ranks of transformers.Trainer would otherwise save different steps.
+The script's SIGTERM handler also waits for that step if the signal comes from outside. Lightning's
+handler calls a collective, and the ranks of transformers.Trainer would otherwise save different
+steps.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ from ..run_directory import RunDirectory
 from ..script import Ended
 from .handlers import Handlers
 
-TERMINATE_WITHIN_S = 20  # without a handler and without another step; Slurm kills after 30 s by default
+# without a handler and without another step; Slurm kills after 30 s by default
+TERMINATE_WITHIN_S = 20
 LONGEST_TIMER_S = 10
 
 
@@ -45,10 +48,11 @@ class Stop:
            |       after_step() passes the agreed step. If no step is coming, _stop_without_step() acts instead.
         notified   `reason` is set. The script's handler has been called; without one, the script has been ended.
 
-    Once the script has called should_stop(), `polled` is set. From then on its handler is not held back, and only
-    poll() leads to `notified`, from either state.
+    Once the script has called should_stop(), `polled` is set. From then on its handler is not held
+    back, and only poll() leads to `notified`, from either state.
 
-    exchange() and _stop_without_step() run on a supervising thread. The other transitions are on the main thread.
+    exchange() and _stop_without_step() run on a supervising thread. The other transitions are on
+    the main thread.
     """
 
     def __init__(self, groups: Groups, directory: RunDirectory) -> None:
@@ -58,16 +62,19 @@ class Stop:
         self.polls = groups.connect(groups.everyone, NO_DEADLINE, name="lockstep.should_stop()")
         self.handlers = Handlers()
         self.file = StopFile(groups.world.place.rank)
-        os.environ.pop(STOP_FILE_VARIABLE, None)  # a job that the script submits must not stop with this one
+        # a job that the script submits must not stop with this one
+        os.environ.pop(STOP_FILE_VARIABLE, None)
         self.requested = 0  # the signal, once the ranks have agreed
         self.requested_at = 0.0
         self.has_trained = False  # any rank had completed a step by then
         self.step = 0  # the last that has ended
         self.lock = threading.Lock()  # guards `step` and `passed`
-        self.passed: tuple[int, int] | None = None  # the script stops once its steps and collectives exceed both
+        # the script stops once its steps and collectives exceed both
+        self.passed: tuple[int, int] | None = None
         self.polled = False
         self.reason = ""  # set once the script has been notified
-        self.clean_up: Callable[[], None] | None = None  # on all ranks, before a stop aborts a job without a step
+        # on all ranks, before a stop aborts a job without a step
+        self.clean_up: Callable[[], None] | None = None
         self.some_blocked = False  # a rank has been in one call for seconds
         self.before_abort: Callable[[], None] = lambda: None  # only if `some_blocked`
 
@@ -93,7 +100,8 @@ class Stop:
         self.directory.abort_stopped(reason)
 
     def exchange(self, ended: bool, is_blocked: bool) -> int:
-        """Collective, on a supervising thread. Returns the number of ranks whose script has ended."""
+        """Collective, on a supervising thread. Returns the number of ranks whose script has
+        ended."""
         control = self.groups.control
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
         self.file.poll()
@@ -102,12 +110,20 @@ class Stop:
         self.some_blocked = blocked > 0
         if signals and not self.requested:
             with self.lock:  # no rank passes a step while they agree on the last one
-                own = self.step, self.groups.collectives(), self._signal(), ended or self.polled or self._is_handled()
+                own = (
+                    self.step,
+                    self.groups.collectives(),
+                    self._signal(),
+                    ended or self.polled or self._is_handled(),
+                )
                 steps, collectives, numbers, are_handled = zip(*control.allgather_object(own))
                 self.requested = max(numbers)
                 self.requested_at = time.monotonic()
-                # The step counts diverge under DistributedDataParallel.join(), or if one rank has its own optimizer.
-                self.passed = (0, max(collectives)) if max(steps) - min(steps) > 1 else (max(steps), -1)
+                # The step counts diverge under DistributedDataParallel.join(), or if one rank has
+                # its own optimizer.
+                self.passed = (
+                    (0, max(collectives)) if max(steps) - min(steps) > 1 else (max(steps), -1)
+                )
                 self.has_trained = max(steps) > 0
             self.directory.note(f"received {self._name()}; stopping")
             if self.clean_up is not None and not (self.has_trained or all(are_handled)):
@@ -125,8 +141,12 @@ class Stop:
             self.abort(self._name())
 
     def _stop_without_step(self) -> None:
-        """Before the first step there is nothing to save, and a script need not use torch.optim at all."""
-        overdue = self.requested == signal.SIGTERM and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
+        """Before the first step there is nothing to save, and a script need not use torch.optim at
+        all."""
+        overdue = (
+            self.requested == signal.SIGTERM
+            and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
+        )
         if self.has_trained and not overdue:
             return
         if not self._is_handled():
@@ -147,21 +167,28 @@ class Stop:
             send(self.requested if self.handlers.exists(self.requested) else signal.SIGTERM)
 
     def explains(self, raised: BaseException) -> str:
-        """The signal that caused the error, if any. Slurm sends SIGTERM to the DataLoader workers too."""
+        """The signal that caused the error, if any. Slurm sends SIGTERM to the DataLoader workers
+        too."""
         return self._name() if self._signal() and "DataLoader worker" in str(raised) else ""
 
     def after_step(self, step: int) -> None:
         with self.lock:
             self.step = step
             passed = self.passed
-        if passed is None or step <= passed[0] or self.polled or self.groups.collectives() <= passed[1]:
+        if (
+            passed is None
+            or step <= passed[0]
+            or self.polled
+            or self.groups.collectives() <= passed[1]
+        ):
             return
         if not self._is_handled():
             self.reason = self._name()
             raise Ended
         if not self.reason:
             self._pass_on(lambda number: self.handlers.call(number, sys._getframe()))
-            # The handler of transformers.Trainer acts after a delay, at which the ranks would be in different steps.
+            # The handler of transformers.Trainer acts after a delay, at which the ranks would be in
+            # different steps.
             for thread in threading.enumerate():
                 if isinstance(thread, threading.Timer) and thread.interval <= LONGEST_TIMER_S:
                     thread.join(LONGEST_TIMER_S)
@@ -172,12 +199,15 @@ class Stop:
         self.handlers.holds_sigterm = False
         mine = self._signal()
         counts = _add(self.polls, [mine == each for each in SIGNALS], "lockstep.should_stop()")
-        self.reason = self.reason or next((each.name for each, count in zip(SIGNALS, counts) if count), "")
+        self.reason = self.reason or next(
+            (each.name for each, count in zip(SIGNALS, counts) if count), ""
+        )
         return bool(self.reason)
 
     def ignore_signals(self) -> None:
         self.handlers.ignore()
 
     def cause_of_end(self) -> str:
-        """Why the script may have ended early, or "". It may have handled a signal before the agreed step."""
+        """Why the script may have ended early, or "". It may have handled a signal before the
+        agreed step."""
         return self.reason or (self._name() if self._signal() and self._has_seen_signal() else "")

@@ -1,4 +1,5 @@
-"""Connects a script with the monitor of its memory and disk space in liblockstep (trainer/usage/usage_monitor.h)."""
+"""Connects a script with the monitor of its memory and disk space in liblockstep
+(trainer/usage/usage_monitor.h)."""
 
 from __future__ import annotations
 
@@ -26,13 +27,22 @@ from .stop import Stop
 
 MEMORY_STOP = "the memory limit"  # kMemoryStopReason
 NOTHING, EARLIER_STEP, CURRENT_STEP = range(3)  # what a stop would save
-FIRST_GPU_ROUND = 16  # the ranks exchange the names of their GPUs in this round, in the 32nd, and so on
+# the ranks exchange the names of their GPUs in this round, in the 32nd, and so on
+FIRST_GPU_ROUND = 16
 
 
 class Usage:
-    """The training thread reports its steps, and the thread that exchanges stop requests calls exchange()."""
+    """The training thread reports its steps, and the thread that exchanges stop requests calls
+    exchange()."""
 
-    def __init__(self, options: Options, groups: Groups, directory: RunDirectory, stop: Stop, restart: Restart) -> None:
+    def __init__(
+        self,
+        options: Options,
+        groups: Groups,
+        directory: RunDirectory,
+        stop: Stop,
+        restart: Restart,
+    ) -> None:
         """Collective."""
         self.directory = directory
         self.control = groups.control
@@ -49,7 +59,11 @@ class Usage:
         exhaustion.save_places[:] = [str(restart.place.directory), directory.path]
         self.handle = c_void_p()
         settings = os.fsencode(directory.path), c_double(options.memory_gib), options.memory_stop
-        check(library().lockstep_private_open_usage(groups.world.context, *settings, byref(self.handle)))
+        check(
+            library().lockstep_private_open_usage(
+                groups.world.context, *settings, byref(self.handle)
+            )
+        )
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         exhaustion.between_steps(step)
@@ -57,7 +71,11 @@ class Usage:
             self.optimizer = weakref.ref(optimizer)
             self.framework_saves = saves_on_sigterm()
         if step == 1 and (device := device_of(optimizer)).type != "cpu":
-            uuid = getattr(torch.cuda.get_device_properties(device), "uuid", "") if device.type == "cuda" else ""
+            uuid = (
+                getattr(torch.cuda.get_device_properties(device), "uuid", "")
+                if device.type == "cuda"
+                else ""
+            )
             self.gpu = str(uuid) or f"{device} of {os.environ.get('CUDA_VISIBLE_DEVICES')}"
 
     def exchange(self) -> None:
@@ -73,16 +91,20 @@ class Usage:
         if self.restart.new_saves:
             path, size = self.restart.new_saves.pop()
             request.update(saved=os.fsencode(path).decode(errors="replace"), saved_bytes=size)
-        if self._update(request)["stop"] and not (self.is_stopping or self.stop.requested or self.stop.file.requested):
+        if self._update(request)["stop"] and not (
+            self.is_stopping or self.stop.requested or self.stop.file.requested
+        ):
             self.is_stopping = True
-            self.stop.file.requested = signal.SIGUSR1  # unlike a signal, this calls no handler before the agreed step
+            # unlike a signal, this calls no handler before the agreed step
+            self.stop.file.requested = signal.SIGUSR1
 
     def cause(self, cause: str) -> str:
         """Replaces the signal that has stood for this rank's request."""
         return MEMORY_STOP if self.is_stopping and cause == signal.SIGUSR1.name else cause
 
     def finish(self, reason: str, has_failed: bool) -> None:
-        """Collective, after the script. `reason` is why it is not done. After a failure, the supervisor prints."""
+        """Collective, after the script. `reason` is why it is not done. After a failure, the
+        supervisor prints."""
         lines = self._update(dict(gpu=self.gpu, end=reason))["lines"]
         for label, text in () if has_failed else lines:
             self.directory.note(f"{label} {text}")
@@ -95,7 +117,9 @@ class Usage:
             return NOTHING
         if any(map(self.stop.handlers.exists, (signal.SIGTERM, signal.SIGUSR1))):
             return CURRENT_STEP
-        return EARLIER_STEP if self.restart.saves.step > 0 or self.restart.latest_save() else NOTHING
+        return (
+            EARLIER_STEP if self.restart.saves.step > 0 or self.restart.latest_save() else NOTHING
+        )
 
     def _update(self, request: dict[str, object]) -> dict[str, Any]:
         text = json.dumps(dict(request, step=self.directory.step, saves=self.saves)).encode()

@@ -1,7 +1,8 @@
-"""Keeps the DataLoader workers alive when SIGTERM reaches every process of the job, as Slurm may send it.
+"""Keeps the DataLoader workers alive when SIGTERM reaches every process of the job, as Slurm may
+send it.
 
-PyTorch raises an error in the rank when a worker dies, and the script could then not save. The rank can still
-terminate its workers, and they end by themselves when it is gone.
+PyTorch raises an error in the rank when a worker dies, and the script could then not save. The rank
+can still terminate its workers, and they end by themselves when it is gone.
 """
 
 from __future__ import annotations
@@ -34,23 +35,30 @@ def install(preloads_script: bool = True) -> None:
     patches.install(patches.WORKER_HANDLERS, _shielding)
     patches.assign(patches.WORKER_LOOP, _run_worker)
     # The workers of a fork server end when it does. "__main__" is the default.
-    multiprocessing.set_forkserver_preload(["__main__" if preloads_script else "torch", f"{__package__}.fork_server"])
+    multiprocessing.set_forkserver_preload(
+        ["__main__" if preloads_script else "torch", f"{__package__}.fork_server"]
+    )
 
 
 @contextlib.contextmanager
 def noticing_deaths() -> Iterator[None]:
-    """Around the script. A worker that is killed while it hands over a batch breaks its connection first.
+    """Around the script. A worker that is killed while it hands over a batch breaks its connection
+    first.
 
-    PyTorch's handler of SIGCHLD usually raises the real cause a moment later, which must not interrupt the report of
-    the error. The handler can also miss the death, so the workers' exit codes are checked too.
+    PyTorch's handler of SIGCHLD usually raises the real cause a moment later, which must not
+    interrupt the report of the error. The handler can also miss the death, so the workers' exit
+    codes are checked too.
     """
     try:
         yield
     except Exception as error:
         try:
             workers = _workers_of(error)
-            if isinstance(error, (ConnectionError, EOFError)) and (workers or callable(signal.getsignal(signal.SIGCHLD))):
-                for _ in range(DEATH_POLLS):  # another thread may receive the signal, which then ends no sleep
+            if isinstance(error, (ConnectionError, EOFError)) and (
+                workers or callable(signal.getsignal(signal.SIGCHLD))
+            ):
+                for _ in range(DEATH_POLLS):
+                    # another thread may receive the signal, which then ends no sleep
                     _raise_if_killed(workers, error)
                     time.sleep(DEATH_POLL_S)
             _raise_if_killed(workers, error)
@@ -61,7 +69,11 @@ def noticing_deaths() -> Iterator[None]:
 
 def _workers_of(error: Exception) -> set[BaseProcess]:
     """The workers of the DataLoader iterators that the error has passed through."""
-    return {worker for frame, _ in traceback.walk_tb(error.__traceback__) for worker in worker_processes(frame)}
+    return {
+        worker
+        for frame, _ in traceback.walk_tb(error.__traceback__)
+        for worker in worker_processes(frame)
+    }
 
 
 def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
@@ -69,7 +81,9 @@ def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
     for worker in workers:
         with contextlib.suppress(ValueError):  # its process object is closed
             if worker.exitcode == -signal.SIGKILL and not KILLED_WORKER.search(str(error)):
-                raise RuntimeError(f"DataLoader worker (pid {worker.pid}) is killed by signal: Killed.") from error
+                raise RuntimeError(
+                    f"DataLoader worker (pid {worker.pid}) is killed by signal: Killed."
+                ) from error
 
 
 def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
@@ -79,13 +93,16 @@ def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
         owner = multiprocessing.parent_process()
         with contextlib.suppress(LockstepError):
             library().lockstep_private_shield_worker(owner.pid if owner else os.getppid())
-        threading.Thread(target=_end_with, args=(os.getppid(),), name="lockstep orphan", daemon=True).start()
+        threading.Thread(
+            target=_end_with, args=(os.getppid(),), name="lockstep orphan", daemon=True
+        ).start()
 
     return set_handlers_and_shield
 
 
 def _end_with(parent: int) -> None:
-    """PyTorch looks only between two batches, so a worker that is stuck in the dataset would outlive the job."""
+    """PyTorch looks only between two batches, so a worker that is stuck in the dataset would
+    outlive the job."""
     while os.getppid() == parent:
         time.sleep(1)
     os.kill(os.getpid(), signal.SIGKILL)

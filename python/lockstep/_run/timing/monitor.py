@@ -1,4 +1,5 @@
-"""Passes the steps of a script to the diagnosis in liblockstep, which writes status.json and returns the verdict."""
+"""Passes the steps of a script to the diagnosis in liblockstep, which writes status.json and
+returns the verdict."""
 
 from __future__ import annotations
 
@@ -49,7 +50,8 @@ def _compressible_values(gradients: list[torch.nn.Parameter]) -> int:
 
 
 class Monitor:
-    """The training thread reports its steps, and the thread that exchanges stop requests calls exchange()."""
+    """The training thread reports its steps, and the thread that exchanges stop requests calls
+    exchange()."""
 
     def __init__(
         self,
@@ -81,7 +83,9 @@ class Monitor:
             self.status["deadline_s"] = int(job_end)
         self.handle = c_void_p()
         path = os.fsencode(directory.path)
-        check(library().lockstep_private_open_monitor(groups.world.context, path, byref(self.handle)))
+        check(
+            library().lockstep_private_open_monitor(groups.world.context, path, byref(self.handle))
+        )
 
     def install(self) -> None:
         """Without it, status.json shows the step and the checkpoint, but no diagnosis."""
@@ -118,7 +122,9 @@ class Monitor:
         gradients = [each for model in plain for each in model.parameters() if each.requires_grad]
         self.facts = dict(
             gpu=on_gpu,
-            uuid=str(getattr(torch.cuda.get_device_properties(device), "uuid", "")) if on_gpu else "",
+            uuid=str(getattr(torch.cuda.get_device_properties(device), "uuid", ""))
+            if on_gpu
+            else "",
             threads=1 if on_gpu else torch.get_num_threads(),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
@@ -126,7 +132,9 @@ class Monitor:
             reductions_per_step=max(self.waits.reductions, 1) if len(models) == 1 else 1,
         )
         if gradients:  # as a ring all-reduce sends them
-            exchanged = sum(each.nbytes for each in gradients) * max(self.waits.reductions // len(models), 1)
+            exchanged = sum(each.nbytes for each in gradients) * max(
+                self.waits.reductions // len(models), 1
+            )
             self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * exchanged // self.ranks
 
     def exchange(self) -> None:
@@ -166,11 +174,17 @@ class Monitor:
         reply = c_char_p()
         address = c_void_p(times.buffer_info()[0])
         text = json.dumps(request).encode()
-        check(library().lockstep_private_update_monitor(self.handle, address, c_int64(len(steps)), text, byref(reply)))
+        check(
+            library().lockstep_private_update_monitor(
+                self.handle, address, c_int64(len(steps)), text, byref(reply)
+            )
+        )
         fields: dict[str, Any] = json.loads(reply.value or b"{}")
         if (line := fields.pop("line", "")) and prints:
             self.directory.note(f"verdict: {line}")
         if (failure := fields.pop("error", self.timeline.failure)) and not self.has_warned:
             self.has_warned = True
-            self.directory.print(f"warning: the diagnosis has failed on rank {self.directory.rank}: {failure}")
+            self.directory.print(
+                f"warning: the diagnosis has failed on rank {self.directory.rank}: {failure}"
+            )
         return fields

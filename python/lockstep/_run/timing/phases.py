@@ -7,7 +7,8 @@
     evaluation  from Module.eval(), or from loading data without gradients, to the next sign of training
     checkpoint  from torch.save() and the like to the next sign of training or evaluation
 
-No hook is put on the script's own objects, which it may copy or pickle, and none is traced by torch.compile.
+No hook is put on the script's own objects, which it may copy or pickle, and none is traced by
+torch.compile.
 """
 
 from __future__ import annotations
@@ -29,7 +30,17 @@ from .. import patches
 from ..nonfinite.observations import Observations
 from ..progress.progress import Progress
 from ..supervision.mistakes import Mistakes
-from .timeline import BACKWARD, CHECKPOINT, DATA, EVALUATION, FORWARD, OPTIMIZER, OTHER, Timeline, failsafe
+from .timeline import (
+    BACKWARD,
+    CHECKPOINT,
+    DATA,
+    EVALUATION,
+    FORWARD,
+    OPTIMIZER,
+    OTHER,
+    Timeline,
+    failsafe,
+)
 from .waits import Waits
 
 DEEPEST_INPUT = 4  # containers around a tensor
@@ -68,15 +79,18 @@ class Phases:
         self.input_size = 0  # of this step
         self.expects_forward = False
         self.module_hook: Any = None
-        self.training_loader = (0, 0)  # read last before a backward pass; see torch_private.loader_of()
+        # read last before a backward pass; see torch_private.loader_of()
+        self.training_loader = (0, 0)
         self.last_loader = self.training_loader
-        self.evaluated_loader: tuple[int, int] | None = None  # read since then, and since Module.train()
+        # read since then, and since Module.train()
+        self.evaluated_loader: tuple[int, int] | None = None
         self.watches_safetensors = False
         self.settings: list[str] = []  # the costly ones
         self.reads_settings = False  # in the next backward pass
 
     def install(self) -> None:
-        """Before the script starts, because it may import these, and torch.compile may guard on them."""
+        """Before the script starts, because it may import these, and torch.compile may guard on
+        them."""
         patches.install("torch.autograd.backward", self._timed_backward)
         counted = functools.partial(self.progress.samples.next_batch, LoaderIterator.__next__)
         functools.update_wrapper(counted, LoaderIterator.__next__)
@@ -103,7 +117,8 @@ class Phases:
         if torch_private.dynamo_wrapper_class() is not None:
             # Compiled code calls such wrappers too: those of torch.compiler.disable(module).
             patches.install(patches.COMPILED_CALL, self._watched_call)
-        torch_private.before_compiling(self._stop_expecting)  # or the graph would be guarded on the hook
+        # or the graph would be guarded on the hook
+        torch_private.before_compiling(self._stop_expecting)
         self._expect_forward()
 
     def before_step(self) -> None:
@@ -116,14 +131,20 @@ class Phases:
         self.timeline.end_step(self.input_size)
         self.input_size = 0
         self._expect_forward()
-        if not self.watches_safetensors and hasattr(sys.modules.get("safetensors.torch"), "serialize_file"):
+        if not self.watches_safetensors and hasattr(
+            sys.modules.get("safetensors.torch"), "serialize_file"
+        ):
             self.watches_safetensors = True
             patches.install("safetensors.torch.serialize_file", self._saving)
             patches.install("safetensors.torch.serialize_file", self.mistakes.watching_saves)
 
     @failsafe
     def before_save(self) -> None:
-        if get_ident() == self.timeline.thread and self.timeline.activity in (OTHER, FORWARD, EVALUATION):
+        if get_ident() == self.timeline.thread and self.timeline.activity in (
+            OTHER,
+            FORWARD,
+            EVALUATION,
+        ):
             self.timeline.switch(CHECKPOINT)
             self._expect_forward()
 
@@ -153,7 +174,11 @@ class Phases:
 
         @functools.wraps(method)
         def load(source: Any) -> Any:
-            if get_ident() != timeline.thread or timeline.activity == DATA or not self._begin_loading(source):
+            if (
+                get_ident() != timeline.thread
+                or timeline.activity == DATA
+                or not self._begin_loading(source)
+            ):
                 return method(source)
             try:
                 return method(source)
@@ -167,7 +192,9 @@ class Phases:
     def _begin_loading(self, source: Any) -> bool:
         """Returns whether it loads training data."""
         timeline, loader = self.timeline, torch_private.loader_of(source)
-        if loader != self.training_loader and (timeline.activity == EVALUATION or not torch.is_grad_enabled()):
+        if loader != self.training_loader and (
+            timeline.activity == EVALUATION or not torch.is_grad_enabled()
+        ):
             self.evaluated_loader = loader
             if timeline.activity != EVALUATION:
                 timeline.switch(EVALUATION)
@@ -178,9 +205,14 @@ class Phases:
 
     @failsafe
     def _expect_forward(self) -> None:
-        """A global hook would slow down every module, so it lasts for one call. It would make torch.compile recompile."""
+        """A global hook would slow down every module, so it lasts for one call. It would make
+        torch.compile recompile."""
         self.expects_forward = True
-        if self.module_hook is None and self.timeline.thread and torch_private.compiled_wrapper_class() is None:
+        if (
+            self.module_hook is None
+            and self.timeline.thread
+            and torch_private.compiled_wrapper_class() is None
+        ):
             self.module_hook = register_module_forward_pre_hook(self._before_module)
 
     def _before_module(self, module: nn.Module, arguments: Any) -> None:
@@ -252,8 +284,11 @@ class Phases:
         self.opens_step = False
         self.training_loader = self.last_loader = self.evaluated_loader or self.last_loader
         self.evaluated_loader = None
-        # Either it was no evaluation, or no module was seen after the batch, as in a compiled function.
-        if timeline.activity == EVALUATION or (timeline.activity == self.between and any(self.training_loader)):
+        # Either it was no evaluation, or no module was seen after the batch, as in a compiled
+        # function.
+        if timeline.activity == EVALUATION or (
+            timeline.activity == self.between and any(self.training_loader)
+        ):
             timeline.activity = FORWARD
         self.seen.update((timeline.switch(BACKWARD), BACKWARD))
         if self.reads_settings:

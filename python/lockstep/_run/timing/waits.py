@@ -1,7 +1,8 @@
-"""Times the calls in which the training thread waits for other ranks, and Python's full garbage collections.
+"""Times the calls in which the training thread waits for other ranks, and Python's full garbage
+collections.
 
-DistributedDataParallel waits in C++, in a callback at the end of the backward pass. A callback that was queued before
-it marks the start of that wait.
+DistributedDataParallel waits in C++, in a callback at the end of the backward pass. A callback that
+was queued before it marks the start of that wait.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from ..distributed import backend
 from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
-# Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream instead.
+# Most collectives wait in Work.wait(). NCCL runs the synchronous ones on the caller's stream
+# instead.
 WAITING_CALLS = (
     "torch.distributed.Work.wait",
     *(f"{patches.GROUP}.{name}" for name in patches.COLLECTIVES),
@@ -37,7 +39,8 @@ OLDEST_GENERATION = 2
 
 
 def _as_override(wrapper: Any) -> Any:
-    """For a subclass in Python, pybind11 would call the wrapper again, unless the calling frame has the method's name."""
+    """For a subclass in Python, pybind11 would call the wrapper again, unless the calling frame has
+    the method's name."""
     wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
     return torch_private.uncompiled(wrapper)
 
@@ -46,10 +49,15 @@ class Waits:
     """Charges these calls to WAIT or GARBAGE, in whichever phase they occur."""
 
     def __init__(
-        self, timeline: Timeline, models: list[weakref.ref[DistributedDataParallel]], ranks: int, gpu: GpuPosition
+        self,
+        timeline: Timeline,
+        models: list[weakref.ref[DistributedDataParallel]],
+        ranks: int,
+        gpu: GpuPosition,
     ) -> None:
         self.gpu = gpu
-        self.reducing: tuple[Any, int | None] = None, None  # DDP's group, and its count before this backward pass
+        # DDP's group, and its count before this backward pass
+        self.reducing: tuple[Any, int | None] = None, None
         self.timeline = timeline
         self.models = models
         self.ranks = ranks
@@ -59,13 +67,18 @@ class Waits:
         self.before_garbage: int | None = None  # the activity
 
     def watch_comm_hooks(self) -> None:
-        """Before the script starts. What a DDP communication hook does inside the backward pass is exposed."""
+        """Before the script starts. What a DDP communication hook does inside the backward pass is
+        exposed."""
         register = getattr(dist, torch_private.REGISTER_COMM_HOOK, None)
         if register is None or self.ranks == 1:
             return
 
         def register_timed(reducer: object, state: object, hook: Callable[..., Any]) -> None:
-            register(reducer, state, self._timed(lambda state, bucket: hook(state, bucket), of_gradients=True))
+            register(
+                reducer,
+                state,
+                self._timed(lambda state, bucket: hook(state, bucket), of_gradients=True),
+            )
 
         patches.assign(f"torch.distributed.{torch_private.REGISTER_COMM_HOOK}", register_timed)
 
@@ -88,7 +101,9 @@ class Waits:
         @functools.wraps(function)
         def timed(owner: Any, /, *arguments: Any, **keywords: Any) -> Any:
             # The backward pass of a GPU has its own thread.
-            is_training = get_ident() == timeline.thread or (of_gradients and timeline.activity == BACKWARD)
+            is_training = get_ident() == timeline.thread or (
+                of_gradients and timeline.activity == BACKWARD
+            )
             if not is_training or timeline.activity in (WAIT, OWN_WAIT):
                 return function(owner, *arguments, **keywords)
             self.seen = True
@@ -119,10 +134,15 @@ class Waits:
         if self.ranks == 1 or not (isinstance(root, torch.Tensor) and root.requires_grad):
             return None
         for reference in self.models:
-            if (model := reference()) is not None and model.require_forward_param_sync:  # not under no_sync()
+            if (model := reference()) is not None and model.require_forward_param_sync:
+                # not under no_sync()
                 self.reductions += 1
                 self.reducing = model.process_group, self.gpu.count(model.process_group)
-                return None if torch_private.compiles_backward() else root.register_hook(self._queue_mark)
+                return (
+                    None
+                    if torch_private.compiles_backward()
+                    else root.register_hook(self._queue_mark)
+                )
         return None
 
     @failsafe
@@ -132,7 +152,8 @@ class Waits:
     def _mark(self) -> None:
         self.seen = self.seen_gradients = True
         self.timeline.switch(WAIT)
-        reducing, self.reducing = self.reducing, (None, None)  # a reference would keep a destroyed group alive
+        # a reference would keep a destroyed group alive
+        reducing, self.reducing = self.reducing, (None, None)
         self.gpu.mark(*reducing, "allreduce")
 
     def _on_garbage(self, phase: str, info: dict[str, int]) -> None:

@@ -1,6 +1,8 @@
-"""Tests with real calls whether the hooks of a LightningModule do something that Lockstep would lose.
+"""Tests with real calls whether the hooks of a LightningModule do something that Lockstep would
+lose.
 
-A hook that only prints or logs passes. These calls show only step 0; hook_runner.py keeps watching afterwards.
+A hook that only prints or logs passes. These calls show only step 0; hook_runner.py keeps watching
+afterwards.
 """
 
 from __future__ import annotations
@@ -22,7 +24,15 @@ from ..._base.messages import as_error, finding, listing, note
 from ..._base.nested import tensors_in
 from ..._base.swallowed import raise_if_own_bug, swallowed
 from ..metrics.objects import is_metric_object
-from ..recipe.lightning_hooks import CHECKPOINTING, END, EPOCH, VALIDATION, Hooks, overrides, syntax_of
+from ..recipe.lightning_hooks import (
+    CHECKPOINTING,
+    END,
+    EPOCH,
+    VALIDATION,
+    Hooks,
+    overrides,
+    syntax_of,
+)
 from ..recipe.lightning_script import KEEP_TRAINER
 from ..recipe.lightning_trainer import Ignored
 from ..runner import Runner
@@ -39,13 +49,17 @@ def keeping_metrics(model: torch.nn.Module) -> contextlib.ExitStack[Any]:
     for metric in filter(is_metric_object, model.modules()):
         kinds = torch.Tensor, list, int, type(None)
         state = {key: value for key, value in vars(metric).items() if isinstance(value, kinds)}
-        stack.callback(vars(metric).update, {k: v.clone() if torch.is_tensor(v) else copy.copy(v) for k, v in state.items()})
+        stack.callback(
+            vars(metric).update,
+            {k: v.clone() if torch.is_tensor(v) else copy.copy(v) for k, v in state.items()},
+        )
     return stack
 
 
 @contextlib.contextmanager
 def rehearsal(hooks: Hooks) -> Iterator[None]:
-    """Around passes that are no steps of the run. Their hooks print nothing, and no later hook sees their outputs."""
+    """Around passes that are no steps of the run. Their hooks print nothing, and no later hook sees
+    their outputs."""
     with contextlib.ExitStack() as stack:
         if hooks.has(*END):
             stack.enter_context(hooks.adapter.keeping_lists())
@@ -70,8 +84,18 @@ def is_trainer(node: ast.AST) -> bool:
 class HookCheck:
     """Create it after the trial passes of training. It makes most of its checks at once."""
 
-    def __init__(self, runner: Runner, task: abi.Task, prepared: Preparation, set_training: Callable[[bool], None]) -> None:
-        self.runner, self.hooks, self.adapter = runner, runner.script.hooks, runner.script.hooks.adapter
+    def __init__(
+        self,
+        runner: Runner,
+        task: abi.Task,
+        prepared: Preparation,
+        set_training: Callable[[bool], None],
+    ) -> None:
+        self.runner, self.hooks, self.adapter = (
+            runner,
+            runner.script.hooks,
+            runner.script.hooks.adapter,
+        )
         self.set_training = set_training
         self.repeatable = prepared.result.get("repeatable", False)
         self.tolerance = 1e-2 if runner.precision in ("bf16", "f16") else 1e-4
@@ -79,30 +103,49 @@ class HookCheck:
         if not self.adapter:
             return
         self.example = copy.deepcopy(runner.example(task, 0).data)
-        self.weights = [each for each in prepared.variables if each.in_place and each.get() in prepared.stored]
+        self.weights = [
+            each for each in prepared.variables if each.in_place and each.get() in prepared.stored
+        ]
         self.state = prepared.plan.variables
         self.numbers = [each for each in prepared.variables if not each.in_place]
         if self.applies:
             self._check_attributes()
             self._check_validation()
         if late := [name for name in END if name not in EPOCH and self.hooks.has(name)]:
-            finding("hooks", "skipped", f"the comparison ends before the run does, so it does not cover {calls(late)}")
+            finding(
+                "hooks",
+                "skipped",
+                f"the comparison ends before the run does, so it does not cover {calls(late)}",
+            )
         self.check_uncalled(self.hooks.uncalled)
 
     def loss(self) -> float:
-        """Of the first trial batch, with the current weights and state. NaN if it is of no use for a comparison."""
+        """Of the first trial batch, with the current weights and state. NaN if it is of no use for
+        a comparison."""
         if self.repeatable:
-            with swallowed(), rehearsal(self.hooks), self.hooks.silenced(), self.adapter.keeping_lists():
+            with (
+                swallowed(),
+                rehearsal(self.hooks),
+                self.hooks.silenced(),
+                self.adapter.keeping_lists(),
+            ):
                 self.runner.seed(training=True, position=0)
                 with self.runner.computing(gradients=True):
-                    return float(self.runner.objective.loss(copy.deepcopy(self.example), training=True).mean.detach())
+                    return float(
+                        self.runner.objective.loss(
+                            copy.deepcopy(self.example), training=True
+                        ).mean.detach()
+                    )
         return math.nan
 
     def differ(self, first: float, second: float) -> bool:
-        return not (math.isnan(first) and math.isnan(second)) and not math.isclose(first, second, rel_tol=self.tolerance)
+        return not (math.isnan(first) and math.isnan(second)) and not math.isclose(
+            first, second, rel_tol=self.tolerance
+        )
 
     def _outcome(self, action: Callable[[], object], training: bool) -> dict[str, Any]:
-        """What training depends on after the action, which is undone. Other weights reveal a moving average."""
+        """What training depends on after the action, which is undone. Other weights reveal a moving
+        average."""
         start = snapshot([*self.weights, *self.state, *self.numbers])
         parameters, was_training = list(self.runner.model.parameters()), self.runner.model.training
         try:
@@ -112,7 +155,11 @@ class HookCheck:
             with rehearsal(self.hooks), self.hooks.silenced(), self.adapter.keeping_lists():
                 changes = self.adapter.trainer.signature()
                 action()
-                tensors = [each for each in (*self.weights, *self.state) if each.in_place and each.persistent]
+                tensors = [
+                    each
+                    for each in (*self.weights, *self.state)
+                    if each.in_place and each.persistent
+                ]
                 outcome = {
                     "the weights": {each: checksum(each.get()) for each in tensors},
                     "which parameters are trained": [each.requires_grad for each in parameters],
@@ -142,12 +189,18 @@ class HookCheck:
                 if isinstance(node, ast.Attribute) and is_trainer(node.value):
                     getattr(self.adapter.trainer, node.attr)
                     if isinstance(node.ctx, ast.Store):
-                        raise self.hooks.rejection(f"setting self.trainer.{node.attr} is not supported")
+                        raise self.hooks.rejection(
+                            f"setting self.trainer.{node.attr} is not supported"
+                        )
         self.adapter.trainer.set(read_metrics=read_metrics)
 
     def _validate(self) -> dict[str, Any]:
         example = self.runner.spread_example
-        batch = self.runner.upload(copy.deepcopy(example.batch)) if example else copy.deepcopy(self.example)
+        batch = (
+            self.runner.upload(copy.deepcopy(example.batch))
+            if example
+            else copy.deepcopy(self.example)
+        )
         with self.runner.evaluating(0), keeping_metrics(self.runner.model):
             return self.adapter.validate(batch)  # type: ignore[no-any-return]
 
@@ -168,20 +221,28 @@ class HookCheck:
             if not (what := self._difference(idle, hooked)):
                 return
             with contextlib.ExitStack() as stack:  # validation_step() itself may advance a counter
-                stack.callback(self.hooks.called.update, {name: self.hooks.called.pop(name) for name in names})
+                stack.callback(
+                    self.hooks.called.update, {name: self.hooks.called.pop(name) for name in names}
+                )
                 what = self._difference(self._outcome(self._validate, False), hooked)
         except LockstepError:
             raise
-        except Exception as error:  # the trial evaluation reports it, or finds that it needs gradients
+        except Exception as error:
+            # the trial evaluation reports it, or finds that it needs gradients
             return raise_if_own_bug(error)
         if what:
-            raise self.hooks.rejection(f"{calls(names)} changes {what}, which is not supported during validation")
+            raise self.hooks.rejection(
+                f"{calls(names)} changes {what}, which is not supported during validation"
+            )
 
     def check_read_metrics(self) -> None:
-        """Call it after the trial evaluation. Within a pass, callback_metrics is good enough only for printing."""
+        """Call it after the trial evaluation. Within a pass, callback_metrics is good enough only
+        for printing."""
         if self.applies and self.adapter.trainer.read_metrics:
             if any(map(self.differ, self._results_with(0.25), self._results_with(4.0))):
-                raise self.hooks.rejection("the loss or a metric depends on self.trainer.callback_metrics")
+                raise self.hooks.rejection(
+                    "the loss or a metric depends on self.trainer.callback_metrics"
+                )
 
     def _results_with(self, stand_in: float) -> list[float]:
         logged: dict[str, Any] = {}
@@ -189,9 +250,13 @@ class HookCheck:
         loss = math.nan
         self.adapter.trainer.set(stand_in=stand_in)
         with swallowed():
-            loss = self._outcome(lambda: validates and logged.update(self._validate()), False)["the training loss"]
+            loss = self._outcome(lambda: validates and logged.update(self._validate()), False)[
+                "the training loss"
+            ]
         self.adapter.trainer.set(stand_in=None)
-        numbers = (getattr(each, "value", each) for each in logged.values() if not is_metric_object(each))
+        numbers = (
+            getattr(each, "value", each) for each in logged.values() if not is_metric_object(each)
+        )
         return [loss, *(float(each) for each in numbers if isinstance(each, (float, torch.Tensor)))]
 
     def check_uncalled(self, hooks: list[tuple[Any, str]]) -> None:
@@ -205,7 +270,10 @@ class HookCheck:
         for (owner, checkpointing), names in harmless.items():
             text = f"Lockstep does not call {calls(names)} of {owner}"
             if checkpointing:
-                note(f"{text}: it saves the state of the model itself; `lockstep check` tests the resume")
+                note(
+                    f"{text}: it saves the state of the model itself; `lockstep check` tests the "
+                    "resume"
+                )
             else:
                 finding("hooks", "warning", f"{text}; if that matters for training, {KEEP_TRAINER}")
 
@@ -213,11 +281,30 @@ class HookCheck:
         if name in CHECKPOINTING:
             return self._saved_state(owner, name)
         method, model = getattr(owner, name), self.adapter.model
-        known = {"trainer": self.adapter.trainer, "pl_module": model, "epoch": 0, "batch_idx": 0, "dataloader_idx": 0}
-        known |= {"optimizer": self.adapter.trainer.optimizers[0], "batch": copy.deepcopy(self.example)}
-        known |= {"outputs": {"loss": torch.ones(())}, "scheduler": self.adapter.trainer.placeholder, "metric": None}
-        required = [each for each in inspect.signature(method).parameters.values() if each.default is each.empty]
-        arguments = [known.get(each.name, Ignored()) for each in required if each.kind < each.VAR_POSITIONAL]
+        known = {
+            "trainer": self.adapter.trainer,
+            "pl_module": model,
+            "epoch": 0,
+            "batch_idx": 0,
+            "dataloader_idx": 0,
+        }
+        known |= {
+            "optimizer": self.adapter.trainer.optimizers[0],
+            "batch": copy.deepcopy(self.example),
+        }
+        known |= {
+            "outputs": {"loss": torch.ones(())},
+            "scheduler": self.adapter.trainer.placeholder,
+            "metric": None,
+        }
+        required = [
+            each
+            for each in inspect.signature(method).parameters.values()
+            if each.default is each.empty
+        ]
+        arguments = [
+            known.get(each.name, Ignored()) for each in required if each.kind < each.VAR_POSITIONAL
+        ]
 
         def action(calling: bool) -> None:
             if name == "backward":  # it computes the gradients
@@ -237,18 +324,29 @@ class HookCheck:
         try:
             what = self._difference(outcome(False), outcome(True))
         except Exception as error:
-            return f"may affect training: a trial call raised {as_error(error).message.splitlines()[0]}"
+            return (
+                "may affect training: a trial call raised "
+                f"{as_error(error).message.splitlines()[0]}"
+            )
         return what and f"changes {what}"
 
     def _saved_state(self, owner: Any, name: str) -> str:
-        """Numbers are saved anyway if they belong to the module, and a data module is created anew in the same way."""
-        checkpoint: dict[str, Any] = {"state_dict": {}, "epoch": 0, "global_step": 0, "hyper_parameters": {}}
+        """Numbers are saved anyway if they belong to the module, and a data module is created anew
+        in the same way."""
+        checkpoint: dict[str, Any] = {
+            "state_dict": {},
+            "epoch": 0,
+            "global_step": 0,
+            "hyper_parameters": {},
+        }
         is_callback = owner in self.adapter.trainer.callbacks
         with swallowed(), rehearsal(self.hooks), self.hooks.silenced():
             if name == "state_dict" and is_callback and owner.state_dict():
                 return "has state that a resumed run needs"
             if name == "on_save_checkpoint" and overrides(owner, "on_load_checkpoint"):
-                owner.on_save_checkpoint(*[self.adapter.trainer, self.adapter.model] * is_callback, checkpoint)
+                owner.on_save_checkpoint(
+                    *[self.adapter.trainer, self.adapter.model] * is_callback, checkpoint
+                )
         own = {each.data_ptr() for each in tensors_in(self.adapter.model.state_dict())}
         if any(each.data_ptr() not in own for each in tensors_in(checkpoint)):
             return "saves tensors that are not parameters or buffers of the module"
@@ -264,5 +362,8 @@ def watching_data(runner: Runner, hook: str) -> Iterator[None]:
     with runner.loader.edits.watching(hook) as change:
         yield
     if change.edits.values or change.obstacle:
-        problem = f"{hook} changes a dataset, which only on_train_epoch_start() and on_train_epoch_end() can do"
+        problem = (
+            f"{hook} changes a dataset, which only on_train_epoch_start() and "
+            "on_train_epoch_end() can do"
+        )
         raise runner.script.hooks.rejection(problem)

@@ -1,7 +1,9 @@
-"""Removes the dependence of a sample's loss on its batch that users expect: dropout, noise and batch norm.
+"""Removes the dependence of a sample's loss on its batch that users expect: dropout, noise and
+batch norm.
 
-What remains can be compared between a batch and its parts. PyTorch's functions are replaced rather than intercepted by
-a TorchFunctionMode, because that would be inactive when activation checkpointing repeats a block during backward.
+What remains can be compared between a batch and its parts. PyTorch's functions are replaced rather
+than intercepted by a TorchFunctionMode, because that would be inactive when activation
+checkpointing repeats a block during backward.
 """
 
 from __future__ import annotations
@@ -56,14 +58,18 @@ class Isolation:
                     stack.callback(setattr, module, "training", module.training)
                     module.training = False
             if is_dynamo_imported() and hasattr(torch.compiler, "set_stance"):
-                stack.enter_context(torch.compiler.set_stance("force_eager"))  # new shapes would compile again
+                # new shapes would compile again
+                stack.enter_context(torch.compiler.set_stance("force_eager"))
             stack.callback(set_cudnn_benchmark, torch.backends.cudnn.benchmark)
             set_cudnn_benchmark(False)
             yield
-        # Numbers that are drawn once per batch, as for mixup or LayerDrop, are the same in all passes.
+        # Numbers that are drawn once per batch, as for mixup or LayerDrop, are the same in all
+        # passes.
         numpy = sys.modules.get("numpy")
         self.host_draws.add(repr((random.random(), numpy and numpy.random.random())))
-        drawn = not all(torch.equal(each.get_state(), state) for each, state in zip(self.generators, before))
+        drawn = not all(
+            torch.equal(each.get_state(), state) for each, state in zip(self.generators, before)
+        )
         self.random = self.random or drawn or len(self.host_draws) > 1
 
     def _replacements(self) -> Iterator[tuple[Any, str, Any]]:
@@ -71,16 +77,28 @@ class Isolation:
             for suffix in "", "_":
                 yield VF, name + suffix, lambda tensor, *_: tensor
         yield F, "batch_norm", functools.partial(self._batch_norm, F.batch_norm)
-        yield F, "scaled_dot_product_attention", functools.partial(attend, F.scaled_dot_product_attention)
+        yield (
+            F,
+            "scaled_dot_product_attention",
+            functools.partial(attend, F.scaled_dot_product_attention),
+        )
         for module in self.model.modules():
             if isinstance(module, nn.RNNBase):
                 yield module, "dropout", 0.0
         for name in NOISE:
             yield torch, name, functools.partial(self._draw, getattr(torch, name))
         for name in NOISE_IN_PLACE:
-            yield torch.Tensor, name, functools.partialmethod(fill, self._draw, getattr(torch.Tensor, name))
+            yield (
+                torch.Tensor,
+                name,
+                functools.partialmethod(fill, self._draw, getattr(torch.Tensor, name)),
+            )
         if torch.distributed.is_available():
-            yield torch.distributed, "is_initialized", functools.partial(self._asked, torch.distributed.is_initialized)
+            yield (
+                torch.distributed,
+                "is_initialized",
+                functools.partial(self._asked, torch.distributed.is_initialized),
+            )
 
     def _asked(self, original: Callable[[], bool]) -> bool:
         self.asked_distributed = True
@@ -102,13 +120,28 @@ class Isolation:
         if training:
             layer = id(weight), id(running_mean), input.shape[1]
             if layer not in self.statistics:
-                variance, mean = torch.var_mean(input.detach().float(), [0, *range(2, input.ndim)], correction=0)
-                dtype = next(each.dtype for each in (weight, running_mean, input) if each is not None)
+                variance, mean = torch.var_mean(
+                    input.detach().float(), [0, *range(2, input.ndim)], correction=0
+                )
+                dtype = next(
+                    each.dtype for each in (weight, running_mean, input) if each is not None
+                )
                 self.statistics[layer] = mean.to(dtype), variance.to(dtype)
             running_mean, running_var = self.statistics[layer]
-        return original(input, running_mean, running_var, weight, bias, training=False, momentum=momentum, eps=eps)
+        return original(
+            input,
+            running_mean,
+            running_var,
+            weight,
+            bias,
+            training=False,
+            momentum=momentum,
+            eps=eps,
+        )
 
-    def _draw(self, original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:
+    def _draw(
+        self, original: Callable[..., torch.Tensor], *arguments: Any, **options: Any
+    ) -> torch.Tensor:
         """Gives each sample the noise that it had in the whole batch."""
         self.draws += 1
         if self.draws > MOST_DRAWS:  # rejection sampling would never end with the same numbers
@@ -131,7 +164,9 @@ class Isolation:
         return drawn
 
 
-def fill(tensor: torch.Tensor, draw: Callable[..., Any], original: Any, *arguments: Any, **options: Any) -> Any:
+def fill(
+    tensor: torch.Tensor, draw: Callable[..., Any], original: Any, *arguments: Any, **options: Any
+) -> Any:
     return draw(original, tensor, *arguments, **options)
 
 

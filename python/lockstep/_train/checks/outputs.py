@@ -1,6 +1,7 @@
 """A checksum of what a model computes in an evaluation, by which `lockstep check` judges an export.
 
-The loss may also depend on Python attributes, such as the weight of a penalty, which an export need not have.
+The loss may also depend on Python attributes, such as the weight of a penalty, which an export need
+not have.
 """
 
 from __future__ import annotations
@@ -20,22 +21,33 @@ FILE = "outputs.json"  # kOutputsFile in tools/check/verdict.cpp
 
 def _magnitude(tensor: torch.Tensor) -> float:
     value = tensor.detach()
-    return float((value.abs() if value.is_complex() else value.float().abs()).nan_to_num(0, 0, 0).sum())
+    return float(
+        (value.abs() if value.is_complex() else value.float().abs()).nan_to_num(0, 0, 0).sum()
+    )
 
 
 class Outputs:
     """Of the model and of its direct submodules, since a training_step() may call only those."""
 
     def __init__(self, model: nn.Module) -> None:
-        tensors = *model.named_parameters(), *model.named_buffers()  # the loss may use them outside forward()
-        self.sums = {f"'{name}'": _magnitude(each) for name, each in tensors if is_dense(each) and not each.is_quantized}
+        # the loss may use them outside forward()
+        tensors = *model.named_parameters(), *model.named_buffers()
+        self.sums = {
+            f"'{name}'": _magnitude(each)
+            for name, each in tensors
+            if is_dense(each) and not each.is_quantized
+        }
         self.names = {each: name for name, each in (("", model), *model.named_children())}
         for module in self.names:
             if not isinstance(module, torch.jit.ScriptModule):
                 module.register_forward_hook(self._add)
 
     def _add(self, module: nn.Module, _: Any, output: Any) -> None:
-        tensors = [each for each in tensors_in(output) if each.is_floating_point() and each.layout == torch.strided]
+        tensors = [
+            each
+            for each in tensors_in(output)
+            if each.is_floating_point() and each.layout == torch.strided
+        ]
         if tensors and module in self.names:
             name = self.names[module]
             total = sum(map(_magnitude, tensors))

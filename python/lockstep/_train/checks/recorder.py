@@ -1,6 +1,8 @@
-"""Records the run that `lockstep check` compares with the reference, and puts it under the same conditions.
+"""Records the run that `lockstep check` compares with the reference, and puts it under the same
+conditions.
 
-The run is an ordinary `lockstep train`. The training code does not know of the recorder, which wraps its methods.
+The run is an ordinary `lockstep train`. The training code does not know of the recorder, which
+wraps its methods.
 """
 
 from __future__ import annotations
@@ -40,12 +42,15 @@ from ..recipe.script import Script
 from ..replica import Replica
 from ..runner import Batch, Runner
 
-VARIABLE = "LOCKSTEP_CHECK_RECORD"  # tools/check/comparison.cpp sets it to the arguments of Recorder, as JSON
+# tools/check/comparison.cpp sets it to the arguments of Recorder, as JSON
+VARIABLE = "LOCKSTEP_CHECK_RECORD"
 SCATTER = 2**31 - 1  # a prime, so its multiples modulo the size of a dataset are distinct
 
 
 def _plain(value: Any) -> Any:
-    return {name: _plain(each) for name, each in value.items()} if isinstance(value, dict) else value
+    return (
+        {name: _plain(each) for name, each in value.items()} if isinstance(value, dict) else value
+    )
 
 
 class Recorder:
@@ -57,7 +62,9 @@ class Recorder:
     rank: int
     lazy: list[str]  # the parameters and buffers that the first pass initialises
 
-    def __init__(self, directory: str, epoch_steps: int, batch: int, divisor: float, every: int, adam: Any) -> None:
+    def __init__(
+        self, directory: str, epoch_steps: int, batch: int, divisor: float, every: int, adam: Any
+    ) -> None:
         self.directory = Path(directory)
         self.shortening = Shortening(epoch_steps, batch, divisor)
         self.every, self.adam = every, adam
@@ -82,11 +89,14 @@ class Recorder:
             (Runner, "forward", self._pass),
             (Objective, "evaluate_loss", self._with_fixed_noise),
             (Metrics, "_call", self._with_fixed_noise),
-            (Gradients, "run", self._with_fixed_noise),  # activation checkpointing repeats a part of the forward pass
+            # activation checkpointing repeats a part of the forward pass
+            (Gradients, "run", self._with_fixed_noise),
             (OwnOptimizer, "step", self._with_fixed_noise),
         ]
         for owner, name, wrapper in wrappers:
-            self.patches.enter_context(replaced(owner, name, _wrapping(getattr(owner, name), wrapper)))
+            self.patches.enter_context(
+                replaced(owner, name, _wrapping(getattr(owner, name), wrapper))
+            )
 
     @classmethod
     def if_requested(cls) -> Recorder | None:
@@ -94,32 +104,50 @@ class Recorder:
 
     # The data
 
-    def _open_data(self, original: Any, data: Data, script: Script, *arguments: Any, **options: Any) -> None:
+    def _open_data(
+        self, original: Any, data: Data, script: Script, *arguments: Any, **options: Any
+    ) -> None:
         self.conditions, self.data = Conditions(str(script.path), self.shortening), data
         if streams.defines_stream(script):
             vars(script.module)["streams"] = 1
         original(data, script, *arguments, **options)
 
     def _chooses_order(self) -> bool:
-        return self.data.defined and not self.data.datasets.used[True].streamed and not self.data.datasets.order
+        return (
+            self.data.defined
+            and not self.data.datasets.used[True].streamed
+            and not self.data.datasets.order
+        )
 
     def _describe_split(self, original: Any, data: Data, training: bool) -> dict[str, Any]:
         described: dict[str, Any] = original(data, training)
-        return {**described, "samples": data._epoch_length()} if training and self._chooses_order() else described
+        return (
+            {**described, "samples": data._epoch_length()}
+            if training and self._chooses_order()
+            else described
+        )
 
     def _epoch_length(self, original: Any, data: Data) -> Any:
         length = original(data)
-        return min(length, self.shortening.steps * self.shortening.batch) if self._chooses_order() else length
+        return (
+            min(length, self.shortening.steps * self.shortening.batch)
+            if self._chooses_order()
+            else length
+        )
 
     def _scatter(self, original: Any, loader: Loader, request: Request) -> Any:
         """The short epoch has samples from all over the split, which may be sorted by class."""
         if request.training and self._chooses_order():
             size = len(self.data.datasets.splits[True])
-            request = request._replace(indices=tuple(each * SCATTER % size for each in request.indices))
+            request = request._replace(
+                indices=tuple(each * SCATTER % size for each in request.indices)
+            )
         return original(loader, request)
 
     def _iterate(self, _: Any, cursor: Cursor) -> Any:
-        return self.conditions.epoch(cursor.iterable, cursor.epoch, is_sampler=cursor.name == "the sampler")
+        return self.conditions.epoch(
+            cursor.iterable, cursor.epoch, is_sampler=cursor.name == "the sampler"
+        )
 
     def _stream_length(self, _: Any, stream: Any) -> int | None:
         length = length_of(stream)
@@ -127,7 +155,9 @@ class Recorder:
 
     def _read(self, original: Any, source: Datasets, request: Any) -> Any:
         def with_conditions(function: Any, samples: Any) -> Any:
-            return collate_with(function and functools.partial(self.conditions.collate, function), samples)
+            return collate_with(
+                function and functools.partial(self.conditions.collate, function), samples
+            )
 
         with replaced(datasets, "collate_with", with_conditions):
             return original(source, request)
@@ -144,14 +174,18 @@ class Recorder:
         state = replica.model.state_dict(keep_vars=True)
         self.lazy = [name for name, each in state.items() if nn.parameter.is_lazy(each)]
         if replica.settings.init_weights:
-            self.initial = moved({name: each for name, each in state.items() if name not in self.lazy}, "cpu")
+            self.initial = moved(
+                {name: each for name, each in state.items() if name not in self.lazy}, "cpu"
+            )
         spec = original(replica, *arguments)
         self.rank = replica.plan.rank if replica.plan else 0
         self.part = Part.read(self.directory, self.rank)
         self.part.first_resumed = self.part.steps
         return spec
 
-    def _make_optimizer(self, original: Any, optimizer: OwnOptimizer, *arguments: Any, **options: Any) -> None:
+    def _make_optimizer(
+        self, original: Any, optimizer: OwnOptimizer, *arguments: Any, **options: Any
+    ) -> None:
         original(optimizer, *arguments, **options)
         self.optimizer = optimizer
 
@@ -189,22 +223,33 @@ class Recorder:
             microbatches.setdefault(key, {})[request.position] = list(indices)
         batch: Batch = original(request)
         if runner.loader is None:
-            torch.save(moved(batch.data, "cpu"), path := self.directory / f"{training}-{key}-{request.position}.pt")
+            torch.save(
+                moved(batch.data, "cpu"),
+                path := self.directory / f"{training}-{key}-{request.position}.pt",
+            )
             microbatches.setdefault(key, {})[request.position] = str(path)
-        if training and not (runner.loader and runner.loader.size(request_of(request)) == 0):  # not only fillers
+        if training and not (runner.loader and runner.loader.size(request_of(request)) == 0):
+            # not only fillers
             part.trace.add_batch(step, batch.data)
         return batch
 
     def _begin_step(self, part: Part, step: int) -> None:
         replica, optimizer = self.replica, self.optimizer
         part.plan = part.plan or self._plan(part)
-        part.steps, part.epoch_steps = step + 1, part.epoch_steps or replica.script.task.steps_per_epoch
+        part.steps, part.epoch_steps = (
+            step + 1,
+            part.epoch_steps or replica.script.task.steps_per_epoch,
+        )
         schedulers = optimizer.schedule.schedulers if optimizer else []
         if optimizer and optimizer.evaluation:
             results = optimizer.evaluation[1]
-            part.plan.monitors = [each.metric_among(results) for each in schedulers if each.follows_evaluations]
+            part.plan.monitors = [
+                each.metric_among(results) for each in schedulers if each.follows_evaluations
+            ]
         optimizers = optimizer.optimizers if optimizer else []
-        part.trace.before_step(step, replica.model, optimizers, [each.scheduler for each in schedulers])
+        part.trace.before_step(
+            step, replica.model, optimizers, [each.scheduler for each in schedulers]
+        )
         # The run stops within the second epoch, and then after the start of the third.
         if step >= part.epoch_steps * (2 if part.first_resumed else 1):
             os.kill(os.getpid(), signal.SIGUSR1)
@@ -214,19 +259,33 @@ class Recorder:
         if any(each.dtype.itemsize == 2 for each in replica.parameters.trainable):
             part.obstacle = "a plain loop has no f32 master weights for 16-bit parameters"
         part.global_batch = replica.global_batch
-        plan = Plan(str(replica.script.path), task.steps, self.shortening.batch, self.every, seed=task.seed)
-        plan.args, plan.device, plan.shortening = _plain(task.args), str(replica.device), self.shortening
-        plan.described = {name: getattr(task, name) for name in ("input", "target", "classes", "class_names")}
+        plan = Plan(
+            str(replica.script.path), task.steps, self.shortening.batch, self.every, seed=task.seed
+        )
+        plan.args, plan.device, plan.shortening = (
+            _plain(task.args),
+            str(replica.device),
+            self.shortening,
+        )
+        plan.described = {
+            name: getattr(task, name) for name in ("input", "target", "classes", "class_names")
+        }
         plan.clip_norm, plan.loss = settings.clip_norm, replica.objective.options
         plan.microbatch = replica.microbatch if replica.collectives.used else 0
         plan.adam = None if self.optimizer else self.adam
-        plan.detectors = [name for name, each in replica.model.named_modules() if each in replica.objective.detectors]
+        plan.detectors = [
+            name
+            for name, each in replica.model.named_modules()
+            if each in replica.objective.detectors
+        ]
         if replica.loader is not None:
             choice = Choice(*self.data.facts["choice"])
             plan.training_split, plan.evaluation_split = self.data.settings.train_split, choice.name
             plan.other_splits = tuple(each for each in choice.passed_over if each != choice.name)
         state = replica.model.state_dict()
-        if (weights := self.initial | moved({name: state[name] for name in self.lazy}, "cpu")) and self.rank == 0:
+        if (
+            weights := self.initial | moved({name: state[name] for name in self.lazy}, "cpu")
+        ) and self.rank == 0:
             plan.weights = str(self.directory / "initial.pt")
             torch.save(weights, plan.weights)
         return plan

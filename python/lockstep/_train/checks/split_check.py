@@ -1,8 +1,10 @@
-"""The split check: would the result depend on how a step's batch is divided among ranks and microbatches?
+"""The split check: would the result depend on how a step's batch is divided among ranks and
+microbatches?
 
-It runs one batch whole and in two unequal parts. The weighted mean of the parts' gradients must equal the gradient of
-the whole, and likewise for the buffers that a pass changes. If it does not, other readings of the loss are tried on the
-same gradients (see Reading in objective.py). metrics/evaluation.py does the same for metrics.
+It runs one batch whole and in two unequal parts. The weighted mean of the parts' gradients must
+equal the gradient of the whole, and likewise for the buffers that a pass changes. If it does not,
+other readings of the loss are tried on the same gradients (see Reading in objective.py).
+metrics/evaluation.py does the same for metrics.
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ from .probe import Probe, restore, snapshot
 
 SKETCH = 2048  # elements of each gradient that are compared
 FEWEST = 4  # samples that are divided, even if a microbatch of a batch sampler has fewer
-ENOUGH, MOST_TRIALS = 32, 8  # a small microbatch may agree by chance, so several make up that many samples
+# a small microbatch may agree by chance, so several make up that many samples
+ENOUGH, MOST_TRIALS = 32, 8
 ROUNDING = 1e-4  # a smaller difference needs no correction
 DEPENDS = "depends on the microbatch size and the number of ranks"
 
@@ -63,7 +66,8 @@ Trial = tuple[Observation, list[Observation]]  # the whole and its parts
 
 
 def difference(reading: Reading, whole: Observation, parts: list[Observation]) -> float:
-    """Between the gradient of the whole and the one that the trainer would compute from the parts, relative."""
+    """Between the gradient of the whole and the one that the trainer would compute from the parts,
+    relative."""
     if reading.divisor == "count" and not whole.returned_count:
         return math.inf  # it has a gradient, so it is no sum over no labels
     terms = [(*each.weighted(reading), each.gradient) for each in parts]
@@ -71,12 +75,15 @@ def difference(reading: Reading, whole: Observation, parts: list[Observation]) -
     expected = whole.weighted(reading)[0] * whole.gradient
     if not total > 0 or any(weight < 0 for _, weight, _ in terms):
         return math.inf
-    combined = sum(factor * weight / total * gradient for factor, weight, gradient in terms if weight)
+    combined = sum(
+        factor * weight / total * gradient for factor, weight, gradient in terms if weight
+    )
     return float(((combined - expected).norm() / expected.norm()).nan_to_num(math.inf, math.inf))
 
 
 def counts_labels(key: str, whole: Observation, part: Observation) -> bool:
-    """Whether a denominator depends on the labels, as class weights and masked labels make it do."""
+    """Whether a denominator depends on the labels, as class weights and masked labels make it
+    do."""
     denominator, other = whole.denominators[key], part.denominators.get(key)
     uneven = other is not None and other.value * whole.samples != denominator.value * part.samples
     return denominator.by_labels or (uneven and key.startswith("NllLoss"))
@@ -98,21 +105,31 @@ class SplitCheck:
     """run() records its findings, and may correct the reading of the runner's objective."""
 
     def __init__(self, runner: Runner, probe: Probe, example: Any) -> None:
-        """`example` is a microbatch of HDF5 data; the samples of dataset() are read from all over the split."""
+        """`example` is a microbatch of HDF5 data; the samples of dataset() are read from all over
+        the split."""
         self.runner, self.objective = runner, runner.objective
         self.probe = probe
         self.example = example
         self.name = self.objective.name
         self.start = snapshot(probe.plan.variables)
-        self.compared = [each for each in self.start if probe.matters(each) and not each.is_batch_norm]
-        halves = runner.precision in ("bf16", "f16") or any(each.dtype.itemsize == 2 for each in probe.stored)
+        self.compared = [
+            each for each in self.start if probe.matters(each) and not each.is_batch_norm
+        ]
+        halves = runner.precision in ("bf16", "f16") or any(
+            each.dtype.itemsize == 2 for each in probe.stored
+        )
         self.tolerance = 0.1 if halves else 0.01
 
     def run(self) -> None:
-        """If unequal parts of mixed samples fail, it tries the halves of a batch that the run has."""
+        """If unequal parts of mixed samples fail, it tries the halves of a batch that the run
+        has."""
         for divisor in 3, 2:
             try:
-                trials = [each for samples in self._samples(mixed=divisor > 2) if (each := self._try(samples, divisor))]
+                trials = [
+                    each
+                    for samples in self._samples(mixed=divisor > 2)
+                    if (each := self._try(samples, divisor))
+                ]
                 break
             except Exception as error:
                 raise_if_own_bug(error)
@@ -120,15 +137,21 @@ class SplitCheck:
             finally:
                 restore(self.start)
         else:
-            return finding("loss", "skipped", f"{self.name} was not checked: on a part of a batch, {reason}")
+            return finding(
+                "loss", "skipped", f"{self.name} was not checked: on a part of a batch, {reason}"
+            )
         if not trials:
-            return finding("loss", "skipped", f"{self.name} was not checked: there is no batch to divide")
+            return finding(
+                "loss", "skipped", f"{self.name} was not checked: there is no batch to divide"
+            )
         self.isolation, whole, parts = max(trials, key=lambda each: self._evidence(*each[1:]))
         self._check_loss(whole, parts, [each[1:] for each in trials if not each[0].random])
         if not self.isolation.random:
             self._check_buffers(whole, parts)
 
-    def _try(self, samples: list[Any], divisor: int) -> tuple[Isolation, Observation, list[Observation]] | None:
+    def _try(
+        self, samples: list[Any], divisor: int
+    ) -> tuple[Isolation, Observation, list[Observation]] | None:
         if not (batches := self._batches(samples, divisor)):
             return None
         self.isolation = Isolation(self.runner.model, self.runner.device, batches[0][0].stop)
@@ -140,17 +163,25 @@ class SplitCheck:
         return error if math.isfinite(error) else -1
 
     def _samples(self, mixed: bool) -> list[list[Any]]:
-        """Microbatches. Only the samples of one batch of a user's batch sampler are known to fit together."""
+        """Microbatches. Only the samples of one batch of a user's batch sampler are known to fit
+        together."""
         if self.runner.loader is None:
             return [[]]
         assert self.runner.plan
         datasets, size = self.runner.loader.datasets, max(self.runner.microbatch, 2)
         order, split = datasets.order, datasets.used[True]
         if not (order and order.batched):
-            return [split.inspect(order.first_indices()[:size]) if order and not mixed else datasets.spread(True, size)]
+            return [
+                split.inspect(order.first_indices()[:size])
+                if order and not mixed
+                else datasets.spread(True, size)
+            ]
         large = [i for i, each in enumerate(order.first) if len(each) >= FEWEST] or [0]
         real = [order.first_batch(large[i]) for i in evenly(len(large), MOST_TRIALS)]
-        sizes = [max(-(-len(each) // self.runner.plan.microbatches), min(len(each), FEWEST)) for each in real]
+        sizes = [
+            max(-(-len(each) // self.runner.plan.microbatches), min(len(each), FEWEST))
+            for each in real
+        ]
         count = -(-ENOUGH // sizes[0])
         if mixed and type(order.cursor.iterable) is BatchSampler:
             count = min(count, MOST_TRIALS)
@@ -172,7 +203,8 @@ class SplitCheck:
             return collate(self.runner.script, copy.deepcopy(samples[rows]), training=True)
 
         whole = collated(cuts[0], 0) if loader else self.example
-        # A collate() that pads must see the parts. One that draws masks or mixes samples would change them.
+        # A collate() that pads must see the parts. One that draws masks or mixes samples would
+        # change them.
         if loader and all(map(same, tensors_in(whole), tensors_in(collated(cuts[0], 1)))):
             return [(rows, collated(rows, 0)) for rows in cuts]
         if any(each.shape[:1] != (count,) for each in tensors_in(whole)):
@@ -200,22 +232,33 @@ class SplitCheck:
         with on_gradients(sketches, record), self.isolation.of_rows(rows):
             with runner.computing(gradients=True):
                 value, count = self.objective.evaluate_loss(data, training=True)
-                terms = {key: each._replace(value=float(each.value)) for key, each in denominators(value).items()}
+                terms = {
+                    key: each._replace(value=float(each.value))
+                    for key, each in denominators(value).items()
+                }
                 scaled = value.float() * (1024 if runner.precision == "f16" else 1)
             if scaled.requires_grad:
                 scaled.backward()
         return Observation(
             samples=rows.stop - rows.start,
             rows=length,
-            returned_count=None if count is None else scalar(count, "the count that loss() returned"),
+            returned_count=None
+            if count is None
+            else scalar(count, "the count that loss() returned"),
             labels=labels,
             denominators=terms,
             gradient=torch.cat([each.cpu() for each in sketches.values()]).double(),
-            buffers={each: each.get().detach().to("cpu", torch.float64, copy=True) for each in self.compared},
+            buffers={
+                each: each.get().detach().to("cpu", torch.float64, copy=True)
+                for each in self.compared
+            },
         )
 
-    def _readings(self, whole: Observation, parts: list[Observation], varying: list[str]) -> dict[Reading, str]:
-        """The alternatives to the declared reading, the more plausible first, each with its explanation."""
+    def _readings(
+        self, whole: Observation, parts: list[Observation], varying: list[str]
+    ) -> dict[Reading, str]:
+        """The alternatives to the declared reading, the more plausible first, each with its
+        explanation."""
         readings = {}
         if whole.returned_count is not None:
             if whole.returned_count > 1:
@@ -223,80 +266,141 @@ class SplitCheck:
                 readings[Reading(divisor="count")] = text
             text = "returns a mean and a count instead of a sum and a count: not dividing it"
             readings[Reading(weight="count")] = text
-            readings[Reading()] = "returns a mean and a second value that is not its count: ignoring that value"
+            readings[Reading()] = (
+                "returns a mean and a second value that is not its count: ignoring that value"
+            )
         else:
-            readings[Reading()] = "is a mean over samples: weighting the microbatches by samples instead of labels"
-            text = "is a mean over labels or weights whose number varies: weighting the microbatches by that number"
+            readings[Reading()] = (
+                "is a mean over samples: weighting the microbatches by samples instead of labels"
+            )
+            text = (
+                "is a mean over labels or weights whose number varies: weighting the microbatches "
+                "by that number"
+            )
             for key in varying:
-                readings[Reading(weight=key, scale=whole.denominators[key].value / whole.samples)] = text
+                readings[
+                    Reading(weight=key, scale=whole.denominators[key].value / whole.samples)
+                ] = text
         if all(each.rows == each.samples for each in (whole, *parts)):
-            text = "is a sum over samples: adding the microbatches of a step instead of averaging them"
+            text = (
+                "is a sum over samples: adding the microbatches of a step instead of averaging them"
+            )
             readings[Reading(divisor="rows", scale=self.runner.global_batch)] = text
         return readings
 
     def _declared(self, whole: Observation) -> Reading:
-        declared = Reading(divisor="count", weight="count") if whole.returned_count is not None else Reading()
+        declared = (
+            Reading(divisor="count", weight="count")
+            if whole.returned_count is not None
+            else Reading()
+        )
         return Reading(weight="labels") if whole.labels is not None else declared
 
-    def _check_loss(self, whole: Observation, parts: list[Observation], trials: list[Trial]) -> None:
-        """The first arguments are the trial with the largest error. A correction must fit most of those that depart."""
+    def _check_loss(
+        self, whole: Observation, parts: list[Observation], trials: list[Trial]
+    ) -> None:
+        """The first arguments are the trial with the largest error. A correction must fit most of
+        those that depart."""
         declared = self._declared(whole)
         varying = [
             key
             for key, each in whole.denominators.items()
-            if any(key in part.denominators and part.denominators[key].value != each.value for part in parts)
+            if any(
+                key in part.denominators and part.denominators[key].value != each.value
+                for part in parts
+            )
         ]
         readings = self._readings(whole, parts, varying)
         if not 0 <= (whole.returned_count or 0) < math.inf:
             return  # the first step reports it
         errors = {each: difference(each, whole, parts) for each in (declared, *readings)}
         if departing := [each for each in trials if self._evidence(*each) > self.tolerance]:
-            errors |= {one: statistics.median_high(difference(one, *each) for each in departing) for one in readings}
-        if not self.objective.correctable:  # the trainer weights its own losses, so only the model can be at fault
+            errors |= {
+                one: statistics.median_high(difference(one, *each) for each in departing)
+                for one in readings
+            }
+        if not self.objective.correctable:
+            # the trainer weights its own losses, so only the model can be at fault
             errors[declared] = min(errors.values())
             readings = {}
         error = errors[declared]
-        is_constant = torch.equal(parts[0].gradient, parts[1].gradient)  # as that of a penalty alone
+        # as that of a penalty alone
+        is_constant = torch.equal(parts[0].gradient, parts[1].gradient)
         usable = bool(whole.gradient.isfinite().all() and whole.gradient.any()) and not is_constant
         comparable = usable and not self.isolation.random
         bound = min(self.tolerance, error / 10) if comparable and error > ROUNDING else -1
         fitting = [each for each in readings if errors[each] < bound]
-        # Rare classes or masked labels may be absent from this batch, and noise or rounding may hide their effect.
-        single = len({whole.denominators[key].value for key in varying}) == 1 and whole.returned_count is None
+        # Rare classes or masked labels may be absent from this batch, and noise or rounding may
+        # hide their effect.
+        single = (
+            len({whole.denominators[key].value for key in varying}) == 1
+            and whole.returned_count is None
+        )
         if not fitting and single and (not comparable or error <= self.tolerance):
-            fitting = [each for each in readings if each.needs_graph and counts_labels(each.weight, whole, parts[0])]
+            fitting = [
+                each
+                for each in readings
+                if each.needs_graph and counts_labels(each.weight, whole, parts[0])
+            ]
         if fitting and not self._can_apply(fitting[0], errors[fitting[0]]):
             problem = f"{self.name} {readings[fitting[0]].partition(':')[0]}, and so {DEPENDS}"
             remedy = "return a mean, or a sum and a count"
-            finding("loss", "warning", f"{problem}: the gradient is off by {percent(error)}; {remedy}")
+            finding(
+                "loss", "warning", f"{problem}: the gradient is off by {percent(error)}; {remedy}"
+            )
         elif fitting:
             self.objective.reading = fitting[0]
-            size = f"; the gradient would be off by {percent(error)}" if comparable and error > self.tolerance else ""
+            size = (
+                f"; the gradient would be off by {percent(error)}"
+                if comparable and error > self.tolerance
+                else ""
+            )
             finding("loss", "corrected", f"{self.name} {readings[fitting[0]]}{size}")
         elif error <= self.tolerance:
-            finding("loss", "ok", f"{self.name} gives the same gradient for a batch and for its parts")
+            finding(
+                "loss", "ok", f"{self.name} gives the same gradient for a batch and for its parts"
+            )
         elif not comparable:
-            reason = "it draws random numbers" if usable else "its gradient is constant or not finite"
+            reason = (
+                "it draws random numbers" if usable else "its gradient is constant or not finite"
+            )
             finding("loss", "skipped", f"{self.name} was not checked: {reason}")
         else:
-            problem = f"{self.name} {DEPENDS}: the gradients of a batch and of its parts differ by {percent(error)}"
+            problem = (
+                f"{self.name} {DEPENDS}: the gradients of a batch and of its parts differ by "
+                f"{percent(error)}"
+            )
             finding("loss", "warning", f"{problem}; {self._remedy(whole, parts, varying)}")
 
     def _can_apply(self, reading: Reading, error: float) -> bool:
         if reading.needs_graph:
             return reading.weight in self.probe.denominators
-        # Scaling a sum would also scale a penalty that is added to it, however small that is at first.
+        # Scaling a sum would also scale a penalty that is added to it, however small that is at
+        # first.
         precise = self.runner.device.type == "cpu" and self.tolerance < 0.1
         return reading.divisor != "rows" or error < (ROUNDING if precise else self.tolerance / 3)
 
     def _remedy(self, whole: Observation, parts: list[Observation], varying: list[str]) -> str:
-        if self.runner.loader and self.runner.loader.datasets.collate_satisfies(mixes, training=True):
-            return "collate() mixes the samples of a microbatch; to mix others, do so in the dataset"
+        if self.runner.loader and self.runner.loader.datasets.collate_satisfies(
+            mixes, training=True
+        ):
+            return (
+                "collate() mixes the samples of a microbatch; to mix others, do so in the dataset"
+            )
         if self.isolation.asked_distributed:
-            return "torch.distributed is not initialised here: use lockstep.allgather(), rank() and size() instead"
-        if difference(Reading(divisor="rows"), whole, parts) < difference(Reading(), whole, parts) / 2:
+            return (
+                "torch.distributed is not initialised here: use lockstep.allgather(), rank() and "
+                "size() instead"
+            )
+        if (
+            difference(Reading(divisor="rows"), whole, parts)
+            < difference(Reading(), whole, parts) / 2
+        ):
             return "a part of it is a sum over samples: return a mean"
-        shares = (parts[0].weighted(Reading(weight=key))[1] / (whole.denominators[key].value or 1) for key in varying)
+        shares = (
+            parts[0].weighted(Reading(weight=key))[1] / (whole.denominators[key].value or 1)
+            for key in varying
+        )
         if len({round(each, 4) for each in shares}) > 1:
             remedy = "divide them all by one count, and return a sum and a count"
             return f"its terms are means over different things: {remedy}"
@@ -310,16 +414,28 @@ class SplitCheck:
             expected = whole.buffers[variable]
             if any(each.buffers[variable].shape != start.shape for each in (whole, *parts)):
                 continue
-            combined = parts[0].buffers[variable]  # the first microbatch of a step sets what cannot be averaged
+            # the first microbatch of a step sets what cannot be averaged
+            combined = parts[0].buffers[variable]
             if variable in self.probe.plan.averaged:
-                combined = sum((each.buffers[variable] * each.samples / whole.samples for each in parts), start * 0)
+                combined = sum(
+                    (each.buffers[variable] * each.samples / whole.samples for each in parts),
+                    start * 0,
+                )
             change = max(float((each - start).norm()) for each in (expected, combined))
             error = float((combined - expected).norm())
             if error > self.tolerance * change + 1e-6 * float(expected.norm()):
                 errors[variable.label] = error / change
         if errors:
-            problem = f"the state {listing(errors)} {DEPENDS}: its changes in a batch and in its parts differ by"
-            remedy = "update it from lockstep.allreduce() or allgather(), or accept that with model.torch.buffers"
+            problem = (
+                f"the state {listing(errors)} {DEPENDS}: its changes in a batch and in its parts "
+                "differ by"
+            )
+            remedy = (
+                "update it from lockstep.allreduce() or allgather(), or accept that with "
+                "model.torch.buffers"
+            )
             finding("buffers", "warning", f"{problem} {percent(max(errors.values()))}; {remedy}")
         elif self.compared:
-            finding("buffers", "ok", "the state of the model changes alike in a batch and in its parts")
+            finding(
+                "buffers", "ok", "the state of the model changes alike in a batch and in its parts"
+            )

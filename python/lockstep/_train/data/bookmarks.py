@@ -1,7 +1,8 @@
 """Shortens the replay of a stream that has state_dict() and load_state_dict().
 
-Its reader saves the state in RUN/streams from time to time. These files are a cache, outside the checkpoints. A state
-often omits something, such as a shuffle buffer, so it is used only if it reproduces the samples that followed it.
+Its reader saves the state in RUN/streams from time to time. These files are a cache, outside the
+checkpoints. A state often omits something, such as a shuffle buffer, so it is used only if it
+reproduces the samples that followed it.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ KEPT = 16  # files per stream
 
 
 class Bookmarks:
-    """Reads the blocks of one stream. A bookmark is its state before a block, with a digest of that block."""
+    """Reads the blocks of one stream. A bookmark is its state before a block, with a digest of that
+    block."""
 
     def __init__(self, cursor: Cursor, name: str) -> None:
         self.cursor = cursor
@@ -31,7 +33,8 @@ class Bookmarks:
         self.due_at = time.monotonic() + self.interval_s
 
     def block(self, number: int, size: int, wraps: bool, wanted: range, run: str) -> list[Any]:
-        """As Cursor.block(). The state lacks the samples with which `wraps` would complete an epoch."""
+        """As Cursor.block(). The state lacks the samples with which `wraps` would complete an
+        epoch."""
         cursor = self.cursor
         directory = Path(run, "streams", f"{self.name}-{size}")
         if not run or wraps:
@@ -52,12 +55,16 @@ class Bookmarks:
         self.due_at = time.monotonic() + self.interval_s
         if hasattr(cursor.iterable, "load_state_dict"):
             random = cursor.random.states, cursor.random.entropy.drawn
-            with swallowed(pickle.PicklingError, TypeError, AttributeError):  # replay needs no state
-                return pickle.dumps((cursor.iterable.state_dict(), cursor.epoch, cursor.offset, random))
+            with swallowed(pickle.PicklingError, TypeError, AttributeError):
+                # replay needs no state
+                return pickle.dumps(
+                    (cursor.iterable.state_dict(), cursor.epoch, cursor.offset, random)
+                )
         return None
 
     def _jump(self, directory: Path, number: int, size: int) -> None:
-        """Moves the cursor past the latest bookmark before the block `number`, if that is a shortcut."""
+        """Moves the cursor past the latest bookmark before the block `number`, if that is a
+        shortcut."""
         cursor = self.cursor
         start = cursor.blocks if cursor.blocks < number else 0
         if not (useful := [each for each in numbers_in(directory) if start < each < number]):
@@ -89,5 +96,7 @@ def save(directory: Path, number: int, content: bytes) -> None:
     earlier = [0, *(each for each in numbers_in(directory) if each <= number)]
     if len(earlier) > KEPT + 1:
         inner = range(1, len(earlier) - 1)
-        closest = min(inner, key=lambda i: (earlier[i + 1] - earlier[i - 1]) / (number - earlier[i]))
+        closest = min(
+            inner, key=lambda i: (earlier[i + 1] - earlier[i - 1]) / (number - earlier[i])
+        )
         (directory / str(earlier[closest])).unlink()

@@ -22,13 +22,18 @@ SEEDS = 6  # mixup is often applied with a probability, and may pair a sample wi
 
 
 def file_collate(script: Script, split: str, training: bool) -> Any:
-    """collate() with its parameters `training` and `split`, as far as it has them. None: the file has none."""
+    """collate() with its parameters `training` and `split`, as far as it has them. None: the file
+    has none."""
     if not script.defines("collate"):
         return None
     function = script.module.collate
     with swallowed(ValueError):  # a built-in function
         wanted = list(inspect.signature(function).parameters)[1:]
-        options = {name: value for name, value in dict(training=training, split=split).items() if name in wanted}
+        options = {
+            name: value
+            for name, value in dict(training=training, split=split).items()
+            if name in wanted
+        }
         return functools.partial(function, **options) if options else function
     return function
 
@@ -37,17 +42,28 @@ def collate_with(function: Any, samples: list[Any]) -> Any:
     try:
         return (function or default_collate)(samples)
     except Exception as error:
-        hint = "" if function else "return tensors of one shape from the dataset, or define collate(samples)"
-        raise LockstepError(as_error(error, DATA, "collating samples raised ").message, hint, DATA) from None
+        hint = (
+            ""
+            if function
+            else "return tensors of one shape from the dataset, or define collate(samples)"
+        )
+        raise LockstepError(
+            as_error(error, DATA, "collating samples raised ").message, hint, DATA
+        ) from None
 
 
 def mixes(function: Any, samples: list[Any]) -> bool:
-    """Whether the first of 2 x OTHERS + 1 samples has another row in other company. Sorting and padding are fine."""
+    """Whether the first of 2 x OTHERS + 1 samples has another row in other company. Sorting and
+    padding are fine."""
 
     def floats(company: list[Any], seed: int) -> list[torch.Tensor]:
         seed_host(seed)
         batch = function(copy.deepcopy([samples[0], *company]))
-        return [each for each in tensors_in(batch) if each.is_floating_point() and each.shape[:1] == (OTHERS + 1,)]
+        return [
+            each
+            for each in tensors_in(batch)
+            if each.is_floating_point() and each.shape[:1] == (OTHERS + 1,)
+        ]
 
     def is_row_of(row: torch.Tensor, tensor: torch.Tensor) -> bool:
         return any(torch.allclose(row, each, equal_nan=True) for each in tensor)
@@ -56,14 +72,17 @@ def mixes(function: Any, samples: list[Any]) -> bool:
         return False
     with swallowed():
         for seed in range(SEEDS):
-            for first, second in zip(floats(samples[1 : OTHERS + 1], seed), floats(samples[-OTHERS:], seed)):
+            for first, second in zip(
+                floats(samples[1 : OTHERS + 1], seed), floats(samples[-OTHERS:], seed)
+            ):
                 if first.shape == second.shape and not any(is_row_of(row, second) for row in first):
                     return True
     return False
 
 
 def unmixed(function: Any, samples: list[Any]) -> Any:
-    """The batch in which each sample has been mixed only with itself. It gets a pair, as mixup often requires."""
+    """The batch in which each sample has been mixed only with itself. It gets a pair, as mixup
+    often requires."""
     pairs = [function([each, copy.deepcopy(each)]) for each in samples]
     columns = zip(*map(tensors_in, pairs))
 
@@ -77,13 +96,16 @@ def unmixed(function: Any, samples: list[Any]) -> Any:
 
 
 def only_blends(function: Any, samples: list[Any]) -> bool:
-    """Whether mixing keeps the sum and the range of the rows, as mixup and CutMix do. Normalising them does not."""
+    """Whether mixing keeps the sum and the range of the rows, as mixup and CutMix do. Normalising
+    them does not."""
 
     def observe(make: Any, seed: int) -> tuple[str, list[torch.Tensor]]:
         seed_host(seed)
         batch = make(copy.deepcopy(samples[: 2 * OTHERS]))
         form = repr(map_leaves(lambda leaf: getattr(leaf, "shape", type(leaf)), batch))
-        return form, [each.double() for each in tensors_in(batch) if each.shape[:1] == (2 * OTHERS,)]
+        return form, [
+            each.double() for each in tensors_in(batch) if each.shape[:1] == (2 * OTHERS,)
+        ]
 
     def is_blend(rows: torch.Tensor, own: torch.Tensor) -> bool:
         pairs = (rows.sum(0), own.sum(0)), (rows, rows.clamp(own.amin(0), own.amax(0)))

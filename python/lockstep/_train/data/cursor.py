@@ -1,7 +1,8 @@
 """Reads a sampler or a stream as a plain loop does: epoch after epoch, from the beginning.
 
-A *block* is the items that one step takes from it. Each block is a function of the seed and its number, so any process
-can reach it by replaying the earlier ones, and checkpoints hold no state of the reader.
+A *block* is the items that one step takes from it. Each block is a function of the seed and its
+number, so any process can reach it by replaying the earlier ones, and checkpoints hold no state of
+the reader.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ def length_of(iterable: Any) -> int | None:
 
 
 class Origin:
-    """Creates an iterable, the same each time. `function` is the user's, which may use generators in globals."""
+    """Creates an iterable, the same each time. `function` is the user's, which may use generators
+    in globals."""
 
     def __init__(self, create: Callable[[], Any], function: Any, home: Path) -> None:
         self.create = create
@@ -79,7 +81,8 @@ class Cursor:
 
     def _reset(self) -> None:
         self.iterator: Iterator[Any] | None = None
-        self.ahead: collections.deque[Any] = collections.deque()  # read by peek(), and not yet taken
+        # read by peek(), and not yet taken
+        self.ahead: collections.deque[Any] = collections.deque()
         self.epoch = self.offset = 0  # of the next item
         self.blocks = 0  # how many have been read
         self.first_block: list[Any] = []  # of this epoch, if it may have to fill the last one
@@ -92,7 +95,8 @@ class Cursor:
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[None]:
-        """An error recurs, because a generator that has raised one would seem to have reached its end."""
+        """An error recurs, because a generator that has raised one would seem to have reached its
+        end."""
         if self.failure:
             raise self.failure
         try:
@@ -132,7 +136,9 @@ class Cursor:
     def items(self, count: int) -> Iterator[Any]:
         """Fewer at the end of the epoch."""
         buffered = min(count, len(self.ahead))
-        for item in itertools.chain((self.ahead.popleft() for _ in range(buffered)), self._pull(count - buffered)):
+        for item in itertools.chain(
+            (self.ahead.popleft() for _ in range(buffered)), self._pull(count - buffered)
+        ):
             self.offset += 1
             yield item
 
@@ -151,7 +157,8 @@ class Cursor:
         return list(itertools.islice(self.ahead, count))
 
     def block(self, number: int, size: int, wraps: bool, wanted: range) -> list[Any]:
-        """Its items at the offsets `wanted`. The others are discarded at once, because they may fill much memory."""
+        """Its items at the offsets `wanted`. The others are discarded at once, because they may
+        fill much memory."""
         failed_here = self.failure and number == self.blocks - 1
         if number < self.blocks and not failed_here:
             self.rewind()
@@ -161,7 +168,8 @@ class Cursor:
             return self._next_block(size, wraps, wanted)
 
     def _next_block(self, size: int, wraps: bool, wanted: range) -> list[Any]:
-        """The last items of an epoch are dropped or, with `wraps`, completed with its first ones."""
+        """The last items of an epoch are dropped or, with `wraps`, completed with its first
+        ones."""
         self.blocks += 1
         for renewed in False, False, True:
             start = self.offset

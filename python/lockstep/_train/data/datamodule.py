@@ -1,4 +1,5 @@
-"""Takes the splits from a LightningDataModule, or from any other object that has train_dataloader()."""
+"""Takes the splits from a LightningDataModule, or from any other object that has
+train_dataloader()."""
 
 from __future__ import annotations
 
@@ -17,20 +18,27 @@ def is_datamodule(value: Any) -> bool:
 
 
 def _has_own_loader(script: Script) -> bool:
-    """Whether the file has a class of LightningModule with a train_dataloader(), as Trainer.fit(model) expects."""
-    classes = [each for each in vars(script.module).values() if isinstance(each, type) and issubclass(each, nn.Module)]
+    """Whether the file has a class of LightningModule with a train_dataloader(), as
+    Trainer.fit(model) expects."""
+    classes = [
+        each
+        for each in vars(script.module).values()
+        if isinstance(each, type) and issubclass(each, nn.Module)
+    ]
     return any(class_overrides(each, "train_dataloader") for each in classes)
 
 
 def define_dataset(script: Script, has_files: bool) -> None:
-    """A variable or function `datamodule` stands in for dataset(). Without that and HDF5 files, the model may."""
+    """A variable or function `datamodule` stands in for dataset(). Without that and HDF5 files, the
+    model may."""
     given: Any = getattr(script.module, "datamodule", None)
     has_data = has_files or script.defines("stream")
     is_given = callable(given) or is_datamodule(given)
     if script.defines("dataset") or not (is_given or (not has_data and _has_own_loader(script))):
         return
 
-    # The search for generators follows this closure. It must find the module, but the script leads to every object.
+    # The search for generators follows this closure. It must find the module, but the script leads
+    # to every object.
     hidden: Any = weakref.proxy(script)
     module = None
 
@@ -41,10 +49,15 @@ def define_dataset(script: Script, has_files: bool) -> None:
             if module is None:
                 module = hidden.prebuilt = hidden.call_with_task("model")
             if not overrides(module, "train_dataloader"):
-                raise LockstepError("the module that model() returns has no train_dataloader()", "define dataset(split)")
+                raise LockstepError(
+                    "the module that model() returns has no train_dataloader()",
+                    "define dataset(split)",
+                )
             return module
         is_instance = is_datamodule(given) and not isinstance(given, type)
-        module = hidden.datamodule or (given if is_instance else hidden.call_with_task("datamodule"))
+        module = hidden.datamodule or (
+            given if is_instance else hidden.call_with_task("datamodule")
+        )
         return module
 
     vars(script.module)["dataset"] = dataset
@@ -59,7 +72,8 @@ def set_up(script: Script, module: Any) -> None:
 
 
 def loader_of(script: Script, module: Any, split: str, guessed: bool) -> Any:
-    """As Trainer.fit() does, a run validates on val_dataloader(), unless eval.split names another."""
+    """As Trainer.fit() does, a run validates on val_dataloader(), unless eval.split names
+    another."""
     if script.datamodule is None:
         set_up(script, module)
     module = script.datamodule

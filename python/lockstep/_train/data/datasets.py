@@ -1,7 +1,7 @@
 """Opens the training and the evaluation split, and reads microbatches of them.
 
-Rank 0 examines the data and makes all choices. It passes them as *facts* to the other ranks and the workers, and
-through the run directory to later commands.
+Rank 0 examines the data and makes all choices. It passes them as *facts* to the other ranks and the
+workers, and through the run directory to later commands.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from .samples import arrays_in, class_names, content_digest, count_classes, dige
 from .split import Split, evenly, whole
 from .streams import Lanes, StreamRequest, defines_stream, stream_grid
 
-LONGEST_STREAM = 100_000  # samples. An evaluation stream without a length that has more counts as endless.
+# samples. An evaluation stream without a length that has more counts as endless.
+LONGEST_STREAM = 100_000
 ENDLESS_SAMPLES = 1024  # how many of such a stream are evaluated by default
 
 used_splits: weakref.WeakKeyDictionary[Script, dict[bool, Split]] = weakref.WeakKeyDictionary()
@@ -59,9 +60,12 @@ class DataSettings:
 
 
 class Datasets:
-    """The training split at key True, and the evaluation split at key False. Streams look like map-style datasets."""
+    """The training split at key True, and the evaluation split at key False. Streams look like
+    map-style datasets."""
 
-    def __init__(self, script: Script, settings: DataSettings, needs_training: bool, recorded: dict[str, Any]) -> None:
+    def __init__(
+        self, script: Script, settings: DataSettings, needs_training: bool, recorded: dict[str, Any]
+    ) -> None:
         """Opens nothing. `recorded` are the facts of the run that is resumed or evaluated."""
         self.script = script
         self.settings = settings
@@ -75,7 +79,8 @@ class Datasets:
         self.sets: list[Split] = []  # for evaluation; used[False] is the current one
         self.order: Order | None = None  # only in the rank, not in its workers
         self.lanes: Lanes | None = None
-        self.repeatable = True  # whether a sample is the same each time that it is read at one position
+        # whether a sample is the same each time that it is read at one position
+        self.repeatable = True
 
     @property
     def splits(self) -> dict[bool, Any]:
@@ -106,7 +111,9 @@ class Datasets:
     def _candidate(self, name: str) -> Split | None:
         if name not in self.opened:
             try:
-                self.opened[name] = self._create(name, training=False, guessed=name != self.settings.eval_split)
+                self.opened[name] = self._create(
+                    name, training=False, guessed=name != self.settings.eval_split
+                )
             except LockstepError as error:
                 self.opened[name] = error
         if isinstance(result := self.opened[name], LockstepError):
@@ -118,7 +125,9 @@ class Datasets:
         if "" in self.opened:
             return
         self.opened[""] = None
-        with contextlib.nullcontext() if self.needs_training else contextlib.suppress(LockstepError):
+        with (
+            contextlib.nullcontext() if self.needs_training else contextlib.suppress(LockstepError)
+        ):
             if (split := self._create(name := self.settings.train_split, training=True)) is None:
                 message = f"{'stream' if self.sharded else 'dataset'}('{name}') returned None"
                 raise LockstepError(message, "return a dataset, or set data.split", DATA)
@@ -160,7 +169,11 @@ class Datasets:
         """Returns the facts, and follows them. Call it after open_likely()."""
         old_run = bool(self.script.record and not self.recorded)
         choice = self._known_choice() or choose(self._candidate, self.used.get(True), old_run)
-        facts: dict[str, Any] = {"choice": choice, "guessed": not self.settings.eval_split, "code": self.code}
+        facts: dict[str, Any] = {
+            "choice": choice,
+            "guessed": not self.settings.eval_split,
+            "code": self.code,
+        }
         facts |= {"grid": self.grid if self.sharded else None, "own_seeds": [], "stream": None}
         self.follow(facts)
         if self.used[False].streamed:
@@ -170,13 +183,20 @@ class Datasets:
                 if split.derives_seeds():
                     facts["own_seeds"].append(split.name)
         knows_split = self.used[False].collate is not getattr(self.script.module, "collate", None)
-        if not knows_split and self.settings.eval_split != "none" and self.collate_satisfies(mixes, training=False):
-            facts["mixing"] = "undone" if self.collate_satisfies(only_blends, training=False) else "remains"
+        if (
+            not knows_split
+            and self.settings.eval_split != "none"
+            and self.collate_satisfies(mixes, training=False)
+        ):
+            facts["mixing"] = (
+                "undone" if self.collate_satisfies(only_blends, training=False) else "remains"
+            )
         self.follow(facts)
         return facts
 
     def _measure_stream(self, choice: Choice) -> dict[str, Any]:
-        """How many samples of an evaluation stream are used. Counting reads them, so a restart reuses the result."""
+        """How many samples of an evaluation stream are used. Counting reads them, so a restart
+        reuses the result."""
         split = self.used[False]
         wanted = self.settings.eval_samples
         if self.settings.eval_split == "none":
@@ -186,7 +206,11 @@ class Datasets:
         held_out = choice.name and choice.flaw != TRAINING_DATA
         limit = max(wanted, LONGEST_STREAM if held_out and not wanted else ENDLESS_SAMPLES)
         key = [split.name, limit, wanted, self.code]
-        if self.needs_training and (earlier := self.recorded.get("stream")) and earlier.get("key") == key:
+        if (
+            self.needs_training
+            and (earlier := self.recorded.get("stream"))
+            and earlier.get("key") == key
+        ):
             return dict(earlier)
         with self.script.setting_up():
             counted = split.dataset.count(limit + 1)
@@ -205,7 +229,9 @@ class Datasets:
             else:
                 split = self.used[True].twin(own_reader=self.settings.eval_split != "none")
             if split is None:
-                raise LockstepError(f"dataset('{choice.name or 'test'}') returned None", "check eval.split", DATA)
+                raise LockstepError(
+                    f"dataset('{choice.name or 'test'}') returned None", "check eval.split", DATA
+                )
             self.used[False] = split
             self.sets = split.members()
             sizes = (getattr(each.loader, "batch_size", 0) or 0 for each in self.sets)
@@ -218,20 +244,30 @@ class Datasets:
             if split.name in facts["own_seeds"]:
                 split.generators.enabled = False
         used_splits[self.script] = self.used
-        self.script.loaders = {key: (each.name, each.loader, each.streamed) for key, each in self.used.items()}
+        self.script.loaders = {
+            key: (each.name, each.loader, each.streamed) for key, each in self.used.items()
+        }
         if self.needs_training and self.used[True].streamed:
             task = self.script.task
             key = digest([self.code, task.seed, repr(task.args), self.used[True].name, self.grid])
-            self.lanes = Lanes(self.grid[0], self.grid[1], self._cursor_for, wraps=self.settings.wraps, key=key)
+            self.lanes = Lanes(
+                self.grid[0], self.grid[1], self._cursor_for, wraps=self.settings.wraps, key=key
+            )
 
     def _cursor_for(self, index: int) -> Cursor:
         first = self.used[True]
         try:
-            split = Split(self.script, (*first.call[:2], index, *first.call[3:]), True) if index else first
+            split = (
+                Split(self.script, (*first.call[:2], index, *first.call[3:]), True)
+                if index
+                else first
+            )
         except Exception as error:
             raise as_error(error, DATA, f"{first.title} raised for index {index} ") from None
         if not split.streamed:
-            raise LockstepError(f"{first.title} returned None for index {index}", "lower `streams`", DATA)
+            raise LockstepError(
+                f"{first.title} returned None for index {index}", "lower `streams`", DATA
+            )
         cursor: Cursor = split.dataset.cursor
         if self.sharded:
             cursor.name = f"stream {index} of {first.call[3]}"
@@ -239,40 +275,52 @@ class Datasets:
         return cursor
 
     def fill_task(self) -> str:
-        """Reads samples. Returns a digest of the start of a sampler or stream, which must be equal on all ranks."""
+        """Reads samples. Returns a digest of the start of a sampler or stream, which must be equal
+        on all ranks."""
         task = self.script.task
         split = self.used[True]
-        if self.script.record.get("classes") != 0:  # model() of a run that began without them must not change
+        if self.script.record.get("classes") != 0:
+            # model() of a run that began without them must not change
             task.class_names = class_names(whole(split.dataset))
             task.classes = count_classes(whole(split.dataset))
         self.order = split.open_order(self.settings.wraps)
-        indices = self.order.first_indices()[:4] if self.order else range(min(4, len(split.dataset)))
+        indices = (
+            self.order.first_indices()[:4] if self.order else range(min(4, len(split.dataset)))
+        )
         samples = split.inspect(indices)
         self.repeatable = all(map(same, arrays_in(samples), arrays_in(split.inspect(indices))))
         if not self.repeatable:
             note(
-                "resume will not be exact, and ranks and workers may draw the same numbers: the dataset has state that "
-                f"Lockstep cannot reset; {split.generators.remedy()}"
+                "resume will not be exact, and ranks and workers may draw the same numbers: the "
+                f"dataset has state that Lockstep cannot reset; {split.generators.remedy()}"
             )
         self.script.bare_samples = hasattr(samples[0], "shape")
         parts = samples[0] if isinstance(samples[0], (tuple, list)) else samples[:1]
-        task.input, task.target, *_ = [tuple(getattr(part, "shape", ())) for part in (*parts, None, None)]
+        task.input, task.target, *_ = [
+            tuple(getattr(part, "shape", ())) for part in (*parts, None, None)
+        ]
         if self.order:
             return content_digest(self.order.first_indices())
         return content_digest(samples) if split.streamed else ""
 
     def check_classes(self) -> None:
-        """ImageFolder numbers the directories that it finds, so a missing one shifts all later labels."""
+        """ImageFolder numbers the directories that it finds, so a missing one shifts all later
+        labels."""
         expected = self.script.record.get("class_names") or self.script.task.class_names
         for split in self.used.values():
             names = class_names(whole(split.dataset))
             if expected and names != expected[: len(names)]:
-                message = f"{split.title} numbers its classes differently from the model's training data"
+                message = (
+                    f"{split.title} numbers its classes differently from the model's training data"
+                )
                 differing = sorted(set(names) ^ set(expected)) or names
-                raise LockstepError(f"{message}: {listing(differing)}", "give all splits the same classes", DATA)
+                raise LockstepError(
+                    f"{message}: {listing(differing)}", "give all splits the same classes", DATA
+                )
 
     def spread(self, training: bool, count: int) -> list[Any]:
-        """Samples from all over the split for a trial pass, the same on all ranks. There may be fewer than `count`.
+        """Samples from all over the split for a trial pass, the same on all ranks. There may be
+        fewer than `count`.
 
         A sampler restricts them to those that it draws first. A stream gives its first samples.
         """
@@ -280,7 +328,9 @@ class Datasets:
         if training and self.order:
             drawn = self.order.first_indices()
             return split.inspect([drawn[i] for i in evenly(len(drawn), count)])
-        return split.inspect(split.spread(count if training else min(count, len(split.dataset))), training)
+        return split.inspect(
+            split.spread(count if training else min(count, len(split.dataset))), training
+        )
 
     def select_set(self, number: int) -> None:
         split = self.used[False] = self.sets[number]
@@ -293,7 +343,11 @@ class Datasets:
         function = self.used[training].collate
         if function is None or not self.script.defines("collate"):
             return False
-        with contextlib.suppress(LockstepError), self.script.setting_up(), self.used[training].generators.preserved():
+        with (
+            contextlib.suppress(LockstepError),
+            self.script.setting_up(),
+            self.used[training].generators.preserved(),
+        ):
             return test(function, self.spread(training, 2 * OTHERS + 1))
         return False
 
@@ -306,10 +360,14 @@ class Datasets:
         else:
             training, position, epoch, indices, number = request
             split = self.used[True] if training else self.sets[number]
-            samples = split.fetch(indices, training, position, epoch, collated=split.collate is not None)
+            samples = split.fetch(
+                indices, training, position, epoch, collated=split.collate is not None
+            )
         return collate_with(split.collate, samples)
 
 
 def collate(script: Script, samples: list[Any], training: bool = False) -> Any:
     split = used_splits.get(script, {}).get(training)
-    return collate_with(split.collate if split else file_collate(script, "predict", training), samples)
+    return collate_with(
+        split.collate if split else file_collate(script, "predict", training), samples
+    )

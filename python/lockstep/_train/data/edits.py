@@ -1,7 +1,9 @@
-"""What the hooks of a LightningModule change in the datasets, as for a curriculum or growing images.
+"""What the hooks of a LightningModule change in the datasets, as for a curriculum or growing
+images.
 
-The hook runs in the rank. Its changes to the attributes of the datasets are repeated in the workers, and kept in the run
-directory for a resume, which does not run the hooks of earlier epochs again.
+The hook runs in the rank. Its changes to the attributes of the datasets are repeated in the
+workers, and kept in the run directory for a resume, which does not run the hooks of earlier epochs
+again.
 """
 
 from __future__ import annotations
@@ -75,7 +77,8 @@ def _members(value: Any) -> Any:
     """The mapping or list in which it keeps its parts, or None."""
     if isinstance(value, (dict, list, tuple)):
         return value if len(value) <= LONGEST_CONTAINER else None
-    is_model = hasattr(value, "training_step") or hasattr(value, "optimizers")  # a dataset may refer to it
+    # a dataset may refer to it
+    is_model = hasattr(value, "training_step") or hasattr(value, "optimizers")
     is_opaque = isinstance(value, (type, torch.Tensor)) or type(value).__module__ == "builtins"
     return None if is_model or is_opaque else getattr(value, "__dict__", None)
 
@@ -100,7 +103,11 @@ def _version(value: Any) -> Any:
         return id(value), len(value)
     if isinstance(value, list):
         is_long = len(value) > LONGEST_CONTAINER
-        return id(value), len(value), [id(value[i]) for i in evenly(len(value), COMPARED_ITEMS * is_long)]
+        return (
+            id(value),
+            len(value),
+            [id(value[i]) for i in evenly(len(value), COMPARED_ITEMS * is_long)],
+        )
     if type(value).__name__ == "ndarray" and value.size:
         return id(value), value.flat[evenly(value.size, COMPARED_ITEMS)].tobytes()
     return (id(value),)
@@ -116,7 +123,8 @@ class EditWatch:
 
     def _digest(self) -> str:
         split = self.datasets.used[True]
-        with swallowed(), preserving(global_generators()):  # the step that needs such a sample reports it
+        with swallowed(), preserving(global_generators()):
+            # the step that needs such a sample reports it
             if self.datasets.repeatable and not split.streamed:
                 return content_digest(self.datasets.spread(True, WITNESSES))
         return ""
@@ -126,7 +134,8 @@ class EditWatch:
         """The result is filled when the block ends."""
         self.hook = hook
         change, digest, roots = Change(), self._digest(), _roots(self.datasets)
-        before = {place: (_version(value), value) for place, value in _places(roots, (), set())}  # keeps the IDs taken
+        # keeps the IDs taken
+        before = {place: (_version(value), value) for place, value in _places(roots, (), set())}
         yield change
         changed = {
             place: value
@@ -137,19 +146,29 @@ class EditWatch:
             if not any(place[:length] in changed for length in range(len(place))):
                 self._add(place, value, place in before and before[place][1] is value, change)
         if not changed and digest != self._digest():
-            change.obstacle = "changes the samples through something other than an attribute of the dataset"
+            change.obstacle = (
+                "changes the samples through something other than an attribute of the dataset"
+            )
 
     def _add(self, place: Place, value: Any, in_place: bool, change: Change) -> None:
         split = (self.datasets.used[True], *self.datasets.sets)[place[0]]
         if split.streamed:
-            if "epoch" not in str(place[-1]) or not hasattr(split.dataset.cursor.iterable, "set_epoch"):  # it is called
-                problem = f"{self.hook} sets '{place[-1]}' of {split.title}, which is iterable and read ahead"
+            if "epoch" not in str(place[-1]) or not hasattr(
+                split.dataset.cursor.iterable, "set_epoch"
+            ):
+                # it is called
+                problem = (
+                    f"{self.hook} sets '{place[-1]}' of {split.title}, which is iterable and read "
+                    "ahead"
+                )
                 warn(f"{problem}, so that takes effect late or never: give it a set_epoch(epoch)")
             return
         try:
             change.edits.values[place] = in_place, pickle.dumps(value)
         except (pickle.PicklingError, AttributeError, TypeError) as error:
-            change.obstacle = f"sets '{place[-1]}' of a dataset to a value that cannot be pickled ({error})"
+            change.obstacle = (
+                f"sets '{place[-1]}' of a dataset to a value that cannot be pickled ({error})"
+            )
             return
         if not in_place and _members(value) is not None and not isinstance(value, tuple):
             change.assigned.append(value)
@@ -165,8 +184,14 @@ class EditWatch:
 
     def restore(self, run: str, step: int) -> Edits:
         """As they were after the hooks of the steps before this one."""
-        steps = [int(each.stem) for each in Path(run, DIRECTORY).glob("*.pickle") if int(each.stem) < step]
+        steps = [
+            int(each.stem)
+            for each in Path(run, DIRECTORY).glob("*.pickle")
+            if int(each.stem) < step
+        ]
         if steps:
-            self.all = Edits(pickle.loads(Path(run, DIRECTORY, f"{max(steps)}.pickle").read_bytes()))
+            self.all = Edits(
+                pickle.loads(Path(run, DIRECTORY, f"{max(steps)}.pickle").read_bytes())
+            )
             self.all.apply(self.datasets)
         return self.all

@@ -11,8 +11,13 @@ from .samples import arrays_in, digest, label_of, read_same_files, uniform_value
 from .split import Split
 
 NAMES = ("test", "validation", "val", "valid")
-COMPARED = 32  # samples. Real labels are all equal with a probability of at most 2^-32 if no class has a majority.
-TRAINING_DATA, HIDDEN, SUSPECT = "is the training data", "has hidden labels", "seems to have no labels"
+# samples. Real labels are all equal with a probability of at most 2^-32 if no class has a majority.
+COMPARED = 32
+TRAINING_DATA, HIDDEN, SUSPECT = (
+    "is the training data",
+    "has hidden labels",
+    "seems to have no labels",
+)
 
 
 class Choice(NamedTuple):
@@ -21,14 +26,17 @@ class Choice(NamedTuple):
     name: str  # empty: the training split stands in
     flaw: str = ""
     remark: str = ""  # for the log
-    passed_over: tuple[str, ...] = ()  # are opened by every process all the same, because that may extend a vocabulary
+    # are opened by every process all the same, because that may extend a vocabulary
+    passed_over: tuple[str, ...] = ()
 
 
 def is_training_data(split: Split, training: Split) -> bool:
     if split.streamed != training.streamed:
         return False
     if split.streamed:
-        if split.dataset.length != training.dataset.length or split.spread(COMPARED) != training.spread(COMPARED):
+        if split.dataset.length != training.dataset.length or split.spread(
+            COMPARED
+        ) != training.spread(COMPARED):
             return False
     elif len(split.dataset) != len(training.dataset):
         return False
@@ -68,7 +76,9 @@ def label_flaw(split: Split, training: Split) -> str:
 def flaw_of(split: Split, training: Split | None) -> str:
     with contextlib.suppress(LockstepError):  # it recurs when the sample is needed
         if training is not None:
-            return TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
+            return (
+                TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
+            )
     return ""
 
 
@@ -78,7 +88,9 @@ def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split |
     for name in NAMES:
         try:
             if split := open_split(name):
-                return split, failures[0].message.splitlines()[0] if failures else "there is no split 'test'"
+                return split, failures[0].message.splitlines()[
+                    0
+                ] if failures else "there is no split 'test'"
         except NoSuchSplit as error:
             failures.append(error)
     if failures:
@@ -91,14 +103,21 @@ class NoSuchSplit(LockstepError):
     """An exception with which dataset() typically answers an unknown name."""
 
 
-def choose(open_split: Callable[[str], Split | None], training: Split | None, keep_first: bool) -> Choice:
-    """With `keep_first`, flaws are only reported: older runs were evaluated on the first split that opens."""
+def choose(
+    open_split: Callable[[str], Split | None], training: Split | None, keep_first: bool
+) -> Choice:
+    """With `keep_first`, flaws are only reported: older runs were evaluated on the first split that
+    opens."""
     first, reason = first_that_opens(open_split)
     if first is None:
-        return Choice("", remark="dataset() has no evaluation split: evaluating on the training data")
+        return Choice(
+            "", remark="dataset() has no evaluation split: evaluating on the training data"
+        )
     flaws = {first.name: flaw_of(first, training)}
     if not flaws[first.name]:
-        remark = "" if first.name == NAMES[0] else f"evaluating on the split '{first.name}': {reason}"
+        remark = (
+            "" if first.name == NAMES[0] else f"evaluating on the split '{first.name}': {reason}"
+        )
         return Choice(first.name, remark=remark)
     alternatives = () if keep_first else NAMES[NAMES.index(first.name) + 1 :]
     for name in alternatives:
@@ -110,10 +129,17 @@ def choose(open_split: Callable[[str], Split | None], training: Split | None, ke
             passed_over = tuple(each for each, flaw in flaws.items() if flaw in (HIDDEN, SUSPECT))
             return Choice(name, remark=remark, passed_over=passed_over)
     remedy = "set eval.split to a held-out split, or to none"
-    usable = [name for flaw in (SUSPECT, TRAINING_DATA) for name in flaws if keep_first or flaws[name] == flaw]
+    usable = [
+        name
+        for flaw in (SUSPECT, TRAINING_DATA)
+        for name in flaws
+        if keep_first or flaws[name] == flaw
+    ]
     if not usable:
         remark = f"the split '{first.name}' {HIDDEN}, so the training data is evaluated: {remedy}"
         return Choice("", HIDDEN, remark, tuple(flaws))
     name = usable[0]
     passed_over = tuple(each for each, flaw in flaws.items() if flaw != TRAINING_DATA)
-    return Choice(name, flaws[name], f"the evaluation split '{name}' {flaws[name]}: {remedy}", passed_over)
+    return Choice(
+        name, flaws[name], f"the evaluation split '{name}' {flaws[name]}: {remedy}", passed_over
+    )

@@ -1,4 +1,5 @@
-"""The random number generators that the user's objects own: how to save, restore and reseed them."""
+"""The random number generators that the user's objects own: how to save, restore and reseed
+them."""
 
 from __future__ import annotations
 
@@ -19,7 +20,8 @@ from ..._base.search import Find
 from ..seeds import derive, seed_host
 from .samples import digest
 
-MOST_GENERATORS = 256  # reseeding more for each sample, or saving them in each step, would take too long
+# reseeding more for each sample, or saving them in each step, would take too long
+MOST_GENERATORS = 256
 
 
 def state_of(generator: Any) -> Any:
@@ -27,7 +29,11 @@ def state_of(generator: Any) -> Any:
         return generator.get_state()
     if isinstance(generator, random.Random):
         return generator.getstate()
-    return generator.bit_generator.state if hasattr(generator, "bit_generator") else generator.get_state(legacy=False)
+    return (
+        generator.bit_generator.state
+        if hasattr(generator, "bit_generator")
+        else generator.get_state(legacy=False)
+    )
 
 
 def set_state(generator: Any, state: Any) -> None:
@@ -58,7 +64,8 @@ def preserving(generators: list[Any], states: list[Any] | None = None) -> Iterat
 
 
 class Entropy:
-    """While it is active, generators that are created without a seed get theirs from it instead of from the system."""
+    """While it is active, generators that are created without a seed get theirs from it instead of
+    from the system."""
 
     def __init__(self, seed: int) -> None:
         self.restart(seed)
@@ -76,9 +83,12 @@ class Entropy:
         original = random.Random.seed
 
         def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
-            # Only the rank that downloads a dataset needs temporary names, and they must differ between processes.
+            # Only the rank that downloads a dataset needs temporary names, and they must differ
+            # between processes.
             creator = a is None and sys._getframe(1).f_back
-            unseeded = a is None and not (creator and creator.f_globals.get("__name__") == "tempfile")
+            unseeded = a is None and not (
+                creator and creator.f_globals.get("__name__") == "tempfile"
+            )
             original(generator, self.draw() if unseeded else a, version)
 
         with replaced(random.Random, "seed", seed), contextlib.ExitStack() as stack:
@@ -88,7 +98,8 @@ class Entropy:
 
 
 class RandomStates:
-    """The states that an iterator sees of the global generators and of `owned`, whoever else uses those meanwhile."""
+    """The states that an iterator sees of the global generators and of `owned`, whoever else uses
+    those meanwhile."""
 
     def __init__(self, owned: list[Any], seed: int) -> None:
         self.generators = [*global_generators(), *owned]
@@ -103,16 +114,19 @@ class RandomStates:
 
 
 class SampleGenerators:
-    """The generators that are reseeded for each sample: the global ones, and those that the roots own.
+    """The generators that are reseeded for each sample: the global ones, and those that the roots
+    own.
 
-    The parts of a ConcatDataset may own too many. Those of a part are then reseeded when a sample is read from it.
+    The parts of a ConcatDataset may own too many. Those of a part are then reseeded when a sample
+    is read from it.
     """
 
     def __init__(self, home: Path, **roots: Any) -> None:
         self.home = home
         self.enabled = True  # False: only the global ones are reseeded
         self.in_part = ""  # the path of a generator that is reseeded with its part
-        self.left_out = ""  # the path of a generator that is never reseeded, because there are too many
+        # the path of a generator that is never reseeded, because there are too many
+        self.left_out = ""
         self.common = self._select(find_generators(home, **roots))
         self.of_part: dict[int, list[Any]] = {}  # by the id of a part that has been read
         self._seed = 0
@@ -120,7 +134,8 @@ class SampleGenerators:
         self._undo: contextlib.ExitStack | None = None
 
     def _select(self, finds: list[Find]) -> list[Any]:
-        """A generator's seed derives from its position in the result, so late finds must come last."""
+        """A generator's seed derives from its position in the result, so late finds must come
+        last."""
         selected = [each for each in finds if not each.late]
         if len(selected) > MOST_GENERATORS:
             selected = []
@@ -139,9 +154,15 @@ class SampleGenerators:
     def remedy(self) -> str:
         """For a dataset whose samples are not repeatable."""
         if self.left_out:
-            return f"it has more than {MOST_GENERATORS} generators, such as '{self.left_out}': use fewer"
+            return (
+                f"it has more than {MOST_GENERATORS} generators, such as '{self.left_out}': use "
+                "fewer"
+            )
         if self.in_part and not self.of_part:
-            return f"'{self.in_part}' is reseeded only if its part is read through ConcatDataset.__getitem__"
+            return (
+                f"'{self.in_part}' is reseeded only if its part is read through "
+                "ConcatDataset.__getitem__"
+            )
         return "use the generators of torch, NumPy or random, and create them in __init__"
 
     def seed(self, seed: int) -> None:
@@ -160,17 +181,24 @@ class SampleGenerators:
                 self._reseeded.add(id(generator))
 
     def reading(self) -> contextlib.AbstractContextManager[None]:
-        """Intercepts ConcatDataset rather than computing the part here, because any dataset may wrap it."""
+        """Intercepts ConcatDataset rather than computing the part here, because any dataset may
+        wrap it."""
         original: Any = ConcatDataset.__getitem__
 
         def get_item(dataset: ConcatDataset[Any], index: int) -> Any:
-            part = dataset.datasets[bisect.bisect_right(dataset.cumulative_sizes, index % len(dataset))]
+            part = dataset.datasets[
+                bisect.bisect_right(dataset.cumulative_sizes, index % len(dataset))
+            ]
             if id(part) not in self.of_part:
                 self.of_part[id(part)] = self._select(find_generators(self.home, part=part))
             self._reseed(self.of_part[id(part)])
             return original(dataset, index)
 
-        return replaced(ConcatDataset, "__getitem__", get_item) if self.in_part else contextlib.nullcontext()
+        return (
+            replaced(ConcatDataset, "__getitem__", get_item)
+            if self.in_part
+            else contextlib.nullcontext()
+        )
 
     @contextlib.contextmanager
     def preserved(self) -> Iterator[None]:

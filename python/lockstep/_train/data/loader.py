@@ -20,15 +20,19 @@ from .samplers import share
 from .streams import StreamRequest
 from .workers import Worker
 
-BATCH_STRIDE = 2**32  # between the positions, and so the seeds, of a batch sampler's consecutive batches
+# between the positions, and so the seeds, of a batch sampler's consecutive batches
+BATCH_STRIDE = 2**32
 
 
 def request_of(batch: abi.Batch) -> Request:
-    return Request(bool(batch.training), batch.position, batch.epoch, tuple(batch.indices[: batch.size]))
+    return Request(
+        bool(batch.training), batch.position, batch.epoch, tuple(batch.indices[: batch.size])
+    )
 
 
 class Loader:
-    """Prefetches and holds microbatches. With a sampler or a stream, the indices of a training request are unused."""
+    """Prefetches and holds microbatches. With a sampler or a stream, the indices of a training
+    request are unused."""
 
     def __init__(self, datasets: Datasets, workers: list[Worker]) -> None:
         self.datasets = datasets
@@ -53,20 +57,35 @@ class Loader:
         self.started = True
 
     @contextlib.contextmanager
-    def following_edits(self, hook: str, step: int, model: nn.Module, saves: bool) -> Iterator[None]:
+    def following_edits(
+        self, hook: str, step: int, model: nn.Module, saves: bool
+    ) -> Iterator[None]:
         """Around a hook that may change the datasets before this step."""
         with self.edits.watching(hook) as change:
             yield
         if change.obstacle:
             problem, remedy = f"{hook} {change.obstacle}", "assign a plain value to an attribute"
             if self.workers:
-                problem, remedy = f"{problem}, which the workers cannot repeat", f"{remedy}, or set model.torch.workers=0"
+                problem, remedy = (
+                    f"{problem}, which the workers cannot repeat",
+                    f"{remedy}, or set model.torch.workers=0",
+                )
                 if not self.datasets.script.record:  # an existing run continues as it began
                     raise LockstepError(problem, remedy)
-            warn(f"{problem}: {remedy}" if self.workers else f"{problem}, so a resume is not exact: {remedy}")
+            warn(
+                f"{problem}: {remedy}"
+                if self.workers
+                else f"{problem}, so a resume is not exact: {remedy}"
+            )
             self._forget_results()
-        if any(each is own for each in change.assigned for own in (*vars(model).values(), *model.children())):
-            problem = f"{hook} gives a dataset an object of the model, but after a resume it has a copy"
+        if any(
+            each is own
+            for each in change.assigned
+            for own in (*vars(model).values(), *model.children())
+        ):
+            problem = (
+                f"{hook} gives a dataset an object of the model, but after a resume it has a copy"
+            )
             warn(f"{problem}: assign it in every epoch, or in setup()")
         self.adopt(change.edits)
         if change.edits.values and saves and self.run:
@@ -81,7 +100,9 @@ class Loader:
 
     def _forget_results(self) -> None:
         """Except those of a stream, which cannot be read again."""
-        for key in [each for each in self.results if not self.datasets.used[each.training].streamed]:
+        for key in [
+            each for each in self.results if not self.datasets.used[each.training].streamed
+        ]:
             self.results.pop(key).cancel()
 
     def select_set(self, number: int) -> None:
@@ -100,10 +121,15 @@ class Loader:
         global_batch = size * self.microbatches
         if order is None and self.started:
             window = size * self.own_microbatches
-            return StreamRequest(request.position, size, global_batch, window=window, run=self.run), None
+            return StreamRequest(
+                request.position, size, global_batch, window=window, run=self.run
+            ), None
         if order is None or not (self.started or order.batched):
             first = order.first_indices() if order else range(request.position + size)
-            indices = (first[each % len(first)] for each in range(request.position, request.position + size))
+            indices = (
+                first[each % len(first)]
+                for each in range(request.position, request.position + size)
+            )
             return request._replace(epoch=0, indices=tuple(indices)), None
         if self.started:
             step, microbatch = divmod(request.position // size, self.microbatches)
@@ -112,10 +138,19 @@ class Loader:
             step, microbatch = request.position // size, 0
             epoch, batch = 0, order.first_batch(step)
         used = self.microbatches
-        if order.batched and self.least_samples > 1 and len(batch) < self.least_samples * used <= len(order.first[0]):
+        if (
+            order.batched
+            and self.least_samples > 1
+            and len(batch) < self.least_samples * used <= len(order.first[0])
+        ):
             used = max(len(batch) // self.least_samples, 1)
-        offsets = share(len(batch), microbatch, used) if microbatch < used else range(len(batch), len(batch))
-        # An empty microbatch gets filler samples, two of them because batch norm rejects a single one.
+        offsets = (
+            share(len(batch), microbatch, used)
+            if microbatch < used
+            else range(len(batch), len(batch))
+        )
+        # An empty microbatch gets filler samples, two of them because batch norm rejects a single
+        # one.
         own = batch[offsets.start : offsets.stop] or batch[:2]
         resolved = request._replace(epoch=epoch, indices=tuple(own))
         if order.batched:
@@ -123,13 +158,17 @@ class Loader:
         return resolved, None
 
     def _worker_for(self, request: Request | StreamRequest) -> Worker | None:
-        """A stream stays with one worker, which would otherwise have to read the samples of the others too."""
+        """A stream stays with one worker, which would otherwise have to read the samples of the
+        others too."""
         if not self.workers:
             return None
         if isinstance(request, StreamRequest):
-            return self.workers[request.position // request.global_batch % self.datasets.grid[1] % len(self.workers)]
+            return self.workers[
+                request.position // request.global_batch % self.datasets.grid[1] % len(self.workers)
+            ]
         if self.datasets.used[request.training].streamed:
-            return None if request.training else self.workers[-1]  # this process has the first training samples
+            # this process has the first training samples
+            return None if request.training else self.workers[-1]
         return next(self.turns)
 
     def prefetch(self, request: Request) -> None:
@@ -144,7 +183,9 @@ class Loader:
             if key.training == request.training and key.position < request.position:
                 self.results.pop(key).cancel()
         if request.training and self.datasets.order:
-            self.datasets.order.forget_before(request.position // (len(request.indices) * self.microbatches))
+            self.datasets.order.forget_before(
+                request.position // (len(request.indices) * self.microbatches)
+            )
         self._result(request).exception()
 
     def peek(self, request: Request) -> Any:
@@ -158,7 +199,8 @@ class Loader:
         return result.result()
 
     def size(self, request: Request) -> int | None:
-        """The number of samples in a microbatch that has been read, if that is not always what the trainer asks for.
+        """The number of samples in a microbatch that has been read, if that is not always what the
+        trainer asks for.
 
         0 means that it holds only filler samples, which must not count.
         """
@@ -166,15 +208,19 @@ class Loader:
         return self._resolve(request)[1] if order and order.batched else None
 
     def global_batch(self, step: int | None = None) -> int:
-        """The samples of a batch sampler's batch, by default of a usual one. 0 without a batch sampler."""
+        """The samples of a batch sampler's batch, by default of a usual one. 0 without a batch
+        sampler."""
         if not (order := self.datasets.order):
             return 0
-        return order.sizes.get(step, order.usual) if self.started and step is not None else order.usual
+        return (
+            order.sizes.get(step, order.usual) if self.started and step is not None else order.usual
+        )
 
     def _result(self, request: Request) -> Future[Any]:
         self.prefetch(request)
         if request not in self.results:
-            # Not on another thread: the dataset and the model share the global random number generators.
+            # Not on another thread: the dataset and the model share the global random number
+            # generators.
             result = self.results[request] = Future()
             script = self.datasets.script
             try:

@@ -1,6 +1,7 @@
 """The order of the training split that sampler(dataset) or a DataLoader defines.
 
-A step takes the next global batch of indices, or the next batch of a batch sampler. Every rank runs the sampler.
+A step takes the next global batch of indices, or the next batch of a batch sampler. Every rank runs
+the sampler.
 """
 
 from __future__ import annotations
@@ -24,16 +25,28 @@ from ..seeds import derive
 from .cursor import Cursor, Origin, length_of, set_epoch
 from .generators import Entropy
 
-TRIAL_ITEMS = 1024  # of the first epoch: trial passes take their samples from them, and ranks compare them
-STATELESS = (data.SequentialSampler, data.RandomSampler, data.SubsetRandomSampler, data.WeightedRandomSampler)
+# of the first epoch: trial passes take their samples from them, and ranks compare them
+TRIAL_ITEMS = 1024
+STATELESS = (
+    data.SequentialSampler,
+    data.RandomSampler,
+    data.SubsetRandomSampler,
+    data.WeightedRandomSampler,
+)
 
 
 def one_replica() -> contextlib.AbstractContextManager[None]:
-    """Makes DistributedSampler yield the indices of all ranks. A global batch then has the same samples as in DDP."""
+    """Makes DistributedSampler yield the indices of all ranks. A global batch then has the same
+    samples as in DDP."""
     original = data.DistributedSampler.__init__
 
-    def initialise(self: Any, dataset: Any, num_replicas: Any = None, rank: Any = None, *args: Any, **kw: Any) -> None:
-        note("DistributedSampler is used with one replica, because Lockstep divides each batch among the ranks")
+    def initialise(
+        self: Any, dataset: Any, num_replicas: Any = None, rank: Any = None, *args: Any, **kw: Any
+    ) -> None:
+        note(
+            "DistributedSampler is used with one replica, because Lockstep divides each batch "
+            "among the ranks"
+        )
         original(self, dataset, 1, 0, *args, **kw)
 
     return replaced(data.DistributedSampler, "__init__", initialise)
@@ -41,7 +54,8 @@ def one_replica() -> contextlib.AbstractContextManager[None]:
 
 @contextlib.contextmanager
 def creating_data(script: Script, *call: Any) -> Iterator[None]:
-    """Around a call of the file that creates data, so that the result is the same in every process."""
+    """Around a call of the file that creates data, so that the result is the same in every
+    process."""
     keys = (each for each in call if isinstance(each, (str, int)))
     with one_replica(), Entropy(derive(script.task.seed, *keys)).active(), script.setting_up():
         yield
@@ -57,11 +71,20 @@ def defines_sampler(script: Script) -> bool:
     if not script.defines("sampler") or isinstance(script.module.sampler, torch.nn.Module):
         return False
     parameters = list(inspect.signature(script.module.sampler).parameters.values())
-    required = [each.name for each in parameters[1:] if each.default is each.empty and each.kind < each.VAR_POSITIONAL]
-    takes_data = parameters and re.search(r"data|set|split|source|train|^(_|d|ds|items|samples)$", parameters[0].name)
+    required = [
+        each.name
+        for each in parameters[1:]
+        if each.default is each.empty and each.kind < each.VAR_POSITIONAL
+    ]
+    takes_data = parameters and re.search(
+        r"data|set|split|source|train|^(_|d|ds|items|samples)$", parameters[0].name
+    )
     if takes_data and required in ([], ["task"], ["epoch"]):
         return True
-    warn("sampler() is not used: to order the training split, define it as sampler(dataset) or sampler(dataset, task)")
+    warn(
+        "sampler() is not used: to order the training split, define it as sampler(dataset) or "
+        "sampler(dataset, task)"
+    )
     return False
 
 
@@ -94,8 +117,12 @@ def file_sampler(script: Script, dataset: Any) -> Any:
     if isinstance(sampler, Iterator):
         return Renewed(lambda _: script.task.given_to(function, 1)(dataset))
     if sampler is not None and not isinstance(sampler, Iterable):
-        hint = "return a torch.utils.data.Sampler, or any iterable of indices or of lists of indices"
-        raise LockstepError(f"sampler() returned {type(sampler).__name__}, which is not iterable", hint)
+        hint = (
+            "return a torch.utils.data.Sampler, or any iterable of indices or of lists of indices"
+        )
+        raise LockstepError(
+            f"sampler() returned {type(sampler).__name__}, which is not iterable", hint
+        )
     return sampler
 
 
@@ -108,7 +135,8 @@ def as_index(item: Any) -> Any:
 
 
 def is_stateless(sampler: Any) -> bool:
-    """Whether all epochs are known to have the same length, and to be independent of earlier ones."""
+    """Whether all epochs are known to have the same length, and to be independent of earlier
+    ones."""
     if type(sampler) is data.BatchSampler:
         return is_stateless(sampler.sampler)
     known = type(sampler) in (*STATELESS, data.DistributedSampler, list, tuple, range, torch.Tensor)
@@ -125,19 +153,31 @@ class Order:
         self.stateless = is_stateless(sampler)
         self.length = length_of(sampler)  # of the first epoch, in items; None: endless
         self.first = self.cursor.peek(TRIAL_ITEMS)
-        self.batched = isinstance(self.first[0], (list, tuple, range)) or getattr(self.first[0], "ndim", 0) == 1
+        self.batched = (
+            isinstance(self.first[0], (list, tuple, range))
+            or getattr(self.first[0], "ndim", 0) == 1
+        )
         if self.length is None or self.length >= 2**53:
-            limit = 4 * samples // (max(len(self.first[0]), 1) if self.batched else 1) + 10 * TRIAL_ITEMS
+            limit = (
+                4 * samples // (max(len(self.first[0]), 1) if self.batched else 1)
+                + 10 * TRIAL_ITEMS
+            )
             counted = len(self.cursor.peek(limit))
             self.length = counted if counted < limit else None
         sizes = [len(each) for each in self.first] if self.batched else [0]
-        self.varies = len(set(sizes[:-1])) > 1 or sizes[-1] > sizes[0]  # not only in a partial last batch
-        self.usual = round(sum(sizes) / len(sizes)) if self.varies else sizes[0]  # the size of a batch sampler's batches
-        self.sizes: dict[int, int] = {}  # of those batches, by step, until the trainer has counted them
-        self.recent: dict[int, tuple[int, list[Any]]] = {}  # by step, because prefetching runs ahead
+        # not only in a partial last batch
+        self.varies = len(set(sizes[:-1])) > 1 or sizes[-1] > sizes[0]
+        # the size of a batch sampler's batches
+        self.usual = round(sum(sizes) / len(sizes)) if self.varies else sizes[0]
+        # of those batches, by step, until the trainer has counted them
+        self.sizes: dict[int, int] = {}
+        # by step, because prefetching runs ahead
+        self.recent: dict[int, tuple[int, list[Any]]] = {}
 
     def first_indices(self) -> list[Any]:
-        return list(map(as_index, itertools.chain.from_iterable(self.first) if self.batched else self.first))
+        return list(
+            map(as_index, itertools.chain.from_iterable(self.first) if self.batched else self.first)
+        )
 
     def first_batch(self, step: int) -> list[Any]:
         """For a trial pass with a batch sampler."""
@@ -151,7 +191,9 @@ class Order:
             items = self.cursor.block(step, size, wraps=self.wraps, wanted=range(size))
             indices = list(map(as_index, items[0] if self.batched else items))
             if not indices:
-                raise LockstepError(f"the sampler's batch for step {step} is empty", "leave it out", DATA)
+                raise LockstepError(
+                    f"the sampler's batch for step {step} is empty", "leave it out", DATA
+                )
             self.recent[step] = self.cursor.epoch, indices
             if self.batched:
                 self.sizes[step] = len(indices)

@@ -1,4 +1,5 @@
-"""What can be learned from samples and from the attributes of a dataset: identity, labels and classes."""
+"""What can be learned from samples and from the attributes of a dataset: identity, labels and
+classes."""
 
 from __future__ import annotations
 
@@ -26,7 +27,10 @@ def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
     """Tensors and numeric NumPy arrays."""
 
     def convert(leaf: Any) -> Any:
-        numeric = type(leaf).__module__ == "numpy" and getattr(getattr(leaf, "dtype", None), "kind", "O") in "fiu"
+        numeric = (
+            type(leaf).__module__ == "numpy"
+            and getattr(getattr(leaf, "dtype", None), "kind", "O") in "fiu"
+        )
         return torch.as_tensor(leaf.astype("float32", order="C")) if numeric else leaf
 
     return tensors_in(map_leaves(convert, samples))
@@ -62,15 +66,22 @@ def label_of(sample: Any) -> Any:
     """None if it has none."""
     if isinstance(sample, Mapping):
         return next((sample[key] for key in LABEL_KEYS if key in sample), None)
-    return sample[1] if isinstance(sample, (tuple, list)) and len(sample) > 1 else getattr(sample, "y", None)
+    return (
+        sample[1]
+        if isinstance(sample, (tuple, list)) and len(sample) > 1
+        else getattr(sample, "y", None)
+    )
 
 
 def uniform_value(label: Any) -> str | None:
-    """The value that all its elements have, as text in which NaN equals NaN. None if they differ."""
+    """The value that all its elements have, as text in which NaN equals NaN. None if they
+    differ."""
     if label is None or isinstance(label, str):
         return f"'{label}'" if label else "missing"
     with swallowed(TypeError, ValueError, RuntimeError):  # not numbers
-        values = torch.as_tensor(label.copy() if type(label).__module__ == "numpy" else label).flatten()
+        values = torch.as_tensor(
+            label.copy() if type(label).__module__ == "numpy" else label
+        ).flatten()
         if values.numel() == 0:
             return "missing"
         if bool(values.isnan().all() or (values == values[0]).all()):
@@ -81,15 +92,25 @@ def uniform_value(label: Any) -> str | None:
 def read_same_files(first: Any, second: Any) -> bool:
     """Recognises the same data under other transforms."""
     if isinstance(first, Subset) and isinstance(second, Subset):
-        return digest(first.indices) == digest(second.indices) and read_same_files(first.dataset, second.dataset)
+        return digest(first.indices) == digest(second.indices) and read_same_files(
+            first.dataset, second.dataset
+        )
     if type(first) is not type(second):
         return False
     ours, theirs = (getattr(each, "__dict__", {}) for each in (first, second))
-    if any(kind.__module__.startswith("torchvision.") for kind in type(first).__mro__) and "data" in ours:
-        return hasattr(ours["data"], "shape") and digest(ours["data"][:64]) == digest(theirs["data"][:64])
+    if (
+        any(kind.__module__.startswith("torchvision.") for kind in type(first).__mro__)
+        and "data" in ours
+    ):
+        return hasattr(ours["data"], "shape") and digest(ours["data"][:64]) == digest(
+            theirs["data"][:64]
+        )
     for name, entries in ours.items():
         if isinstance(entries, list) and len(entries) == len(first) > 1:
-            paths = [each[0] if isinstance(each, tuple) and each else each for each in (entries[0], entries[-1])]
+            paths = [
+                each[0] if isinstance(each, tuple) and each else each
+                for each in (entries[0], entries[-1])
+            ]
             if all(isinstance(each, (str, os.PathLike)) and os.path.isfile(each) for each in paths):
                 return paths[0] != paths[1] and digest(entries) == digest(theirs.get(name)) != ""
     return False
@@ -99,7 +120,10 @@ def class_names(dataset: Any) -> list[str]:
     """From `classes`, or from the only ClassLabel of a Hugging Face dataset."""
     names = getattr(dataset, "classes", None)
     if names is None and isinstance(features := getattr(dataset, "features", None), Mapping):
-        for columns in features.values(), [getattr(each, "feature", None) for each in features.values()]:
+        for columns in (
+            features.values(),
+            [getattr(each, "feature", None) for each in features.values()],
+        ):
             if labels := [each for each in columns if type(each).__name__ == "ClassLabel"]:
                 names = getattr(labels[0], "names", None) if len(labels) == 1 else None
                 break
@@ -119,17 +143,27 @@ def count_classes(dataset: Any) -> int:
         return max(counts) if all(counts) else 0
     if isinstance(dataset, TensorDataset) and len(dataset.tensors) == 2:
         labels = dataset.tensors[1]
-        return int(labels.max()) + 1 if labels.dtype in (torch.int64, torch.int32, torch.uint8) else 0
+        return (
+            int(labels.max()) + 1 if labels.dtype in (torch.int64, torch.int32, torch.uint8) else 0
+        )
     if isinstance(dataset, list):
         with contextlib.suppress(TypeError, ValueError):
-            return max(operator.index(label) for _, label in dataset) + 1 if isinstance(dataset[0], tuple) else 0
-    return next(filter(None, (count_stored_labels(dataset, name) for name in ("targets", "labels"))), 0)
+            return (
+                max(operator.index(label) for _, label in dataset) + 1
+                if isinstance(dataset[0], tuple)
+                else 0
+            )
+    return next(
+        filter(None, (count_stored_labels(dataset, name) for name in ("targets", "labels"))), 0
+    )
 
 
 def count_stored_labels(dataset: Any, name: str) -> int:
     """They count only if they include 0, because otherwise __getitem__ probably renumbers them."""
     labels: Any = getattr(dataset, "__dict__", {}).get(name)
     values = labels.tolist() if getattr(labels, "ndim", 0) == 1 else labels
-    if isinstance(values, (list, tuple)) and all(issubclass(each, numbers.Integral) for each in set(map(type, values))):
+    if isinstance(values, (list, tuple)) and all(
+        issubclass(each, numbers.Integral) for each in set(map(type, values))
+    ):
         return int(max(values)) + 1 if 0 in values else 0
     return 0

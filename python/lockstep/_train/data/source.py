@@ -1,4 +1,5 @@
-"""The requests of trainer/external/torch_data.cpp: opens the file's data, and describes its splits."""
+"""The requests of trainer/external/torch_data.cpp: opens the file's data, and describes its
+splits."""
 
 from __future__ import annotations
 
@@ -45,7 +46,9 @@ class Data:
         if not self._pending:
             return
         record = Path(script.run, RECORD)
-        self.recorded: dict[str, Any] = json.loads(record.read_text()) if script.record and record.exists() else {}
+        self.recorded: dict[str, Any] = (
+            json.loads(record.read_text()) if script.record and record.exists() else {}
+        )
         needs_training = purpose == "train" or not script.record
         self.datasets = Datasets(script, self.settings, needs_training, self.recorded)
         try:
@@ -65,11 +68,19 @@ class Data:
 
     def _check_hooks_without_dataset(self) -> None:
         if self.script.defines("collate"):
-            raise LockstepError("the file defines collate() but no dataset()", "transform HDF5 batches in loss()")
+            raise LockstepError(
+                "the file defines collate() but no dataset()", "transform HDF5 batches in loss()"
+            )
         if defines_sampler(self.script):
-            warn("sampler() has no effect without dataset(): the HDF5 loader visits each sample once per epoch")
+            warn(
+                "sampler() has no effect without dataset(): the HDF5 loader visits each sample "
+                "once per epoch"
+            )
         if self.settings.workers:
-            note("model.torch.workers has no effect without dataset(): data.threads applies to the HDF5 loader")
+            note(
+                "model.torch.workers has no effect without dataset(): data.threads applies to the "
+                "HDF5 loader"
+            )
 
     def _fork(self) -> None:
         # Only a worker can stay in the run's working directory.
@@ -77,8 +88,13 @@ class Data:
             self._supervisor = Supervisor(self.datasets, self.settings.workers or 1)
 
     def open(self, facts: dict[str, Any] | None, ranks: int, workers: bool) -> dict[str, Any]:
-        """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0 has no `facts`."""
-        supervisor = self._supervisor if workers and self._supervisor and not self._supervisor.started else None
+        """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0
+        has no `facts`."""
+        supervisor = (
+            self._supervisor
+            if workers and self._supervisor and not self._supervisor.started
+            else None
+        )
         self.script.prepares_data |= not workers
         if self._pending and facts is None:
             self.datasets.open_likely(ranks)
@@ -91,7 +107,9 @@ class Data:
             if self.datasets.needs_training:
                 self._compare_start(self.datasets.fill_task())
             self.datasets.check_classes()
-            self._loader = Loader(self.datasets, self._supervisor.workers if self._supervisor else [])
+            self._loader = Loader(
+                self.datasets, self._supervisor.workers if self._supervisor else []
+            )
             self._report()
         if supervisor:
             supervisor.wait()
@@ -100,11 +118,18 @@ class Data:
     def _compare_start(self, digest: str) -> None:
         """Compares how the sampler or stream begins with rank 0, and with the start of the run."""
         what = "the sampler" if self.datasets.order else self.datasets.used[True].title
-        cause = "make it independent of the rank, the process ID and the time, and seed generators in globals"
+        cause = (
+            "make it independent of the rank, the process ID and the time, and seed generators in "
+            "globals"
+        )
         if self.facts.setdefault("start", digest) != digest:
             if not self.datasets.sharded:
-                hint = f"{cause}: Lockstep shards it" + ("; or define stream()" if self.datasets.lanes else "")
-                raise LockstepError(f"{what} yields other samples on this rank than on rank 0", hint, DATA)
+                hint = f"{cause}: Lockstep shards it" + (
+                    "; or define stream()" if self.datasets.lanes else ""
+                )
+                raise LockstepError(
+                    f"{what} yields other samples on this rank than on rank 0", hint, DATA
+                )
             self.datasets.repeatable = False
         if digest and self.recorded.get("start", digest) != digest:
             self.datasets.repeatable = False
@@ -124,10 +149,17 @@ class Data:
             note(choice.remark)
         if (stream := self.facts["stream"]) and stream["cut"] and not self.settings.eval_samples:
             remedy = "give it a __len__, or set eval.microbatches"
-            note(f"{title} seems endless, so its first {stream['samples']} samples are evaluated: {remedy}")
+            note(
+                f"{title} seems endless, so its first {stream['samples']} samples are evaluated: "
+                f"{remedy}"
+            )
         explicit = "define it as collate(samples, training)"
         if self.facts.get("mixing") == "undone":
-            finding("collate", "corrected", f"collate() mixes samples, so each test sample is passed alone: {explicit}")
+            finding(
+                "collate",
+                "corrected",
+                f"collate() mixes samples, so each test sample is passed alone: {explicit}",
+            )
         elif self.facts.get("mixing"):
             problem = "collate() mixes samples, and also builds the evaluation batches"
             finding("collate", "warning", f"{problem}: {explicit}")
@@ -135,15 +167,18 @@ class Data:
             return
         if datasets.order and datasets.order.batched:
             note(
-                "each batch of the sampler is the global batch of one step; the batch settings only give the number of "
-                "microbatches"
+                "each batch of the sampler is the global batch of one step; the batch settings "
+                "only give the number of microbatches"
             )
         if datasets.sharded:
             lanes, turns = datasets.grid
             remedy = f"`streams = {lanes}, {turns}` repeats this order in a new run"
             note(f"training reads {lanes * turns} streams; {remedy}")
         elif datasets.lanes and max(self.settings.ranks, self.settings.workers) > 1:
-            note("one process of each rank reads the whole stream; to shard it, define stream(split, index, count)")
+            note(
+                "one process of each rank reads the whole stream; to shard it, define "
+                "stream(split, index, count)"
+            )
 
     @property
     def loader(self) -> Loader | None:
@@ -167,7 +202,8 @@ class Data:
             "prefetch": 2 * readers,
             "prefetches_steps": streamed,
             "own_order": streamed or bool(order),
-            "own_epochs": training and (self._epoch_length() is None or bool(order and order.batched)),
+            "own_epochs": training
+            and (self._epoch_length() is None or bool(order and order.batched)),
             "own_batch": order.usual if order else 0,
             "own_batch_varies": bool(order and order.varies),
             "whole_batches_of": 0 if training else self._whole_batches_of(),
@@ -183,15 +219,19 @@ class Data:
         return len(self.datasets.used[False].dataset)
 
     def _count_epoch(self, batch: int) -> int | None:
-        """The steps after which a stream without a length starts again. Reads at most one batch beyond the run."""
+        """The steps after which a stream without a length starts again. Reads at most one batch
+        beyond the run."""
         datasets = self.datasets
         lanes, turns = datasets.grid
         block = -(-batch // lanes)
         needed = -(-self.settings.steps // turns) * block
         limit = min(needed or LONGEST_STREAM, LONGEST_STREAM)
-        dropped = 0 if self.settings.wraps else block - 1  # a last partial batch makes no further step
+        # a last partial batch makes no further step
+        dropped = 0 if self.settings.wraps else block - 1
         with preserving(global_generators()), self.script.setting_up():
-            length: int = datasets.used[True].twin(own_reader=True).dataset.count(limit + dropped + 1)
+            length: int = (
+                datasets.used[True].twin(own_reader=True).dataset.count(limit + dropped + 1)
+            )
         if length > limit + dropped:
             self.script.task.stream_end_unseen = True
             return self.settings.steps if limit == needed else None
@@ -207,7 +247,8 @@ class Data:
         return len(datasets.splits[True])
 
     def _whole_batches_of(self) -> int:
-        """If the training split stands in, its partial batch is left out as in training: loss() may not accept it."""
+        """If the training split stands in, its partial batch is left out as in training: loss() may
+        not accept it."""
         order = self.datasets.order
         if Choice(*self.facts["choice"]).name or self.settings.wraps:
             return 0
@@ -218,32 +259,51 @@ class Data:
         return int(self.recorded.get("whole_batches_of", self.settings.batch))
 
     def steps_per_epoch(self, microbatch: int, microbatches: int) -> int:
-        """A run whose epochs have no known length counts as one epoch, until something needs their length."""
+        """A run whose epochs have no known length counts as one epoch, until something needs their
+        length."""
         assert self._loader
         datasets = self.datasets
         batch = microbatch * microbatches
         self._loader.microbatches = microbatches
         self.facts["whole_batches_of"] = batch if self._whole_batches_of() else 0
         if datasets.grid[0] > batch:
-            message = f"each step reads from {datasets.grid[0]} streams, but the global batch has only {batch} samples"
+            message = (
+                f"each step reads from {datasets.grid[0]} streams, but the global batch has only "
+                f"{batch} samples"
+            )
             raise LockstepError(message, "raise the batch size, or lower `streams` in a new run")
-        if datasets.lanes and (own := datasets.used[True].loader) is not None and own.batch_size != batch:
-            problem = f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch is {batch} samples"
+        if (
+            datasets.lanes
+            and (own := datasets.used[True].loader) is not None
+            and own.batch_size != batch
+        ):
+            problem = (
+                f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch "
+                f"is {batch} samples"
+            )
             warn(f"{problem}; for a stream, the setting batch.global determines it")
         length = self._epoch_length()
         needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
         if length is None and datasets.lanes:
             if needs_epochs and (steps := self._count_epoch(batch)):
                 if self.script.task.stream_end_unseen:
-                    warn("eval.every_epochs evaluates only at the end, because the stream outlasts the run: set eval.every_steps")
+                    warn(
+                        "eval.every_epochs evaluates only at the end, because the stream outlasts "
+                        "the run: set eval.every_steps"
+                    )
                 return steps
             self.script.task.count_epoch = functools.partial(self._count_epoch, batch)
             note("the stream has no length, so the log shows the whole run as one epoch")
         if length is None and self.settings.evaluates_per_epoch:
-            warn("eval.every_epochs evaluates only at the end, because epochs have no known length: set eval.every_steps")
+            warn(
+                "eval.every_epochs evaluates only at the end, because epochs have no known "
+                "length: set eval.every_steps"
+            )
         if length is None and not self.settings.steps:
             what = "the sampler" if datasets.order else datasets.used[True].title
-            hint = "set train.steps, and train.epochs to 0" + ("" if datasets.sharded else "; or give it a __len__")
+            hint = "set train.steps, and train.epochs to 0" + (
+                "" if datasets.sharded else "; or give it a __len__"
+            )
             raise LockstepError(f"{what} has no length, so train.epochs cannot be counted", hint)
         if length is None or (datasets.order and datasets.order.batched):
             return length or self.settings.steps
@@ -253,7 +313,9 @@ class Data:
         """Called in training, after split() and before the first microbatch is read."""
         if self._loader:
             self._loader.microbatches = plan.microbatches
-            self._loader.own_microbatches = plan.microbatches if self.settings.balanced else plan.count
+            self._loader.own_microbatches = (
+                plan.microbatches if self.settings.balanced else plan.count
+            )
 
     def seek(self, step: int) -> None:
         """Training continues at this step."""
@@ -264,9 +326,15 @@ class Data:
         if resumes and self.script.run:
             self._loader.adopt(self._loader.edits.restore(self.script.run, step))
         if resumes and datasets.lanes:
-            saves = hasattr(datasets.splits[True].dataset, "load_state_dict") and not self.settings.wraps
+            saves = (
+                hasattr(datasets.splits[True].dataset, "load_state_dict")
+                and not self.settings.wraps
+            )
             start = "its last state_dict() that reproduces its samples, or else " if saves else ""
-            note(f"resuming the data at step {step} by replaying each stream from {start}its beginning")
+            note(
+                f"resuming the data at step {step} by replaying each stream from {start}its "
+                "beginning"
+            )
         elif resumes and datasets.order and not datasets.order.stateless:
             note(f"resuming the sampler at step {step} by replaying it from its beginning")
 

@@ -1,4 +1,5 @@
-"""One split of the file's data, whatever dataset() or stream() returns, and how its samples are read reproducibly."""
+"""One split of the file's data, whatever dataset() or stream() returns, and how its samples are
+read reproducibly."""
 
 from __future__ import annotations
 
@@ -33,19 +34,27 @@ def reads_batches(dataset: Any) -> bool:
     for kind in type(dataset).__mro__:
         if "__getitems__" in vars(kind):
             # That of Subset only loops over the samples unless its dataset has one too.
-            return reads_batches(dataset.dataset) if kind is data.Subset else callable(dataset.__getitems__)
+            return (
+                reads_batches(dataset.dataset)
+                if kind is data.Subset
+                else callable(dataset.__getitems__)
+            )
         if "__getitem__" in vars(kind):
             break
     return False
 
 
 def sets_in(result: Any) -> dict[str, Any]:
-    """By name, if it is a list or a dict of datasets rather than of samples. Hugging Face's have `column_names`."""
+    """By name, if it is a list or a dict of datasets rather than of samples. Hugging Face's have
+    `column_names`."""
     if type(result) is dict and all(isinstance(name, str) for name in result):
         return result
     if type(result) not in (list, tuple) or not result:
         return {}
-    several = all(isinstance(each, (data.Dataset, data.DataLoader)) or hasattr(each, "column_names") for each in result)
+    several = all(
+        isinstance(each, (data.Dataset, data.DataLoader)) or hasattr(each, "column_names")
+        for each in result
+    )
     return {str(number): each for number, each in enumerate(result)} if several else {}
 
 
@@ -56,14 +65,19 @@ def evenly(size: int, count: int) -> list[int]:
 
 
 class Split:
-    """A result of dataset() or stream(). Its `dataset` is map-style, or None if the function returns None."""
+    """A result of dataset() or stream(). Its `dataset` is map-style, or None if the function
+    returns None."""
 
-    def __init__(self, script: Script, call: tuple[Any, ...], training: bool, guessed: bool = False) -> None:
-        """`call` is the name of the function, and its arguments. `guessed`: the config does not name this split."""
+    def __init__(
+        self, script: Script, call: tuple[Any, ...], training: bool, guessed: bool = False
+    ) -> None:
+        """`call` is the name of the function, and its arguments. `guessed`: the config does not
+        name this split."""
         self.script = script
         self.call = call
         self.training, self.guessed = training, guessed
-        self.sets: dict[str, Any] = {}  # what the function has returned, if that is several evaluation sets
+        # what the function has returned, if that is several evaluation sets
+        self.sets: dict[str, Any] = {}
         self.member = 0  # which of them this is
         self.unmixes = False  # whether collate() must be kept from mixing its samples
         self.name = call[1]
@@ -80,8 +94,14 @@ class Split:
         if is_stream(self.dataset):
             seed = derive(script.task.seed, "stream", *call[1:3])
             self.dataset = Stream(Cursor(self.title, origin, seed, self.dataset))
-        elif call[0] == "stream" or not (hasattr(self.dataset, "__len__") and hasattr(self.dataset, "__getitem__")):
-            kinds = "an iterable of samples" if call[0] == "stream" else "a Dataset, an IterableDataset or a DataLoader"
+        elif call[0] == "stream" or not (
+            hasattr(self.dataset, "__len__") and hasattr(self.dataset, "__getitem__")
+        ):
+            kinds = (
+                "an iterable of samples"
+                if call[0] == "stream"
+                else "a Dataset, an IterableDataset or a DataLoader"
+            )
             message = f"{self.title} returned an unsupported {type(self.dataset).__name__}"
             raise LockstepError(message, "return " + kinds)
         elif len(self.dataset) == 0:
@@ -90,7 +110,8 @@ class Split:
             self._select_as_loader()
         self.generators = SampleGenerators(
             script.path.parent,
-            dataset=None if self.streamed else self.dataset,  # Cursor keeps the generators of a stream
+            # Cursor keeps the generators of a stream
+            dataset=None if self.streamed else self.dataset,
             collate_fn=self.collate,
             collate=getattr(script.module, "collate", None),
         )
@@ -102,8 +123,12 @@ class Split:
                 dataset = loader_of(self.script, dataset, self.name, self.guessed)
         if sets := sets_in(dataset):
             if self.training and len(sets) > 1:
-                hint = "combine them with ConcatDataset, or keep your own loop and use `lockstep run`"
-                raise LockstepError(f"{self.title} returned several datasets, which only evaluation supports", hint)
+                hint = (
+                    "combine them with ConcatDataset, or keep your own loop and use `lockstep run`"
+                )
+                raise LockstepError(
+                    f"{self.title} returned several datasets, which only evaluation supports", hint
+                )
             self.sets = sets
             dataset = list(sets.values())[self.member]
         return self._unwrapped(dataset)
@@ -120,8 +145,13 @@ class Split:
     def _unwrapped(self, dataset: Any) -> Any:
         if isinstance(dataset, data.DataLoader):
             if dataset.batch_sampler is None:
-                message = f"{self.title} returned a DataLoader with batch_size=None, whose batches cannot be divided"
-                raise LockstepError(message, "return a dataset of single samples, and define collate(samples)")
+                message = (
+                    f"{self.title} returned a DataLoader with batch_size=None, whose batches "
+                    "cannot be divided"
+                )
+                raise LockstepError(
+                    message, "return a dataset of single samples, and define collate(samples)"
+                )
             self.loader, dataset = dataset, dataset.dataset
         if self.call[0] == "stream" and isinstance(dataset, (list, tuple)):
             dataset = iter(dataset)
@@ -150,13 +180,16 @@ class Split:
         return functools.partial(unmixed, function) if self.unmixes else function
 
     def twin(self, own_reader: bool) -> Split:
-        """The same samples as an evaluation split. Trial passes alone need no reader of their own."""
+        """The same samples as an evaluation split. Trial passes alone need no reader of their
+        own."""
         other = copy.copy(self)
         other.training = False
         if self.streamed:
             cursor = self.dataset.cursor
             other.dataset = copy.copy(self.dataset)
-            other.dataset.cursor = Cursor(cursor.name, cursor.origin, cursor.seed) if own_reader else cursor
+            other.dataset.cursor = (
+                Cursor(cursor.name, cursor.origin, cursor.seed) if own_reader else cursor
+            )
         return other
 
     def open_order(self, wraps: bool) -> Order | None:
@@ -164,8 +197,14 @@ class Split:
         script = self.script
         if defines_sampler(script):
             if self.streamed:
-                raise LockstepError(f"sampler() cannot order {self.title}, which is iterable", "remove sampler()")
-            origin = Origin(lambda: file_sampler(script, self.dataset), script.module.sampler, script.path.parent)
+                raise LockstepError(
+                    f"sampler() cannot order {self.title}, which is iterable", "remove sampler()"
+                )
+            origin = Origin(
+                lambda: file_sampler(script, self.dataset),
+                script.module.sampler,
+                script.path.parent,
+            )
             sampler = origin.create()
         elif self.loader is not None and not self.streamed:
             origin = Origin(self._new_batch_sampler, script.module.dataset, script.path.parent)
@@ -175,20 +214,34 @@ class Split:
         if sampler is None:
             return None
         with script.setting_up():
-            return Order(origin, sampler, samples=len(self.dataset), seed=script.task.seed, wraps=wraps)
+            return Order(
+                origin, sampler, samples=len(self.dataset), seed=script.task.seed, wraps=wraps
+            )
 
     def _new_batch_sampler(self) -> Any:
         return Split(self.script, self.call, training=True).loader.batch_sampler
 
-    def fetch(self, indices: Sequence[Any], training: bool, position: int, epoch: int, collated: bool = False) -> Any:
-        """A list of samples. As with DataLoader, __getitems__ may return anything if that will be `collated`."""
+    def fetch(
+        self,
+        indices: Sequence[Any],
+        training: bool,
+        position: int,
+        epoch: int,
+        collated: bool = False,
+    ) -> Any:
+        """A list of samples. As with DataLoader, __getitems__ may return anything if that will be
+        `collated`."""
         dataset = self.dataset
         run_seed = self.script.task.seed
         if self.streamed:
-            samples = dataset.samples(indices, peek=training or list(indices) == list(range(len(indices))))
+            samples = dataset.samples(
+                indices, peek=training or list(indices) == list(range(len(indices)))
+            )
             self.generators.seed(derive(run_seed, "sample", training, position))
             return samples
-        if hasattr(owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"):
+        if hasattr(
+            owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"
+        ):
             owner.set_epoch(epoch)
         seeds = [derive(run_seed, "sample", training, position + i) for i in range(len(indices))]
         entropy = Entropy(0)
@@ -197,7 +250,10 @@ class Split:
                 fetched = self._get(dataset.__getitems__, list(indices), seeds[0], entropy)
                 if collated or isinstance(fetched, list):
                     return fetched
-            return [self._get(dataset.__getitem__, index, seed, entropy) for index, seed in zip(indices, seeds)]
+            return [
+                self._get(dataset.__getitem__, index, seed, entropy)
+                for index, seed in zip(indices, seeds)
+            ]
 
     def _get(self, getter: Any, key: Any, seed: int, entropy: Entropy) -> Any:
         self.generators.seed(seed)
@@ -205,11 +261,16 @@ class Split:
         try:
             return getter(key)
         except Exception as error:
-            what = f"the microbatch that starts with sample {key[0]}" if isinstance(key, list) else f"sample {key}"
+            what = (
+                f"the microbatch that starts with sample {key[0]}"
+                if isinstance(key, list)
+                else f"sample {key}"
+            )
             raise as_error(error, DATA, f"{what} of '{self.name}' raised ") from None
 
     def inspect(self, indices: Sequence[Any], training: bool = True) -> list[Any]:
-        """Reads samples during setup. Leaves the generators as they were, because model() may use one too."""
+        """Reads samples during setup. Leaves the generators as they were, because model() may use
+        one too."""
         with self.script.setting_up(), self.generators.preserved():
             return list(self.fetch(indices, training, position=0, epoch=0))
 
@@ -221,7 +282,8 @@ class Split:
             return list(range(len(self.dataset.cursor.peek(count))))
 
     def derives_seeds(self) -> bool:
-        """Whether samples depend on a generator without advancing it, as with `initial_seed() + index`."""
+        """Whether samples depend on a generator without advancing it, as with
+        `initial_seed() + index`."""
         if self.streamed or not (self.generators.common or self.generators.in_part):
             return False
         indices = self.spread(4)
@@ -229,4 +291,7 @@ class Split:
         generators = [*self.generators.common, *itertools.chain(*self.generators.of_part.values())]
         before = state_digest(generators)
         with preserving(generators), replaced(self.generators, "enabled", False):
-            return content_digest(self.inspect(indices)) != reseeded and state_digest(generators) == before
+            return (
+                content_digest(self.inspect(indices)) != reseeded
+                and state_digest(generators) == before
+            )

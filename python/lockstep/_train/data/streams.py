@@ -1,8 +1,9 @@
 """Iterable datasets: dataset(split) as one stream, or stream(split, index, count) as several.
 
-The streams of a run form `lanes` x `turns`. A global batch is divided evenly among the lanes, and each lane uses its
-streams in turn, one per step. With a lane per rank and a turn per worker, that is the order of DDP with DataLoader. The
-run records both numbers, so it has the same batches on any other number of ranks and workers.
+The streams of a run form `lanes` x `turns`. A global batch is divided evenly among the lanes, and
+each lane uses its streams in turn, one per step. With a lane per rank and a turn per worker, that
+is the order of DDP with DataLoader. The run records both numbers, so it has the same batches on any
+other number of ranks and workers.
 """
 
 from __future__ import annotations
@@ -50,13 +51,19 @@ def stream_grid(script: Script, ranks: int, workers: int) -> tuple[int, int]:
     given = getattr(script.module, "streams", (ranks, max(workers, 1)))
     grid = given if isinstance(given, tuple) else (given, 1)
     if len(grid) != 2 or not all(isinstance(each, int) and each > 0 for each in grid):
-        hint = "set it to the number of streams per step, or to that and the number of steps after which they recur"
-        raise LockstepError(f"`streams` is {given!r}, instead of one or two positive integers", hint)
+        hint = (
+            "set it to the number of streams per step, or to that and the number of steps after "
+            "which they recur"
+        )
+        raise LockstepError(
+            f"`streams` is {given!r}, instead of one or two positive integers", hint
+        )
     return grid[0], grid[1]
 
 
 def seed_web_dataset(dataset: Any, seed: int) -> None:
-    """By default, WebDataset seeds its shuffling and resampling with the process ID and the time."""
+    """By default, WebDataset seeds its shuffling and resampling with the process ID and the
+    time."""
     stages = getattr(dataset, "__dict__", {}).get("pipeline")
     if not isinstance(stages, list):
         return
@@ -74,7 +81,8 @@ def seed_web_dataset(dataset: Any, seed: int) -> None:
 
 
 class Stream:
-    """The first `size` samples of a stream as a map-style dataset. It is fast only for ascending indices."""
+    """The first `size` samples of a stream as a map-style dataset. It is fast only for ascending
+    indices."""
 
     def __init__(self, cursor: Cursor) -> None:
         self.cursor = cursor
@@ -108,8 +116,13 @@ class Stream:
             for index in sorted(set(indices)):
                 self.cursor.skip(index - self.cursor.offset)
                 if not (items := list(self.cursor.items(1))):
-                    message = f"{self.cursor.name} ended after {self.cursor.offset} of {self.size} samples"
-                    raise LockstepError(message, "give it the same samples each time, and a correct __len__", DATA)
+                    message = (
+                        f"{self.cursor.name} ended after {self.cursor.offset} of {self.size} "
+                        "samples"
+                    )
+                    raise LockstepError(
+                        message, "give it the same samples each time, and a correct __len__", DATA
+                    )
                 found[index] = items[0]
         return [found[index] for index in indices]
 
@@ -124,20 +137,30 @@ class Lanes:
     wraps: bool
     key: str  # changes with everything that defines the streams
     readers: dict[int, Bookmarks] = field(default_factory=dict)
-    current: dict[int, tuple[int, range, list[Any]]] = field(default_factory=dict)  # per lane: step, offsets, samples
+    # per lane: step, offsets, samples
+    current: dict[int, tuple[int, range, list[Any]]] = field(default_factory=dict)
 
     def samples(self, request: StreamRequest) -> list[Any]:
         step, start = divmod(request.position, request.global_batch)
         samples = []
-        first, last = (slot * self.lanes // request.global_batch for slot in (start, start + request.size - 1))
+        first, last = (
+            slot * self.lanes // request.global_batch for slot in (start, start + request.size - 1)
+        )
         for lane in range(first, last + 1):
-            begin, end = (-(-each * request.global_batch // self.lanes) for each in (lane, lane + 1))
+            begin, end = (
+                -(-each * request.global_batch // self.lanes) for each in (lane, lane + 1)
+            )
             needed = range(max(start, begin) - begin, min(start + request.size, end) - begin)
             held_step, held, items = self.current.get(lane, (-1, range(0), []))
             if held_step != step or needed[0] not in held or needed[-1] not in held:
-                held = range(max(start - request.window + request.size, begin) - begin, start + request.window - begin)
+                held = range(
+                    max(start - request.window + request.size, begin) - begin,
+                    start + request.window - begin,
+                )
                 reader = self._reader(lane * self.turns + step % self.turns)
-                items = reader.block(step // self.turns, end - begin, wraps=self.wraps, wanted=held, run=request.run)
+                items = reader.block(
+                    step // self.turns, end - begin, wraps=self.wraps, wanted=held, run=request.run
+                )
                 self.current[lane] = step, held, items
             samples += items[needed.start - held.start : needed.stop - held.start]
         return samples

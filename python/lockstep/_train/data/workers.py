@@ -1,11 +1,12 @@
 """The processes that read microbatches, and the threads of the rank that fetch those from them.
 
-Some fabrics forbid fork() once MPI has started. So the rank forks a supervisor before that, which opens the splits if
-it has not inherited them, forks the workers, and reports how each one ends. All of them ignore the stop signals, which
-batch systems send to every process of a job, and the kernel kills them when their parent ends.
+Some fabrics forbid fork() once MPI has started. So the rank forks a supervisor before that, which
+opens the splits if it has not inherited them, forks the workers, and reports how each one ends. All
+of them ignore the stop signals, which batch systems send to every process of a job, and the kernel
+kills them when their parent ends.
 
-A worker writes each result to one anonymous memory file, which leaves nothing in /dev/shm. Its thread copies the result
-to a reused buffer, and then asks for the next one.
+A worker writes each result to one anonymous memory file, which leaves nothing in /dev/shm. Its
+thread copies the result to a reused buffer, and then asks for the next one.
 """
 
 from __future__ import annotations
@@ -37,21 +38,34 @@ from .streams import StreamRequest
 
 PR_SET_PDEATHSIG = 1
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-END = signal.SIGVTALRM  # asks the supervisor to end. No launcher sends it, and by default it ends a process.
-WORKER_HINT = "if it ran out of memory, lower model.torch.workers; set that to 0 to debug the dataset"
+# asks the supervisor to end. No launcher sends it, and by default it ends a process.
+END = signal.SIGVTALRM
+WORKER_HINT = (
+    "if it ran out of memory, lower model.torch.workers; set that to 0 to debug the dataset"
+)
 ALIGNMENT = 64  # that of PyTorch's allocator: kernels round differently on other addresses
 WORD = 8  # bytes that hold a size or an offset
 
 
 def is_packed(item: Any) -> bool:
-    """Whether it is a tensor whose elements fill a range of memory, in any order of axes, such as channels_last."""
-    if not is_plain(item) or item.numel() == 0 or item.requires_grad or item.is_quantized or item.is_conj():
+    """Whether it is a tensor whose elements fill a range of memory, in any order of axes, such as
+    channels_last."""
+    if (
+        not is_plain(item)
+        or item.numel() == 0
+        or item.requires_grad
+        or item.is_quantized
+        or item.is_conj()
+    ):
         return False
-    return bool(item.permute(sorted(range(item.ndim), key=item.stride, reverse=True)).is_contiguous())
+    return bool(
+        item.permute(sorted(range(item.ndim), key=item.stride, reverse=True)).is_contiguous()
+    )
 
 
 def write_result(value: Any, file: BinaryIO) -> int:
-    """Writes the elements of packed tensors, a pickle that refers to them, and its offset. Returns the size."""
+    """Writes the elements of packed tensors, a pickle that refers to them, and its offset. Returns
+    the size."""
 
     class Pickler(pickle.Pickler):
         """Refers to a packed tensor by its offset in the file."""
@@ -80,7 +94,9 @@ class Unpickler(pickle.Unpickler):
 
     def persistent_load(self, reference: Any) -> torch.Tensor:
         offset, dtype, shape, strides = reference
-        return torch.frombuffer(self.memory, dtype=dtype, count=shape.numel(), offset=offset).as_strided(shape, strides)
+        return torch.frombuffer(
+            self.memory, dtype=dtype, count=shape.numel(), offset=offset
+        ).as_strided(shape, strides)
 
 
 def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
@@ -94,14 +110,17 @@ def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
 
 
 class Worker:
-    """Both ends of one worker. A reply is the size of the result, or -1 minus the wait status and then the PID."""
+    """Both ends of one worker. A reply is the size of the result, or -1 minus the wait status and
+    then the PID."""
 
     def __init__(self) -> None:
         self.channel, self.theirs = socket.socketpair()
-        self.file = ctypes.CDLL(None).memfd_create(b"microbatch", 0)  # conda's Python lacks os.memfd_create
+        # conda's Python lacks os.memfd_create
+        self.file = ctypes.CDLL(None).memfd_create(b"microbatch", 0)
         self.ending = ""
         self.hint = WORKER_HINT
-        self.thread = ThreadPoolExecutor(1, "microbatches")  # starts with the first request, after the fork
+        # starts with the first request, after the fork
+        self.thread = ThreadPoolExecutor(1, "microbatches")
 
     def submit(self, request: Request | StreamRequest | Edits, buffers: HostBuffers) -> Future[Any]:
         return self.thread.submit(self._fetch, request, buffers)
@@ -127,7 +146,10 @@ class Worker:
         self.ending = ending_of(-1 - reply) if reply else "has ended"
         if reply and os.waitstatus_to_exitcode(-1 - reply) == -signal.SIGKILL:
             process = int.from_bytes(self.channel.recv(WORD, socket.MSG_WAITALL), "little")
-            self.hint = f"{killed_worker_hint(process)}. The setting for their number is model.torch.workers"
+            self.hint = (
+                f"{killed_worker_hint(process)}. The setting for their number is "
+                "model.torch.workers"
+            )
 
     def reply(self, number: int) -> None:
         self.theirs.sendall(number.to_bytes(WORD, "little", signed=True))
@@ -138,7 +160,11 @@ class Worker:
         while True:
             request = pickle.load(requests)
             try:
-                result = request.apply(datasets) if isinstance(request, Edits) else datasets.read(request)
+                result = (
+                    request.apply(datasets)
+                    if isinstance(request, Edits)
+                    else datasets.read(request)
+                )
                 size = write_result(result, file)
             except BaseException as error:
                 size = write_result(as_error(error, DATA), file)
@@ -149,7 +175,8 @@ class Supervisor:
     """The process that forks the workers, and the rank's handle to it."""
 
     def __init__(self, datasets: Datasets, count: int) -> None:
-        """Fork it before reading a sample, or the workers would share the handles that a dataset opens lazily."""
+        """Fork it before reading a sample, or the workers would share the handles that a dataset
+        opens lazily."""
         self.workers = [Worker() for _ in range(count)]
         self.started = False
         self.channel, theirs = socket.socketpair()
@@ -170,7 +197,9 @@ class Supervisor:
         except (EOFError, ConnectionError):
             _, status = os.waitpid(self.process, 0)
             self.process = 0
-            failure = LockstepError(f"a data worker {ending_of(status)} while it opened the dataset", WORKER_HINT, DATA)
+            failure = LockstepError(
+                f"a data worker {ending_of(status)} while it opened the dataset", WORKER_HINT, DATA
+            )
         if failure:
             raise failure
 
@@ -199,7 +228,8 @@ class Supervisor:
 
     def close(self) -> None:
         for worker in self.workers:
-            worker.channel.shutdown(socket.SHUT_RDWR)  # children of the worker may still hold the other end
+            # children of the worker may still hold the other end
+            worker.channel.shutdown(socket.SHUT_RDWR)
             worker.thread.shutdown(cancel_futures=True)
         if process := self.process:
             self.process = 0
@@ -224,9 +254,13 @@ def file_offsets() -> dict[int, int]:
 
 
 def reopen_files(offsets: dict[int, int]) -> None:
-    """Forked processes share file offsets, so a dataset that seeks in an open file would read wrong samples."""
+    """Forked processes share file offsets, so a dataset that seeks in an open file would read wrong
+    samples."""
     for descriptor, offset in offsets.items():
-        with contextlib.suppress(OSError), open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file:
+        with (
+            contextlib.suppress(OSError),
+            open(f"/proc/self/fd/{descriptor}", "rb", buffering=0) as file,
+        ):
             file.seek(offset)
             os.dup2(file.fileno(), descriptor)
 

@@ -1,7 +1,7 @@
 """The metrics of an evaluation: those of the user's file, a built-in one, or a default.
 
-Each rank collects a Share from its microbatches. At the end, trainer/external/torch_metrics.cpp passes all shares to
-rank 0, which computes the values.
+Each rank collects a Share from its microbatches. At the end, trainer/external/torch_metrics.cpp
+passes all shares to rank 0, which computes the values.
 """
 
 from __future__ import annotations
@@ -33,7 +33,16 @@ from .mean_check import REMEDY, Example, MeanCheck, Run
 from .objects import IN_LOSS, MetricObjects, Usage
 from .recording import Recording
 from .share import NO_REPLAY, TOO_LARGE, Share, Verdict
-from .values import Returned, Sums, call_function, joined_arguments, kept, mean_of, named_numbers, numbers_in
+from .values import (
+    Returned,
+    Sums,
+    call_function,
+    joined_arguments,
+    kept,
+    mean_of,
+    named_numbers,
+    numbers_in,
+)
 from .values import reduced
 
 
@@ -74,11 +83,17 @@ class First:
 
     def as_example(self) -> Example:
         """For HDF5 data, whose batches are pairs."""
-        return Example(self.batch, self.rows, lambda rows: tuple(each[rows] for each in self.batch), split_size=0)
+        return Example(
+            self.batch,
+            self.rows,
+            lambda rows: tuple(each[rows] for each in self.batch),
+            split_size=0,
+        )
 
 
 class Metrics:
-    """Evaluates microbatches, and answers the trainer's requests at the start and the end of an evaluation."""
+    """Evaluates microbatches, and answers the trainer's requests at the start and the end of an
+    evaluation."""
 
     def __init__(self, runner: Evaluator) -> None:
         self.runner = runner
@@ -92,7 +107,8 @@ class Metrics:
         self.objects = MetricObjects(self.script, self.model, runner.device)
         self.objects.discover()
         self.check = MeanCheck(runner.device, runner.precision in ("bf16", "f16"), self._generators)
-        self.names: list[str] = []  # of the values of metrics(), as far as the trial pass has shown them
+        # of the values of metrics(), as far as the trial pass has shown them
+        self.names: list[str] = []
         self.evaluations = 0
         self._clear()
 
@@ -101,22 +117,30 @@ class Metrics:
         self.packed = io.BytesIO()
         self.first: First | None = None
         self.functions: dict[str, Any] = {}
-        self.returned_objects: dict[str, tuple[Any, bool]] = {}  # and whether they came with arguments
+        # and whether they came with arguments
+        self.returned_objects: dict[str, tuple[Any, bool]] = {}
         if self.own:
             self.objects.clear()
 
     def _generators(self) -> list[Any]:
-        finds = find_generators(self.script.path.parent, libraries=False, model=self.model, file=self.script.module)
+        finds = find_generators(
+            self.script.path.parent, libraries=False, model=self.model, file=self.script.module
+        )
         return [each.value for each in finds]
 
     def sets(self) -> list[dict[str, Any]]:
-        """EvaluationSet of trainer/metric/model_metrics.h. Only Lightning's results may depend on the batch size."""
+        """EvaluationSet of trainer/metric/model_metrics.h. Only Lightning's results may depend on
+        the batch size."""
         sets = self.script.evaluation_sets
         logs = hasattr(getattr(self.script.module, "metrics", None), "stands_for")
         if len(sets) <= 1 and not logs:
             return []
         return [
-            {"name": name if len(sets) > 1 else "", "microbatch": size if logs else 0, "names_metrics": logs}
+            {
+                "name": name if len(sets) > 1 else "",
+                "microbatch": size if logs else 0,
+                "names_metrics": logs,
+            }
             for name, size in sets.items()
         ]
 
@@ -139,7 +163,8 @@ class Metrics:
             finding(**each)
 
     def evaluate(self, batch: Any, rows: int, trial: bool = False) -> tuple[Loss, Sums]:
-        """Takes a runner.Batch. Returns the loss and the default accuracy. All other metrics go into the share."""
+        """Takes a runner.Batch. Returns the loss and the default accuracy. All other metrics go
+        into the share."""
         self.model.eval()  # the file's functions may have called train()
         for detector in self.objective.detectors:
             detector.training = True
@@ -148,7 +173,9 @@ class Metrics:
         default = not (self.own or self.objective.builtin_metrics)
         with contextlib.ExitStack() as stack:
             if (default or self.builtin) and not isinstance(self.model, torch.jit.ScriptModule):
-                hook = self.model.register_forward_hook(lambda _, __, output: outputs.append(main_output(output)))
+                hook = self.model.register_forward_hook(
+                    lambda _, __, output: outputs.append(main_output(output))
+                )
                 stack.enter_context(hook)
             if self.own:
                 self.objects.reset()
@@ -161,12 +188,15 @@ class Metrics:
             if not self.objective.builtin_metrics:  # the trainer counts those labels
                 self.share.of_loss.add(loss, sums, rows)
         if default and len(outputs) == 1:
-            return loss, default_accuracy(outputs[0], untouched, self.objective, self.script.task.classes)
+            return loss, default_accuracy(
+                outputs[0], untouched, self.objective, self.script.task.classes
+            )
         return loss, {}
 
     def _call(self, batch: Any, rows: int, usage: Usage) -> Returned:
         self.model.eval()
-        with torch.set_grad_enabled(self.runner.evaluates_gradients):  # the loss may need a graph for its count
+        with torch.set_grad_enabled(self.runner.evaluates_gradients):
+            # the loss may need a graph for its count
             values = self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch)
         return Returned.parse(values, rows, usage)
 
@@ -177,9 +207,13 @@ class Metrics:
         if not trial or rows == 1:
             usage.placeholders = self.first.usage.readings if self.first else {}
         original = cloned(batch) if self.first is None else None
-        with self.objects.tapped(usage), recording.recording() if recording else contextlib.nullcontext():
+        with (
+            self.objects.tapped(usage),
+            recording.recording() if recording else contextlib.nullcontext(),
+        ):
             returned = self._call(batch, rows, usage)
-        # The first call may have created and stored torchmetrics objects, which then went unobserved.
+        # The first call may have created and stored torchmetrics objects, which then went
+        # unobserved.
         if self.first is None and not repeated and self.objects.discover():
             self.objects.clear()
             return self._add(original, rows, trial, repeated=True)
@@ -210,10 +244,16 @@ class Metrics:
         if (first := self.first) and first.recording:
             of_loss = self.share.of_loss.values()
             for name in of_loss:
-                finding("metrics", "ok", f"the metric '{name}' is computed from the loss of the whole split")
+                finding(
+                    "metrics",
+                    "ok",
+                    f"the metric '{name}' is computed from the loss of the whole split",
+                )
             sums = {name: pair for name, pair in first.returned.sums.items() if name not in of_loss}
             run = self._run_with(first.usage)
-            self.check.before_training(run, first.recording, sums, example, self.runner.evaluation_microbatch)
+            self.check.before_training(
+                run, first.recording, sums, example, self.runner.evaluation_microbatch
+            )
             self.names = [*first.returned.sums, *self._trial_names(first)]
             for name in self.names[len(first.returned.sums) :]:
                 finding("metrics", "ok", f"the metric '{name}' is computed once on the whole split")
@@ -221,7 +261,11 @@ class Metrics:
         self._clear()
 
     def _trial_names(self, first: First) -> list[str]:
-        names = [name for key, value in first.returned.readings.items() for name, _ in numbers_in(key, value)]
+        names = [
+            name
+            for key, value in first.returned.readings.items()
+            for name, _ in numbers_in(key, value)
+        ]
         for name in *self.functions, *self.returned_objects:
             try:
                 names += self._whole_value(name)
@@ -230,7 +274,10 @@ class Metrics:
             except Exception as error:  # it may need more samples, as an AUC needs both classes
                 raise_if_own_bug(error, TypeError, ValueError, RuntimeError)
                 names.append(name)
-                text = f"the metric '{name}' raised {error!r} on one microbatch, and may do so on the whole split"
+                text = (
+                    f"the metric '{name}' raised {error!r} on one microbatch, and may do so on "
+                    "the whole split"
+                )
                 finding("metrics", "skipped", text)
                 note(text)
         return names
@@ -239,19 +286,27 @@ class Metrics:
         if name in self.returned_objects:
             return named_numbers(name, self.objects.compute(name, *self.returned_objects[name]))
         arguments = joined_arguments(name, self.share.arguments.pop(name))
-        return named_numbers(name, call_function(self.functions[name], arguments, self.runner.device))
+        return named_numbers(
+            name, call_function(self.functions[name], arguments, self.runner.device)
+        )
 
     def _from_readings(self, first: First, usage: Usage) -> dict[str, float]:
-        """The values that the file derives from compute(), which are those that change with the readings."""
+        """The values that the file derives from compute(), which are those that change with the
+        readings."""
 
         def values(usage: Usage) -> dict[str, float]:
             returned = self._rerun(cloned(first.batch), first.rows, usage)
             means = {name: mean_of(pair) for name, pair in returned.sums.items()}
-            return {**means, **{name: x for each in returned.readings.items() for name, x in numbers_in(*each)}}
+            return {
+                **means,
+                **{name: x for each in returned.readings.items() for name, x in numbers_in(*each)},
+            }
 
         final = values(usage)
         shifted = values(usage.shifted())
-        unchanged = {name for name, x in shifted.items() if math.isclose(x, final.get(name, 0), rel_tol=1e-5)}
+        unchanged = {
+            name for name, x in shifted.items() if math.isclose(x, final.get(name, 0), rel_tol=1e-5)
+        }
         unchanged |= {name for name, x in shifted.items() if math.isnan(x)}
         return {name: x for name, x in final.items() if name not in unchanged}
 
@@ -262,7 +317,9 @@ class Metrics:
         obstacle = verdict.obstacle or share.obstacle
         if self.check.keeps_columns and first.recording and not obstacle and len(share.columns) > 1:
             try:
-                values = self.check.correct(self._run_with(usage), first.recording, first.returned.sums, share)
+                values = self.check.correct(
+                    self._run_with(usage), first.recording, first.returned.sums, share
+                )
             except ValueError as error:
                 obstacle = str(error)
         if obstacle == TOO_LARGE or not verdict.whole:  # later evaluations need not try again
@@ -272,12 +329,19 @@ class Metrics:
         warned = " ".join(each["text"] for each in findings if each["level"] == "warning")
         for name in verdict.whole:
             if name not in values and f"the metric '{name}'" not in warned:
-                text = f"the metric '{name}' is averaged over microbatches, although it is not a mean over samples"
+                text = (
+                    f"the metric '{name}' is averaged over microbatches, although it is not a "
+                    "mean over samples"
+                )
                 finding("metrics", "warning", f"{text}, because {obstacle or NO_REPLAY}: {REMEDY}")
-        doubtful = [name for name in verdict.unconfirmed if obstacle or name not in verdict.replayable]
+        doubtful = [
+            name for name in verdict.unconfirmed if obstacle or name not in verdict.replayable
+        ]
         if doubtful and self.evaluations & (self.evaluations + 1) == 0:  # in ever rarer evaluations
             with swallowed():
-                self._check_with_model(self.runner.spread_example or first.as_example(), usage, obstacle)
+                self._check_with_model(
+                    self.runner.spread_example or first.as_example(), usage, obstacle
+                )
         return values
 
     def _check_with_model(self, example: Example, usage: Usage, obstacle: str) -> None:
@@ -310,7 +374,8 @@ class Metrics:
         return self.share.kept_bytes
 
     def pack(self, kept_bytes: float, sends: bool) -> dict[str, int]:
-        """`kept_bytes` is the sum over all ranks, so that the limit does not depend on their number."""
+        """`kept_bytes` is the sum over all ranks, so that the limit does not depend on their
+        number."""
         self.share.limit_columns(kept_bytes)
         if not sends or self.first is None:
             return {"address": 0, "size": 0}
@@ -344,7 +409,10 @@ class Metrics:
         new = notes[known:]
         del notes[known:]
         return {
-            "values": [(name, *struct.unpack("Q", struct.pack("d", value))) for name, value in values.items()],
+            "values": [
+                (name, *struct.unpack("Q", struct.pack("d", value)))
+                for name, value in values.items()
+            ],
             "verdict": asdict(self.check.verdict),
             "notes": [text.removeprefix("warning: ") for text in new],
         }

@@ -1,9 +1,11 @@
-"""Finds the values of metrics() that are not means over samples, and computes them for the whole split.
+"""Finds the values of metrics() that are not means over samples, and computes them for the whole
+split.
 
-A mean is the same whether a batch is evaluated whole or in parts. Before step 1, this is tested on one microbatch, with
-the recorded outputs of the model (recording.py). An untrained model may hide a difference, as when its F1 score is 0.
-So evaluations keep the columns that metrics() needs, and rank 0 calls it once on their concatenation, until every
-metric has either been confirmed as a mean or is known to need that. Where it is impossible, rank 0 repeats the test.
+A mean is the same whether a batch is evaluated whole or in parts. Before step 1, this is tested on
+one microbatch, with the recorded outputs of the model (recording.py). An untrained model may hide a
+difference, as when its F1 score is 0. So evaluations keep the columns that metrics() needs, and
+rank 0 calls it once on their concatenation, until every metric has either been confirmed as a mean
+or is known to need that. Where it is impossible, rank 0 repeats the test.
 """
 
 from __future__ import annotations
@@ -19,16 +21,27 @@ from ..._base.messages import finding
 from ..._base.nested import moved, tensors_in
 from ..._base.swallowed import raise_if_own_bug, swallowed
 from ..data.generators import state_digest
-from .recording import INPUTS, MOST_BYTES, CannotReplay, Columns, LargestTensor, Recording, bytes_in, selected
+from .recording import (
+    INPUTS,
+    MOST_BYTES,
+    CannotReplay,
+    Columns,
+    LargestTensor,
+    Recording,
+    bytes_in,
+    selected,
+)
 from .share import NO_REPLAY, TOO_LARGE, Share, Verdict
 from .values import Sums, add_sums, concatenated, mean_of, reproduced
 
-SMALL_ROW = 256  # bytes. A column with smaller rows is kept without testing whether metrics() needs it.
+# bytes. A column with smaller rows is kept without testing whether metrics() needs it.
+SMALL_ROW = 256
 LARGEST_TEMPORARY = 1 << 31  # bytes; an AUC from all pairs of samples grows quadratically
 SEEDS = (1, 2, 3)  # a count or a bfloat16 number with noise may be the same for one other seed
 REMEDY = "return (function, tensor, ...), (sum, count) or a torchmetrics object"
 
-# Calls metrics() on a batch with so many rows and a seed. torchmetrics objects give constant readings.
+# Calls metrics() on a batch with so many rows and a seed. torchmetrics objects give constant
+# readings.
 Run = Callable[[Any, int, int], Sums]
 
 
@@ -37,7 +50,8 @@ class Example(NamedTuple):
 
     batch: Any
     rows: int
-    collated: Callable[[list[int]], Any] | None  # makes a batch of some of its rows, if that is possible
+    # makes a batch of some of its rows, if that is possible
+    collated: Callable[[list[int]], Any] | None
     split_size: int  # 0: unknown
 
 
@@ -56,7 +70,8 @@ def magnitude(sums: Sums, name: str) -> float:
 
 
 def unequal_parts(rows: int) -> list[list[int]]:
-    """The first is reversed, which reveals a metrics() that sorts the batch before it calls the model."""
+    """The first is reversed, which reveals a metrics() that sorts the batch before it calls the
+    model."""
     cut = max(rows // 3, 1)
     return [list(reversed(range(cut))), list(range(cut, rows))]
 
@@ -73,7 +88,9 @@ class MeanCheck:
     @property
     def keeps_columns(self) -> bool:
         verdict = self.verdict
-        return not verdict.obstacle and any(name in verdict.replayable for name in verdict.unconfirmed + verdict.whole)
+        return not verdict.obstacle and any(
+            name in verdict.replayable for name in verdict.unconfirmed + verdict.whole
+        )
 
     def _differ(self, first: float, second: float, scale: float = 0, slack: float = 0) -> bool:
         if not (math.isfinite(first) and math.isfinite(second)):
@@ -81,23 +98,36 @@ class MeanCheck:
         tolerance = 2**-6 if self.rounds_coarsely else 1e-4
         return abs(first - second) > tolerance * max(abs(first), abs(second), scale) + 1e-6 + slack
 
-    def _replay(self, run: Run, recording: Recording, columns: Columns, rows: int, seed: int = 0) -> Sums:
+    def _replay(
+        self, run: Run, recording: Recording, columns: Columns, rows: int, seed: int = 0
+    ) -> Sums:
         paths = {*self.verdict.paths, *columns}
         with recording.replaying(paths, columns, rows) as batch:
             return run(batch, rows, seed)
 
-    def _compare(self, whole: Sums, part: Callable[[list[int]], Sums], rows: int, slack: float = 0) -> Differences:
+    def _compare(
+        self, whole: Sums, part: Callable[[list[int]], Sums], rows: int, slack: float = 0
+    ) -> Differences:
         """Also warns of metrics that accumulate, and leaves them alone from then on."""
         generators = self.generators()
         states = state_digest(generators)
         head, tail = unequal_parts(rows)
         first, second, again = part(head), part(tail), part(head)
-        unsteady = [key for key in first if key in again and self._differ(mean_of(first[key]), mean_of(again[key]))]
+        unsteady = [
+            key
+            for key in first
+            if key in again and self._differ(mean_of(first[key]), mean_of(again[key]))
+        ]
         if states == state_digest(generators):  # otherwise they may be random
             for name in unsteady:
-                values = f"{mean_of(first[name]):.5g} and then {mean_of(again[name]):.5g} for the same batch"
+                values = (
+                    f"{mean_of(first[name]):.5g} and then {mean_of(again[name]):.5g} for the same "
+                    "batch"
+                )
                 text = f"the metric '{name}' depends on earlier calls: it is {values}"
-                finding("metrics", "warning", f"{text}; compute it from the batch alone, or {REMEDY}")
+                finding(
+                    "metrics", "warning", f"{text}; compute it from the batch alone, or {REMEDY}"
+                )
         self.give_up(unsteady)
         total = dict(first)
         add_sums(total, second)
@@ -115,10 +145,13 @@ class MeanCheck:
             each[:] = [name for name in each if name not in names]
 
     def _test_replays(self, run: Run, recording: Recording, sums: Sums) -> Differences:
-        """Sets which metrics a replay reproduces. With another seed, those with noise are not among them."""
+        """Sets which metrics a replay reproduces. With another seed, those with noise are not among
+        them."""
         verdict = self.verdict
         columns = recording.columns()
-        self.rounds_coarsely |= any(each.dtype in (torch.bfloat16, torch.float16) for each in tensors_in(columns))
+        self.rounds_coarsely |= any(
+            each.dtype in (torch.bfloat16, torch.float16) for each in tensors_in(columns)
+        )
         verdict.calls = recording.calls
         verdict.paths = [path for path in columns if not path.startswith(INPUTS)]
 
@@ -129,13 +162,16 @@ class MeanCheck:
         if not recording.complete:
             return {}
         with swallowed(CannotReplay):
-            verdict.replayable = reproduced(sums, *(part(list(range(recording.rows)), seed) for seed in SEEDS))
+            verdict.replayable = reproduced(
+                sums, *(part(list(range(recording.rows)), seed) for seed in SEEDS)
+            )
         try:
             differences = self._compare(sums, part, recording.rows) if recording.rows > 1 else {}
             return {name: each for name, each in differences.items() if name in verdict.replayable}
         except CannotReplay:
             verdict.replayable = []
-        except Exception as error:  # for example an AUC of one class, which the whole split does not have
+        except Exception as error:
+            # for example an AUC of one class, which the whole split does not have
             raise_if_own_bug(error)
         return {}
 
@@ -144,27 +180,41 @@ class MeanCheck:
         needed = recording.columns(self.verdict.paths)
         rows = list(range(recording.rows))
         for path, column in list(needed.items()):
-            only_tensors = isinstance(column, torch.Tensor) or all(isinstance(each, torch.Tensor) for each in column)
+            only_tensors = isinstance(column, torch.Tensor) or all(
+                isinstance(each, torch.Tensor) for each in column
+            )
             if only_tensors and bytes_in(column) > SMALL_ROW * len(rows):
                 others = {key: each for key, each in needed.items() if key != path}
                 with swallowed(CannotReplay):
                     replayed = self._replay(run, recording, selected(others, rows), len(rows))
-                    needed = others if {*self.verdict.replayable} <= {*reproduced(sums, replayed)} else needed
+                    needed = (
+                        others
+                        if {*self.verdict.replayable} <= {*reproduced(sums, replayed)}
+                        else needed
+                    )
         return needed
 
     def _is_padded(self, needed: Columns, example: Example, model: torch.nn.Module) -> bool:
         """Whether the shape of a column depends on the samples in the batch."""
-        if not example.collated or example.rows < 2 or all(getattr(each, "ndim", 0) < 2 for each in needed.values()):
+        if (
+            not example.collated
+            or example.rows < 2
+            or all(getattr(each, "ndim", 0) < 2 for each in needed.values())
+        ):
             return False
         for rows in unequal_parts(example.rows):
             with swallowed():
-                columns = Recording(model, example.collated(rows), len(rows), with_inputs=False).columns(needed)
+                columns = Recording(
+                    model, example.collated(rows), len(rows), with_inputs=False
+                ).columns(needed)
                 for path, column in columns.items():
                     if hasattr(column, "shape") and column.shape[1:] != needed[path].shape[1:]:
                         return True
         return False
 
-    def before_training(self, run: Run, recording: Recording, sums: Sums, example: Example, microbatch: int) -> None:
+    def before_training(
+        self, run: Run, recording: Recording, sums: Sums, example: Example, microbatch: int
+    ) -> None:
         """`recording` and `sums` are those of the example."""
         verdict = self.verdict = Verdict(unconfirmed=list(sums))
         if not sums:
@@ -173,8 +223,13 @@ class MeanCheck:
         if verdict.replayable:
             needed = self._needed(run, recording, sums)
             verdict.needed = list(needed)
-            too_large = TOO_LARGE if bytes_in(needed) * example.split_size > MOST_BYTES * example.rows else ""
-            # A shortened evaluation may fit all the same, which is worth trying only if it is known to be necessary.
+            too_large = (
+                TOO_LARGE
+                if bytes_in(needed) * example.split_size > MOST_BYTES * example.rows
+                else ""
+            )
+            # A shortened evaluation may fit all the same, which is worth trying only if it is known
+            # to be necessary.
             if too_large and not differences:
                 verdict.obstacle = too_large
             elif self._is_padded(needed, example, recording.model):
@@ -184,9 +239,15 @@ class MeanCheck:
             self._try_last_batch(run, recording, example.split_size % microbatch)
         for name in verdict.unconfirmed:
             if name in verdict.replayable and example.rows > 1:
-                finding("metrics", "ok", f"the metric '{name}' is the same for a whole batch and its parts")
+                finding(
+                    "metrics",
+                    "ok",
+                    f"the metric '{name}' is the same for a whole batch and its parts",
+                )
             else:
-                finding("metrics", "skipped", f"the metric '{name}' is checked in the first evaluation")
+                finding(
+                    "metrics", "skipped", f"the metric '{name}' is checked in the first evaluation"
+                )
 
     def _try_last_batch(self, run: Run, recording: Recording, rows: int) -> None:
         try:
@@ -196,21 +257,40 @@ class MeanCheck:
             pass
         except Exception as error:
             raise_if_own_bug(error)
-            text = f"metrics() raised {type(error).__name__} for a batch of {rows}, the size of the last one"
-            finding("metrics", "warning", f"{text} of the evaluation split: {str(error).partition(chr(10))[0]}")
+            text = (
+                f"metrics() raised {type(error).__name__} for a batch of {rows}, the size of the "
+                "last one"
+            )
+            finding(
+                "metrics",
+                "warning",
+                f"{text} of the evaluation split: {str(error).partition(chr(10))[0]}",
+            )
 
-    def _report(self, name: str, difference: Difference, obstacle: str, where: str = "on one microbatch") -> None:
+    def _report(
+        self, name: str, difference: Difference, obstacle: str, where: str = "on one microbatch"
+    ) -> None:
         self.verdict.unconfirmed.remove(name)
         self.verdict.whole.append(name)
-        values = f"it is {difference.whole:.5g} {where}, but {difference.parts:.5g} when averaged over its parts"
+        values = (
+            f"it is {difference.whole:.5g} {where}, but {difference.parts:.5g} when averaged over "
+            "its parts"
+        )
         text = f"the metric '{name}' is not a mean over samples: {values}"
         if obstacle:
-            finding("metrics", "warning", f"{text}. Lockstep cannot correct that, because {obstacle}: {REMEDY}")
+            finding(
+                "metrics",
+                "warning",
+                f"{text}. Lockstep cannot correct that, because {obstacle}: {REMEDY}",
+            )
         else:
-            finding("metrics", "corrected", f"{text}. Lockstep computes it on the whole split at once")
+            finding(
+                "metrics", "corrected", f"{text}. Lockstep computes it on the whole split at once"
+            )
 
     def _require_memory(self, replay: Callable[[int], Sums], rows: int) -> None:
-        """Extrapolates the largest tensor from two parts, because the system kills a process that needs too much."""
+        """Extrapolates the largest tensor from two parts, because the system kills a process that
+        needs too much."""
         if rows > 1024:
             sizes = []
             for part in rows // 16, rows // 8:
@@ -222,7 +302,9 @@ class MeanCheck:
 
     def _on_whole_split(self, run: Run, first: Recording, kept: list[tuple[int, Columns]]) -> Sums:
         rows = sum(count for count, _ in kept)
-        columns = {path: concatenated([each[path] for _, each in kept]) for path in self.verdict.needed}
+        columns = {
+            path: concatenated([each[path] for _, each in kept]) for path in self.verdict.needed
+        }
 
         def replay(count: int) -> Sums:
             prefix = {path: column[:count] for path, column in columns.items()}
@@ -230,33 +312,49 @@ class MeanCheck:
                 return self._replay(run, first, moved(prefix, self.device), count)
             except Exception as error:
                 raise_if_own_bug(error, CannotReplay)
-                raise ValueError(f"metrics() raised {type(error).__name__} for the whole split") from None
+                raise ValueError(
+                    f"metrics() raised {type(error).__name__} for the whole split"
+                ) from None
 
         self._require_memory(replay, rows)
         return replay(rows)
 
-    def correct(self, run: Run, first: Recording, first_sums: Sums, share: Share) -> dict[str, float]:
-        """The values for the whole split of metrics that are no means. Raises ValueError if that is impossible."""
+    def correct(
+        self, run: Run, first: Recording, first_sums: Sums, share: Share
+    ) -> dict[str, float]:
+        """The values for the whole split of metrics that are no means. Raises ValueError if that is
+        impossible."""
         verdict = self.verdict
         whole = self._on_whole_split(run, first, share.columns)
         with swallowed(CannotReplay):  # noise or state that an untrained model has hidden
             rows, columns = share.columns[0]
-            again = [self._replay(run, first, moved(columns, self.device), rows, seed) for seed in SEEDS]
+            again = [
+                self._replay(run, first, moved(columns, self.device), rows, seed) for seed in SEEDS
+            ]
             hidden = first_sums.keys() - set(reproduced(first_sums, *again))
             verdict.replayable = [name for name in verdict.replayable if name not in hidden]
         names = [name for name in verdict.replayable if name in whole and name in share.sums]
         for name in filter(verdict.unconfirmed.__contains__, names):
             difference = Difference(mean_of(whole[name]), mean_of(share.sums[name]))
-            if math.isfinite(difference.whole) and self._differ(*difference, scale=magnitude(first_sums, name)):
+            if math.isfinite(difference.whole) and self._differ(
+                *difference, scale=magnitude(first_sums, name)
+            ):
                 self._report(name, difference, obstacle="", where="on the whole split")
             elif name in share.varied:
                 verdict.unconfirmed.remove(name)
         return {name: mean_of(whole[name]) for name in names if name in verdict.whole}
 
     def with_model(
-        self, run: Run, recording: Recording, sums: Sums, example: Example, noisy: bool, obstacle: str
+        self,
+        run: Run,
+        recording: Recording,
+        sums: Sums,
+        example: Example,
+        noisy: bool,
+        obstacle: str,
     ) -> None:
-        """Repeats the test with the trained model. Where replays fail, the model computes the parts too."""
+        """Repeats the test with the trained model. Where replays fail, the model computes the parts
+        too."""
         verdict = self.verdict
         replays = replace(self, verdict=Verdict(unconfirmed=list(verdict.unconfirmed)))
         differences = replays._test_replays(run, recording, sums)
@@ -270,7 +368,11 @@ class MeanCheck:
         # Kernels depend on the batch size, and their rounding may change a prediction.
         slack = 1.5 / example.rows if replays.rounds_coarsely else 0
         with swallowed(CannotReplay):
-            differences = replays._compare(sums, lambda rows: run(collated(rows), len(rows), 0), example.rows, slack)
+            differences = replays._compare(
+                sums, lambda rows: run(collated(rows), len(rows), 0), example.rows, slack
+            )
             self.give_up(set(remaining) - set(replays.verdict.unconfirmed))
-            for name in [name for name in verdict.unconfirmed if name in remaining and name in differences]:
+            for name in [
+                name for name in verdict.unconfirmed if name in remaining and name in differences
+            ]:
                 self._report(name, differences[name], NO_REPLAY)

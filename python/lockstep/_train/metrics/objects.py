@@ -1,8 +1,9 @@
 """Accumulates torchmetrics objects over the evaluation split, and merges them across ranks.
 
-The file's objects start empty for each microbatch, so whatever metrics() reads from them describes that microbatch.
-Each update also goes into a *total*, which the file cannot reset. A *leaf* is an object with state of its own, unlike a
-collection or a wrapper. A *reading* is what the file got from a leaf's compute() or forward().
+The file's objects start empty for each microbatch, so whatever metrics() reads from them describes
+that microbatch. Each update also goes into a *total*, which the file cannot reset. A *leaf* is an
+object with state of its own, unlike a collection or a wrapper. A *reading* is what the file got
+from a leaf's compute() or forward().
 """
 
 from __future__ import annotations
@@ -37,20 +38,33 @@ IN_LOSS = "loss:"  # starts the key of a total that loss() has updated
 
 def is_metric_object(value: Any) -> bool:
     library = sys.modules.get("torchmetrics")
-    return library is not None and issubclass(type(value), (library.Metric, library.MetricCollection))
+    return library is not None and issubclass(
+        type(value), (library.Metric, library.MetricCollection)
+    )
 
 
 def reject_history(name: str, metric: nn.Module) -> None:
-    """The value of these wrappers depends on the sequence of their calls, which differs between ranks."""
+    """The value of these wrappers depends on the sequence of their calls, which differs between
+    ranks."""
     wrappers = sys.modules["torchmetrics"].wrappers
-    kinds = tuple(getattr(wrappers, each) for each in ("Running", "MinMaxMetric") if hasattr(wrappers, each))
+    kinds = tuple(
+        getattr(wrappers, each) for each in ("Running", "MinMaxMetric") if hasattr(wrappers, each)
+    )
     if found := [type(each).__name__ for each in metric.modules() if isinstance(each, kinds)]:
-        message = f"the metric '{name}' is a {found[0]}, which depends on earlier batches or evaluations"
-        raise LockstepError(message, "return the metric that it wraps; for the best value so far, set eval.best")
+        message = (
+            f"the metric '{name}' is a {found[0]}, which depends on earlier batches or evaluations"
+        )
+        raise LockstepError(
+            message, "return the metric that it wraps; for the best value so far, set eval.best"
+        )
 
 
 def leaves_of(metric: nn.Module) -> dict[str, Any]:
-    return {path: each for path, each in metric.named_modules() if is_metric_object(each) and has_state(each)}
+    return {
+        path: each
+        for path, each in metric.named_modules()
+        if is_metric_object(each) and has_state(each)
+    }
 
 
 def has_state(metric: Any) -> bool:
@@ -75,7 +89,8 @@ def fold_for(leaf: Any, name: str) -> Callable[[Any, Any, Any], Any] | None:
 
 
 def can_fold(leaf: Any, state: State) -> bool:
-    """Running means and states without a reduction cannot be combined exactly. Constants need not be."""
+    """Running means and states without a reduction cannot be combined exactly. Constants need not
+    be."""
     return all(
         isinstance(value, list) == isinstance(leaf._defaults[name], list)
         and (fold_for(leaf, name) or same(value, leaf._defaults[name]))
@@ -86,7 +101,13 @@ def can_fold(leaf: Any, state: State) -> bool:
 def folded(leaf: Any, first: State, second: State) -> State:
     """Extends the lists of `first` in place."""
     folds = {name: fold for name in first if (fold := fold_for(leaf, name))}
-    return {**first, **{name: fold(first[name], second[name], leaf._defaults[name]) for name, fold in folds.items()}}
+    return {
+        **first,
+        **{
+            name: fold(first[name], second[name], leaf._defaults[name])
+            for name, fold in folds.items()
+        },
+    }
 
 
 @dataclass
@@ -94,7 +115,8 @@ class Total:
     """All updates of one leaf in this rank's evaluation."""
 
     state: State | None = None
-    updates: list[Any] = field(default_factory=list)  # the arguments of those whose state cannot be folded
+    # the arguments of those whose state cannot be folded
+    updates: list[Any] = field(default_factory=list)
 
     def add(self, leaf: Any, state: State) -> None:
         self.state = state if self.state is None else folded(leaf, self.state, state)
@@ -105,9 +127,11 @@ class Usage:
     """What one evaluation of a microbatch did with the leaves, by their keys."""
 
     readings: dict[str, Any] = field(default_factory=dict)
-    reused: set[str] = field(default_factory=set)  # updated after a reading, so it serves for several values
+    # updated after a reading, so it serves for several values
+    reused: set[str] = field(default_factory=set)
     returned: set[str] = field(default_factory=set)
-    placeholders: dict[str, Any] | None = None  # earlier readings, whose form is used if compute() fails
+    # earlier readings, whose form is used if compute() fails
+    placeholders: dict[str, Any] | None = None
 
     def shifted(self) -> Usage:
         """With other readings, which reveal the values that depend on them."""
@@ -134,7 +158,9 @@ class Tap:
     usage: Usage
 
     def __post_init__(self) -> None:
-        self.own_update, self.own_forward, self.own_compute = (getattr(self.leaf, name) for name in METHODS)
+        self.own_update, self.own_forward, self.own_compute = (
+            getattr(self.leaf, name) for name in METHODS
+        )
         self.in_forward = self.counted = False
 
     def update(self, *args: Any, **kwargs: Any) -> None:
@@ -168,7 +194,8 @@ class Tap:
             if self.usage.placeholders is None:
                 raise
             raise_if_own_bug(error)
-            # One microbatch may be too small, as for an R2 score. A real error recurs for the whole split.
+            # One microbatch may be too small, as for an R2 score. A real error recurs for the whole
+            # split.
             result = map_leaves(undefined, self.usage.placeholders.get(self.key, torch.zeros(())))
         if not self.in_forward:
             self.usage.readings[self.key] = result
@@ -200,7 +227,8 @@ class MetricObjects:
 
     def _prepare(self, metric: Any) -> None:
         if vars(metric).get("_enable_compute_groups"):
-            # A collection shares the state of members that agree after its first update, which differs between ranks.
+            # A collection shares the state of members that agree after its first update, which
+            # differs between ranks.
             vars(metric).update(_enable_compute_groups=False, _groups_checked=False, _groups={})
             for leaf in leaves_of(metric).values():
                 set_state(leaf, state_of(leaf))
@@ -210,7 +238,10 @@ class MetricObjects:
 
             @functools.wraps(update)
             def update_on_device(*args: Any, **kwargs: Any) -> None:
-                update(*moved(args, metric.device, copy=False), **moved(kwargs, metric.device, copy=False))
+                update(
+                    *moved(args, metric.device, copy=False),
+                    **moved(kwargs, metric.device, copy=False),
+                )
 
             metric.update = update_on_device
 
@@ -223,10 +254,17 @@ class MetricObjects:
         self.reset()
 
     @contextlib.contextmanager
-    def tapped(self, usage: Usage, prefix: str = "", leaves: dict[str, Any] | None = None) -> Iterator[None]:
+    def tapped(
+        self, usage: Usage, prefix: str = "", leaves: dict[str, Any] | None = None
+    ) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
             for key, leaf in (self.leaves if leaves is None else leaves).items():
-                tap = Tap(leaf, key, functools.partial(self.totals.setdefault, prefix + key, Total()), usage)
+                tap = Tap(
+                    leaf,
+                    key,
+                    functools.partial(self.totals.setdefault, prefix + key, Total()),
+                    usage,
+                )
                 for method in METHODS:
                     stack.enter_context(replaced(leaf, method, getattr(tap, method)))
             yield
@@ -237,7 +275,9 @@ class MetricObjects:
         self.reset()
         with contextlib.ExitStack() as stack:
             for key in (usage.readings.keys() | usage.returned) - usage.reused:
-                constant = functools.partial(lambda value, /, *_, **__: value, usage.readings.get(key))
+                constant = functools.partial(
+                    lambda value, /, *_, **__: value, usage.readings.get(key)
+                )
                 for method in METHODS:
                     stack.enter_context(replaced(self.leaves[key], method, constant))
             yield
@@ -245,7 +285,9 @@ class MetricObjects:
     def keys_of(self, name: str, metric: nn.Module, own_totals: bool) -> dict[str, Any]:
         """The leaves of a returned object by the keys of their totals."""
         known = {} if own_totals else {id(leaf): key for key, leaf in self.leaves.items()}
-        return {known.get(id(leaf), f"{name}:{path}"): leaf for path, leaf in leaves_of(metric).items()}
+        return {
+            known.get(id(leaf), f"{name}:{path}"): leaf for path, leaf in leaves_of(metric).items()
+        }
 
     def add(self, name: str, metric: Any, arguments: tuple[Any, ...], usage: Usage) -> None:
         """For an object that metrics() has returned, alone or with the arguments of an update."""
@@ -262,13 +304,18 @@ class MetricObjects:
         for key, leaf in leaves.items():
             if key not in self.leaves:  # created by this call of metrics()
                 if not can_fold(leaf, state := state_of(leaf)):
-                    message = f"the metric '{name}' is a new {type(leaf).__name__} for each microbatch"
-                    raise LockstepError(message, "create it once, or return (metric, preds, target)")
+                    message = (
+                        f"the metric '{name}' is a new {type(leaf).__name__} for each microbatch"
+                    )
+                    raise LockstepError(
+                        message, "create it once, or return (metric, preds, target)"
+                    )
                 self.totals.setdefault(key, Total()).add(leaf, moved(state, leaf.device))
                 leaf.reset()
 
     def load_totals(self, leaves: dict[str, Any]) -> None:
-        """Gives the leaves the state of the whole split. Updates by loss() count if metrics() has made none."""
+        """Gives the leaves the state of the whole split. Updates by loss() count if metrics() has
+        made none."""
         ranks = [self.totals, *self.received]
         for key, leaf in leaves.items():
             totals = [each[key] for each in ranks if key in each]
@@ -276,7 +323,10 @@ class MetricObjects:
             leaf.reset()  # may keep a part of the state, such as the real features of an FID
             for total in totals:
                 if total.state is not None:
-                    set_state(leaf, folded(leaf, state_of(leaf), moved(total.state, leaf.device, copy=False)))
+                    set_state(
+                        leaf,
+                        folded(leaf, state_of(leaf), moved(total.state, leaf.device, copy=False)),
+                    )
             for total in totals:
                 for args, kwargs in total.updates:
                     leaf.update(*moved(args, leaf.device), **moved(kwargs, leaf.device))
@@ -292,7 +342,12 @@ class MetricObjects:
         """With the readings of the whole split."""
         leaves = {key: self.leaves[key] for key in usage.readings.keys() - usage.reused}
         self.load_totals(leaves)
-        return Usage({key: leaf.compute() for key, leaf in leaves.items()}, usage.reused, usage.returned)
+        return Usage(
+            {key: leaf.compute() for key, leaf in leaves.items()}, usage.reused, usage.returned
+        )
 
     def on_host(self) -> dict[str, Total]:
-        return {key: Total(moved(total.state, "cpu"), total.updates) for key, total in self.totals.items()}
+        return {
+            key: Total(moved(total.state, "cpu"), total.updates)
+            for key, total in self.totals.items()
+        }

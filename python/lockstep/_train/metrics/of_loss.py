@@ -1,6 +1,7 @@
 """Recognises metrics that are a function of the mean loss, such as the perplexity.
 
-A replay cannot correct them if the model itself has computed the loss, or if batches are padded to different shapes.
+A replay cannot correct them if the model itself has computed the loss, or if batches are padded to
+different shapes.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ class OfLoss:
 
     total: float = 0
     weight: float = 0
-    fitting: set[tuple[str, str]] | None = None  # each metric with a function that has given it in all microbatches
+    # each metric with a function that has given it in all microbatches
+    fitting: set[tuple[str, str]] | None = None
 
     def add(self, loss: Loss, sums: Sums, rows: int) -> None:
         if (weight := rows if loss.labels is None else loss.labels) == 0:
@@ -46,4 +48,7 @@ class OfLoss:
             self.fitting = other.fitting if self.fitting is None else self.fitting & other.fitting
 
     def values(self) -> dict[str, float]:
-        return {name: FUNCTIONS[key](self.total / self.weight) for name, key in sorted(self.fitting or ())}
+        return {
+            name: FUNCTIONS[key](self.total / self.weight)
+            for name, key in sorted(self.fitting or ())
+        }

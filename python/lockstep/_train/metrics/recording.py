@@ -1,9 +1,11 @@
-"""Records what metrics() gets from the model, so that it can run again on other rows without the model.
+"""Records what metrics() gets from the model, so that it can run again on other rows without the
+model.
 
-A recording is a tree that holds the batch, and the inputs and outputs of the outermost calls of the model or its
-submodules. A *column* is a tensor or a list in that tree with one row per sample, and is identified by its path.
-Rows can be selected, and the columns of microbatches concatenated. In a replay, all other values are made unusable, so
-that a metric which depends on them fails instead of being wrong.
+A recording is a tree that holds the batch, and the inputs and outputs of the outermost calls of the
+model or its submodules. A *column* is a tensor or a list in that tree with one row per sample, and
+is identified by its path. Rows can be selected, and the columns of microbatches concatenated. In a
+replay, all other values are made unusable, so that a metric which depends on them fails instead of
+being wrong.
 """
 
 from __future__ import annotations
@@ -62,13 +64,23 @@ def is_column(value: Any, rows: int) -> bool:
     """A batch of two samples may also be a list of two columns."""
 
     def holds_columns(item: Any) -> bool:
-        return all(map(holds_columns, item.values())) if isinstance(item, Mapping) else has_rows(item, rows)
+        return (
+            all(map(holds_columns, item.values()))
+            if isinstance(item, Mapping)
+            else has_rows(item, rows)
+        )
 
     return has_rows(value, rows) and (hasattr(value, "shape") or not all(map(holds_columns, value)))
 
 
-def map_paths(function: Callable[[str, Any], Any], value: Any, stop: Callable[[str, Any], bool], path: str = "") -> Any:
-    """Like map_leaves(), but passes the path, and takes each container for a leaf at which `stop` holds."""
+def map_paths(
+    function: Callable[[str, Any], Any],
+    value: Any,
+    stop: Callable[[str, Any], bool],
+    path: str = "",
+) -> Any:
+    """Like map_leaves(), but passes the path, and takes each container for a leaf at which `stop`
+    holds."""
     if stop(path, value) or isinstance(value, torch.Tensor):
         return function(path, value)
     if isinstance(value, MutableMapping):
@@ -82,32 +94,46 @@ def map_paths(function: Callable[[str, Any], Any], value: Any, stop: Callable[[s
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         record = copy.copy(value)
         for name in (field.name for field in dataclasses.fields(value)):
-            object.__setattr__(record, name, map_paths(function, getattr(value, name), stop, f"{path}/{name}"))
+            object.__setattr__(
+                record, name, map_paths(function, getattr(value, name), stop, f"{path}/{name}")
+            )
         return record
     return function(path, value)
 
 
 def without_data(value: Any) -> Any:
-    return map_leaves(lambda leaf: leaf.detach().to("meta") if isinstance(leaf, torch.Tensor) else leaf, value)
+    return map_leaves(
+        lambda leaf: leaf.detach().to("meta") if isinstance(leaf, torch.Tensor) else leaf, value
+    )
 
 
 def unusable(leaf: Any) -> Any:
-    """A scalar, such as the loss of a transformers model, becomes NaN, which spares the metrics that do not use it."""
+    """A scalar, such as the loss of a transformers model, becomes NaN, which spares the metrics
+    that do not use it."""
     if isinstance(leaf, torch.Tensor):
-        return torch.tensor(math.nan) if leaf.ndim == 0 and leaf.is_floating_point() else without_data(leaf)
+        return (
+            torch.tensor(math.nan)
+            if leaf.ndim == 0 and leaf.is_floating_point()
+            else without_data(leaf)
+        )
     return leaf if isinstance(leaf, (str, bool)) else None
 
 
 def selected(columns: Columns, rows: list[int]) -> Columns:
     return {
-        path: column[rows] if hasattr(column, "shape") else type(column)(moved(column[row]) for row in rows)
+        path: column[rows]
+        if hasattr(column, "shape")
+        else type(column)(moved(column[row]) for row in rows)
         for path, column in columns.items()
     }
 
 
 @contextlib.contextmanager
-def intercepted(model: nn.Module, answer: Callable[[str, Any, Callable[[], Any]], Any]) -> Iterator[None]:
-    """Outermost calls go to answer(name, inputs, run). Layers without parameters, such as losses, just run."""
+def intercepted(
+    model: nn.Module, answer: Callable[[str, Any, Callable[[], Any]], Any]
+) -> Iterator[None]:
+    """Outermost calls go to answer(name, inputs, run). Layers without parameters, such as losses,
+    just run."""
     names = {id(module): name for name, module in model.named_modules()}
     own_call = nn.Module.__call__
 
@@ -115,10 +141,16 @@ def intercepted(model: nn.Module, answer: Callable[[str, Any, Callable[[], Any]]
         if nn.Module.__call__ is own_call:  # inside another call
             return function(*args, **kwargs)
         with replaced(nn.Module, "__call__", own_call):
-            return answer(name, {**dict(enumerate(args)), **kwargs}, lambda: function(*args, **kwargs))
+            return answer(
+                name, {**dict(enumerate(args)), **kwargs}, lambda: function(*args, **kwargs)
+            )
 
     def call(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
-        if id(module) not in names or is_metric_object(module) or next(module.parameters(), None) is None:
+        if (
+            id(module) not in names
+            or is_metric_object(module)
+            or next(module.parameters(), None) is None
+        ):
             return own_call(module, *args, **kwargs)
         return ask(names[id(module)], own_call.__get__(module), *args, **kwargs)
 
@@ -157,11 +189,16 @@ class Recording:
         return intercepted(self.model, answer)
 
     def columns(self, paths: Collection[str] | None = None) -> Columns:
-        """Those of `paths` that are columns here too. By default, everything that looks like one."""
+        """Those of `paths` that are columns here too. By default, everything that looks like
+        one."""
         found = {}
 
         def stop(path: str, value: Any) -> bool:
-            return is_column(value, self.rows) if paths is None else path in paths and has_rows(value, self.rows)
+            return (
+                is_column(value, self.rows)
+                if paths is None
+                else path in paths and has_rows(value, self.rows)
+            )
 
         def collect(path: str, value: Any) -> Any:
             if stop(path, value):
@@ -175,7 +212,8 @@ class Recording:
         self.tree = self.rebuilt(paths, {}, self.rows)
 
     def rebuilt(self, paths: Collection[str], columns: Columns, rows: int) -> Any:
-        """The tree with other columns. Those of `paths` that are not given keep only their shape."""
+        """The tree with other columns. Those of `paths` that are not given keep only their
+        shape."""
 
         def replace(path: str, value: Any) -> Any:
             if path in columns:
@@ -190,12 +228,15 @@ class Recording:
 
     @contextlib.contextmanager
     def replaying(self, paths: Collection[str], columns: Columns, rows: int) -> Iterator[Any]:
-        """Yields the batch. If `columns` has inputs, the model must get these again, or its outputs would not apply."""
+        """Yields the batch. If `columns` has inputs, the model must get these again, or its outputs
+        would not apply."""
         tree = self.rebuilt(paths, columns, rows)
         number = 0
 
         def check(path: str, value: Any) -> Any:
-            if isinstance(expected := columns.get(path), torch.Tensor) and not is_close(value, expected):
+            if isinstance(expected := columns.get(path), torch.Tensor) and not is_close(
+                value, expected
+            ):
                 raise CannotReplay
             return value
 
@@ -212,8 +253,15 @@ class Recording:
 
 
 def is_close(value: Any, expected: torch.Tensor) -> bool:
-    if not isinstance(value, torch.Tensor) or (value.shape, value.dtype) != (expected.shape, expected.dtype):
+    if not isinstance(value, torch.Tensor) or (value.shape, value.dtype) != (
+        expected.shape,
+        expected.dtype,
+    ):
         return False
     tolerance = 1e-4 if value.element_size() > 2 else 2**-6
     exact = not (value.is_floating_point() or value.is_complex())
-    return torch.equal(value, expected) if exact else torch.allclose(value, expected, tolerance, tolerance, True)
+    return (
+        torch.equal(value, expected)
+        if exact
+        else torch.allclose(value, expected, tolerance, tolerance, True)
+    )

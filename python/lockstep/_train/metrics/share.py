@@ -1,4 +1,5 @@
-"""What ranks exchange at the end of an evaluation: each sends its Share to rank 0, and gets the Verdict."""
+"""What ranks exchange at the end of an evaluation: each sends its Share to rank 0, and gets the
+Verdict."""
 
 from __future__ import annotations
 
@@ -24,23 +25,27 @@ class Verdict:
     paths: list[str] = field(default_factory=list)  # of all columns of the batch and the outputs
     needed: list[str] = field(default_factory=list)  # those whose values metrics() reads
     replayable: list[str] = field(default_factory=list)  # metrics that a replay reproduces
-    unconfirmed: list[str] = field(default_factory=list)  # metrics that have looked like means so far
+    # metrics that have looked like means so far
+    unconfirmed: list[str] = field(default_factory=list)
     whole: list[str] = field(default_factory=list)  # metrics that are no means
     obstacle: str = ""  # why columns cannot be kept
 
 
 @dataclass
 class Share:
-    """What one rank has collected from its microbatches. Rank 0 extends its own with those of the others."""
+    """What one rank has collected from its microbatches. Rank 0 extends its own with those of the
+    others."""
 
     rows: int = 0
     sums: Sums = field(default_factory=dict)
     first_sums: Sums = field(default_factory=dict)
     varied: set[str] = field(default_factory=set)  # means that differ between microbatches
-    arguments: dict[str, list[list[Any]]] = field(default_factory=dict)  # of each function, per microbatch
+    # of each function, per microbatch
+    arguments: dict[str, list[list[Any]]] = field(default_factory=dict)
     per_batch: dict[str, list[PerBatch]] = field(default_factory=dict)
     totals: dict[str, Total] = field(default_factory=dict)
-    columns: list[tuple[int, Columns]] = field(default_factory=list)  # per microbatch, with the number of rows
+    # per microbatch, with the number of rows
+    columns: list[tuple[int, Columns]] = field(default_factory=list)
     of_loss: OfLoss = field(default_factory=OfLoss)
     kept_bytes: int = 0
     obstacle: str = ""  # why `columns` is incomplete
@@ -49,7 +54,9 @@ class Share:
         self.rows += rows
         add_sums(self.sums, sums)
         for name, pair in sums.items():
-            if pair[1] and not math.isclose(mean_of(pair), mean_of(self.first_sums.setdefault(name, pair))):
+            if pair[1] and not math.isclose(
+                mean_of(pair), mean_of(self.first_sums.setdefault(name, pair))
+            ):
                 self.varied.add(name)
 
     def extend(self, other: Share) -> None:
@@ -68,7 +75,11 @@ class Share:
         """Moves those that metrics() needs out of the recording."""
         columns = recording.columns(verdict.needed)
         self.kept_bytes += bytes_in(columns)
-        if recording.complete and recording.calls == verdict.calls and len(columns) >= len(verdict.needed):
+        if (
+            recording.complete
+            and recording.calls == verdict.calls
+            and len(columns) >= len(verdict.needed)
+        ):
             self.columns.append((recording.rows, moved(columns, "cpu", copy=False)))
         else:
             self.obstacle, self.columns = NO_REPLAY, []

@@ -16,8 +16,12 @@ from ..objective import scalar
 from .objects import Usage, is_metric_object
 
 Sums = dict[str, tuple[float, float]]  # a sum and a count per metric
-MOST_NUMBERS = 1000  # of one array; a larger one is a curve or a matrix, which does not belong in a log
-FORMS = "return {name: mean}, {name: (sum, count)}, {name: (function, tensor, ...)} or torchmetrics objects"
+# of one array; a larger one is a curve or a matrix, which does not belong in a log
+MOST_NUMBERS = 1000
+FORMS = (
+    "return {name: mean}, {name: (sum, count)}, {name: (function, tensor, ...)} or torchmetrics "
+    "objects"
+)
 
 
 def mean_of(pair: tuple[float, float]) -> float:
@@ -34,7 +38,9 @@ def reproduced(sums: Sums, *replays: Sums) -> list[str]:
     """The metrics that have the same value in all replays."""
 
     def is_same(first: float, second: float) -> bool:
-        return math.isclose(first, second, rel_tol=1e-5, abs_tol=1e-7) or (math.isnan(first) and math.isnan(second))
+        return math.isclose(first, second, rel_tol=1e-5, abs_tol=1e-7) or (
+            math.isnan(first) and math.isnan(second)
+        )
 
     return [
         name
@@ -69,17 +75,23 @@ class Returned:
     """The result of one call of metrics()."""
 
     sums: Sums = field(default_factory=dict)
-    functions: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # each followed by its arguments
+    # each followed by its arguments
+    functions: dict[str, tuple[Any, ...]] = field(default_factory=dict)
     objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # likewise
-    readings: dict[str, Any] = field(default_factory=dict)  # arrays that a torchmetrics object has computed
+    # arrays that a torchmetrics object has computed
+    readings: dict[str, Any] = field(default_factory=dict)
     per_batch: dict[str, PerBatch] = field(default_factory=dict)
 
     @classmethod
     def parse(cls, result: Any, samples: int, usage: Usage) -> Returned:
         if is_metric_object(result):
-            result = {"" if isinstance(result, torch.nn.ModuleDict) else type(result).__name__: result}
+            result = {
+                "" if isinstance(result, torch.nn.ModuleDict) else type(result).__name__: result
+            }
         if not isinstance(result, Mapping) or "loss" in result or "samples" in result:
-            raise LockstepError("metrics() must return a dict, without the keys 'loss' and 'samples'", FORMS)
+            raise LockstepError(
+                "metrics() must return a dict, without the keys 'loss' and 'samples'", FORMS
+            )
         returned = cls()
         readings = [value for key, value in usage.readings.items() if key not in usage.reused]
         returned._add("", result, samples, set(map(id, tensors_in(readings))))
@@ -106,7 +118,8 @@ class Returned:
 
 
 def numbers_in(name: str, value: Any) -> Iterator[tuple[str, float]]:
-    """Entries of dicts and arrays get their key or index after a slash. Text and long arrays are left out."""
+    """Entries of dicts and arrays get their key or index after a slash. Text and long arrays are
+    left out."""
     if isinstance(value, numbers.Real) or math.prod(getattr(value, "shape", (0,))) == 1:
         yield name, scalar(value, f"the metric '{name}'")
     elif isinstance(value, Mapping) or hasattr(value, "_asdict"):
@@ -122,22 +135,30 @@ def named_numbers(name: str, value: Any) -> dict[str, float]:
     if found := dict(numbers_in(name, value)):
         return found
     message = f"the metric '{name}' gave a {type(value).__name__} instead of a number"
-    raise LockstepError(message, f"compute a number, a dict of numbers, or an array of at most {MOST_NUMBERS}")
+    raise LockstepError(
+        message, f"compute a number, a dict of numbers, or an array of at most {MOST_NUMBERS}"
+    )
 
 
 def kept(arguments: tuple[Any, ...]) -> list[Any]:
-    """A copy on the host. 16-bit tensors become float32, since NumPy has no bfloat16 and their sums are inexact."""
+    """A copy on the host. 16-bit tensors become float32, since NumPy has no bfloat16 and their sums
+    are inexact."""
 
     def convert(leaf: Any) -> Any:
         if type(leaf).__module__ == "numpy":
             return leaf.copy()
-        return leaf.float() if getattr(leaf, "dtype", None) in (torch.bfloat16, torch.float16) else leaf
+        return (
+            leaf.float()
+            if getattr(leaf, "dtype", None) in (torch.bfloat16, torch.float16)
+            else leaf
+        )
 
     return [map_leaves(convert, moved(each, "cpu")) for each in arguments]
 
 
 def concatenated(parts: list[Any]) -> Any:
-    """Joins one value of several microbatches. Raises ValueError with the reason if that is impossible."""
+    """Joins one value of several microbatches. Raises ValueError with the reason if that is
+    impossible."""
     first = parts[0]
     if isinstance(first, Mapping):
         if any(each.keys() != first.keys() for each in parts):
@@ -150,8 +171,12 @@ def concatenated(parts: list[Any]) -> Any:
         # squeeze() leaves a last microbatch of one sample without its first axis.
         axes = max(1, *(each.ndim for each in parts))
         parts = [each[None] if each.ndim < axes else each for each in parts]
-        if other := next((each.shape for each in parts if each.shape[1:] != parts[0].shape[1:]), None):
-            raise ValueError(f"microbatches have the shapes {list(parts[0].shape)} and {list(other)}")
+        if other := next(
+            (each.shape for each in parts if each.shape[1:] != parts[0].shape[1:]), None
+        ):
+            raise ValueError(
+                f"microbatches have the shapes {list(parts[0].shape)} and {list(other)}"
+            )
         if isinstance(first, torch.Tensor):
             return torch.cat(parts)
         import numpy
@@ -166,8 +191,13 @@ def joined_arguments(name: str, microbatches: list[list[Any]]) -> list[Any]:
     try:
         return [concatenated(list(parts)) for parts in zip(*microbatches)]
     except ValueError as error:
-        hint = "pass tensors that differ only in their first axis, or lists with an entry per sample: list(tensor)"
-        raise LockstepError(f"cannot concatenate the arguments of the metric '{name}': {error}", hint) from None
+        hint = (
+            "pass tensors that differ only in their first axis, or lists with an entry per "
+            "sample: list(tensor)"
+        )
+        raise LockstepError(
+            f"cannot concatenate the arguments of the metric '{name}': {error}", hint
+        ) from None
 
 
 def call_function(function: Any, arguments: list[Any], device: torch.device) -> Any:

@@ -1,7 +1,8 @@
 """Reads from the user's source what later steps may do, because the trial passes show only step 0.
 
-The answers decide only what the trainer reserves before step 1. A false positive costs memory and communication. After
-a false negative, Replica and Objective notice what was not reserved, and name the explicit form.
+The answers decide only what the trainer reserves before step 1. A false positive costs memory and
+communication. After a false negative, Replica and Objective notice what was not reserved, and name
+the explicit form.
 """
 
 from __future__ import annotations
@@ -17,11 +18,15 @@ from typing import NamedTuple
 from ..._base.swallowed import swallowed
 from .script import Script
 
-STEP_METHODS = re.compile(r"forward|training_step|train|step|optimizer_step|on_(train|before|after)_.*")
+STEP_METHODS = re.compile(
+    r"forward|training_step|train|step|optimizer_step|on_(train|before|after)_.*"
+)
 SET_UP = ("model", "__init__", "dataset", "optimizer", "configure_optimizers", "setup")
 MODULE_NAMES = re.compile(r"self|m|.*(model|module|net|layer|block|backbone|encoder).*")
 ITERATORS = re.compile(r"(named_)?(parameters|children|modules)")
-STEP_HOOKS = re.compile(r"step_(pre|post)_hook|(pre|post)_step_hook|on_train_batch_end|on_train_epoch_start")
+STEP_HOOKS = re.compile(
+    r"step_(pre|post)_hook|(pre|post)_step_hook|on_train_batch_end|on_train_epoch_start"
+)
 COPIES = re.compile(r"deepcopy|AveragedModel|EMA|Ema")
 
 
@@ -31,7 +36,8 @@ class Foresight(NamedTuple):
     freezes: bool = False  # it sets requires_grad of parameters
     unfreezes: bool = False  # to something other than False
     skips: bool = False  # the loss returns None
-    acts_between_passes: bool = False  # a hook or an optimizer may change the module, as to average its weights
+    # a hook or an optimizer may change the module, as to average its weights
+    acts_between_passes: bool = False
 
 
 def names_in(node: ast.AST) -> set[str]:
@@ -40,20 +46,31 @@ def names_in(node: ast.AST) -> set[str]:
 
 def names_of(nodes: Iterable[ast.AST]) -> set[str]:
     named = (each for each in nodes if isinstance(each, (ast.Name, ast.Attribute, ast.FunctionDef)))
-    return {getattr(each, "id", "") or getattr(each, "attr", "") or getattr(each, "name", "") for each in named}
+    return {
+        getattr(each, "id", "") or getattr(each, "attr", "") or getattr(each, "name", "")
+        for each in named
+    }
 
 
 def functions_in(node: ast.AST) -> list[ast.FunctionDef]:
-    return [each for each in ast.walk(node) if isinstance(each, ast.FunctionDef) and each is not node]
+    return [
+        each for each in ast.walk(node) if isinstance(each, ast.FunctionDef) and each is not node
+    ]
 
 
-def step_functions(functions: list[ast.FunctionDef], methods: list[ast.FunctionDef]) -> list[ast.FunctionDef]:
+def step_functions(
+    functions: list[ast.FunctionDef], methods: list[ast.FunctionDef]
+) -> list[ast.FunctionDef]:
     """Those that a step may call. A call is matched by name alone."""
     by_name = collections.defaultdict(list)
     for each in functions:
         by_name[each.name].append(each)
     found = by_name["loss"] + [each for each in methods if STEP_METHODS.fullmatch(each.name)]
-    found += [hook for each in by_name["optimizer"] + by_name["configure_optimizers"] for hook in functions_in(each)]
+    found += [
+        hook
+        for each in by_name["optimizer"] + by_name["configure_optimizers"]
+        for hook in functions_in(each)
+    ]
     for function in found:  # the list grows
         for name in names_in(function).difference(SET_UP):
             found += by_name.pop(name, [])
@@ -61,7 +78,8 @@ def step_functions(functions: list[ast.FunctionDef], methods: list[ast.FunctionD
 
 
 def flags_set_in(function: ast.FunctionDef) -> Iterator[bool]:
-    """For each change of a parameter's requires_grad, whether it may be to True. Inputs do not count."""
+    """For each change of a parameter's requires_grad, whether it may be to True. Inputs do not
+    count."""
     iterates = any(map(ITERATORS.fullmatch, names_in(function)))
     for node in ast.walk(function):
         if isinstance(node, ast.Assign):
@@ -70,26 +88,46 @@ def flags_set_in(function: ast.FunctionDef) -> Iterator[bool]:
             target, values = node.func, [*node.args, *(each.value for each in node.keywords)]
         else:
             continue
-        if isinstance(target, ast.Attribute) and target.attr in ("requires_grad", "requires_grad_", "unfreeze"):
+        if isinstance(target, ast.Attribute) and target.attr in (
+            "requires_grad",
+            "requires_grad_",
+            "unfreeze",
+        ):
             root = re.split(r"\W", ast.unparse(target))[0]
             if iterates or MODULE_NAMES.fullmatch(root):
                 yield list(map(ast.unparse, values)) != ["False"]
 
 
 def returns_none(function: ast.FunctionDef, others: list[ast.FunctionDef]) -> bool:
-    """Explicitly, or through one of the `others`. A function that only lacks its return statement is a mistake."""
+    """Explicitly, or through one of the `others`. A function that only lacks its return statement
+    is a mistake."""
     inner = {node for each in functions_in(function) for node in ast.walk(each)}
     nodes = [each for each in ast.walk(function) if each not in inner]
     values = [each.value for each in nodes if isinstance(each, ast.Return)]
     names = {each.id for each in values if isinstance(each, ast.Name)}
-    values += [each.value for each in nodes if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) in names]
-    values += [branch for each in values if isinstance(each, ast.IfExp) for branch in (each.body, each.orelse)]
-    called = {ast.unparse(each.func).rpartition(".")[2] for each in values if isinstance(each, ast.Call)}
+    values += [
+        each.value
+        for each in nodes
+        if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) in names
+    ]
+    values += [
+        branch
+        for each in values
+        if isinstance(each, ast.IfExp)
+        for branch in (each.body, each.orelse)
+    ]
+    called = {
+        ast.unparse(each.func).rpartition(".")[2] for each in values if isinstance(each, ast.Call)
+    }
     rest = [each for each in others if each is not function]
     last = function.body[-1]
     falls_through = bool(values) and isinstance(last, ast.If) and not last.orelse
     delegates = any(returns_none(each, rest) for each in rest if each.name in called)
-    return falls_through or delegates or any(each is None or ast.unparse(each) == "None" for each in values)
+    return (
+        falls_through
+        or delegates
+        or any(each is None or ast.unparse(each) == "None" for each in values)
+    )
 
 
 @functools.lru_cache(1)

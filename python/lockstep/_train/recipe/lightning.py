@@ -1,4 +1,5 @@
-"""Takes the recipe from the methods of a LightningModule, where the user's file has no function for it.
+"""Takes the recipe from the methods of a LightningModule, where the user's file has no function for
+it.
 
 Any module with a training_step() counts as one, so Lightning itself is not imported.
 """
@@ -23,8 +24,15 @@ from .script import Script
 from .trials import Trials
 from .unused_hooks import names_used_in
 
-# Lightning's own callbacks that change neither the weights nor the metrics, and whose work Lockstep does itself.
-REPORTING_CALLBACKS = ("Checkpoint", "ProgressBar", "ModelSummary", "LearningRateMonitor", "DeviceStatsMonitor")
+# Lightning's own callbacks that change neither the weights nor the metrics, and whose work Lockstep
+# does itself.
+REPORTING_CALLBACKS = (
+    "Checkpoint",
+    "ProgressBar",
+    "ModelSummary",
+    "LearningRateMonitor",
+    "DeviceStatsMonitor",
+)
 
 
 def adopt(script: Script, module: nn.Module) -> None:
@@ -36,9 +44,13 @@ def adopt(script: Script, module: nn.Module) -> None:
         _define_functions(script, hooks.adapter)
         _collect_hooks(script, model)
         _set_up(script, model)
-    if not hooks.has(*TRANSFER) and (unused := [name + "()" for name in TRANSFER if overrides(script.datamodule, name)]):
+    if not hooks.has(*TRANSFER) and (
+        unused := [name + "()" for name in TRANSFER if overrides(script.datamodule, name)]
+    ):
         problem = f"Lockstep does not call {listing(unused)} of {type(script.datamodule).__name__}"
-        raise LockstepError(f"{problem} without a training_step()", "do that in the collate_fn or in loss()")
+        raise LockstepError(
+            f"{problem} without a training_step()", "do that in the collate_fn or in loss()"
+        )
 
 
 def _stands_for(script: Script, name: str) -> bool:
@@ -62,7 +74,10 @@ def _define_functions(script: Script, adapter: Adapter) -> None:
             trainer.set(one_device=False)
 
     vars(configure_optimizers).update(default_interval="epoch")
-    functions: dict[str, tuple[str, Any]] = {"training_step": ("loss", loss), "validation_step": ("metrics", metrics)}
+    functions: dict[str, tuple[str, Any]] = {
+        "training_step": ("loss", loss),
+        "validation_step": ("metrics", metrics),
+    }
     if overrides(model, "configure_optimizers") and takes_no_arguments(model.configure_optimizers):
         functions["configure_optimizers"] = "optimizer", configure_optimizers
     for method, (name, function) in functions.items():
@@ -71,7 +86,11 @@ def _define_functions(script: Script, adapter: Adapter) -> None:
             setattr(script.module, name, function)
     if _stands_for(script, "loss") and not getattr(model, "automatic_optimization", True):
         raise script.hooks.rejection("training_step() with manual optimization is not supported")
-    if _stands_for(script, "metrics") and overrides(model, "on_validation_epoch_end") and len(script.evaluation_sets) > 1:
+    if (
+        _stands_for(script, "metrics")
+        and overrides(model, "on_validation_epoch_end")
+        and len(script.evaluation_sets) > 1
+    ):
         problem = "on_validation_epoch_end() is not supported with several validation sets"
         raise script.hooks.rejection(f"{problem}: log in validation_step() instead")
 
@@ -84,13 +103,19 @@ def _callbacks(script: Script, model: Any) -> list[Any]:
         made = model.configure_callbacks() or []
     own = []
     for callback in made if isinstance(made, Sequence) else [made]:
-        bases = {each.__name__ for each in filter(is_lightnings, type(callback).__mro__)} - {"Callback"}
+        bases = {each.__name__ for each in filter(is_lightnings, type(callback).__mro__)} - {
+            "Callback"
+        }
         name = type(callback).__name__
         if bases.intersection(REPORTING_CALLBACKS):
             note(f"the callback {name} is not run: Lockstep writes its own log and checkpoints")
         elif bases:
-            instead = "; Lockstep's own early stopping is train.patience" * ("EarlyStopping" in bases)
-            raise script.hooks.rejection(f"the callback {name} of configure_callbacks() is not supported{instead}")
+            instead = "; Lockstep's own early stopping is train.patience" * (
+                "EarlyStopping" in bases
+            )
+            raise script.hooks.rejection(
+                f"the callback {name} of configure_callbacks() is not supported{instead}"
+            )
         else:
             own.append(callback)
     return own
@@ -99,14 +124,25 @@ def _callbacks(script: Script, model: Any) -> list[Any]:
 def _collect_hooks(script: Script, model: Any) -> None:
     hooks, trainer = script.hooks, script.hooks.adapter.trainer
     called = set(known.CALLED if hooks.closed else known.CALLED_EARLIER)
-    replaced = set() if _stands_for(script, "metrics") else set(known.VALIDATION)  # or it has no validation_step()
+    # or it has no validation_step()
+    replaced = set() if _stands_for(script, "metrics") else set(known.VALIDATION)
     if not _stands_for(script, "loss"):
         if not any(map(is_lightnings, type(model).__mro__)):
             return  # its other methods only have the names of hooks
-        replaced |= {name[1:] for name in names_used_in(script) if name[0] == "."} - {*known.SET_UP}  # the file calls them itself
-        called -= {*TRANSFER, *known.PASS, *known.WITH_OPTIMIZER, *(() if hooks.closed else known.EPOCH)}
+        # the file calls them itself
+        replaced |= {name[1:] for name in names_used_in(script) if name[0] == "."} - {*known.SET_UP}
+        called -= {
+            *TRANSFER,
+            *known.PASS,
+            *known.WITH_OPTIMIZER,
+            *(() if hooks.closed else known.EPOCH),
+        }
     trainer.set(callbacks=_callbacks(script, model))
-    data = [] if script.datamodule is None or type(script.datamodule) is type(model) else [script.datamodule]
+    data = (
+        []
+        if script.datamodule is None or type(script.datamodule) is type(model)
+        else [script.datamodule]
+    )
     for owner in *trainer.callbacks, model, *data:
         for name in sorted(set(overridden_hooks(owner)) - replaced):
             method = getattr(owner, name)
@@ -118,15 +154,20 @@ def _collect_hooks(script: Script, model: Any) -> None:
                 hooks.called[name] = [method]  # as in Lightning, in place of the module's
             else:
                 is_callback = owner in trainer.callbacks
-                hooks.called.setdefault(name, []).append(functools.partial(method, trainer, model) if is_callback else method)
+                hooks.called.setdefault(name, []).append(
+                    functools.partial(method, trainer, model) if is_callback else method
+                )
 
 
 def _set_up(script: Script, model: Any) -> None:
-    """Collective in training. A module that is its own data module has been prepared with the data."""
+    """Collective in training. A module that is its own data module has been prepared with the
+    data."""
     hooks = script.hooks
     if script.datamodule is model:
         for name in "prepare_data", "setup":
-            hooks.called[name] = [each for each in hooks.called.get(name, ()) if each != getattr(model, name, None)]
+            hooks.called[name] = [
+                each for each in hooks.called.get(name, ()) if each != getattr(model, name, None)
+            ]
     if not hasattr(type(model), "trainer"):
         return
     with script.setting_up():

@@ -1,4 +1,5 @@
-"""Gives a LightningModule the trainer and the log() that it expects, and calls its steps with their hooks."""
+"""Gives a LightningModule the trainer and the log() that it expects, and calls its steps with their
+hooks."""
 
 from __future__ import annotations
 
@@ -37,8 +38,10 @@ class Adapter:
         self.validating = False  # evaluation also calls training_step(), for the loss
         steps = [name for name in ("training_step", "validation_step") if overrides(model, name)]
         self.reading_index = {name for name in steps if reads_argument(getattr(model, name), 1)}
-        self.last: tuple[Any, Any] = None, None  # the outputs and the batch of the last training pass
-        self.groups: tuple[int, list[dict[str, Any]]] = -1, []  # the hyperparameters at the start of this step
+        # the outputs and the batch of the last training pass
+        self.last: tuple[Any, Any] = None, None
+        # the hyperparameters at the start of this step
+        self.groups: tuple[int, list[dict[str, Any]]] = -1, []
         self.reports = False  # whether a hook of validation needs the results of the whole split
         self.report_batch: Any = None
         if hasattr(type(model), "trainer"):
@@ -61,43 +64,65 @@ class Adapter:
         batch_size: int | None = None,
         **_: Any,
     ) -> None:
-        """Has Lightning's signature. Only the results of a validation epoch are reported; a scheduler may see the others."""
+        """Has Lightning's signature. Only the results of a validation epoch are reported; a
+        scheduler may see the others."""
         if self.model.training:
             if getattr(reduce_fx, "__name__", reduce_fx) == "mean":
                 self.script.logged.log(name, value, on_step, on_epoch)
             return
-        names = [f"val_{name}" if name in ("loss", "samples") else name, *([f"{name}_epoch"] if on_step else [])]
+        names = [
+            f"val_{name}" if name in ("loss", "samples") else name,
+            *([f"{name}_epoch"] if on_step else []),
+        ]
         if self.in_validation_step:
             if on_epoch is False:
                 return
             value = self._of_batch(name, value, reduce_fx, batch_size)
             if add_dataloader_idx and len(self.script.evaluation_sets) > 1:
-                names = [f"{each}/dataloader_idx_{self.script.task.evaluation_set}" for each in names]
+                names = [
+                    f"{each}/dataloader_idx_{self.script.task.evaluation_set}" for each in names
+                ]
         self.logged.update(dict.fromkeys(names, value))
         if self.validating:
             self.script.logged.log_in_validation(names)
 
     def _of_batch(self, name: str, value: Any, reduce_fx: Any, batch_size: int | None) -> Any:
-        """If nothing defines the batches, a mean is left to metrics/mean_check.py, as in any other file."""
+        """If nothing defines the batches, a mean is left to metrics/mean_check.py, as in any other
+        file."""
         reduction = str(getattr(reduce_fx, "__name__", reduce_fx)).lower().replace("avg", "mean")
         if reduction not in ("mean", "sum", "max", "min"):
-            raise LockstepError(f"self.log('{name}') has an unknown reduce_fx", "use mean, sum, max or min")
-        has_batches = any(self.script.evaluation_sets.values()) or "validation_step" in self.reading_index
+            raise LockstepError(
+                f"self.log('{name}') has an unknown reduce_fx", "use mean, sum, max or min"
+            )
+        has_batches = (
+            any(self.script.evaluation_sets.values()) or "validation_step" in self.reading_index
+        )
         if is_metric_object(value) or not (has_batches or batch_size or reduction != "mean"):
             return value
-        return PerBatch(scalar(value, f"the metric '{name}'"), reduction, batch_size and float(batch_size))
+        return PerBatch(
+            scalar(value, f"the metric '{name}'"), reduction, batch_size and float(batch_size)
+        )
 
     def log_dict(self, values: Mapping[str, Any], *arguments: Any, **options: Any) -> None:
         for name, value in values.items():
             self.log(name, value, *arguments, **options)
 
-    def clip_gradients(self, optimizer: Any, gradient_clip_val: Any = None, gradient_clip_algorithm: Any = None) -> None:
-        by_value = str(getattr(gradient_clip_algorithm, "value", gradient_clip_algorithm)).lower() == "value"
+    def clip_gradients(
+        self, optimizer: Any, gradient_clip_val: Any = None, gradient_clip_algorithm: Any = None
+    ) -> None:
+        by_value = (
+            str(getattr(gradient_clip_algorithm, "value", gradient_clip_algorithm)).lower()
+            == "value"
+        )
         if gradient_clip_val and gradient_clip_val > 0:
             parameters = [each for group in optimizer.param_groups for each in group["params"]]
-            (nn.utils.clip_grad_value_ if by_value else nn.utils.clip_grad_norm_)(parameters, gradient_clip_val)
+            (nn.utils.clip_grad_value_ if by_value else nn.utils.clip_grad_norm_)(
+                parameters, gradient_clip_val
+            )
 
-    def all_gather(self, data: torch.Tensor, group: Any = None, sync_grads: bool = False) -> torch.Tensor:
+    def all_gather(
+        self, data: torch.Tensor, group: Any = None, sync_grads: bool = False
+    ) -> torch.Tensor:
         gathered = gather_with_gradient(data[None] if sync_grads else data[None].detach(), job())
         return gathered if size() > 1 else gathered[0]
 
@@ -127,25 +152,38 @@ class Adapter:
         return stack
 
     def loss(self, batch: Any) -> Any:
-        """Validation batches may have another structure, such as one view per image instead of two."""
+        """Validation batches may have another structure, such as one view per image instead of
+        two."""
         if self.model.training:
             return self._train(self.transferred(batch))
         own = cloned(batch) if self.hooks.has(*TRANSFER) else batch
         try:
-            with self.keeping_lists() if self.hooks.has("on_train_epoch_end") else contextlib.nullcontext():
+            with (
+                self.keeping_lists()
+                if self.hooks.has("on_train_epoch_end")
+                else contextlib.nullcontext()
+            ):
                 return loss_of(self.step("training_step", self.transferred(own), 0))
         except Exception:
             validates = overrides(self.model, "validation_step")
-            losses = [each for name, each in self.validate(batch).items() if "loss" in name] if validates else []
+            losses = (
+                [each for name, each in self.validate(batch).items() if "loss" in name]
+                if validates
+                else []
+            )
             if not losses:
                 raise
-            return torch.as_tensor(losses[0].value if isinstance(losses[0], PerBatch) else losses[0])
+            return torch.as_tensor(
+                losses[0].value if isinstance(losses[0], PerBatch) else losses[0]
+            )
 
     def _train(self, batch: Any) -> Any:
         hooks = self.hooks
         if hooks.has("on_train_batch_start"):
             self._start_batch(batch)
-        outputs = self.step("training_step", batch, self.batch_index("training_step" in self.reading_index))
+        outputs = self.step(
+            "training_step", batch, self.batch_index("training_step" in self.reading_index)
+        )
         if (loss := loss_of(outputs)) is not None:
             hooks.call("on_before_backward", loss)
             if hooks.has("on_train_batch_end", "optimizer_step"):
@@ -155,14 +193,20 @@ class Adapter:
         return loss
 
     def _start_batch(self, batch: Any) -> None:
-        """Every microbatch starts from the hyperparameters of the step's beginning, as it does from its buffers."""
+        """Every microbatch starts from the hyperparameters of the step's beginning, as it does from
+        its buffers."""
         groups = [group for each in self.trainer.optimizers for group in each.param_groups]
         if self.groups[0] != self.script.task.step or self.hooks.rehearsing:
-            self.groups = -1 if self.hooks.rehearsing else self.script.task.step, list(map(dict, groups))
+            self.groups = (
+                -1 if self.hooks.rehearsing else self.script.task.step,
+                list(map(dict, groups)),
+            )
         for group, values in zip(groups, self.groups[1]):
             group.update(values)
         if self.hooks.call("on_train_batch_start", batch, self.batch_index(needed=True)) == -1:
-            raise self.hooks.rejection("on_train_batch_start() returns -1, but an epoch cannot end early")
+            raise self.hooks.rejection(
+                "on_train_batch_start() returns -1, but an epoch cannot end early"
+            )
 
     def step_loss(self) -> torch.Tensor | None:
         """Of the global batch, if the ranks step together."""
@@ -176,8 +220,11 @@ class Adapter:
         return {} if outputs is None else {**others, "loss": self.step_loss()}, batch
 
     def validate(self, batch: Any) -> dict[str, Any]:
-        """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which values are means."""
-        if self.report_batch is None and self.hooks.has("on_validation_epoch_end", "on_validation_end"):
+        """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which
+        values are means."""
+        if self.report_batch is None and self.hooks.has(
+            "on_validation_epoch_end", "on_validation_end"
+        ):
             self.report_batch = cloned(batch)
         return self._validate_safely(batch, reporting=False)
 
@@ -203,7 +250,9 @@ class Adapter:
             hooks.call("on_validation_start")
         with hooks.silenced() if reporting else contextlib.nullcontext():
             self._call_epoch_hook("on_validation_epoch_start")
-            place = [task.evaluation_batch] + [task.evaluation_set] * (len(self.script.evaluation_sets) > 1)
+            place = [task.evaluation_batch] + [task.evaluation_set] * (
+                len(self.script.evaluation_sets) > 1
+            )
             batch = self.transferred(batch)
             self.in_validation_step = True
             hooks.call("on_validation_batch_start", batch, *place)
@@ -231,15 +280,25 @@ class Adapter:
         self.trainer.set(read_metrics=read_before or self.trainer.read_metrics)
 
     def _call_epoch_hook(self, name: str) -> None:
-        """A torchmetrics object that only such a hook updates is meant to span epochs, as the best accuracy so far."""
+        """A torchmetrics object that only such a hook updates is meant to span epochs, as the best
+        accuracy so far."""
         if not self.hooks.has(name):
             return
-        objects = {path: each for path, each in self.model.named_modules() if is_metric_object(each)}
+        objects = {
+            path: each for path, each in self.model.named_modules() if is_metric_object(each)
+        }
         unused = [path for path, each in objects.items() if not getattr(each, "update_count", 1)]
         self.hooks.call(name)
         if updated := [path for path in unused if objects[path].update_count]:
-            problem = f"{name}() updates {listing(updated)}, which cannot span epochs here, so its value is wrong"
-            finding("hooks", "warning", f"{problem}: for the best value so far, set eval.best, or {KEEP_TRAINER}")
+            problem = (
+                f"{name}() updates {listing(updated)}, which cannot span epochs here, so its "
+                "value is wrong"
+            )
+            finding(
+                "hooks",
+                "warning",
+                f"{problem}: for the best value so far, set eval.best, or {KEEP_TRAINER}",
+            )
 
 
 def loss_of(outputs: Any) -> Any:

@@ -1,6 +1,8 @@
-"""The closed set of Lightning's hooks: those that Lockstep calls, and those that a module overrides.
+"""The closed set of Lightning's hooks: those that Lockstep calls, and those that a module
+overrides.
 
-The set of all hooks is read from Lightning's classes, so a hook of a newer release is found, and counts as uncalled.
+The set of all hooks is read from Lightning's classes, so a hook of a newer release is found, and
+counts as uncalled.
 """
 
 from __future__ import annotations
@@ -26,7 +28,13 @@ START = ("on_fit_start", "on_train_start")
 TRANSFER = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
 PASS = ("on_train_batch_start", "on_before_backward")
 GRADIENT = ("on_after_backward", "on_before_optimizer_step", "configure_gradient_clipping")
-UPDATE = ("on_before_zero_grad", "optimizer_zero_grad", *GRADIENT, "optimizer_step", "on_train_batch_end")
+UPDATE = (
+    "on_before_zero_grad",
+    "optimizer_zero_grad",
+    *GRADIENT,
+    "optimizer_step",
+    "on_train_batch_end",
+)
 EPOCH = ("on_train_epoch_start", "on_train_epoch_end")
 END = ("on_train_epoch_end", "on_train_end", "on_fit_end", "teardown")
 VALIDATION = (
@@ -37,10 +45,12 @@ VALIDATION = (
     "on_validation_epoch_end",
     "on_validation_end",
 )
-WITH_OPTIMIZER = (*UPDATE, "lr_scheduler_step")  # only a torch.optim optimizer has a place for these
+# only a torch.optim optimizer has a place for these
+WITH_OPTIMIZER = (*UPDATE, "lr_scheduler_step")
 CALLED = (*SET_UP, *START, *TRANSFER, *PASS, *WITH_OPTIMIZER, *EPOCH, *END, *VALIDATION)
 CHECKPOINTING = ("on_save_checkpoint", "on_load_checkpoint", "state_dict", "load_state_dict")
-# A run that was started with release 0.5 or earlier continues with these, so that its checkpoints still fit.
+# A run that was started with release 0.5 or earlier continues with these, so that its checkpoints
+# still fit.
 CALLED_EARLIER = (
     "setup",
     "configure_model",
@@ -49,7 +59,8 @@ CALLED_EARLIER = (
     "on_validation_epoch_start",
     "on_validation_epoch_end",
 )
-# Hooks that Trainer.fit() does not call, the parts of the recipe, and methods that only the user's code calls.
+# Hooks that Trainer.fit() does not call, the parts of the recipe, and methods that only the user's
+# code calls.
 OTHER_METHODS = re.compile(
     r"_.*|(.*_)?(test|predict)_.*|on_exception|(training|validation)_step|configure_(optimizers|callbacks)"
     r"|(train|val)_dataloader|log|log_dict|print|all_gather|optimizers|lr_schedulers|clip_gradients|manual_backward"
@@ -69,13 +80,17 @@ def class_overrides(kind: type, name: str) -> bool:
 
 
 def overrides(owner: object, name: str) -> bool:
-    return class_overrides(type(owner), name) or inspect.isroutine(getattr(owner, "__dict__", {}).get(name))
+    return class_overrides(type(owner), name) or inspect.isroutine(
+        getattr(owner, "__dict__", {}).get(name)
+    )
 
 
 def overridden_hooks(owner: object) -> list[str]:
     """Of a module, a data module or a callback."""
     classes = filter(is_lightnings, type(owner).__mro__)
-    methods = {name for each in classes for name, value in vars(each).items() if inspect.isfunction(value)}
+    methods = {
+        name for each in classes for name, value in vars(each).items() if inspect.isfunction(value)
+    }
     if isinstance(owner, nn.Module):
         methods = (methods or {*CALLED, "backward"}).difference(dir(nn.Module))
     names = sorted(name for name in {*methods, *TRANSFER} if not OTHER_METHODS.fullmatch(name))
@@ -93,26 +108,35 @@ def syntax_of(method: Any) -> list[ast.AST] | None:
 
 def reads_argument(method: Any, position: int) -> bool:
     """True if in doubt. The answer may only save work."""
-    if hasattr(method, "__wrapped__"):  # the signature and the source would be those without the decorator
+    if hasattr(method, "__wrapped__"):
+        # the signature and the source would be those without the decorator
         return True
     parameters = list(inspect.signature(method).parameters.values())
-    receiving = [each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL] or parameters[position : position + 1]
+    receiving = [
+        each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL
+    ] or parameters[position : position + 1]
     if not receiving:
         return False
     nodes = syntax_of(method)
-    return nodes is None or any(isinstance(each, ast.Name) and each.id in (receiving[0].name, "locals") for each in nodes)
+    return nodes is None or any(
+        isinstance(each, ast.Name) and each.id in (receiving[0].name, "locals") for each in nodes
+    )
 
 
 class Hooks:
-    """Calls the hooks of a module and of its callbacks. It has none unless the model is a LightningModule."""
+    """Calls the hooks of a module and of its callbacks. It has none unless the model is a
+    LightningModule."""
 
     def __init__(self) -> None:
         self.adapter: Any = None
         self.called: dict[str, list[Callable[..., Any]]] = {}  # the module's method is the last
         self.uncalled: list[tuple[Any, str]] = []  # with the objects that define them
-        self.closed = False  # whether what is not supported is rejected; an older run only gets a warning
+        # whether what is not supported is rejected; an older run only gets a warning
+        self.closed = False
         self.rehearsing = False  # the calls are no part of the run, so what they print is discarded
-        self.guard: Callable[[str], contextlib.AbstractContextManager[None]] = lambda _: contextlib.nullcontext()
+        self.guard: Callable[[str], contextlib.AbstractContextManager[None]] = lambda _: (
+            contextlib.nullcontext()
+        )
 
     def has(self, *names: str) -> bool:
         return any(name in self.called for name in names)

@@ -1,4 +1,5 @@
-"""Writes the script that trains the module of a model file with Lightning's Trainer under `lockstep run`."""
+"""Writes the script that trains the module of a model file with Lightning's Trainer under
+`lockstep run`."""
 
 from __future__ import annotations
 
@@ -17,7 +18,11 @@ CHECKPOINTS = "fit-checkpoints"  # a common name could hold those of another run
 
 def _source_of(value: Any) -> str:
     if isinstance(value, dict):
-        return "AttributeDict({" + ", ".join(f"{key!r}: {_source_of(each)}" for key, each in value.items()) + "})"
+        return (
+            "AttributeDict({"
+            + ", ".join(f"{key!r}: {_source_of(each)}" for key, each in value.items())
+            + "})"
+        )
     return repr(value)
 
 
@@ -39,8 +44,12 @@ def _data(script: Script, model: Any) -> list[str]:
     arguments = []
     for training, (split, loader, streamed) in sorted(script.loaders.items(), reverse=True):
         data = _call(script, "dataset", repr(split))
-        options = ", shuffle=True" * (training and not streamed) + ", collate_fn=net.collate" * script.defines("collate")
-        arguments.append(data if loader is not None else f"torch.utils.data.DataLoader({data}, 32{options})")
+        options = ", shuffle=True" * (
+            training and not streamed
+        ) + ", collate_fn=net.collate" * script.defines("collate")
+        arguments.append(
+            data if loader is not None else f"torch.utils.data.DataLoader({data}, 32{options})"
+        )
     return arguments
 
 
@@ -57,18 +66,24 @@ def run_with_trainer(script: Script, model: Any) -> str:
     classes = filter(is_lightnings, type(model).__mro__)
     package = next((each.__module__.partition(".")[0] for each in classes), "lightning")
     task, data = script.task, _data(script, model)
-    fit = f"trainer.fit({', '.join([_call(script, 'model'), *data])}, ckpt_path=checkpoint)" + "  # pass your DataLoaders" * (data == ["..."])
+    fit = (
+        f"trainer.fit({', '.join([_call(script, 'model'), *data])}, ckpt_path=checkpoint)"
+        + "  # pass your DataLoaders" * (data == ["..."])
+    )
     fields = {name: getattr(task, name) for name in ("args", "seed", "input", "target", "classes")}
     stem = script.path.stem
     lines = [
         f"import os, sys, torch, {package}",
         f"{package}.seed_everything({task.seed})",
         "import net" if stem == "net" else f"net = __import__({stem!r})",
-        f"from {'lightning.fabric' if package == 'lightning' else 'lightning_fabric'}.utilities.data import AttributeDict",
+        "from "
+        f"{'lightning.fabric' if package == 'lightning' else 'lightning_fabric'}.utilities.data "
+        "import AttributeDict",
         f"task = {_source_of(fields)}",
         'ranks, devices = int(os.environ["WORLD_SIZE"]), int(os.environ["LOCAL_WORLD_SIZE"])',
         f"saver = {_saver(package)}",
-        f"trainer = {package}.Trainer(max_epochs={task.epochs or 10}, devices=devices, num_nodes=ranks // devices,",
+        f"trainer = {package}.Trainer(max_epochs={task.epochs or 10}, devices=devices, "
+        "num_nodes=ranks // devices,",
         '                  strategy="ddp_find_unused_parameters_true", callbacks=[saver])',
         "checkpoint = sys.argv[1] if len(sys.argv) > 1 else None",
         fit,
@@ -76,6 +91,11 @@ def run_with_trainer(script: Script, model: Any) -> str:
     if "task)" not in fit:
         del lines[3:5]
     path = os.path.relpath(script.path.with_name("fit.py"))
-    command = f"lockstep run -n 2 --checkpoints {CHECKPOINTS} --on-restart '{{checkpoint}}' {shlex.quote(path)}"
+    command = (
+        f"lockstep run -n 2 --checkpoints {CHECKPOINTS} --on-restart '{{checkpoint}}' "
+        f"{shlex.quote(path)}"
+    )
     closing = f"then start it with `{command}`; each rank takes whole batches of the DataLoader"
-    return "\n".join([f"to keep Lightning's Trainer, save this as {path}:", "", *lines, "", closing])
+    return "\n".join(
+        [f"to keep Lightning's Trainer, save this as {path}:", "", *lines, "", closing]
+    )

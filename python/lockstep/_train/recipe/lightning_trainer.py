@@ -1,4 +1,5 @@
-"""What a LightningModule finds in self.trainer and self.logger. Other attributes, and assignments, are errors."""
+"""What a LightningModule finds in self.trainer and self.logger. Other attributes, and assignments,
+are errors."""
 
 from __future__ import annotations
 
@@ -32,7 +33,8 @@ class Ignored:
 
 
 class Placeholder(dict[str, Any]):
-    """Replaces an optimizer, its parameter group and a scheduler before they exist. It counts changes."""
+    """Replaces an optimizer, its parameter group and a scheduler before they exist. It counts
+    changes."""
 
     def __init__(self) -> None:
         super().__init__(lr=math.nan, params=[])
@@ -53,18 +55,31 @@ class Placeholder(dict[str, Any]):
 
 
 class CallbackMetrics(dict[str, torch.Tensor]):
-    """A value that does not exist yet is NaN, because by default Lockstep evaluates only at the end of a run."""
+    """A value that does not exist yet is NaN, because by default Lockstep evaluates only at the end
+    of a run."""
 
     def __init__(self, trainer: Trainer) -> None:
-        super().__init__({name: torch.as_tensor(each) for name, each in trainer.script.logged.results().items()})
+        super().__init__(
+            {name: torch.as_tensor(each) for name, each in trainer.script.logged.results().items()}
+        )
         self.trainer = trainer
         if trainer.stand_in is not None:
-            self.update({name: torch.tensor(trainer.stand_in) for name in trainer.script.logged.names})
+            self.update(
+                {name: torch.tensor(trainer.stand_in) for name in trainer.script.logged.names}
+            )
 
     def __missing__(self, name: str) -> torch.Tensor:
         script, stand_in = self.trainer.script, self.trainer.stand_in
-        if script.logged.awaits_evaluation(name) and self.trainer.training and not script.hooks.rehearsing and script.task.step:
-            warn_at_once(f"self.trainer.callback_metrics has no '{name}' before an evaluation: set eval.every_epochs=1")
+        if (
+            script.logged.awaits_evaluation(name)
+            and self.trainer.training
+            and not script.hooks.rehearsing
+            and script.task.step
+        ):
+            warn_at_once(
+                f"self.trainer.callback_metrics has no '{name}' before an evaluation: set "
+                "eval.every_epochs=1"
+            )
         return torch.tensor(math.nan if stand_in is None else stand_in)
 
     def get(self, name: str, default: Any = None) -> Any:
@@ -76,7 +91,9 @@ class LoaderView:
     """The parts of a DataLoader whose changes Lockstep can follow."""
 
     def __init__(self, trainer: Trainer, loader: Any) -> None:
-        vars(self).update(trainer=trainer, loader=loader, dataset=loader.dataset, batch_size=loader.batch_size)
+        vars(self).update(
+            trainer=trainer, loader=loader, dataset=loader.dataset, batch_size=loader.batch_size
+        )
 
     def __len__(self) -> int:
         return len(self.loader)
@@ -111,7 +128,13 @@ class Trainer:
 
     def __init__(self, script: Script, model: nn.Module) -> None:
         early = Placeholder()
-        self.set(script=script, datamodule=script.datamodule, model=model, lightning_module=model, callbacks=[])
+        self.set(
+            script=script,
+            datamodule=script.datamodule,
+            model=model,
+            lightning_module=model,
+            callbacks=[],
+        )
         self.set(placeholder=early, optimizers=[early], lr_scheduler_configs=[early])
 
     def set(self, **values: Any) -> None:
@@ -138,11 +161,17 @@ class Trainer:
             self.set(progress=None)
 
     def lending(self, owner: Any) -> contextlib.AbstractContextManager[None]:
-        """A data module has no trainer while it creates its loaders, because they are those of one process."""
-        return contextlib.nullcontext() if isinstance(owner, nn.Module) else replaced(owner, "trainer", self)
+        """A data module has no trainer while it creates its loaders, because they are those of one
+        process."""
+        return (
+            contextlib.nullcontext()
+            if isinstance(owner, nn.Module)
+            else replaced(owner, "trainer", self)
+        )
 
     def signature(self) -> str:
-        """Changes with the hyperparameters of the optimizers, and with the progress of the schedulers."""
+        """Changes with the hyperparameters of the optimizers, and with the progress of the
+        schedulers."""
         groups = [group for each in self.optimizers for group in each.param_groups]
         values = [{**group, "params": len(group["params"])} for group in groups]
         epochs = [getattr(each.scheduler, "last_epoch", 0) for each in self.lr_scheduler_configs]
@@ -154,11 +183,17 @@ class Trainer:
 
     def save_checkpoint(self, path: Any, *_: Any, **__: Any) -> None:
         if not self.script.hooks.rehearsing:
-            warn_at_once("self.trainer.save_checkpoint() writes no file: the checkpoints are in the run directory")
+            warn_at_once(
+                "self.trainer.save_checkpoint() writes no file: the checkpoints are in the run "
+                "directory"
+            )
 
     def _devices(self) -> int:
         if self.one_device and size() > 1:
-            note("configure_optimizers() sees one device, because each batch of train_dataloader() is a global batch")
+            note(
+                "configure_optimizers() sees one device, because each batch of train_dataloader() "
+                "is a global batch"
+            )
         return 1 if self.one_device else size()
 
     def _metrics(self) -> CallbackMetrics:
@@ -173,7 +208,8 @@ class Trainer:
         task = self.script.task
         if self.progress or self.model.training:
             return int((self.progress or task).epoch)
-        return max(task.step - 1, 0) // (task.steps_per_epoch or 1)  # validation belongs to the step before it
+        # validation belongs to the step before it
+        return max(task.step - 1, 0) // (task.steps_per_epoch or 1)
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or name == "script":
@@ -194,7 +230,9 @@ class Trainer:
             "is_global_zero": lambda: rank() == 0,
             **dict.fromkeys(["world_size", "num_devices"], self._devices),
             "num_nodes": lambda: 1,  # so that num_nodes * num_devices is the number of ranks
-            **dict.fromkeys(["callback_metrics", "logged_metrics", "progress_bar_metrics"], self._metrics),
+            **dict.fromkeys(
+                ["callback_metrics", "logged_metrics", "progress_bar_metrics"], self._metrics
+            ),
             "train_dataloader": self._loader,
             **dict.fromkeys(["log_dir", "default_root_dir"], os.getcwd),
         }

@@ -1,6 +1,7 @@
 """One optimizer step with the hooks of a LightningModule, in Lightning's order.
 
-The hooks see the master weights and the gradient of the global batch, so they do the same on all ranks.
+The hooks see the master weights and the gradient of the global batch, so they do the same on all
+ranks.
 """
 
 from __future__ import annotations
@@ -18,7 +19,12 @@ def call_gradient_hooks(hooks: Hooks, optimizer: Any, after_backward: bool = Tru
     if after_backward:
         hooks.call("on_after_backward")
     hooks.call("on_before_optimizer_step", optimizer)
-    hooks.call("configure_gradient_clipping", optimizer, gradient_clip_val=None, gradient_clip_algorithm=None)
+    hooks.call(
+        "configure_gradient_clipping",
+        optimizer,
+        gradient_clip_val=None,
+        gradient_clip_algorithm=None,
+    )
 
 
 class Update:
@@ -51,7 +57,11 @@ class Update:
             hooks.call("on_train_batch_end", *self.adapter.last_pass(), place[1])
         if hooks.has("optimizer_zero_grad"):  # Lightning calls it before the next backward pass
             hooks.call("optimizer_zero_grad", *place, self.optimizer)
-            if any(each.grad is not None for group in self.optimizer.param_groups for each in group["params"]):
+            if any(
+                each.grad is not None
+                for group in self.optimizer.param_groups
+                for each in group["params"]
+            ):
                 raise hooks.rejection("optimizer_zero_grad() does not set all gradients to None")
 
     def _closure(self) -> torch.Tensor | None:

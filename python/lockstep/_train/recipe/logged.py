@@ -1,4 +1,5 @@
-"""The values that a LightningModule's training_step() logs, as far as a scheduler or a hook may read them."""
+"""The values that a LightningModule's training_step() logs, as far as a scheduler or a hook may
+read them."""
 
 from __future__ import annotations
 
@@ -15,25 +16,38 @@ LOSS = ":loss"  # the name of what training_step() returns
 
 
 class Logged:
-    """Gives each monitored name the value that it has in Lightning's callback_metrics on one device."""
+    """Gives each monitored name the value that it has in Lightning's callback_metrics on one
+    device."""
 
     def __init__(self) -> None:
-        self.names: dict[str, str] = {}  # that were seen: each is the EPOCH's mean, the last STEP's, or from VALIDATION
+        # that were seen: each is the EPOCH's mean, the last STEP's, or from VALIDATION
+        self.names: dict[str, str] = {}
         self.watched: list[str] = []
         self.of_pass: dict[str, Any] = {}
         self.step = -1
-        self.of_step: list[tuple[dict[str, Any], int]] = []  # this rank's microbatches, with their sizes
+        # this rank's microbatches, with their sizes
+        self.of_step: list[tuple[dict[str, Any], int]] = []
         self.totals: dict[str, tuple[float, float]] = {}  # the sum and the samples
         self.latest: dict[str, Any] = {}  # of this rank's last microbatch
         self.evaluation: dict[str, float] = {}  # the newest results
 
     def log(self, name: str, value: Any, on_step: bool | None, on_epoch: bool | None) -> None:
-        """With both flags, Lightning adds two names, and the plain one holds the epoch's mean at its end."""
+        """With both flags, Lightning adds two names, and the plain one holds the epoch's mean at
+        its end."""
         both = bool(on_epoch) and on_step is not False
-        names = {name: EPOCH if on_epoch else STEP, **({f"{name}_step": STEP, f"{name}_epoch": EPOCH} if both else {})}
-        if isinstance(value, (int, float)) or (isinstance(value, torch.Tensor) and value.numel() == 1):
-            self.names.update({each: kind for each, kind in names.items() if each not in self.names})
-            self.latest.update(dict.fromkeys(names, value.detach() if isinstance(value, torch.Tensor) else value))
+        names = {
+            name: EPOCH if on_epoch else STEP,
+            **({f"{name}_step": STEP, f"{name}_epoch": EPOCH} if both else {}),
+        }
+        if isinstance(value, (int, float)) or (
+            isinstance(value, torch.Tensor) and value.numel() == 1
+        ):
+            self.names.update(
+                {each: kind for each, kind in names.items() if each not in self.names}
+            )
+            self.latest.update(
+                dict.fromkeys(names, value.detach() if isinstance(value, torch.Tensor) else value)
+            )
             for each in self.watched:
                 if each in names:
                     self.of_pass[each] = torch.as_tensor(value).detach().clone()
@@ -43,7 +57,11 @@ class Logged:
 
     def watch(self, name: str, evaluated: Collection[str] | None) -> bool:
         """Whether training logs this name, unless evaluation reports it."""
-        if self.names.get(name) in (EPOCH, STEP) and name not in (evaluated or ()) and name not in self.watched:
+        if (
+            self.names.get(name) in (EPOCH, STEP)
+            and name not in (evaluated or ())
+            and name not in self.watched
+        ):
             self.watched.append(name)
         return name in self.watched
 
@@ -59,7 +77,9 @@ class Logged:
     def results(self) -> dict[str, Any]:
         """Lightning's callback_metrics."""
         values = {name: self.current(name) for name in self.names if name != LOSS}
-        evaluated = {name: each for name, each in self.evaluation.items() if name not in ("loss", "samples")}
+        evaluated = {
+            name: each for name, each in self.evaluation.items() if name not in ("loss", "samples")
+        }
         return {name: each for name, each in {**values, **evaluated}.items() if each is not None}
 
     def awaits_evaluation(self, name: str) -> bool:
@@ -78,7 +98,9 @@ class Logged:
     def end_step(self, device: torch.device, ranks: int, begins_epoch: bool) -> None:
         """Collective."""
         if begins_epoch:
-            self.totals = {name: each for name, each in self.totals.items() if self.names[name] != EPOCH}
+            self.totals = {
+                name: each for name, each in self.totals.items() if self.names[name] != EPOCH
+            }
         sums = torch.zeros(len(self.watched), 2, dtype=torch.float64, device=device)
         for values, samples in self.of_step:
             for row, name in zip(sums, self.watched):

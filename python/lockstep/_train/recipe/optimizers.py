@@ -1,4 +1,5 @@
-"""Calls the file's optimizer(), in training and for the weights that a schedule-free optimizer evaluates."""
+"""Calls the file's optimizer(), in training and for the weights that a schedule-free optimizer
+evaluates."""
 
 from __future__ import annotations
 
@@ -21,13 +22,16 @@ SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
 
 
 def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
-    """Whether the file's optimizer trains. `named`: the config selects or configures one of Lockstep's."""
+    """Whether the file's optimizer trains. `named`: the config selects or configures one of
+    Lockstep's."""
     function = getattr(script.module, "optimizer", None)
     defined = script.defines("optimizer") and takes_model(function)
     if saved_kind == SAVED_KIND and (named or not defined):
         hint = "resume with optimizer() in the file and no optimizer in the config, "
         hint += "or start a new run with init.weights"
-        raise LockstepError("the checkpoint holds the state of the file's optimizer", hint, CHECKPOINT)
+        raise LockstepError(
+            "the checkpoint holds the state of the file's optimizer", hint, CHECKPOINT
+        )
     if not defined:
         if script.defines("optimizer"):
             warn("optimizer() is not used, because its parameters are not (model) or (model, task)")
@@ -51,13 +55,18 @@ def takes_model(function: Any) -> bool:
 
 def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Scheduler]]:
     function = script.module.optimizer
-    wants_parameters = next(iter(inspect.signature(function).parameters)) in ("params", "parameters")
+    wants_parameters = next(iter(inspect.signature(function).parameters)) in (
+        "params",
+        "parameters",
+    )
     made = script.call_with_task("optimizer", model.parameters() if wants_parameters else model)
     optimizers, schedulers = unpack(made, getattr(function, "default_interval", "step"))
     for each in schedulers:
         each.counts_batches = hasattr(function, "stands_for")
     if script.defines("scheduler") and not schedulers and takes_model(script.module.scheduler):
-        optimizers, schedulers = unpack([[each, script.call_with_task("scheduler", each)] for each in optimizers], "step")
+        optimizers, schedulers = unpack(
+            [[each, script.call_with_task("scheduler", each)] for each in optimizers], "step"
+        )
     if adapter := script.hooks.adapter:
         adapter.trainer.set(optimizers=optimizers, lr_scheduler_configs=schedulers)
     for each in schedulers if script.hooks.has("lr_scheduler_step") else ():
@@ -71,35 +80,47 @@ def _step_scheduler(script: Script, scheduler: Any, step: int, metric: float | N
 
 
 def has_modes(optimizer: Any) -> bool:
-    """Whether its eval() replaces the weights with those to evaluate, and train() changes them back."""
-    return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
+    """Whether its eval() replaces the weights with those to evaluate, and train() changes them
+    back."""
+    return callable(getattr(optimizer, "train", None)) and callable(
+        getattr(optimizer, "eval", None)
+    )
 
 
 def layout_of(optimizers: list[Any], model: nn.Module) -> list[tuple[str, list[list[str]]]]:
     """A state dict identifies parameters only by their position."""
     names = {each: name for name, each in model.named_parameters()}
     return [
-        (type(each).__name__, [[names.get(one, "") for one in group["params"]] for group in each.param_groups])
+        (
+            type(each).__name__,
+            [[names.get(one, "") for one in group["params"]] for group in each.param_groups],
+        )
         for each in optimizers
     ]
 
 
 def read_state(address: int, size: int, map_location: Any) -> Any:
-    """Optimizers may keep any object in their state. Using a run directory runs the code in it anyway."""
+    """Optimizers may keep any object in their state. Using a run directory runs the code in it
+    anyway."""
     file = io.BytesIO((ctypes.c_char * size).from_address(address))
     return torch.load(file, map_location=map_location, weights_only=False)
 
 
 def match_layout(optimizers: list[Any], model: nn.Module, saved: Any) -> None:
-    """Adds the groups that add_param_group() added during training, and rejects any other difference."""
+    """Adds the groups that add_param_group() added during training, and rejects any other
+    difference."""
     parameters = dict(model.named_parameters())
     for each, (_, groups), added in zip(optimizers, saved["layout"], saved.get("added_groups", ())):
         if added and len(each.param_groups) + added == len(groups):
             for names in groups[-added:]:
-                each.add_param_group({"params": [parameters[name] for name in names if name in parameters]})
+                each.add_param_group(
+                    {"params": [parameters[name] for name in names if name in parameters]}
+                )
     if saved["layout"] != layout_of(optimizers, model):
         message = "optimizer() returns other optimizers or parameter groups than the checkpoint has"
-        raise LockstepError(message, "restore them, or start a new run with init.weights", CHECKPOINT)
+        raise LockstepError(
+            message, "restore them, or start a new run with init.weights", CHECKPOINT
+        )
 
 
 def load_states(optimizers: list[Any], objects: OptimizerObjects, saved: Any) -> None:
@@ -112,7 +133,8 @@ def load_states(optimizers: list[Any], objects: OptimizerObjects, saved: Any) ->
 
 
 def apply_evaluation_mode(script: Script, model: nn.Module, address: int, size: int) -> None:
-    """`model` has the training weights of a checkpoint, and the arguments locate the state of its optimizers."""
+    """`model` has the training weights of a checkpoint, and the arguments locate the state of its
+    optimizers."""
     saved = read_state(address, size, "cpu")
     optimizers, _ = call_file(script, model)
     objects = OptimizerObjects(optimizers, model)

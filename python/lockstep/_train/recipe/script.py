@@ -1,6 +1,7 @@
 """The user's Python file with its local modules, and which version of them a command uses.
 
-A job uses the submitted files, `eval`, `predict` and `export` the run's copies, and `train` the current files.
+A job uses the submitted files, `eval`, `predict` and `export` the run's copies, and `train` the
+current files.
 """
 
 from __future__ import annotations
@@ -49,10 +50,12 @@ class Script:
         self.submission = None if run_copy else code.submitted(file)
         if os.environ.get(code.SUBMITTED) and not (self.submission or run_copy):
             note(f"'{file}' was not submitted with this job: using the current files")
-        self.keeper: tuple[int, str] | None = None  # the process that writes to the run directory, and its path
+        # the process that writes to the run directory, and its path
+        self.keeper: tuple[int, str] | None = None
         self.record: dict[str, Any] = {}
         self.hooks = Hooks()  # of a LightningModule
-        self.loaders: dict[bool, tuple[str, Any, bool]] = {}  # as Datasets.used: the name, the DataLoader, if streamed
+        # as Datasets.used: the name, the DataLoader, if streamed
+        self.loaders: dict[bool, tuple[str, Any, bool]] = {}
         self.datamodule: Any = None
         self.prebuilt: Any = None  # the model, if its own train_dataloader() has needed it early
         self.logged = Logged()
@@ -60,14 +63,23 @@ class Script:
         self.prepares_data = False  # whether this process is the first of its node to open the data
         if run and Path(run, RECORD).exists():
             self._read_record()
-        self.bare_samples: bool = self.record.get("bare_samples", False)  # arrays that are not in a tuple
+        # arrays that are not in a tuple
+        self.bare_samples: bool = self.record.get("bare_samples", False)
         self.module = self._execute()
-        for name, parameters in ("model", "task"), ("loss", "model, batch"), ("metrics", "model, batch"):
+        for name, parameters in (
+            ("model", "task"),
+            ("loss", "model, batch"),
+            ("metrics", "model, batch"),
+        ):
             if isinstance(getattr(self.module, name, None), nn.Module):
                 hint = f"rename the variable, and use it in `def {name}({parameters}):`"
-                raise LockstepError(f"'{name}' must be a function, but in '{file}' it is a module", hint)
+                raise LockstepError(
+                    f"'{name}' must be a function, but in '{file}' it is a module", hint
+                )
         if not self.defines("model"):
-            hint = "add `def model(task):`, which returns a torch.nn.Module (docs/guides/pytorch.md)"
+            hint = (
+                "add `def model(task):`, which returns a torch.nn.Module (docs/guides/pytorch.md)"
+            )
             hint += f"; if it is a training script, {FOR_A_SCRIPT}"
             raise LockstepError(f"'{file}' defines no function model(task)", hint)
 
@@ -81,19 +93,27 @@ class Script:
             raise LockstepError(f"there is no Python file '{self.path}'", "check model.torch.file")
         versions = trained.resolve(), Path(self.run, trained.name).resolve()
         if (missing or self.path.resolve() in versions) and os.path.isdir(self.record["directory"]):
-            # The stored config also leads to the copy when the original is missing; that is no request for copies.
-            self.run_copy = self.run_copy or (self.path.resolve() == versions[1] and trained.exists())
+            # The stored config also leads to the copy when the original is missing; that is no
+            # request for copies.
+            self.run_copy = self.run_copy or (
+                self.path.resolve() == versions[1] and trained.exists()
+            )
             self.path, self.directory = trained, self.record["directory"]
 
     def _find_versions(self) -> str:
-        """Sets the trained and the submitted files, the model's among them. Returns the __file__ of the latter."""
+        """Sets the trained and the submitted files, the model's among them. Returns the __file__ of
+        the latter."""
         file = str(self.path)
         trained = None
         if self.record:
             copy = os.path.abspath(Path(self.run, Path(self.record["file"]).name))
             if trained := read_source("", copy):
                 trained.copy = copy
-                file = file if self.path.parent.is_dir() or self.record.get("modules") or self.submission else copy
+                file = (
+                    file
+                    if self.path.parent.is_dir() or self.record.get("modules") or self.submission
+                    else copy
+                )
         home = os.path.dirname(file)
         self.trained = Snapshot(home)
         if "modules" in self.record:
@@ -119,25 +139,38 @@ class Script:
             if trained and trained.sha256 != submitted.sha256:
                 note(f"'{path}' has changed since the run was trained: using the submitted version")
             return submitted
-        changed = f"'{path}' has changed and differs from the file that the run was trained with: using the"
+        changed = (
+            f"'{path}' has changed and differs from the file that the run was trained with: using "
+            "the"
+        )
         if trained and trained.content is not None:
             if not current:
                 note(f"'{path}' is missing: using the run's copy, '{trained.copy}'")
                 return trained
             if self.run_copy and current.sha256 != trained.sha256:
-                other = "" if self.submission else f"; --set model.torch.file={self.path} selects the new one"
+                other = (
+                    ""
+                    if self.submission
+                    else f"; --set model.torch.file={self.path} selects the new one"
+                )
                 note(f"{changed} run's copy{other}")
                 return trained
         if current and trained and current.sha256 != trained.sha256:
             note(f"{changed} new version")
         elif current and submitted and current.sha256 != submitted.sha256:
-            note(f"'{path}' has changed since the job was submitted, and was too large to keep: using the new version")
+            note(
+                f"'{path}' has changed since the job was submitted, and was too large to keep: "
+                "using the new version"
+            )
         return None
 
     def _imported(self, path: str, is_new: bool) -> None:
         expected = self.submission or (self.run_copy and "modules" in self.record)
         if expected and path not in self.local.kept:
-            note(f"the {'job' if self.submission else 'run'} has no copy of '{path}': using the current file")
+            note(
+                f"the {'job' if self.submission else 'run'} has no copy of '{path}': using the "
+                "current file"
+            )
         if is_new and self.keeper and self.keeper[0] == os.getpid():
             try:
                 self._store(self.keeper[1], self.local.snapshot())
@@ -156,14 +189,18 @@ class Script:
             _opened[-1].local.uninstall()
         kept = {**self.trained.modules, **self.submitted.modules}
         prefers_kept = self.run_copy or bool(self.submission)
-        self.local: LocalModules = LocalModules(file, self.directory, kept, self._choose, prefers_kept)
+        self.local: LocalModules = LocalModules(
+            file, self.directory, kept, self._choose, prefers_kept
+        )
         self.local.on_import = self._imported
         self.local.install()
         sys.path.insert(0, self.local.home)
         _opened.append(self)
         stem = self.path.stem
         origin = source.copy or file
-        module = types.ModuleType(stem if stem.isidentifier() and stem not in sys.modules else "lockstep_model_file")
+        module = types.ModuleType(
+            stem if stem.isidentifier() and stem not in sys.modules else "lockstep_model_file"
+        )
         module.__file__ = file
         sys.modules[module.__name__] = module
         sys.argv = [file]
@@ -176,8 +213,11 @@ class Script:
                 self.local.scan(self.source)
         return module
 
-    def _refusing_to_train(self, module: types.ModuleType) -> contextlib.AbstractContextManager[object]:
-        """Ends the import of a training script at its first step. A model file may fit something while it loads."""
+    def _refusing_to_train(
+        self, module: types.ModuleType
+    ) -> contextlib.AbstractContextManager[object]:
+        """Ends the import of a training script at its first step. A model file may fit something
+        while it loads."""
 
         def refuse_script(*_: object) -> None:
             model = vars(module).get("model")
@@ -195,10 +235,18 @@ class Script:
 
     def local_modules(self) -> list[types.ModuleType]:
         """The model's file, then those of its local modules that this process has imported."""
-        return [self.module, *(sys.modules[name] for name in dict.fromkeys(self.local.imported) if name in sys.modules)]
+        return [
+            self.module,
+            *(
+                sys.modules[name]
+                for name in dict.fromkeys(self.local.imported)
+                if name in sys.modules
+            ),
+        ]
 
     def search_roots(self) -> dict[str, types.ModuleType]:
-        """The local modules, by the prefix of their variables' paths. That of the model's file is empty."""
+        """The local modules, by the prefix of their variables' paths. That of the model's file is
+        empty."""
         return {"" if each is self.module else each.__name__: each for each in self.local_modules()}
 
     @property
@@ -209,7 +257,8 @@ class Script:
 
     @property
     def moved(self) -> bool:
-        """Whether the run was started in another working directory, to which the file's paths are relative."""
+        """Whether the run was started in another working directory, to which the file's paths are
+        relative."""
         return self.directory != os.getcwd()
 
     def setting_up(self) -> contextlib.AbstractContextManager[None]:
@@ -232,8 +281,13 @@ class Script:
 
     def takes_task(self, name: str, arguments: int) -> bool:
         """Whether the function has one more parameter, which is required or called `task`."""
-        extra = list(inspect.signature(getattr(self.module, name)).parameters.values())[arguments : arguments + 1]
-        return any(each.kind != each.VAR_KEYWORD and (each.name == "task" or each.default is each.empty) for each in extra)
+        extra = list(inspect.signature(getattr(self.module, name)).parameters.values())[
+            arguments : arguments + 1
+        ]
+        return any(
+            each.kind != each.VAR_KEYWORD and (each.name == "task" or each.default is each.empty)
+            for each in extra
+        )
 
     def call_with_task(self, name: str, *arguments: Any) -> Any:
         if self.takes_task(name, len(arguments)):
@@ -242,8 +296,14 @@ class Script:
             return getattr(self.module, name)(*arguments)
 
     def restore_task(self) -> None:
-        self.task.input, self.task.target = tuple(self.record["input"]), tuple(self.record["target"])
-        self.task.classes, self.task.class_names = self.record["classes"], self.record["class_names"]
+        self.task.input, self.task.target = (
+            tuple(self.record["input"]),
+            tuple(self.record["target"]),
+        )
+        self.task.classes, self.task.class_names = (
+            self.record["classes"],
+            self.record["class_names"],
+        )
 
     def keep_copy(self, run: str) -> None:
         """Also keeps the modules that this process imports from now on."""
@@ -255,9 +315,20 @@ class Script:
         if left_out := snapshot.left_out("the run", code.LIMIT_BYTES):
             note(left_out)
         keep_version(Path(run, self.path.name), self.source, self.readers)
-        record = {"file": str(self.path), "directory": self.directory, "bare_samples": self.bare_samples}
-        record.update({name: getattr(self.task, name) for name in ("input", "target", "classes", "class_names")})
-        record.update(snapshot.store(run), submitted=os.environ[code.SUBMITTED] if self.submission else "")
+        record = {
+            "file": str(self.path),
+            "directory": self.directory,
+            "bare_samples": self.bare_samples,
+        }
+        record.update(
+            {
+                name: getattr(self.task, name)
+                for name in ("input", "target", "classes", "class_names")
+            }
+        )
+        record.update(
+            snapshot.store(run), submitted=os.environ[code.SUBMITTED] if self.submission else ""
+        )
         write_json(Path(run, RECORD), record, indent=2, readers=snapshot.readers)
 
 

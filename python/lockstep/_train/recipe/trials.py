@@ -1,4 +1,5 @@
-"""What the trial passes have found, stored in the run directory so that a restart need not repeat them."""
+"""What the trial passes have found, stored in the run directory so that a restart need not repeat
+them."""
 
 from __future__ import annotations
 
@@ -15,7 +16,8 @@ FILE = "trials.json"
 
 
 class Trials:
-    """The sections of trials.json. Each is valid for the code, the arguments and the facts that it was stored with."""
+    """The sections of trials.json. Each is valid for the code, the arguments and the facts that it
+    was stored with."""
 
     def __init__(self, script: Script) -> None:
         self.script = script
@@ -23,12 +25,16 @@ class Trials:
         path = Path(script.run, FILE)
         if script.record and path.exists():
             self.sections = json.loads(path.read_text())
-        # A run that was started without the checks continues as it began, and its checkpoints have no globals.
+        # A run that was started without the checks continues as it began, and its checkpoints have
+        # no globals.
         self.unchecked: bool = self.sections.setdefault("unchecked", bool(script.record))
         # Likewise, a run that was started with fewer of Lightning's hooks continues with those.
         self.closed_hooks: bool = self.sections.setdefault("closed_hooks", not script.record)
-        # The paths of the numbers in the checkpoints, as far as they were recorded. None in a new run.
-        self.saved_numbers: list[str] | None = self.sections.get("numbers", []) if script.record else None
+        # The paths of the numbers in the checkpoints, as far as they were recorded. None in a new
+        # run.
+        self.saved_numbers: list[str] | None = (
+            self.sections.get("numbers", []) if script.record else None
+        )
 
     def foresight(self) -> Foresight:
         """As at the start of the run, because it determines what the checkpoints contain."""
@@ -44,13 +50,19 @@ class Trials:
         self.sections[section] = {"key": self._key(facts), "value": value}
 
     def _key(self, facts: object) -> str:
-        return hashlib.sha256(repr((self.script.digest, self.script.task.args, facts)).encode()).hexdigest()[:16]
+        return hashlib.sha256(
+            repr((self.script.digest, self.script.task.args, facts)).encode()
+        ).hexdigest()[:16]
 
     def restore_progress(self, weights: str) -> None:
-        """Outside training, the task has the run's length, and the step of `weights` or else of the run."""
+        """Outside training, the task has the run's length, and the step of `weights` or else of the
+        run."""
         task = self.script.task
         task.steps, task.epoch_steps = self.sections.get("length", (0, 0))
-        places = [Path(weights), *(Path(each, "checkpoints/latest") for each in (weights, self.script.run) if each)]
+        places = [
+            Path(weights),
+            *(Path(each, "checkpoints/latest") for each in (weights, self.script.run) if each),
+        ]
         manifest = next(filter(Path.is_file, (each / "manifest.json" for each in places)), None)
         task.step = json.loads(manifest.read_text())["step"] if manifest else task.steps
 

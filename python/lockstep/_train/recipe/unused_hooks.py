@@ -1,4 +1,5 @@
-"""Warns of functions and variables in the user's file that look like a part of the recipe, but have no effect."""
+"""Warns of functions and variables in the user's file that look like a part of the recipe, but have
+no effect."""
 
 from __future__ import annotations
 
@@ -42,9 +43,15 @@ def hook_meant_by(name: str) -> str:
 def names_used_in(script: Script) -> set[str]:
     """The variables that are read, and the attributes, with a leading dot."""
     nodes = list(ast.walk(ast.parse(script.source)))
-    variables = {each.id for each in nodes if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)}
-    attributes = [each for each in nodes if isinstance(each, ast.Attribute) and isinstance(each.ctx, ast.Load)]
-    return variables | {"." + each.attr for each in attributes if not ast.unparse(each).startswith("super(")}
+    variables = {
+        each.id for each in nodes if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)
+    }
+    attributes = [
+        each for each in nodes if isinstance(each, ast.Attribute) and isinstance(each.ctx, ast.Load)
+    ]
+    return variables | {
+        "." + each.attr for each in attributes if not ast.unparse(each).startswith("super(")
+    }
 
 
 def warn_of_unused_hooks(script: Script) -> None:
@@ -59,6 +66,11 @@ def warn_of_unused_hooks(script: Script) -> None:
         used -= {"scheduler"} - names_used_in(script)
     for name in dict.fromkeys(defined):
         if name not in used and hasattr(script.module, name) and (hook := hook_meant_by(name)):
-            # With the real hook present, this is more likely a leftover or a helper for other programs.
+            # With the real hook present, this is more likely a leftover or a helper for other
+            # programs.
             if not script.defines(hook) or hook == "scheduler":
-                finding("hooks", "warning", f"'{name}' in the file is not used: Lockstep calls {HOOKS[hook]} instead")
+                finding(
+                    "hooks",
+                    "warning",
+                    f"'{name}' in the file is not used: Lockstep calls {HOOKS[hook]} instead",
+                )

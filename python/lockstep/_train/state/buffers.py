@@ -1,10 +1,12 @@
-"""Keeps a module's changing variables in the trainer's buffers, so that they are synchronised and checkpointed.
+"""Keeps a module's changing variables in the trainer's buffers, so that they are synchronised and
+checkpointed.
 
-Every microbatch starts from the state of the step's beginning, and reports the state after its forward pass. The
-trainer averages the reports. Running statistics are reported as they are. Variables that must keep their exact value,
-such as integers, are reported as 16-bit words, which f32 holds exactly, and only by the replica's leading microbatch;
-the share of reporting microbatches is a buffer too, and dividing by it recovers the words. Under rules with local
-steps each replica has its own words, and takes rank 0's when replicas are averaged (trainer/sync/replica_mean.cpp).
+Every microbatch starts from the state of the step's beginning, and reports the state after its
+forward pass. The trainer averages the reports. Running statistics are reported as they are.
+Variables that must keep their exact value, such as integers, are reported as 16-bit words, which
+f32 holds exactly, and only by the replica's leading microbatch; the share of reporting microbatches
+is a buffer too, and dividing by it recovers the words. Under rules with local steps each replica
+has its own words, and takes rank 0's when replicas are averaged (trainer/sync/replica_mean.cpp).
 """
 
 from __future__ import annotations
@@ -30,9 +32,11 @@ SHARE = ":share" + BITS
 class StatePlan:
     """Which variables the trainer stores, and how it combines them over microbatches."""
 
-    averaged: dict[Variable, float] = field(default_factory=dict)  # with the momentum of their updates
+    # with the momentum of their updates
+    averaged: dict[Variable, float] = field(default_factory=dict)
     exact: list[Variable] = field(default_factory=list)
-    idle: list[Variable] = field(default_factory=list)  # those of `exact` that the trial passes did not change
+    # those of `exact` that the trial passes did not change
+    idle: list[Variable] = field(default_factory=list)
 
     @property
     def variables(self) -> list[Variable]:
@@ -40,41 +44,61 @@ class StatePlan:
 
 
 def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
-    message = f"sync.name '{rule}' does not support '{variable.name}', which changes in training and cannot be averaged"
+    message = (
+        f"sync.name '{rule}' does not support '{variable.name}', which changes in training and "
+        "cannot be averaged"
+    )
     return LockstepError(message, "set sync.name to bulk")
 
 
-def for_all(operation: Callable[..., object], pairs: Iterable[tuple[torch.Tensor, torch.Tensor]]) -> None:
-    """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts are uniform."""
-    groups: dict[tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]] = {}
+def for_all(
+    operation: Callable[..., object], pairs: Iterable[tuple[torch.Tensor, torch.Tensor]]
+) -> None:
+    """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts
+    are uniform."""
+    groups: dict[
+        tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]
+    ] = {}
     for target, source in pairs:
-        groups.setdefault((target.dtype, source.dtype, target.stride() == source.stride()), []).append((target, source))
+        groups.setdefault(
+            (target.dtype, source.dtype, target.stride() == source.stride()), []
+        ).append((target, source))
     for group in groups.values():
         operation(*zip(*group))
 
 
 class State:
-    """Copies the variables of a plan from the trainer's buffers before a pass, and reports them after it."""
+    """Copies the variables of a plan from the trainer's buffers before a pass, and reports them
+    after it."""
 
     def __init__(self, plan: StatePlan, device: torch.device, relaxed_rule: str) -> None:
         self.plan, self.variables = plan, plan.variables
         self.device = device
         self.relaxed_rule = relaxed_rule  # sync.name, if it has local steps or delayed updates
         self.arrays: dict[int, torch.Tensor] = {}
-        self.staged: torch.Tensor | None = None  # replaces the trainer's buffers in the passes of one step
+        # replaces the trainer's buffers in the passes of one step
+        self.staged: torch.Tensor | None = None
 
     def declarations(self) -> list[abi.Parameter]:
-        averaged = [abi.parameter(each.name, each.get().shape, momentum=m) for each, m in self.plan.averaged.items()]
+        averaged = [
+            abi.parameter(each.name, each.get().shape, momentum=m)
+            for each, m in self.plan.averaged.items()
+        ]
         exact = [
-            abi.parameter(each.name + BITS, [(each.get().nbytes + 1) // 2], momentum=1) for each in self.plan.exact
+            abi.parameter(each.name + BITS, [(each.get().nbytes + 1) // 2], momentum=1)
+            for each in self.plan.exact
         ]
         return [*averaged, *exact, abi.parameter(SHARE, [1], momentum=1)] if self.variables else []
 
     def initialise(self, buffers: Any) -> None:
-        """Lays out two scratch arrays like the trainer's: `floats` for the averaged part, `words` for the rest."""
+        """Lays out two scratch arrays like the trainer's: `floats` for the averaged part, `words`
+        for the rest."""
         if not self.variables:
             return
-        offsets = [(buffers[i] - buffers[0]) // ctypes.sizeof(ctypes.c_float) for i in range(len(self.variables) + 1)]
+        offsets = [
+            (buffers[i] - buffers[0]) // ctypes.sizeof(ctypes.c_float)
+            for i in range(len(self.variables) + 1)
+        ]
         self.split = offsets[len(self.plan.averaged)]
         self.length = offsets[-1] + 1
         self.floats = torch.zeros(self.split, dtype=torch.float32, device=self.device)
@@ -102,17 +126,24 @@ class State:
         copies = []
         for variable, view in self.views.items():
             if (value := variable.get()) is None or value.shape != view.shape:
-                raise LockstepError(f"'{variable.name}' changed its shape", "register a cache with persistent=False")
+                raise LockstepError(
+                    f"'{variable.name}' changed its shape", "register a cache with persistent=False"
+                )
             copies.append((view, value))
         for_all(foreach_copy_, copies)
 
     def load(self, buffers: Any = None) -> None:
-        """`buffers` may be an exponential moving average, which is meaningless for the exact variables."""
+        """`buffers` may be an exponential moving average, which is meaningless for the exact
+        variables."""
         if not self.variables:
             return
         floats, words = self.own, self.own
         if buffers is not None:
-            floats, words = (self._array(buffers[0]), self.own) if self.staged is None else (self.staged, self.staged)
+            floats, words = (
+                (self._array(buffers[0]), self.own)
+                if self.staged is None
+                else (self.staged, self.staged)
+            )
         self.floats.copy_(floats[: self.split])
         self.words.copy_((words[self.split :] / words[-1]).round_())
         copies = []
@@ -125,10 +156,11 @@ class State:
 
     @contextlib.contextmanager
     def editing(self, delayed: bool, stage: bool = False) -> Iterator[None]:
-        """Keeps what the block changes, which must be the same on all ranks. A `delayed` update would overwrite it.
+        """Keeps what the block changes, which must be the same on all ranks. A `delayed` update
+        would overwrite it.
 
-        Outside the update, a checkpoint may be reading the trainer's buffers. The changes are then only staged, and
-        arrive there with the reports of the next passes.
+        Outside the update, a checkpoint may be reading the trainer's buffers. The changes are then
+        only staged, and arrive there with the reports of the next passes.
         """
         if not self.variables:
             yield
@@ -140,7 +172,10 @@ class State:
         self._gather()
         after = torch.cat([self.floats, self.words * self.own[-1]])
         if delayed and not same(before, after):
-            message = f"sync.name '{self.relaxed_rule}' does not support hooks that change the state of the model"
+            message = (
+                f"sync.name '{self.relaxed_rule}' does not support hooks that change the state of "
+                "the model"
+            )
             raise LockstepError(message, "set sync.name to bulk")
         edited = after.where(after != before, self.own)  # a 16-bit variable has rounded its value
         if stage:
@@ -159,7 +194,10 @@ class State:
         statistics = self._array(call.statistics[0])
         if not call.accumulate:
             statistics.zero_()
-        # Undoing the momentum gives the microbatch's own statistics, which EMA and delayed rules need.
-        statistics[: self.split] += torch.lerp(self._array(call.buffers[0])[: self.split], self.floats, self.gains)
+        # Undoing the momentum gives the microbatch's own statistics, which EMA and delayed rules
+        # need.
+        statistics[: self.split] += torch.lerp(
+            self._array(call.buffers[0])[: self.split], self.floats, self.gains
+        )
         if call.leading:
             statistics[self.split :] += self.words

@@ -1,6 +1,8 @@
-"""Fingerprints of the tensors that checkpoints leave out: frozen parameters and large constant buffers.
+"""Fingerprints of the tensors that checkpoints leave out: frozen parameters and large constant
+buffers.
 
-model() must rebuild them. A fingerprint tolerates rounding, because they may be computed on another kind of CPU.
+model() must rebuild them. A fingerprint tolerates rounding, because they may be computed on another
+kind of CPU.
 """
 
 from __future__ import annotations
@@ -36,7 +38,8 @@ def fingerprints(variables: Iterable[Variable]) -> torch.Tensor:
         weights = weights.to(tensor.device)
         sums = weights.new_zeros(2)
         for chunk in tensor.reshape(-1).split(CHUNK):
-            values = chunk.double().nan_to_num().clamp_(-1e18, 1e18)  # attention masks hold huge numbers
+            # attention masks hold huge numbers
+            values = chunk.double().nan_to_num().clamp_(-1e18, 1e18)
             sums += torch.stack([values @ weights[: len(values)], values.abs().sum()])
         rows.append([name_key(variable), *sums.tolist()])
     return torch.tensor(rows, dtype=torch.float32).reshape(-1, 3)

@@ -1,4 +1,5 @@
-"""Warns of a copy of the weights that changes in training although no checkpoint holds it, such as a moving average."""
+"""Warns of a copy of the weights that changes in training although no checkpoint holds it, such as
+a moving average."""
 
 from __future__ import annotations
 
@@ -10,7 +11,10 @@ from ..._base.messages import listing, warn_at_once
 from ..._base.nested import same
 from ..recipe.script import Script
 
-REMEDY = "keep it in a submodule or in buffers of the model, for example in torch.optim.swa_utils.AveragedModel"
+REMEDY = (
+    "keep it in a submodule or in buffers of the model, for example in "
+    "torch.optim.swa_utils.AveragedModel"
+)
 
 
 class Copies:
@@ -19,7 +23,8 @@ class Copies:
     def __init__(self, script: Script, model: nn.Module) -> None:
         self.script, self.model = script, model
         self.calls = 0
-        self.watching = type(model).get_extra_state is nn.Module.get_extra_state  # which may save a copy
+        # which may save a copy
+        self.watching = type(model).get_extra_state is nn.Module.get_extra_state
         self.initial = self._search() if self.watching else {}
 
     def _search(self) -> dict[str, torch.Tensor]:
@@ -29,6 +34,11 @@ class Copies:
         self.calls += 1
         if not self.watching or self.calls & (self.calls - 1):
             return
-        if changed := [name for name, each in self._search().items() if not same(each, self.initial.get(name))]:
+        if changed := [
+            name for name, each in self._search().items() if not same(each, self.initial.get(name))
+        ]:
             self.watching = False
-            warn_at_once(f"a resume will lose the copy of the weights in {listing(changed)}, which changes in training: {REMEDY}")
+            warn_at_once(
+                f"a resume will lose the copy of the weights in {listing(changed)}, which changes "
+                f"in training: {REMEDY}"
+            )

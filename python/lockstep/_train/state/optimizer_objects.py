@@ -1,7 +1,9 @@
-"""Saves an optimizer as the object that it is, because the state_dict() of many leaves something out.
+"""Saves an optimizer as the object that it is, because the state_dict() of many leaves something
+out.
 
-Examples are the momentum of the optimizer that SAM wraps, and counters or tensors in attributes. A *member* is an
-optimizer, or an object with a step() that one holds. Members and the model's tensors are saved as references.
+Examples are the momentum of the optimizer that SAM wraps, and counters or tensors in attributes. A
+*member* is an optimizer, or an object with a step() that one holds. Members and the model's tensors
+are saved as references.
 """
 
 from __future__ import annotations
@@ -27,7 +29,12 @@ def is_foreign(optimizer: Any) -> bool:
 
 
 def is_reference(value: Any) -> bool:
-    return type(value) is tuple and len(value) == 2 and isinstance(value[0], str) and value[0] == REFERENCE
+    return (
+        type(value) is tuple
+        and len(value) == 2
+        and isinstance(value[0], str)
+        and value[0] == REFERENCE
+    )
 
 
 def is_container(value: Any) -> bool:
@@ -44,7 +51,8 @@ def leaves_of(value: Any, seen: set[int]) -> Iterator[Any]:
 
 
 def rebuilt(value: Any, replace: Callable[[Any], Any], copies: dict[int, Any]) -> Any:
-    """With replaced leaves. A container that occurs twice is still one, as the param_groups of a wrapper must be."""
+    """With replaced leaves. A container that occurs twice is still one, as the param_groups of a
+    wrapper must be."""
     if is_reference(value) or not is_container(value):
         return replace(value)
     if id(value) in copies:
@@ -63,7 +71,9 @@ def rebuilt(value: Any, replace: Callable[[Any], Any], copies: dict[int, Any]) -
 
 def text_of(value: Any) -> str | None:
     """None unless it consists of scalars."""
-    return repr(value) if all(isinstance(each, SCALARS) for each in leaves_of(value, set())) else None
+    return (
+        repr(value) if all(isinstance(each, SCALARS) for each in leaves_of(value, set())) else None
+    )
 
 
 class OptimizerObjects:
@@ -74,7 +84,8 @@ class OptimizerObjects:
         self.optimizers = optimizers
         self._find_members()
         self.initial = {
-            path: {name: text_of(value) for name, value in vars(each).items()} for path, each in self.members.items()
+            path: {name: text_of(value) for name, value in vars(each).items()}
+            for path, each in self.members.items()
         }
         self.foreign = {f":{number}" for number, each in enumerate(optimizers) if is_foreign(each)}
         self.platform = str(torch.__version__), next(model.parameters()).device.type
@@ -96,15 +107,21 @@ class OptimizerObjects:
                     self._add(f"{path}.{name}.{number}", each)
 
     def save(self) -> dict[str, Any]:
-        """Shares its tensors with the optimizers, so that a pickle with their state_dict() has them only once."""
+        """Shares its tensors with the optimizers, so that a pickle with their state_dict() has them
+        only once."""
         self._find_members()
         paths = {id(each): path for path, each in (self.tensors | self.members).items()}
-        weights = {each.data_ptr() for each in self.tensors.values() if each.layout == torch.strided}
+        weights = {
+            each.data_ptr() for each in self.tensors.values() if each.layout == torch.strided
+        }
 
         def is_data(leaf: Any) -> bool:
-            if isinstance(leaf, torch.Tensor) and id(leaf) not in paths:  # a view of a weight must remain one
+            if isinstance(leaf, torch.Tensor) and id(leaf) not in paths:
+                # a view of a weight must remain one
                 return leaf.layout != torch.strided or leaf.data_ptr() not in weights
-            return id(leaf) in paths or isinstance(leaf, SCALARS) or type(leaf).__module__ == "numpy"
+            return (
+                id(leaf) in paths or isinstance(leaf, SCALARS) or type(leaf).__module__ == "numpy"
+            )
 
         def referred(leaf: Any) -> Any:
             if type(leaf) is int and leaf in paths:
@@ -125,12 +142,15 @@ class OptimizerObjects:
         return dict(rebuilt(saved, referred, {}))
 
     def load(self, saved: dict[str, Any]) -> None:
-        """Call it after load_state_dict(), which alone can adapt tensors to another device or PyTorch release."""
+        """Call it after load_state_dict(), which alone can adapt tensors to another device or
+        PyTorch release."""
         self._find_members()
         objects = self.tensors | self.members
         objects |= {ID_OF + path: id(each) for path, each in objects.items()}
         exact = saved["platform"] == self.platform and saved["others"].keys() == self.members.keys()
         for part in ("scalars", "others") if exact else ("scalars",):
-            attributes = rebuilt(saved[part], lambda leaf: objects[leaf[1]] if is_reference(leaf) else leaf, {})
+            attributes = rebuilt(
+                saved[part], lambda leaf: objects[leaf[1]] if is_reference(leaf) else leaf, {}
+            )
             for path in attributes.keys() & self.members.keys():
                 vars(self.members[path]).update(attributes[path])

@@ -1,4 +1,5 @@
-"""Warns if a variable that checkpoints leave out changes, although it seemed constant in the trial passes."""
+"""Warns if a variable that checkpoints leave out changes, although it seemed constant in the trial
+passes."""
 
 from __future__ import annotations
 
@@ -31,8 +32,11 @@ def checksum(tensor: torch.Tensor | None) -> object:
 
 
 def tensor_stamp(value: object) -> object:
-    """Changes with assignments and in-place operations, other than through .data. Does not read device memory."""
-    return id(value), isinstance(value, torch.Tensor) and not value.is_inference() and version_of(value)
+    """Changes with assignments and in-place operations, other than through .data. Does not read
+    device memory."""
+    return id(value), isinstance(value, torch.Tensor) and not value.is_inference() and version_of(
+        value
+    )
 
 
 def stamp(variable: Variable) -> object:
@@ -49,13 +53,18 @@ class Unsaved:
         self._watch_numbers([each for each in variables if isinstance(each, Counter)])
 
     def _watch_numbers(self, numbers: list[Variable]) -> None:
-        """A large model has thousands, such as in_features. These lists are compared without a loop in Python."""
+        """A large model has thousands, such as in_features. These lists are compared without a loop
+        in Python."""
         self.numbers = numbers
-        self.owners, self.keys = [vars(each.module) for each in numbers], [each.key for each in numbers]
+        self.owners, self.keys = (
+            [vars(each.module) for each in numbers],
+            [each.key for each in numbers],
+        )
         self.values = list(map(dict.get, self.owners, self.keys))
 
     def check_written(self) -> None:
-        """Cheap enough for every pass: a variable that is rewritten with the same value is left to check_all()."""
+        """Cheap enough for every pass: a variable that is rewritten with the same value is left to
+        check_all()."""
         written = [each for each, before in self.stamps.items() if stamp(each) != before]
         for variable in written:
             del self.stamps[variable]
@@ -73,6 +82,12 @@ class Unsaved:
         if changed := [each for each in variables if checksum(each.get()) != self.checksums[each]]:
             for variable in changed:
                 del self.checksums[variable]
-            problem = f"{listing(each.name for each in changed)} changed in training, but checkpoints leave it out"
-            hint = f'give it a fixed shape and train with model.torch.buffers: ["{changed[0].name}=first"]'
+            problem = (
+                f"{listing(each.name for each in changed)} changed in training, but checkpoints "
+                "leave it out"
+            )
+            hint = (
+                "give it a fixed shape and train with model.torch.buffers: "
+                f'["{changed[0].name}=first"]'
+            )
             print(f"warning: {problem}; unless it is a cache, {hint}", file=sys.stderr)

@@ -1,4 +1,5 @@
-"""Finds state outside the model's tensors: in the user's globals, and in containers and objects of the model."""
+"""Finds state outside the model's tensors: in the user's globals, and in containers and objects of
+the model."""
 
 from __future__ import annotations
 
@@ -26,53 +27,83 @@ class UserObjects:
     """Searches the user's modules and the model. The paths within the model start with "self"."""
 
     def __init__(self, script: Script, model: nn.Module, saved: list[str] | None) -> None:
-        """`saved`: the numbers in the checkpoints of a resumed run. The trainer cannot load one that they lack."""
+        """`saved`: the numbers in the checkpoints of a resumed run. The trainer cannot load one
+        that they lack."""
         self.script = script
         self.saved = saved
         self.search = Search(script.local.home)
         self.layers = {f"self.{path}".rstrip("."): each for path, each in model.named_modules()}
         # variables_of() covers the numbers that are attributes of a layer.
         attributes = map(vars, model.modules())
-        self.known = {(id(each), key) for each in attributes for key, value in each.items() if is_number(value)}
-        self.paths: set[str] = set()  # a pass may replace a container, which gives a path another place
+        self.known = {
+            (id(each), key)
+            for each in attributes
+            for key, value in each.items()
+            if is_number(value)
+        }
+        # a pass may replace a container, which gives a path another place
+        self.paths: set[str] = set()
         self.found: list[Global] = []
 
     def is_users(self, layer: nn.Module) -> bool:
-        return any(type(layer).__module__ == each.__name__ for each in self.script.search_roots().values())
+        return any(
+            type(layer).__module__ == each.__name__ for each in self.script.search_roots().values()
+        )
 
     def new_numbers(self, created: bool = False) -> list[Global]:
-        """Those that no earlier call has found. `created`: by a pass, as the entries of a defaultdict are."""
+        """Those that no earlier call has found. `created`: by a pass, as the entries of a
+        defaultdict are."""
         files = self.script.search_roots()
         modules = {each.__name__ for each in files.values()}
         count = len(self.found)
-        for find in self.search.numbers(files, skip=self.layers.values()) + self.search.numbers(self.layers):
+        for find in self.search.numbers(files, skip=self.layers.values()) + self.search.numbers(
+            self.layers
+        ):
             place = id(find.holder), find.key
             if is_number(find.value) and place not in self.known and find.path not in self.paths:
                 self.known.add(place)
                 self.paths.add(find.path)
-                if self.saved is None or find.path in self.saved or (not created and is_shallow(find, modules)):
+                if (
+                    self.saved is None
+                    or find.path in self.saved
+                    or (not created and is_shallow(find, modules))
+                ):
                     self.found.append(Global(find))
         return self.found[count:]
 
     def stamps(self) -> dict[str, object]:
-        """By path, a value that changes with each object. It serves to report what checkpoints leave out."""
-        registered = [own(each) for each in self.layers.values() for own in (own_parameters, own_buffers)]
+        """By path, a value that changes with each object. It serves to report what checkpoints
+        leave out."""
+        registered = [
+            own(each) for each in self.layers.values() for own in (own_parameters, own_buffers)
+        ]
         places: dict[object, Find] = {}
         with swallowed():  # unlike the search, a stamp may run code of the object's class
-            for find in self.search.find((object,), {**self.script.search_roots(), **self.layers}, skip=registered):
-                places.setdefault(find.path if find.holder is None else (id(find.holder), find.key), find)
+            for find in self.search.find(
+                (object,), {**self.script.search_roots(), **self.layers}, skip=registered
+            ):
+                places.setdefault(
+                    find.path if find.holder is None else (id(find.holder), find.key), find
+                )
             return {each.path: stamp_of(each.value) for each in places.values()}
         return {}
 
 
 def is_shallow(find: Find, modules: set[str]) -> bool:
-    """Whether Lockstep 0.4 saved it, without listing it: a global, or an entry of a small dict, list or own object."""
+    """Whether Lockstep 0.4 saved it, without listing it: a global, or an entry of a small dict,
+    list or own object."""
     root, *members = find.route()
     if not isinstance(root.value, ModuleType) or len(members) != 2:
         return isinstance(root.value, ModuleType) and len(members) == 1
     owner = members[0].value
     own = getattr(owner, "__module__", None) in modules or isinstance(owner, SimpleNamespace)
-    container = owner if isinstance(owner, (dict, list)) else getattr(owner, "__dict__", None) if own else None
+    container = (
+        owner
+        if isinstance(owner, (dict, list))
+        else getattr(owner, "__dict__", None)
+        if own
+        else None
+    )
     is_plain = find.holder is container and type(container) in (dict, list)
     return is_plain and len(find.holder) <= MOST_SHALLOW_ITEMS and isinstance(find.key, (str, int))
 
@@ -89,6 +120,7 @@ def stamp_of(value: Any) -> object:
         return pickle.dumps(value)
     if not issubclass(kind, (dict, list, set, collections.deque)):
         return None
-    if kind is collections.deque or LONG < len(value) <= MOST_LATE_ENTRIES:  # the search skips their numbers
+    if kind is collections.deque or LONG < len(value) <= MOST_LATE_ENTRIES:
+        # the search skips their numbers
         return list(map(id, value.values() if isinstance(value, dict) else value))
     return len(value)

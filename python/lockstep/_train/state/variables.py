@@ -1,4 +1,5 @@
-"""Everything in a module that a forward pass may change, other than trainable parameters, viewed as tensors."""
+"""Everything in a module that a forward pass may change, other than trainable parameters, viewed as
+tensors."""
 
 from __future__ import annotations
 
@@ -15,7 +16,13 @@ from torch import nn
 
 from ..._base.library import LockstepError
 from ..._base.search import Find
-from ..._base.torch_private import EXTRA_STATE, BatchNorm, is_persistent, own_buffers, own_parameters
+from ..._base.torch_private import (
+    EXTRA_STATE,
+    BatchNorm,
+    is_persistent,
+    own_buffers,
+    own_parameters,
+)
 from ..model import stored_name
 
 BITS = ":bits"  # ends the checkpoint name of a variable whose bytes are stored as 16-bit words
@@ -23,7 +30,8 @@ GLOBAL = ":global:"  # starts the name of a variable outside the module
 
 
 class Variable:
-    """A buffer or a frozen parameter. It is looked up on each access, because forward may assign a new tensor."""
+    """A buffer or a frozen parameter. It is looked up on each access, because forward may assign a
+    new tensor."""
 
     in_place = True  # get() returns the variable itself
 
@@ -38,7 +46,11 @@ class Variable:
 
     @property
     def is_batch_norm(self) -> bool:
-        return isinstance(self.module, BatchNorm) and self.key in ("running_mean", "running_var", "num_batches_tracked")
+        return isinstance(self.module, BatchNorm) and self.key in (
+            "running_mean",
+            "running_var",
+            "num_batches_tracked",
+        )
 
     def get(self) -> torch.Tensor:
         return cast(torch.Tensor, getattr(self.module, self.key))
@@ -69,8 +81,12 @@ class Counter(Variable):
 
     def get(self) -> torch.Tensor:
         value = self.value
-        is_scalar = isinstance(value, (numbers.Real, torch.Tensor)) and getattr(value, "ndim", 0) == 0
-        return torch.tensor([float(value) if is_scalar else math.nan, isinstance(value, int)], dtype=torch.float64)
+        is_scalar = (
+            isinstance(value, (numbers.Real, torch.Tensor)) and getattr(value, "ndim", 0) == 0
+        )
+        return torch.tensor(
+            [float(value) if is_scalar else math.nan, isinstance(value, int)], dtype=torch.float64
+        )
 
     def set(self, value: torch.Tensor) -> None:
         number, is_integer = value.tolist()
@@ -79,7 +95,8 @@ class Counter(Variable):
 
 
 class Global(Counter):
-    """Any other Python number: in a global variable, a class, or a container or object at any depth."""
+    """Any other Python number: in a global variable, a class, or a container or object at any
+    depth."""
 
     def __init__(self, find: Find) -> None:
         super().__init__(GLOBAL + find.path, nn.Module(), key="")
@@ -96,7 +113,8 @@ class Global(Counter):
 
 
 class Trainability(Variable):
-    """requires_grad of the given parameters, so that a resumed run knows which ones have been unfrozen."""
+    """requires_grad of the given parameters, so that a resumed run knows which ones have been
+    unfrozen."""
 
     in_place = persistent = False
 
@@ -113,7 +131,8 @@ class Trainability(Variable):
 
 
 class Switches(Variable):
-    """The Boolean attributes of the user's layers, and which layers a hook has left in evaluation mode for training."""
+    """The Boolean attributes of the user's layers, and which layers a hook has left in evaluation
+    mode for training."""
 
     in_place = persistent = False
 
@@ -122,7 +141,11 @@ class Switches(Variable):
         self.layers = list(model.modules())[1:]
         attributes = ((vars(each), key) for each in own for key in vars(each))
         # Those with an underscore are mostly PyTorch's and Lightning's.
-        self.places = [(a, key) for a, key in attributes if type(a[key]) is bool and key != "training" and key[0] != "_"]
+        self.places = [
+            (a, key)
+            for a, key in attributes
+            if type(a[key]) is bool and key != "training" and key[0] != "_"
+        ]
         self.capture_modes()
 
     def capture_modes(self) -> None:
@@ -133,7 +156,10 @@ class Switches(Variable):
             layer.training = mode
 
     def get(self) -> torch.Tensor:
-        return torch.tensor([*self.modes, *(bool(owner.get(key)) for owner, key in self.places), 0], dtype=torch.uint8)
+        return torch.tensor(
+            [*self.modes, *(bool(owner.get(key)) for owner, key in self.places), 0],
+            dtype=torch.uint8,
+        )
 
     def set(self, value: torch.Tensor) -> None:
         flags = list(map(bool, value.tolist()))
@@ -157,17 +183,23 @@ class ExtraState(Variable):
         data = file.tell().to_bytes(8, "little") + file.getvalue()
         self.capacity = self.capacity or 4 << len(data).bit_length()
         if len(data) > self.capacity:
-            raise LockstepError(f"'{self.name}' has grown beyond {self.capacity} bytes", "keep its size constant")
+            raise LockstepError(
+                f"'{self.name}' has grown beyond {self.capacity} bytes", "keep its size constant"
+            )
         return torch.frombuffer(bytearray(data.ljust(self.capacity, b"\0")), dtype=torch.uint8)
 
     def set(self, value: torch.Tensor) -> None:
         data = bytes(value.tolist())
         length = int.from_bytes(data[:8], "little")
         try:
-            state = torch.load(io.BytesIO(data[8 : 8 + length]), map_location=on_own_device, weights_only=True)
+            state = torch.load(
+                io.BytesIO(data[8 : 8 + length]), map_location=on_own_device, weights_only=True
+            )
         except pickle.UnpicklingError:
             hint = "return only tensors, numbers, strings, lists and dicts from get_extra_state()"
-            raise LockstepError(f"'{self.name}' holds objects that cannot be loaded safely", hint) from None
+            raise LockstepError(
+                f"'{self.name}' holds objects that cannot be loaded safely", hint
+            ) from None
         self.module.set_extra_state(state)
 
     def set_words(self, words: torch.Tensor) -> None:
@@ -176,7 +208,9 @@ class ExtraState(Variable):
 
 def on_own_device(storage: Any, location: str) -> Any:
     """What rank 0 had on its GPU belongs on this rank's."""
-    return storage.cuda() if location.startswith("cuda") and torch.cuda.is_initialized() else storage
+    return (
+        storage.cuda() if location.startswith("cuda") and torch.cuda.is_initialized() else storage
+    )
 
 
 def typed_view(words: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
@@ -189,14 +223,20 @@ def variables_of(model: nn.Module) -> Iterator[Variable]:
     for path, module in model.named_modules():
         prefix = path + "." if path else ""
         for key, tensor in (*own_parameters(module).items(), *own_buffers(module).items()):
-            if (tensor is None and key in own_buffers(module)) or (tensor is not None and tensor not in seen):
+            if (tensor is None and key in own_buffers(module)) or (
+                tensor is not None and tensor not in seen
+            ):
                 seen.add(tensor)
                 yield Variable(prefix + key, module, key)
         if isinstance(module, torch.jit.ScriptModule):
             continue
         if type(module).get_extra_state is not nn.Module.get_extra_state:
             yield ExtraState(prefix + EXTRA_STATE, module, key="")
-        yield from (Counter(prefix + key, module, key) for key, value in vars(module).items() if is_number(value))
+        yield from (
+            Counter(prefix + key, module, key)
+            for key, value in vars(module).items()
+            if is_number(value)
+        )
 
 
 def is_number(value: Any) -> bool:

@@ -22,16 +22,20 @@ from .variables import BITS, GLOBAL, variables_of
 
 PYTORCH_FORMATS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt")
 FINAL_CHANGES = "after-training.pt"  # in the run directory
-SAME_MODEL = "use the file, model.torch.args, run.seed and init.weights that the weights were trained with"
+SAME_MODEL = (
+    "use the file, model.torch.args, run.seed and init.weights that the weights were trained with"
+)
 
 
 def is_description(name: str, value: Any) -> bool:
-    """Whether an entry of a state dict is neither a tensor nor extra state, like the arguments of a constructor."""
+    """Whether an entry of a state dict is neither a tensor nor extra state, like the arguments of a
+    constructor."""
     return not isinstance(value, torch.Tensor) and not name.endswith(EXTRA_STATE)
 
 
 def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
-    """The entries of nested dicts, with their keys joined by dots. The dicts themselves are entries too."""
+    """The entries of nested dicts, with their keys joined by dots. The dicts themselves are entries
+    too."""
     entries = {}
     for key, value in saved.items():
         name = f"{path}{key}"
@@ -42,7 +46,8 @@ def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
 
 
 def read(path: str, prefix: str) -> dict[str, Any]:
-    """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all other formats."""
+    """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all
+    other formats."""
     if os.path.isfile(path) and path.endswith(".safetensors"):
         with swallowed(ImportError):  # the library explains what is wrong with the file
             from safetensors.torch import load_file
@@ -52,7 +57,11 @@ def read(path: str, prefix: str) -> dict[str, Any]:
         with swallowed(AttributeError):  # the file holds no dict
             saved = torch.load(path, map_location="cpu", weights_only=True)
             everything = flattened(saved)
-            scopes = [key for key in ("state_dict", "model_state_dict", "model") if isinstance(saved.get(key), dict)]
+            scopes = [
+                key
+                for key in ("state_dict", "model_state_dict", "model")
+                if isinstance(saved.get(key), dict)
+            ]
             selected = prefix and any(name.startswith(prefix) for name in everything)
             return everything if selected or not scopes else flattened(saved[scopes[0]])
     tensors = {}
@@ -60,17 +69,23 @@ def read(path: str, prefix: str) -> dict[str, Any]:
     def visit(_: int, tensor: Any) -> None:
         tensors[tensor.contents.name.decode()] = tensor.contents.view().clone()
 
-    check(library().lockstep_read_weights(os.fsencode(path), abi.OnTensor(with_status(visit)), None))
+    check(
+        library().lockstep_read_weights(os.fsencode(path), abi.OnTensor(with_status(visit)), None)
+    )
     return tensors | final_changes(Path(path).resolve())
 
 
 def final_changes(path: Path) -> dict[str, torch.Tensor]:
-    """What Lightning's hooks have changed after the last checkpoint, if the path leads to that one."""
+    """What Lightning's hooks have changed after the last checkpoint, if the path leads to that
+    one."""
     for run, checkpoint in (path, path / "checkpoints/latest"), (path.parent.parent, path):
         if (run / FINAL_CHANGES).is_file() and (checkpoint / "manifest.json").is_file():
             saved = torch.load(run / FINAL_CHANGES, map_location="cpu", weights_only=True)
             if saved["step"] == json.loads((checkpoint / "manifest.json").read_text())["step"]:
-                note(f"applying {run / FINAL_CHANGES}, which has what hooks have changed after the last checkpoint")
+                note(
+                    f"applying {run / FINAL_CHANGES}, which has what hooks have changed after the "
+                    "last checkpoint"
+                )
                 return dict(saved["tensors"])
     return {}
 
@@ -78,12 +93,16 @@ def final_changes(path: Path) -> dict[str, torch.Tensor]:
 def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = "") -> None:
     """`mismatch` and `prefix` are the settings init.mismatch and init.prefix."""
     prefix = prefix and prefix.removesuffix(".") + "."
-    saved = {plain_name(name).replace("%2F", "/"): value for name, value in read(path, prefix).items()}
+    saved = {
+        plain_name(name).replace("%2F", "/"): value for name, value in read(path, prefix).items()
+    }
     # The globals of the file that a checkpoint holds are not restored here.
     saved = {name: value for name, value in saved.items() if not name.startswith(GLOBAL)}
     supplied = load_checkpoint_extras(model, saved, path, strict=mismatch == "refuse")
     state = model.state_dict(keep_vars=True)
-    described = tuple(plain_name(name) + "." for name, value in state.items() if is_description(name, value))
+    described = tuple(
+        plain_name(name) + "." for name, value in state.items() if is_description(name, value)
+    )
     saved = without_prefix(saved, {plain_name(name) for name in state}, plain_name(prefix))
     fitting, unfit = {}, []
     for name, target in state.items():
@@ -98,27 +117,52 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
                 unfit.append(f"{name} {list(value.shape)}")
                 continue
         fitting[name] = value
-    loaded = {id(value) for name, value in state.items() if name in fitting or plain_name(name) in supplied}
+    loaded = {
+        id(value)
+        for name, value in state.items()
+        if name in fitting or plain_name(name) in supplied
+    }
     if not path.endswith(PYTORCH_FORMATS):
         loaded |= computed_entries(model, state)
-    missing = [name for name, value in state.items() if id(value) not in loaded and not is_optional(name, value)]
-    extra = [name for name, value in saved.items() if not (is_description(name, value) or name.startswith(described))]
-    parts = ("missing or mismatched", missing), ("other shapes in the file", unfit), ("unexpected", extra)
+    missing = [
+        name
+        for name, value in state.items()
+        if id(value) not in loaded and not is_optional(name, value)
+    ]
+    extra = [
+        name
+        for name, value in saved.items()
+        if not (is_description(name, value) or name.startswith(described))
+    ]
+    parts = (
+        ("missing or mismatched", missing),
+        ("other shapes in the file", unfit),
+        ("unexpected", extra),
+    )
     if problems := "; ".join(f"{kind}: {listing(names)}" for kind, names in parts if names):
-        if not tolerated(mismatch, missing, model, len(state)) or not any(map(torch.is_tensor, fitting.values())):
+        if not tolerated(mismatch, missing, model, len(state)) or not any(
+            map(torch.is_tensor, fitting.values())
+        ):
             advice = "check the model and init.prefix, or set init.mismatch=new_slots"
             hint = SAME_MODEL if mismatch == "refuse" else advice
             raise LockstepError(f"'{path}' does not match the model: {problems}", hint, CHECKPOINT)
-        note(f"weights of '{path}': parameters without a match keep their initial values; {problems}")
+        note(
+            f"weights of '{path}': parameters without a match keep their initial values; {problems}"
+        )
     model.load_state_dict({**state, **fitting}, strict=False)
 
 
 def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
-    """The ids of tensors that state_dict() adds itself, such as persistent metric states. Checkpoints lack them."""
+    """The ids of tensors that state_dict() adds itself, such as persistent metric states.
+    Checkpoints lack them."""
     own = {id(each) for each in (*model.parameters(), *model.buffers())}
     if not {id(each) for each in model.parameters()} <= set(map(id, state.values())):
         return set()  # the others may stand for parameters
-    return {id(value) for name, value in state.items() if id(value) not in own and not name.endswith(EXTRA_STATE)}
+    return {
+        id(value)
+        for name, value in state.items()
+        if id(value) not in own and not name.endswith(EXTRA_STATE)
+    }
 
 
 def is_optional(name: str, value: Any) -> bool:
@@ -137,18 +181,31 @@ def tolerated(mismatch: str, missing: list[str], model: nn.Module, tensors: int)
 def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict[str, Any]:
     if not prefix:
         heads = {
-            name[: i + 1] for name in saved for i, char in enumerate(name) if char == "." and name[i + 1 :] in wanted
+            name[: i + 1]
+            for name in saved
+            for i, char in enumerate(name)
+            if char == "." and name[i + 1 :] in wanted
         }
-        matches = {each: sum(each + name in saved for name in wanted) for each in sorted({"", *heads})}
+        matches = {
+            each: sum(each + name in saved for name in wanted) for each in sorted({"", *heads})
+        }
         prefix, *equals = [each for each in matches if matches[each] == max(matches.values())]
         if rivals := [each for each in equals if not each.startswith(prefix)]:
-            message = f"the weights contain the model more than once, under the prefixes {listing([prefix, *rivals])}"
-            raise LockstepError(message, f"select one, for example with --set init.prefix={prefix}", CHECKPOINT)
+            message = (
+                "the weights contain the model more than once, under the prefixes "
+                f"{listing([prefix, *rivals])}"
+            )
+            raise LockstepError(
+                message, f"select one, for example with --set init.prefix={prefix}", CHECKPOINT
+            )
     return {name[len(prefix) :]: value for name, value in saved.items() if name.startswith(prefix)}
 
 
-def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, strict: bool) -> set[str]:
-    """Takes from `saved` what only a checkpoint has. Returns the names of the variables that need nothing more."""
+def load_checkpoint_extras(
+    model: nn.Module, saved: dict[str, Any], path: str, strict: bool
+) -> set[str]:
+    """Takes from `saved` what only a checkpoint has. Returns the names of the variables that need
+    nothing more."""
     share = saved.pop(SHARE, None)
     fingerprints = saved.pop(FINGERPRINTS, None)
     keys = set() if fingerprints is None else set(fingerprints[:, 0].tolist())
@@ -162,7 +219,12 @@ def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, s
             variable.set_words(saved.pop(name + BITS) / share)
         elif name in saved and variable.in_place and (current is None or not variable.persistent):
             variable.set(saved.pop(name))
-        elif name not in saved and current is not None and variable.persistent and name_key(variable) in keys:
+        elif (
+            name not in saved
+            and current is not None
+            and variable.persistent
+            and name_key(variable) in keys
+        ):
             constants.append(variable)
         else:
             continue
@@ -170,10 +232,15 @@ def load_checkpoint_extras(model: nn.Module, saved: dict[str, Any], path: str, s
     if constants and (names := changed(constants, fingerprints)):
         raise other_constants(names, f"'{path}'")
     if strict and len(constants) < len(keys):
-        raise LockstepError(f"'{path}' was trained with frozen tensors that the model lacks", SAME_MODEL, CHECKPOINT)
+        raise LockstepError(
+            f"'{path}' was trained with frozen tensors that the model lacks", SAME_MODEL, CHECKPOINT
+        )
     return supplied
 
 
 def other_constants(names: list[str], origin: str) -> LockstepError:
-    message = f"the frozen tensors {listing(names)} differ from those of {origin}; checkpoints do not store them"
+    message = (
+        f"the frozen tensors {listing(names)} differ from those of {origin}; checkpoints do not "
+        "store them"
+    )
     return LockstepError(message, SAME_MODEL, CHECKPOINT)

@@ -1,4 +1,5 @@
-"""The Spack package, for Spack 1.0 or newer. It builds the committed state of the checkout that contains this file."""
+"""The Spack package, for Spack 1.0 or newer. It builds the committed state of the checkout that
+contains this file."""
 
 from pathlib import Path
 
