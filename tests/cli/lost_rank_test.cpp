@@ -57,7 +57,8 @@ TEST_P(LostRank, paused_ends_the_job_and_is_named) {
   Ran ran;
   with_growing_margin([&](int factor) {
     ran = lose("STOP", 3 * factor);
-    return ran.output.find("signal sent") != std::string::npos;
+    // The signal follows the first steps, which a deadline may have prevented.
+    return missed_deadline_if(ran.output.find("signal sent") == std::string::npos);
   });
   EXPECT_EQ(ran.code, 0) << "the job hung";
   EXPECT_NE(ran.output.find("ended with 4 after"), std::string::npos) << ran.output;

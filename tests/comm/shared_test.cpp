@@ -101,7 +101,7 @@ TEST(SharedMemory, a_rank_that_stays_away_is_named_when_the_deadline_expires) {
     const Error error = failure_without_rank_2(0.2 * factor);
     EXPECT_EQ(error.fault(), Fault::communication);
     text = error.what();
-    return text.find("sequence 2") != std::string::npos && text.find("rank 2") != std::string::npos;
+    return timing_of_healthy_ranks(text);
   });
   for (const char* part : {"shared-memory all-reduce", "sequence 2", "bucket 7", "400000 bytes", "rank 2"}) {
     EXPECT_NE(text.find(part), std::string::npos) << part << " in: " << text;

@@ -104,7 +104,7 @@ TEST(Deadline, late_rank_is_named_with_operation_sequence_bucket_bytes_and_secon
       });
       EXPECT_EQ(error.fault(), Fault::communication);
       what = error.what();
-      return what.find(named) != std::string::npos;
+      return timing_of_healthy_ranks(what);
     });
     EXPECT_NE(what.find(named), std::string::npos) << what;
     ASSERT_TRUE(what.starts_with(waited)) << what;
@@ -140,7 +140,7 @@ TEST(Deadline, other_operation_at_the_same_sequence_is_told) {
     });
     EXPECT_EQ(error.fault(), Fault::communication);
     what = error.what();
-    return what == expected;
+    return timing_of_healthy_ranks(what);
   });
   EXPECT_EQ(what, expected);
 }

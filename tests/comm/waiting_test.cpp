@@ -96,7 +96,7 @@ TEST_P(DeadlineOf, names_the_operation_and_the_rank_that_stayed_away) {
   std::string what;
   with_growing_margin([&](int factor) {
     what = told(GetParam().schedule, GetParam().work, 0.25 * factor);
-    return what.find(named) != std::string::npos;
+    return timing_of_healthy_ranks(what);
   });
   EXPECT_EQ(what.find(GetParam().report), 0U) << what;
   EXPECT_NE(what.find(named), std::string::npos) << what;

@@ -3,6 +3,8 @@
 
 #include <chrono>
 #include <functional>
+#include <iostream>
+#include <string_view>
 #include <thread>
 
 namespace lockstep {
@@ -22,12 +24,28 @@ inline bool eventually(const std::function<bool()>& condition) {
   return true;
 }
 
-/// For a test that needs a real duration to exceed the machine's own delays, such as a deadline that only the
-/// planted fault may miss. Calls `attempt` with 1, 4, 16 and 64 as the factor for that duration, until it
-/// returns true. The caller then checks the result of the last attempt.
-inline void with_growing_margin(const std::function<bool(int factor)>& attempt) {
-  for (const int factor : {1, 4, 16, 64})
-    if (attempt(factor)) return;
+/// The result of an attempt of with_growing_margin().
+enum class Timing { on_time, missed_deadline };
+
+inline Timing missed_deadline_if(bool was_late) {
+  return was_late ? Timing::missed_deadline : Timing::on_time;
+}
+
+/// For a test that plants a late rank at its second collective. Returns missed_deadline if the error `text`
+/// shows that a deadline has expired at the first collective, or for a second rank.
+inline Timing timing_of_healthy_ranks(std::string_view text) {
+  const auto has = [&](std::string_view part) { return text.find(part) != std::string_view::npos; };
+  return missed_deadline_if(has("(sequence 1,") || has("for ranks "));
+}
+
+/// For a test whose durations must exceed the machine's own delays. Calls `attempt` with 1 as the factor of
+/// those durations. Only after a missed deadline does it print a line and repeat, with 4, 16 and 64. The
+/// attempt must judge only the timing; the caller checks the result of the last attempt.
+inline void with_growing_margin(const std::function<Timing(int factor)>& attempt) {
+  constexpr int kLargestFactor = 64;
+  for (int factor = 1; attempt(factor) == Timing::missed_deadline && factor < kLargestFactor; factor *= 4) {
+    std::cout << "repeating with a margin of " << 4 * factor << " after a missed deadline\n";
+  }
 }
 
 }  // namespace lockstep

@@ -1,9 +1,9 @@
 """Fixtures for the tests of PyTorch models. LOCKSTEP_PROGRAM names the executable, LOCKSTEP_DEVICE
 cpu or cuda."""
 
-import contextlib
 import os
 import subprocess
+import warnings
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -18,21 +18,23 @@ HUNG_S = 1800  # no healthy wait comes near it, even on an overloaded machine
 
 os.environ["LOCKSTEP_TEST_STRICT"] = "1"  # see python/lockstep/_base/swallowed.py
 
-collect_ignore = (
-    ["gpu/test_gpu_train.py"] * (DEVICE != "cuda")
-    if "SIMULATED_GPU_BUILD" in os.environ
-    else ["gpu"]
-)
+if "SIMULATED_GPU_BUILD" not in os.environ:
+    collect_ignore = ["gpu"]
+elif DEVICE != "cuda":
+    collect_ignore = ["gpu/test_gpu_train.py"]
 
 pytest.register_assert_rewrite("checked", "harness")
+
+
+def selects_whole_files(config):
+    names_cases = any("::" in argument for argument in config.args)
+    return not names_cases and "LOCKSTEP_DRAWS" not in os.environ
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(config, items):
     """Marks the cases of tests/slow.txt."""
-    whole_files = (
-        not any("::" in argument for argument in config.args) and "LOCKSTEP_DRAWS" not in os.environ
-    )
+    whole_files = selects_whole_files(config)
     for line in (ROOT / "tests/slow.txt").read_text().splitlines():
         if not line.startswith("test_"):
             continue
@@ -72,13 +74,27 @@ def launch(command, cwd, ranks=1, status=0, env=None):
     return done.stdout
 
 
+class MissedDeadline(AssertionError):
+    """The machine was too slow for a duration that the test had chosen."""
+
+
+def require_on_time(is_on_time, what):
+    """Makes with_growing_margin() repeat the attempt, unless `is_on_time` holds."""
+    if not is_on_time:
+        raise MissedDeadline(what)
+
+
 def with_growing_margin(attempt):
-    """For a test that needs a real duration to exceed the machine's own delays, such as a deadline
-    that only the planted fault may miss. Calls `attempt` with 1, 4 and 16 as the factor for that
-    duration, until it passes."""
+    """Returns `attempt(factor)`, for a test whose durations must exceed the machine's own delays.
+
+    The factor of those durations is 1. Only after a MissedDeadline does it grow to 4 and 16, with a
+    warning in pytest's summary. Any other failure ends the test at once.
+    """
     for factor in 1, 4:
-        with contextlib.suppress(AssertionError):
+        try:
             return attempt(factor)
+        except MissedDeadline as missed:
+            warnings.warn(f"repeating with a margin of {4 * factor}: {missed}", stacklevel=2)
     return attempt(16)
 
 

@@ -168,7 +168,9 @@ class History:
             self.whole[copy] = self.whole[path]
 
     def train(self, finder, first):
-        saves = Saves(self.place, types.SimpleNamespace(command=["train.py"], checkpoints="out"))
+        saves = Saves(
+            self.place, types.SimpleNamespace(command=["train.py"], checkpoints="out"), None, print
+        )
         recorder = Recorder(finder, saves, self.run)
         recorder.begin()
         self.launches += 1

@@ -7,7 +7,7 @@ from pathlib import Path
 import torch
 import torch._dynamo  # torch.optim imports it; this way the fork server has it too
 import torch.distributed.run
-from conftest import PROGRAM, launch
+from conftest import PROGRAM, launch, require_on_time
 
 SCRIPTS = Path(__file__).parent / "scripts"
 # The start of a script. It trains with `step()`.
@@ -31,6 +31,14 @@ def step():
     optimizer.step()
     return loss.item()
 """
+
+
+def require_step_within(run, limit_ms):
+    """Requires that the machine has kept the mean time of the run's timed steps below a limit."""
+    lines = map(json.loads, (run / "metrics.jsonl").read_text().splitlines())
+    times = [line["step_ms"] for line in lines if "step_ms" in line and line["step"] > 3]
+    mean_ms = sum(times) / len(times)
+    require_on_time(mean_ms < limit_ms, f"a step took {mean_ms:.0f} ms, over {limit_ms:.0f} ms")
 
 
 class Scripts:

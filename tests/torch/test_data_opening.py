@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 import torch
-from conftest import with_growing_margin
-from harness import Plain, assert_weights, hashes
+from conftest import require_on_time, with_growing_margin
+from harness import Plain, assert_weights, hashes, overrides
 
 CACHE = """
     import time
@@ -29,7 +29,12 @@ def test_rank_0_builds_the_cache_for_longer_than_the_deadline(project, monkeypat
             (project.path / each).unlink(missing_ok=True)
         shutil.rmtree(project.path / "run", ignore_errors=True)
         project.write(CACHE, f"WAIT = {3 * factor}")
-        project.train(f"run.deadline_s={2 * factor}", "model.torch.workers=1", ranks=3)
+        settings = overrides([f"run.deadline_s={2 * factor}", "model.torch.workers=1"])
+        log = project("train", "net.yaml", "--run-dir", "run", *settings, ranks=3, status=None)
+        # A deadline that expires while the cache is being built is the fault under test.
+        if "<opens train>" not in log or (project.path / "train").exists():
+            require_on_time(" waited " not in log, "a rank has missed the deadline")
+        assert project.read("run/outcome.json")["status"] == "done", log
 
     with_growing_margin(train)
     assert_weights(project.weights(), Plain(project).train())

@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from conftest import with_growing_margin
+from conftest import require_on_time, with_growing_margin
 from harness import Plain, assert_weights
 
 COUNTING = """
@@ -92,7 +92,8 @@ def test_load_balancing_keeps_counters_statistics_and_weights(project):
         straggler = f"debug={{straggler_rank: 0, straggler_factor: 5, step_ms: {5 * factor}}}"
         settings = "batch.global=32", "batch.balance=true", "model.torch.workers=1", straggler
         split = project.train(*settings, run=f"run-{factor}", ranks=2)["microbatches_per_rank"]
-        assert split[0] < 4 and sum(split) == 8
+        assert sum(split) == 8
+        require_on_time(split[0] < 4, "the other rank was as slow as the straggler")
         return project.weights(f"run-{factor}")
 
     torch.testing.assert_close(

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 import torch
-from conftest import DEVICE, with_growing_margin
+from conftest import DEVICE
 from harness import Plain, adamw, assert_weights, hashes
 
 UNUSUAL = """
@@ -244,11 +244,8 @@ def test_compiled_blocks_overlap_communication(project):
             0 < start - each["ts"] < 0.9 * each["dur"] for start in starts for each in passes
         )
 
-    def compiled(factor):
-        assert overlaps("model.torch.compile=true", 0.1 * factor)
-
     assert not overlaps("exchange.overlap=false", 0.1)
-    with_growing_margin(compiled)
+    assert overlaps("model.torch.compile=true", 0.4)
     assert "<compiled>" in project.log
     assert_weights(project.weights(), expected)
 

@@ -9,7 +9,7 @@ import textwrap
 
 import pytest
 from checked import contents
-from conftest import REDIRECT_LIBRARY, launch, with_growing_margin
+from conftest import REDIRECT_LIBRARY, launch, require_on_time, with_growing_margin
 
 # A correct script, with a place for code before its training and one in its signal handler.
 TRAINING = """
@@ -259,6 +259,7 @@ def test_script_that_trains_on_is_ended_at_the_time_limit(check, tmp_path):
 
     def attempt(factor):
         lines = check("-n1", f"--time-limit={0.1 * factor}", "--", "train.py", status=1)
+        require_on_time("has made no step" not in lines["log"], "the first step came too late")
         assert lines["FAILED"] == [f"time: the check has not finished within {0.1 * factor:g} min"]
 
     with_growing_margin(attempt)

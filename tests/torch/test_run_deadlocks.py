@@ -172,7 +172,8 @@ def requests_of_a_report(ranks, path, report):
         options = SimpleNamespace(deadline_s=1, command=["train.py"], settings={})
         printed = []
         directory = SimpleNamespace(path=path, print=printed.append)
-        watch = hangs.Hangs(options, groups, directory, SimpleNamespace(count=0))
+        server = SimpleNamespace(connection=lambda: contextlib.nullcontext(store))
+        watch = hangs.Hangs(options, groups, directory, SimpleNamespace(count=0), server)
         watch.failed_at = hangs.traceback.extract_stack()
         start.wait()
         return [*filter(None, [report(watch, store)]), *printed]
@@ -189,8 +190,7 @@ def at_the_deadline(watch, store):
 
 
 def after_an_error(watch, store):
-    server = SimpleNamespace(connection=lambda: contextlib.nullcontext(store))
-    return watch.explain(LockstepError("timed out", "", COMMUNICATION), server).message
+    return watch.explain(LockstepError("timed out", "", COMMUNICATION)).message
 
 
 @pytest.mark.parametrize("report", [at_the_deadline, after_an_error])

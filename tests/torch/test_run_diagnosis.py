@@ -440,7 +440,10 @@ def test_a_long_run_keeps_a_bounded_number_of_step_ends(monkeypatch, tmp_path):
     saves = importlib.import_module("lockstep._run.restart.saves")
     monkeypatch.setattr(saves, "MOST_STEP_ENDS", 64)
     record = saves.Saves(
-        saves.Place(str(tmp_path)), SimpleNamespace(command=["train.py"], checkpoints="out")
+        saves.Place(str(tmp_path)),
+        SimpleNamespace(command=["train.py"], checkpoints="out"),
+        None,
+        print,
     )
     monkeypatch.setattr(saves, "now", lambda: record.steps + 0.25)
     for _ in range(1000):

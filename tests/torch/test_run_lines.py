@@ -3,7 +3,7 @@ machine is busy."""
 
 import pytest
 from conftest import with_growing_margin
-from scripted import DDP_SCRIPT
+from scripted import DDP_SCRIPT, require_step_within
 from test_run_diagnosis import FRAMEWORKS, VIRTUAL
 
 
@@ -14,6 +14,12 @@ def first_line(verdict, directory):
     return line["file"], (directory / line["file"]).read_text().splitlines()[
         line["line"] - 1
     ].strip()
+
+
+def run_within(scripts, step_ms):
+    (scripts.path / "run/metrics.jsonl").unlink(missing_ok=True)
+    scripts.run(ranks=2)
+    require_step_within(scripts.path / "run", step_ms)
 
 
 @pytest.mark.basic
@@ -29,7 +35,7 @@ def test_a_loader_of_the_scripts_own_is_named_with_its_time(scripts, lockstep):
                 step()
             """,
         )
-        scripts.run(ranks=2)
+        run_within(scripts, 1.25 * 50 * factor)
         summary = scripts.read("summary.json")
         verdict = summary["verdict"]
         assert verdict["cause"] == "other" and first_line(verdict, scripts.path) == (
@@ -66,7 +72,7 @@ def test_a_line_that_holds_the_gil_on_one_rank_outweighs_one_that_is_sampled_mor
                     time.sleep({0.03 * factor})
             """,
         )
-        scripts.run(ranks=2)
+        run_within(scripts, 1.25 * 135 * factor)
         verdict = scripts.read("summary.json")["verdict"]
         assert (verdict["cause"], verdict["rank"]) == ("slow_rank", 1) and "usleep" in first_line(
             verdict, scripts.path
@@ -104,6 +110,7 @@ def test_a_model_file_gets_the_same_verdict(project, cause):
         verdict = project.train(
             "train.steps=20", "model.torch.workers=0", "eval.split=none", run=f"run{factor}"
         )["verdict"]
+        require_step_within(project.path / f"run{factor}", 1.5 * 80 * factor)
         file, text = first_line(verdict, project.path)
         assert (verdict["cause"], file) == (cause, "net.py") and text.startswith(
             "time.sleep(SECONDS"

@@ -252,7 +252,7 @@ def test_loss_on_a_gpu_is_read_only_after_its_copy_has_arrived(monkeypatch):
     monkeypatch.setattr(
         torch.cuda, "current_stream", lambda _: SimpleNamespace(record_event=lambda: event)
     )
-    losses = _loss.Loss(SimpleNamespace(others=(), count=2))
+    losses = _loss.Loss(SimpleNamespace(others=(), count=2), print)
     losses.before_backward(torch.tensor(3.0).as_subclass(OnGpu), None)
     value = losses.take(None)
     assert value() is None

@@ -165,9 +165,10 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
     ]
     world = SimpleNamespace(place=SimpleNamespace(rank=0, size=1), call=lambda *_: None)
     options = SimpleNamespace(name="train", steps=0, tensorboard=False)
-    log = step_log.StepLog(tmp_path, world, options, step_log.Progress(None, 0, 0))
+    progress = step_log.Progress(None, 0, SimpleNamespace(rank=0, print=print), None)
+    log = step_log.StepLog(tmp_path, world, options, progress)
     for step in range(1, 6):
-        log.record(step, SimpleNamespace(param_groups=groups))
+        log.after_step(step, SimpleNamespace(param_groups=groups))
     log.flush()  # as the supervising thread does
     assert not waits and len((tmp_path / "metrics.jsonl").read_text().splitlines()) == 3
     log.close("done", {})

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
-from conftest import HUNG_S, PROGRAM, ROOT, launch, with_growing_margin
+from conftest import HUNG_S, PROGRAM, ROOT, launch, require_on_time, with_growing_margin
 
 STEP = """
 import json, os, sys, time, torch
@@ -61,7 +61,9 @@ def test_a_delay_before_step_1_is_charged_to_its_part(scripts, part):
         python.chmod(0o755)
         scripts.run("-n", "2", "train.py", part, delay_s)
         parts = scripts.read("summary.json")["startup_s"]
-        assert max(parts, key=parts.get) == part and parts[part] > 0.9 * delay_s, parts
+        assert parts[part] > 0.9 * delay_s, parts
+        require_on_time(sum(parts.values()) < 2 * delay_s, f"the start took too long: {parts}")
+        assert max(parts, key=parts.get) == part, parts
 
     warm, scripts.python = scripts.python, python
     with_growing_margin(attempt)

@@ -7,7 +7,6 @@ import time
 from pathlib import Path
 
 import pytest
-from conftest import with_growing_margin
 from scripted import DDP_SCRIPT
 
 HOST = socket.gethostname()
@@ -212,7 +211,7 @@ def test_a_slow_loader_that_delivers_is_no_hang(scripts):
         "num_workers=1)"
     )
     scripts.write(DDP_SCRIPT, SHORTEN, "step(); shorten_deadline(4)", f"for _ in {loader}: pass")
-    with_growing_margin(lambda _: scripts.run(*DEADLINE))
+    assert "made no progress" not in scripts.run(*DEADLINE)
 
 
 def test_timeout_of_the_script_ends_the_job_with_a_report(scripts):

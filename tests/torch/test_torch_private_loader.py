@@ -37,9 +37,11 @@ def test_the_sampler_of_an_iterator():
 def test_the_wait_for_a_batch_is_recognised(monkeypatch):
     iterator, awaited = iter(torch.utils.data.DataLoader(range(2), num_workers=1)), []
     get = iterator._data_queue.get
-    spy = lambda **options: (
-        awaited.append(private.awaited_batch(sys._getframe(1))) or get(**options)
-    )  # noqa: E731
+
+    def spy(**options):
+        awaited.append(private.awaited_batch(sys._getframe(1)))
+        return get(**options)
+
     monkeypatch.setattr(iterator._data_queue, "get", spy)
     assert (
         len(list(iterator)) == len(set(awaited) - {None}) == 2
@@ -55,9 +57,11 @@ def test_the_workers_are_found_from_a_call_of_the_iterator(monkeypatch):
         [],
     )
     get = iterator._data_queue.get
-    spy = lambda **options: (
-        found.extend(private.worker_processes(sys._getframe(1))) or get(**options)
-    )  # noqa: E731
+
+    def spy(**options):
+        found.extend(private.worker_processes(sys._getframe(1)))
+        return get(**options)
+
     monkeypatch.setattr(iterator._data_queue, "get", spy)
     assert {next(iterator)} == {each.pid for each in found} and private.worker_processes(
         sys._getframe()

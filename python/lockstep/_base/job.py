@@ -44,6 +44,11 @@ _current: Job | None = None
 default_settings: dict[str, str] = {}  # of init(): those of `lockstep run --set`
 
 
+def has_optimizers() -> bool:
+    """Returns whether this process has a job with a DistributedOptimizer."""
+    return _current is not None and bool(_current.optimizers)
+
+
 def current() -> Job | None:
     """A worker that multiprocessing has spawned belongs to the job of its parent."""
     global _current

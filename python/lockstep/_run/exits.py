@@ -1,5 +1,4 @@
-"""What the interpreter does when a program ends. `lockstep run` must do it earlier, while the ranks
-are connected."""
+"""Performs the steps of Python's shutdown early, while the ranks are still connected."""
 
 from __future__ import annotations
 
@@ -18,28 +17,32 @@ from .._base.swallowed import swallowed
 exit_at_once = os._exit  # the launcher replaces that name while the script runs
 
 
+# The script may have closed or replaced a standard stream.
+STREAM_ERRORS = (AttributeError, OSError, RuntimeError, ValueError)
+
+
 def status_of(ending: SystemExit) -> int:
-    """The exit status that a parent process would see."""
+    """Returns the exit status that a parent process would see."""
     if isinstance(ending.code, int):
         return ending.code % 256
     return 0 if ending.code is None else 1
 
 
 def print_message(ending: SystemExit) -> None:
-    """That of sys.exit("message")."""
+    """Prints the text of sys.exit("text"), as the interpreter does."""
     if ending.code is not None and not isinstance(ending.code, int):
-        with swallowed(AttributeError, OSError, ValueError):  # closed or replaced by the script
+        with swallowed(*STREAM_ERRORS):
             sys.stderr.write(f"{ending.code}\n")
 
 
 def flush_streams() -> None:
     for stream in sys.stdout, sys.stderr:
-        with swallowed(AttributeError, OSError, RuntimeError, ValueError):
-            # closed or replaced by the script
+        with swallowed(*STREAM_ERRORS):
             stream.flush()
 
 
 def flush_files() -> None:
+    """Flushes every open file of the process, because an abort would lose its buffer."""
     for each in gc.get_objects():
         if type(each) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
             with contextlib.suppress(OSError, ValueError):
@@ -50,7 +53,7 @@ def shut_down() -> None:
     """Waits for the script's threads, and calls its exit handlers."""
     vars(threading)["_shutdown"]()
     with contextlib.suppress(SystemExit), swallowed():
-        # Python 3.9 raises a handler's error again after printing it
+        # Python 3.9 raises a handler's error again after printing it.
         atexit._run_exitfuncs()
 
 
@@ -74,8 +77,7 @@ def end_fork(raised: BaseException | None) -> NoReturn:
 
 
 class ExceptHook:
-    """The default of sys.excepthook. It is silent about the error that Lockstep reports, whichever
-    hook calls it."""
+    """Replaces the default of sys.excepthook, and omits the error that Lockstep itself reports."""
 
     def __init__(self) -> None:
         self.default = sys.excepthook
@@ -88,9 +90,9 @@ class ExceptHook:
             self.default(kind, error, frames)
 
     def clean_up(self, raised: BaseException) -> None:
-        """Saves what the script's hook, threads, logs and trackers would save when Python exits
-        after an error."""
-        flush_files()  # first too, because the job ends after a few seconds
+        """Calls the script's exception hook and exit handlers, as Python does after an error."""
+        # Files are also flushed first, because a timer aborts the job if the hooks take long.
+        flush_files()
         self.reported = raised
         if not isinstance(raised, SystemExit):
             with contextlib.suppress(SystemExit), swallowed(TypeError):

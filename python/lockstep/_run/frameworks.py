@@ -21,7 +21,7 @@ CREATES_STATE = "torch.distributed.checkpoint.state_dict"
 NEAR_FRAMES = 13  # enough for the wrappers around a DataLoader's __next__()
 
 AT_A_STOP = "when lockstep.should_stop() returns True"
-# A framework comes before those that it may use for its steps.
+# The first match counts, so a framework precedes the libraries that it uses for its steps.
 HOW_TO_SAVE = (
     (TRANSFORMERS, "set enable_jit_checkpoint=True in TrainingArguments (transformers 5)"),
     (LIGHTNING, "set save_on_exception=True in ModelCheckpoint (Lightning 2.5.3)"),
@@ -68,8 +68,10 @@ def _callers(depth: int | None = None) -> set[str]:
 
 
 def _trainer(modules: tuple[str, ...], method: str) -> Any:
-    """Reading a frame's variables keeps their values alive, so this reads only that of the public
-    method."""
+    """Returns the `self` of a running call of `method` in one of the modules, or None.
+
+    Reading a frame's variables keeps their values alive, so no other frame is read.
+    """
     for frame, _ in traceback.walk_stack(sys._getframe()):
         if frame.f_code.co_name == method and frame.f_globals.get("__name__") in modules:
             return frame.f_locals.get("self")
@@ -77,27 +79,30 @@ def _trainer(modules: tuple[str, ...], method: str) -> Any:
 
 
 def loader_looks_ahead() -> bool:
-    """Call it while a batch is read. Accelerate reads the next batch before it yields one."""
+    """Returns whether Accelerate, which reads one batch ahead, is reading the current batch."""
     return LOOKS_AHEAD in _callers(NEAR_FRAMES)
 
 
 def is_creating_state() -> bool:
-    """get_state_dict() and set_state_dict() make an optimizer create its state with a step that
-    changes no weight."""
+    """Returns whether the current optimizer step only serves to create the optimizer's state.
+
+    get_state_dict() and set_state_dict() make such a step, which changes no weight.
+    """
     return CREATES_STATE in sys.modules and CREATES_STATE in _callers()
 
 
 def remaining_steps() -> int | None:
-    """Call it at the end of a step, which the frameworks have then not yet counted. A plain loop
-    gives None."""
+    """Returns how many steps the framework plans after this one, or None if that is unknown.
+
+    Call it at the end of a step, when the frameworks have not yet counted that step.
+    """
+    # Another release may lack an attribute, and training without an end has infinite steps.
     with swallowed(AttributeError, TypeError, OverflowError):
-        # another release, or training without an end
         if (trainer := _trainer(TRANSFORMERS, "train")) is not None:
             return max(int(trainer.state.max_steps - trainer.state.global_step) - 1, 0)
+        trainer = _trainer(LIGHTNING, "fit")
         # With manual optimization, Lightning cannot know how often the module steps.
-        if (
-            trainer := _trainer(LIGHTNING, "fit")
-        ) is not None and trainer.lightning_module.automatic_optimization:
+        if trainer is not None and trainer.lightning_module.automatic_optimization:
             left = int(trainer.estimated_stepping_batches - trainer.global_step) - 1
             return left if left >= 0 else None
     return None

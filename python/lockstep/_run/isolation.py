@@ -1,4 +1,4 @@
-"""Keeps an error in one observer of the script from ending the training, or the other observers."""
+"""Keeps an error in one measurement from ending the training or the other measurements."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from .._base.swallowed import raise_if_own_bug
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# Other exceptions come from the script's signal handlers, which may run at any point.
+# The errors that a measurement can cause. Other exceptions come from the script's signal handlers,
+# which may run at any point, and must reach the script.
 FAULTS = (
     ArithmeticError,
     AssertionError,
@@ -23,26 +24,27 @@ FAULTS = (
 )
 
 
-class Observer:
-    """After an error in one of its `isolated` methods, they all do nothing and return None."""
+class Isolated:
+    """A measurement that may fail. After an error, its `isolated` methods only return None."""
 
-    subject = ""  # what it observes, for the warning
-    failure = ""
-    warn: Callable[[str], None] = staticmethod(print)  # the launcher sets it for all observers
+    subject = ""  # what it measures, for the warning
+
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self.warn = warn
+        self.failure = ""  # why it has stopped
 
     def give_up(self, error: Exception) -> None:
+        """Stops the measurement with a warning."""
         raise_if_own_bug(error)
         self.failure = repr(error)
-        Observer.warn(
-            f"warning: {self.subject} will no longer be recorded, because of {self.failure}"
-        )
+        self.warn(f"warning: {self.subject} will no longer be recorded, because of {self.failure}")
 
 
 def isolated(method: F) -> F:
-    """Decorates a method of an Observer that calls no code of the script."""
+    """Decorates a method of an Isolated. The method must call no code of the script."""
 
     @functools.wraps(method)
-    def guarded(self: Observer, *arguments: Any) -> Any:
+    def guarded(self: Isolated, *arguments: Any) -> Any:
         if self.failure:
             return None
         try:

@@ -24,8 +24,8 @@ from .check.probe import Probe
 from .distributed import backend, compression, ddp, gpu_setup, rendezvous
 from .distributed.groups import Groups
 from .frozen import use as frozen
-from .isolation import Observer
 from .nonfinite.watch import Watch
+from .observers import Observers
 from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
@@ -47,7 +47,8 @@ INTERVAL_S = 0.25  # between two rounds of a supervising thread
 
 
 def run_script(early: Early) -> int:
-    """Returns the exit code. A failure ends the whole job instead."""
+    """Runs the script under supervision, and returns the exit code. A failure ends the whole
+    job."""
     return Launcher(early).run()
 
 
@@ -59,60 +60,68 @@ class Launcher:
         self.options = options = early.options
         self.startup = Startup(early)
         self.probe = Probe.if_checked()
-        self.groups = Groups(early.connect())
-        self.ranks = self.groups.world.place.size
-        self.directory = RunDirectory(options, self.groups)
-        self.ended = threading.Event()  # the script, on this rank
+        self.groups = groups = Groups(early.connect())
+        self.ranks = groups.world.place.size
+        self.observers = observers = Observers()
+        self.directory = directory = RunDirectory(options, groups, observers)
+        self.ended = threading.Event()  # is set once the script has ended on this rank
         self.all_ended = threading.Event()
-        self.stop = Stop(self.groups, self.directory)
+        self.stop = Stop(groups, directory, observers)
         self.steps = Steps()
         self.except_hook = exits.ExceptHook()
         self.threads: list[threading.Thread] = []
-        Observer.warn = self.directory.print
-        self.restart = Restart(options, self.groups, self.directory)
+        self.restart = Restart(options, groups, directory, observers)
         try:
-            self.store = rendezvous.prepare(options, self.groups, self.directory)
+            self.store = rendezvous.prepare(options, groups, directory)
         except Exception as raised:
-            self.directory.abort(as_error(raised, COMMUNICATION))
-        self.usage = Usage(options, self.groups, self.directory, self.stop, self.restart)
-        self.directory.announce_end = self.store.announce_end
-        self.hangs = Hangs(options, self.groups, self.directory, self.steps)
-        self.stop.before_abort = lambda: self.hangs.before_abort(self.store)
-        self.drift = Drift(self.groups, self.directory)
-        self.mistakes = Mistakes(self.groups, self.directory, self.drift.models, self.hangs.home)
-        self.progress = Progress(self.steps, options.steps, self.directory.rank)
-        self.nonfinite = Watch(
-            options, self.groups, self.directory, self.progress.samples, self.steps
-        )
-        observers = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
-        self.monitor = Monitor(self.groups, self.directory, self.drift.models, *observers)
-        self.restart.saves.before_save = self.before_save
-        if self.restart.recorder is not None:
-            self.nonfinite.avoid_saves = self.restart.recorder.avoid_saves
-        self.monitor.latest_save = self.restart.latest_save
+            directory.abort(as_error(raised, COMMUNICATION))
+        self.usage = Usage(options, groups, directory, self.stop, self.restart)
+        self.hangs = Hangs(options, groups, directory, self.steps, self.store)
+        self.drift = Drift(groups, directory)
+        models = self.drift.models
+        self.progress = Progress(self.steps, options.steps, directory, observers)
+        samples = self.progress.samples
+        self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
+        self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
+        timed = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
+        self.monitor = Monitor(groups, directory, models, self.restart, *timed)
         try:
-            self.log = StepLog(self.directory.path, self.groups.world, options, self.progress)
+            self.log = StepLog(directory.path, groups.world, options, self.progress)
         except OSError as raised:
-            self.directory.abort(as_error(raised, CONFIG))
-        self.directory.flush_metrics = self.log.flush
+            directory.abort(as_error(raised, CONFIG))
+        observers.members += [
+            self.monitor,  # is first, so that a step's time excludes the other observers
+            *filter(None, [self.probe]),
+            self.restart,
+            self.usage,
+            self.log,
+            self.mistakes,  # reads the samples that the log has just counted
+            self.drift,
+            self.nonfinite,
+            self.hangs,
+            self.store,
+        ]
 
     def run(self) -> int:
+        """Collective. Runs the script with its supervising threads, and returns the exit code."""
         self.guarded(self.install)
-        # a stop must not wait for the copy of --stage
+        # This thread starts first, because a stop must not wait for the copy of --stage.
         self.threads = [self.supervise(self.exchange_rounds)]
         self.guarded(self.prepare)
-        self.threads.append(self.supervise(self.store_rounds))  # a long copy is not a hang
+        # This thread starts after the copy, which it would take for a hang.
+        self.threads.append(self.supervise(self.store_rounds))
         self.guarded(self.execute)
         return self.end()
 
     def end(self) -> int:
-        """Collective, after the script."""
+        """Collective, after the script. Waits for the other ranks, and returns the exit code."""
         self.ended.set()
         for thread in self.threads:
             thread.join()
         return self.guarded(self.finish)
 
     def install(self) -> None:
+        """Installs the patches and hooks through which the components see the script."""
         options = self.options
         job.default_settings.update(options.settings)
         stop.supervisor = self.stop.poll
@@ -120,11 +129,11 @@ class Launcher:
         self.restart.install()
         served_by = backend.install(options, self.groups)
         ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
-        self.steps.install(self.before_step, self.after_step)
+        self.steps.install(self.observers.before_step, self.after_step)
         if options.measures:
             self.progress.install()
             self.monitor.install()
-            self.mistakes.install(self.progress.samples)
+            self.mistakes.install()
         self.stop.install()
         self.startup.install(self.groups.world, self.directory, self.stop)
         is_frozen = frozen.install(
@@ -140,47 +149,31 @@ class Launcher:
         )
 
     def prepare(self) -> None:
+        """Collective. Stages the data, and completes the script's command line."""
         try:
             self.command = self.startup.prepare(self.groups.world, self.restart.command)
         except KeyboardInterrupt:
             self.directory.abort_stopped("SIGINT")
 
-    def before_step(self, completed: int, optimizer: Optimizer) -> None:
-        self.drift.before_step(completed, optimizer)
-        self.restart.before_step(optimizer)
-        if self.probe is not None:
-            self.probe.before_step(completed)
-        self.nonfinite.before_step(completed, optimizer)
-        self.monitor.before_step()
-
-    def before_save(self) -> None:
-        self.nonfinite.before_save()
-        self.monitor.phases.before_save()
-
     def after_step(self, step: int, optimizer: Optimizer) -> None:
+        """Notifies the observers of a step, and then ends the script if it is time to stop."""
         self.directory.step = step
         if step == 1:
             self.startup.after_first_step()
-        self.monitor.after_step(step, optimizer)
-        if self.probe is not None:
-            self.probe.after_step()
-        self.restart.after_step(optimizer)
-        self.usage.after_step(step, optimizer)
-        self.log.record(step, optimizer)
-        self.mistakes.after_step(step, optimizer, self.progress.samples.last)
-        if (own := job.current()) is not None and own.optimizers:
-            self.groups.own_loop = True
-        self.drift.after_step(optimizer)
-        self.nonfinite.after_step(step, optimizer)
+        if not self.groups.own_loop:
+            self.groups.own_loop = job.has_optimizers()
+        self.observers.after_step(step, optimizer)
         compression.after_step(step)
         gpu_setup.after_step(step)
-        if step == 1 and self.options.steps:  # for the forecast of a scaling study
+        if step == 1 and self.options.steps:
+            # A scaling study needs the shapes for its forecast.
             self.log.facts["parameter_shapes"] = ddp.parameter_shapes(self.drift.models)
         if 0 < self.options.steps <= step:
             raise script.Ended
         self.stop.after_step(step)
 
     def execute(self) -> None:
+        """Runs the script until it completes or stops. Raises its error if it fails."""
         with patches.temporarily("os._exit", self.exit_at_once):
             raised = None
             try:
@@ -194,27 +187,26 @@ class Launcher:
             if isinstance(raised, KeyboardInterrupt):
                 self.hangs.leave_script(raised)
                 self.stop.abort("SIGINT")
+            is_accepted = False
             if isinstance(raised, SystemExit):
                 exits.print_message(raised)
-            if raised is not None and not (
-                isinstance(raised, SystemExit) and self.accept(exits.status_of(raised))
-            ):
+                is_accepted = self.accept(exits.status_of(raised))
+            if raised is not None and not is_accepted:
                 raise raised
-            # now, because the script's threads and handlers may still communicate
+            # The script's threads and exit handlers run now, while they can still communicate.
             exits.shut_down()
 
     def accept(self, status: int) -> bool:
-        """Whether this exit status of the script means that it has completed or stopped, rather
-        than failed."""
+        """Returns whether the script's exit status means that it has completed or stopped."""
         if status == STOPPED:
             self.stop.reason = self.stop.reason or f"the script exited with status {STOPPED}"
-        return status in (0, STOPPED) or (
-            status - 128 in stop.SIGNALS and bool(self.stop.cause_of_end())
-        )
+        if status in (0, STOPPED):
+            return True
+        # By the shell's convention, 128 + N means an end by signal N.
+        return status - 128 in stop.SIGNALS and bool(self.stop.cause_of_end())
 
     def exit_at_once(self, status: int) -> NoReturn:
-        """The script's os._exit(). MPI takes a rank that exits without finalising for a lost
-        one."""
+        """Replaces os._exit(). It finalises MPI first, or the other ranks would report a loss."""
         self.directory.flush()
         is_rank = (
             os.getpid() == self.groups.world.process
@@ -227,6 +219,8 @@ class Launcher:
         exits.exit_at_once(status)
 
     def exchange_rounds(self) -> None:
+        """Collective. Exchanges stop requests and statistics until the script has ended
+        everywhere."""
         while True:
             ended = self.stop.exchange(self.ended.is_set(), self.hangs.is_blocked)
             if ended == self.ranks:
@@ -239,12 +233,16 @@ class Launcher:
             if self.ended.is_set():
                 time.sleep(INTERVAL_S / 10)
             self.ended.wait(INTERVAL_S)
-            self.usage.exchange()  # last, so that the next round passes on its stop request
-            self.log.flush()  # before the next round, which may wait for another rank
+            # The memory check comes last, so that the next round passes on its stop request.
+            self.usage.exchange()
+            # The next round may wait for another rank, so the log is written before it.
+            self.log.flush()
         self.all_ended.set()
 
     def store_rounds(self) -> None:
-        interval_s = max(INTERVAL_S, self.ranks / 2000)  # bounds the load on the store
+        """Looks for hangs, drift and mistakes through the store until the script has ended."""
+        # The interval grows with the ranks, to bound the load on rank 0's store.
+        interval_s = max(INTERVAL_S, self.ranks / 2000)
         with contextlib.closing(StackTimer(self.directory.log)) as timer:
             last = False
             while not last:
@@ -258,20 +256,23 @@ class Launcher:
                         self.mistakes.poll(store)
 
     def finish(self) -> int:
-        """Collective."""
-        cause = self.stop.cause_of_end()  # first, because it depends on the script's handlers
+        """Collective. Writes the results of the run, ends MPI, and returns the exit code."""
+        # The cause depends on the script's signal handlers, which the next line removes.
+        cause = self.stop.cause_of_end()
         self.stop.ignore_signals()
         causes = self.groups.world.allgather_object(self.usage.cause(cause))
         reason = MEMORY_STOP if MEMORY_STOP in causes else next(filter(None, causes), "")
-        if self.drift.samples:  # the first rank may have published its last ones only just now
+        if self.drift.samples:
+            # The first rank may have published its last samples only just now.
             with self.store.connection() as store:
                 if store is not None:
                     self.drift.poll(store)
         self.drift.finish(stopped=bool(reason))
         compression.finish()
         nonfinite, divergence = self.nonfinite.finish()
-        status = "failed" if divergence else "stopped" if reason else "done"
-        code = divergence.status if divergence else STOPPED if reason else 0
+        status, code = ("stopped", STOPPED) if reason else ("done", 0)
+        if divergence:
+            status, code = "failed", divergence.status
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
@@ -288,6 +289,7 @@ class Launcher:
         return code
 
     def supervise(self, rounds: Callable[[], None]) -> threading.Thread:
+        """Starts and returns a supervising thread. An error on it ends the job."""
         thread = threading.Thread(
             target=self.guarded, args=(rounds,), name="lockstep " + rounds.__name__, daemon=True
         )
@@ -295,6 +297,7 @@ class Launcher:
         return thread
 
     def guarded(self, work: Callable[[], T]) -> T:
+        """Returns the result of `work`, or ends the job with its error."""
         try:
             return work()
         except BaseException as raised:
@@ -303,11 +306,14 @@ class Launcher:
             self.fail(script.describe(raised, self.groups.failure), raised)
 
     def fail(self, error: LockstepError, raised: BaseException) -> NoReturn:
-        """The first rank to get here reports, and ends the job."""
-        if not self.usage.is_stopping and (reason := self.stop.explains(raised)):
+        """Ends the job because of an error. Only the first rank that fails reports it."""
+        reason = self.stop.explains(raised)
+        if reason and not self.usage.is_stopping:
             self.stop.abort(reason)
         error = gpu_setup.explain(error, self.groups.world.place)
         if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
-            error = self.hangs.explain(error, self.store)
+            error = self.hangs.explain(error)
         on_main = threading.current_thread() is threading.main_thread()
-        self.directory.abort(error, lambda: self.except_hook.clean_up(raised) if on_main else None)
+        self.directory.abort(
+            error, (lambda: self.except_hook.clean_up(raised)) if on_main else None
+        )

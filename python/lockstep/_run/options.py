@@ -6,21 +6,22 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-SCRIPT_FILE = "script.json"  # each launch begins by writing its command there, in the run directory
+# Each launch begins by writing its command to this file of the run directory.
+SCRIPT_FILE = "script.json"
 
 
 @dataclass(frozen=True)
 class Options:
     """The command line of `lockstep run`."""
 
-    name: str  # of the script
-    run_directory: str  # empty: a new one
-    settings: dict[str, str]  # of --set
+    name: str  # the script's name
+    run_directory: str  # empty: create a new directory
+    settings: dict[str, str]  # the values of --set
     compression: dict[str, Any]  # compress.* with the defaults; see tools/script/loop_settings.h
     deadline_s: float
     memory_gib: float
     memory_stop: bool
-    sets_memory_stop: bool  # the value is the user's, not the default
+    sets_memory_stop: bool  # the user has set run.memory_stop
     steps: int  # 0: no limit
     on_nonfinite: str
     cpu_backend: str
@@ -32,8 +33,8 @@ class Options:
     measures: bool  # the patches that only measure are installed
     suggestion: str  # a value for --on-restart, if the script is recognised
     tensorboard: bool
-    hides_cuda: bool  # from MPI: cli/run.cpp has set UCX_MODULES
-    accelerator: bool  # this node may have one
+    hides_cuda: bool  # cli/run.cpp has set UCX_MODULES to keep MPI from starting CUDA
+    accelerator: bool  # this node may have a GPU or another accelerator
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 
     @staticmethod
@@ -41,14 +42,14 @@ class Options:
         fields = json.loads(text)
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
         fields["sets_memory_stop"] = "run.memory_stop" in fields["settings"]
-        # The others are passed on to the collectives.
+        # These settings have their own fields. The remaining ones configure the collectives.
         for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
             fields["settings"].pop(own, None)
         return Options(**fields, command=command)
 
     @property
     def compressor(self) -> str:
-        """Empty without compression."""
+        """Returns the name of the compressor for messages, or "" without compression."""
         if (name := self.settings.get("compress.name", "none")) != "none":
             return name
         return "compress.rules" if "compress.rules" in self.settings else ""

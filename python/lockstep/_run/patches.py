@@ -188,8 +188,7 @@ UNKNOWN = object()  # see BuiltIn
 
 
 def _owner_of(name: str) -> Any:
-    """Returns the module or class that has this attribute. It imports nothing, and raises KeyError
-    instead."""
+    """Returns the module or class that has this attribute. Raises KeyError instead of importing."""
     parts = name.split(".")[:-1]
     known = max(
         count
@@ -200,6 +199,7 @@ def _owner_of(name: str) -> Any:
 
 
 def attribute(name: str) -> Any:
+    """Returns the current value of the attribute with this full name."""
     return getattr(_owner_of(name), name.rpartition(".")[2])
 
 
@@ -220,6 +220,7 @@ def assign(name: str, replacement: object) -> None:
 
 
 def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:
+    """Returns a context manager inside which the attribute is replaced."""
     assert name in DECLARED, f"{name} is not declared in patches.TABLE"
     return replaced(_owner_of(name), name.rpartition(".")[2], replacement)
 
@@ -233,7 +234,8 @@ class BuiltIn:
     """
 
     def __init__(self, name: str, answer: Callable[..., Any]) -> None:
-        # first, because it copies the attributes of another BuiltIn
+        # This comes first, because it would overwrite the attributes below with those of another
+        # BuiltIn.
         functools.update_wrapper(self, attribute(name))
         self.name = name
         self.real = attribute(name)
@@ -241,20 +243,21 @@ class BuiltIn:
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         try:
-            if (answer := self.answer) and (
-                result := answer(*arguments, **keywords)
-            ) is not UNKNOWN:
-                if type(result) is not FileNotFoundError:
-                    return result
+            answer = self.answer
+            result = answer(*arguments, **keywords) if answer else UNKNOWN
+            if result is UNKNOWN:
+                return self.real(*arguments, **keywords)
+            if type(result) is FileNotFoundError:
                 raise result
-            return self.real(*arguments, **keywords)
+            return result
         except BaseException as error:
             if error.__traceback__ is not None:
-                # from Python 3.11 on, this removes the frame from the traceback
+                # From Python 3.11 on, this hides the current frame from the traceback.
                 error.__traceback__ = error.__traceback__.tb_next
-            result = None
+            result = None  # avoids a reference cycle between the error and this frame
             raise
 
     def __reduce__(self) -> tuple[Any, ...]:
         module, _, name = self.name.rpartition(".")
-        return pickle.loads, (f"c{module}\n{name}\n.".encode(),)  # a reference to that global
+        # The pickle refers to the function by its name, as it does for the real one.
+        return pickle.loads, (f"c{module}\n{name}\n.".encode(),)

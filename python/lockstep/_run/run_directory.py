@@ -35,6 +35,7 @@ from .._base.library import (
 from . import patches
 from .distributed.groups import Groups
 from .exits import flush_streams
+from .observers import Observers
 from .options import SCRIPT_FILE, Options
 from .script import OWN_EXIT
 
@@ -71,8 +72,11 @@ class Tee(io.FileIO):
 
 
 def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
-    """torchrun's streams are unbuffered. Several ranks write whole lines instead, which then do not
-    mix."""
+    """Replaces sys.stdout and sys.stderr by streams that also write to `log`, and returns them.
+
+    A single rank's streams are unbuffered, as under torchrun. Several ranks write whole lines, so
+    that their output does not mix.
+    """
     streams = tuple(
         io.TextIOWrapper(
             Tee(number, log),
@@ -87,7 +91,8 @@ def _copy_streams(log: int, ranks: int) -> tuple[io.TextIOWrapper, ...]:
         vars(stream)["mode"] = "w"
         patches.assign(f"sys.{name}", stream)
         patches.assign(f"sys.__{name}__", stream)
-    os.register_at_fork(before=flush_streams)  # or the child would write an incomplete line again
+    # Without a flush, a forked child would write an incomplete line again.
+    os.register_at_fork(before=flush_streams)
     return streams
 
 
@@ -98,7 +103,8 @@ def _failure_fields(error: LockstepError, reason: str) -> dict[str, object]:
 
 
 def _write_error_file(error: LockstepError, reason: str) -> None:
-    """As cli/dispatch.cpp does, for `lockstep scale`."""
+    """Writes the error to the file that `lockstep scale` has asked for, as cli/dispatch.cpp
+    does."""
     with (
         contextlib.suppress(KeyError, OSError),
         open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file,
@@ -112,6 +118,7 @@ def _print_error(error: LockstepError, kind: str) -> None:
 
 
 def _earlier_launches(path: Path) -> int:
+    """Returns how often a script has been launched in this run directory before."""
     with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
         return int(json.loads((path / SCRIPT_FILE).read_text()).get("restarts", 0)) + 1
     return 0
@@ -120,15 +127,14 @@ def _earlier_launches(path: Path) -> int:
 class RunDirectory:
     """Copies this rank's output to its log, and records how the job has ended."""
 
-    def __init__(self, options: Options, groups: Groups) -> None:
-        """Collective. Raises on all ranks if rank 0 cannot create or lock it."""
+    def __init__(self, options: Options, groups: Groups, observers: Observers) -> None:
+        """Collective. Creates and locks the directory, or ends the job if rank 0 cannot."""
         self.groups = groups
         self.rank = groups.world.place.rank
         self.step = 0
-        self.report_loss: Callable[[], None] = lambda: None  # of steps, after a stop
-        self.announce_end: Callable[[], None] = lambda: None  # to the other ranks, before an abort
-        self.flush_metrics: Callable[[], None] = lambda: None  # before an abort
-        self.blamed_host: str | None = None  # in place of the host of a lost rank
+        self.observers = observers
+        # The host that outcome.json reports as failed. If None, it is the host of a lost rank.
+        self.blamed_host: str | None = None
         self.aborting = threading.RLock()
         opened = groups.world.allgather_object(self._open(options) if self.rank == 0 else None)[0]
         if isinstance(opened, LockstepError):
@@ -137,19 +143,22 @@ class RunDirectory:
             self._end_before_start(opened)
         assert opened is not None
         self.path, self.launch = opened
-        os.makedirs(self.path, exist_ok=True)  # if the nodes share no file system
+        # Rank 0 has created the directory, but the nodes may share no file system.
+        os.makedirs(self.path, exist_ok=True)
         try:
             self.log = os.open(
                 f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666
             )
         except OSError:  # a full disk must not end the training
             self.log = os.open(os.devnull, os.O_WRONLY)
-        # If the script wraps them again, collecting these would close the streams.
+        # These references keep the streams open if the script replaces sys.stdout by a wrapper.
         self.streams = _copy_streams(self.log, groups.world.place.size)
         faulthandler.enable(2)
 
     @staticmethod
     def _open(options: Options) -> tuple[str, str] | LockstepError:
+        """Creates the run directory on rank 0. Returns its path and a new launch ID, or the
+        error."""
         launch = uuid.uuid4().hex
         created = c_char_p()
         config = "".join(f"{key}: {value}\n" for key, value in options.settings.items())
@@ -187,7 +196,7 @@ class RunDirectory:
         self._end_before_start(error)
 
     def report_common(self, error: LockstepError, kind: str) -> None:
-        """For an error that all ranks have."""
+        """Records and prints an error that all ranks have, on rank 0 only."""
         if self.rank == 0:
             self.record(**_failure_fields(error, f"{kind}: {error.message}"))
             _print_error(error, kind)
@@ -197,11 +206,12 @@ class RunDirectory:
         sys.exit(error.status)
 
     def note(self, text: str) -> None:
-        """Only rank 0 prints. Standard output belongs to the script."""
+        """Prints a message on rank 0 only."""
         if self.rank == 0:
             self.print(text)
 
     def print(self, text: str) -> None:
+        """Prints a message to standard error and the log. Standard output belongs to the script."""
         data = f"lockstep: {text}\n".encode(errors="replace")
         with contextlib.suppress(OSError):
             Tee(2, self.log).write(data)  # the script may have redirected sys.stderr
@@ -217,63 +227,63 @@ class RunDirectory:
         text = json.dumps({**fields, "launch": self.launch, "step": self.step}, ensure_ascii=False)
         library().lockstep_private_end_run(os.fsencode(self.path), text.encode(errors="replace"))
 
-    def abort(self, error: LockstepError, clean_up: Callable[[], None] = lambda: None) -> NoReturn:
-        """Ends the job. Of the ranks that fail, the first one reports."""
-        if reports := self._becomes_reporter():
-            where = (
-                f" [rank {self.rank} on {socket.gethostname()}]"
-                if self.groups.world.place.size > 1
-                else ""
-            )
-            kind = (
-                "script"
-                if error.message.startswith(OWN_EXIT)
-                else FAULTS.get(error.status, "script")
-            )
-            reason = f"{kind} error{where}: "
-            self.record(
-                **_failure_fields(error, reason + error.message),
-                failed_host=socket.gethostname()
-                if error.status == UNFIT
-                else self._suspected_host(),
-                script_exit=error.message.startswith(OWN_EXIT),
-            )
-            self.print(f"{reason}{error}")
-            self.announce_end()
-            _write_error_file(error, reason + error.message)
+    def abort(self, error: LockstepError, clean_up: Callable[[], None] | None = None) -> NoReturn:
+        """Ends the job after calling `clean_up`. Of the ranks that fail, the first one reports."""
+        reports = self._becomes_reporter()
+        if reports:
+            self._report(error)
         else:
             with contextlib.suppress(OSError):
                 os.write(self.log, f"{error}\n".encode(errors="replace"))
-        limit = threading.Timer(
-            CLEAN_UP_S if reports else LET_REPORTER_ABORT_S, self.groups.abort, [error.status]
-        )
+        # The clean-up may wait for other ranks, so a timer limits it.
+        limit_s = CLEAN_UP_S if reports else LET_REPORTER_ABORT_S
+        limit = threading.Timer(limit_s, self.groups.abort, [error.status])
         limit.daemon = True
         limit.start()
-        clean_up()  # it may wait for other ranks
+        if clean_up is not None:
+            clean_up()
         if self.groups.world.place.size > 1:
             time.sleep(LET_OTHERS_CLEAN_UP_S if reports else LET_REPORTER_ABORT_S)
         self.groups.abort(error.status)
+
+    def _report(self, error: LockstepError) -> None:
+        """Records and prints the error that ends the job."""
+        host = socket.gethostname()
+        where = f" [rank {self.rank} on {host}]" if self.groups.world.place.size > 1 else ""
+        script_exit = error.message.startswith(OWN_EXIT)
+        kind = "script" if script_exit else FAULTS.get(error.status, "script")
+        prefix = f"{kind} error{where}: "
+        self.record(
+            **_failure_fields(error, prefix + error.message),
+            failed_host=host if error.status == UNFIT else self._suspected_host(),
+            script_exit=script_exit,
+        )
+        self.print(f"{prefix}{error}")
+        self.observers.after_final_report()
+        _write_error_file(error, prefix + error.message)
 
     def _suspected_host(self) -> str:
         return self.groups.lost_host() if self.blamed_host is None else self.blamed_host
 
     def abort_stopped(self, reason: str) -> NoReturn:
-        """Ends the job at once, as one that can be started again."""
+        """Ends the job at once with the exit code of a stop, so that it can be started again."""
         if self._becomes_reporter():
             self.record(status="stopped", exit_code=STOPPED, reason=reason)
             self.print(f"stopped by {reason} after {self.step} steps")
-            self.report_loss()
-            self.announce_end()
+            self.observers.on_abrupt_stop()
+            self.observers.after_final_report()
             time.sleep(LET_OTHERS_CLEAN_UP_S)
         else:
-            self.report_loss()
+            self.observers.on_abrupt_stop()
             time.sleep(LET_REPORTER_ABORT_S)
         self.groups.abort(STOPPED)
 
     def _becomes_reporter(self) -> bool:
-        self.aborting.acquire()  # any other thread that fails waits for the end of the process
+        """Returns whether this rank is the first to abort the job, and so has to report why."""
+        # The lock is never released, so any other thread that fails waits for the process to end.
+        self.aborting.acquire()
         flush_streams()
-        self.flush_metrics()
+        self.observers.before_abort()
         try:
             Path(self.path, f".reporter-{self.launch}").touch(exist_ok=False)
         except OSError as error:

@@ -23,11 +23,11 @@ COMMUNICATION_TEXT = re.compile(
     r"gloo/transport/|Connection closed by peer|NCCL (error|communicator|operation|[\w ]+ "
     r"failed)|monitoredBarrier|Socket Timeout|Operation timed out!"
 )
-# A retry would fail again. These are NCCL's names and texts for the two results.
+# NCCL's texts for a wrong call. Such an error is the script's, and a retry would fail again.
 USAGE_TEXT = re.compile(
     r"ncclInvalid(Usage|Argument)|NCCL.*\binvalid (usage|argument)|Duplicate GPU"
 )
-# the batch scripts of 0.4 and 0.5 search outcome.json for these words
+# The batch scripts of releases 0.4 and 0.5 search outcome.json for these words.
 OWN_EXIT = "the script exited"
 
 
@@ -37,8 +37,11 @@ class Ended(SystemExit):
 
 
 def execute(command: list[str]) -> None:
-    """Unlike runpy.run_path(), this leaves __main__ in place, for exit handlers and workers that
-    unpickle from it."""
+    """Runs `SCRIPT ARGS` or `-m MODULE ARGS` as the main module.
+
+    Unlike runpy.run_path(), this leaves __main__ in place afterwards, because exit handlers and
+    workers may still unpickle from it.
+    """
     main = sys.modules["__main__"] = types.ModuleType("__main__")
     vars(main)["__builtins__"] = builtins
     run_as_main = vars(runpy)["_run_module_as_main"]  # what the interpreter itself calls
@@ -62,7 +65,8 @@ def execute(command: list[str]) -> None:
 
 
 def _is_communication(error: BaseException | None, depth: int = 0) -> bool:
-    """Also follows the causes, because frameworks wrap errors."""
+    """Returns whether the error, or a cause that a framework has wrapped, is one of
+    communication."""
     if error is None or depth > 8 or USAGE_TEXT.search(str(error)):
         return False
     if isinstance(error, LockstepError):
@@ -76,26 +80,28 @@ def _is_communication(error: BaseException | None, depth: int = 0) -> bool:
 
 
 def describe(raised: BaseException, backend_failure: LockstepError | None) -> LockstepError:
-    """Only COMMUNICATION, UNFIT and a lost CUDA context make a Slurm job try again."""
+    """Returns the error to report for an exception of the script, with the job's exit code.
+
+    The exit code matters: a Slurm job tries again only after COMMUNICATION, UNFIT or a lost CUDA
+    context. `backend_failure` is the first error of Lockstep's own backend, if any.
+    """
     if isinstance(raised, SystemExit):
         if isinstance(raised.code, int):
-            return LockstepError(
-                f"{OWN_EXIT} with status {raised.code}", status=status_of(raised) or 1
-            )
+            status = status_of(raised) or 1
+            return LockstepError(f"{OWN_EXIT} with status {raised.code}", status=status)
         return LockstepError(f"{OWN_EXIT}: {raised.code}", status=1)
     if isinstance(raised, LockstepError) and not _passed_through_script(raised):
         return raised
-    # PyTorch's futures turn the backend's error into a RuntimeError.
-    from_backend = backend_failure is not None and backend_failure.message.partition("\n")[
-        0
-    ] in str(raised)
-    status = raised.status if isinstance(raised, LockstepError) else CONFIG
-    return with_traceback(
-        raised, COMMUNICATION if from_backend or _is_communication(raised) else status
-    )
+    # PyTorch's futures turn the backend's error into a RuntimeError that only quotes it.
+    quoted = backend_failure.message.partition("\n")[0] if backend_failure else None
+    is_from_backend = quoted is not None and quoted in str(raised)
+    if is_from_backend or _is_communication(raised):
+        return with_traceback(raised, COMMUNICATION)
+    return with_traceback(raised, raised.status if isinstance(raised, LockstepError) else CONFIG)
 
 
 def _passed_through_script(error: BaseException) -> bool:
+    """Returns whether the error was raised while the script was running."""
     frames = error.__traceback__
     while frames is not None and frames.tb_frame.f_code is not execute.__code__:
         frames = frames.tb_next

@@ -74,7 +74,8 @@ TEST_F(Doctor, what_hangs_is_ended_and_named) {
   with_growing_margin([&](int factor) {
     ran = shell("mkfifo pipe; $L doctor " + file("recipe.yaml") + " --set data.files=[pipe] --time-limit " +
                 std::to_string(2 * factor));
-    return holds(ran.output, "ok    recipe");  // the check before that of the data
+    // The recipe is checked before the data, and must fit into the time limit.
+    return missed_deadline_if(!holds(ran.output, "ok    recipe"));
   });
   EXPECT_EQ(ran.code, 77);
   EXPECT_PRED2(holds, ran.output, "bad   data        did not finish in time");

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import torch
 import torch.distributed.fsdp  # noqa: F401  (for the fork server)
-from conftest import with_growing_margin
+from conftest import require_on_time, with_growing_margin
 
 HOST = socket.gethostname()
 PLANTED = Path(__file__).with_name("planted.py")
@@ -25,6 +25,8 @@ def fail(scripts, *arguments, options=(), status=4):
     (scripts.path / "saved.pt").unlink(missing_ok=True)
     shutil.rmtree(scripts.path / "run", ignore_errors=True)
     scripts.run("-n", 4, *options, PLANTED, *arguments, status=status)
+    if options or "--timeout-s" in arguments:
+        require_on_time("did not answer" not in scripts.log, "a rank has answered too late")
     return scripts.read("outcome.json")
 
 
@@ -108,14 +110,9 @@ def test_the_timeout_of_the_group_ends_the_job_with_the_same_report(scripts, fau
 @WRAPPERS
 @pytest.mark.parametrize("fault", ["network_error", "late_network_error"])
 def test_a_network_error_is_a_communication_error_of_its_rank(scripts, wrap, fault):
-    def attempt(_):
-        outcome = fail(scripts, "--fault", fault, "--wrap", wrap)
-        assert (
-            f"communication error [rank 2 on {HOST}]" in outcome["reason"]
-            and "NCCL" in outcome["error"]
-        )
-
-    with_growing_margin(attempt)
+    outcome = fail(scripts, "--fault", fault, "--wrap", wrap)
+    assert f"communication error [rank 2 on {HOST}]" in outcome["reason"], scripts.log
+    assert "NCCL" in outcome["error"]
 
 
 @WRAPPERS

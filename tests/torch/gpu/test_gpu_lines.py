@@ -3,6 +3,7 @@ for it."""
 
 import pytest
 from conftest import with_growing_margin
+from scripted import require_step_within
 
 SCRIPT = """
 import time, simulated_gpu as gpu, torch
@@ -27,7 +28,9 @@ def test_waiting_for_the_gpu_is_no_slow_line(scripts):
                 time.sleep({0.07 * factor})
             """,
         )
+        (scripts.path / "run/metrics.jsonl").unlink(missing_ok=True)
         scripts.run()
+        require_step_within(scripts.path / "run", 1.15 * 120 * factor)
         verdict = scripts.read("summary.json")["verdict"]
         source = (scripts.path / "train.py").read_text().splitlines()
         assert verdict["cause"] == "other", verdict

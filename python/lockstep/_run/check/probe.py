@@ -33,6 +33,7 @@ from ..._base.nested import tensors_in
 from ..._base.swallowed import swallowed
 from ..._base.torch_private import uncompiled, watch_cudnn_benchmark
 from ..frameworks import how_to_save
+from ..observers import Observer
 from ..restart import record
 from ..script import Ended
 from . import confinement, journal, variables
@@ -58,7 +59,7 @@ class Plan(NamedTuple):
     observed: Sequence[int] = ()  # before these steps
 
 
-class Probe:
+class Probe(Observer):
     """Exists only under `lockstep check`."""
 
     @staticmethod
@@ -207,7 +208,7 @@ class Probe:
         if self.passes:
             self.passes[-1]["random_after"] = random_state()
 
-    def before_step(self, completed: int) -> None:
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
         if self.state is None:
             self.state = State()
             self.began = time.monotonic()
@@ -244,7 +245,7 @@ class Probe:
         while not self.is_stopping() and time.monotonic() < deadline:
             time.sleep(0.01)
 
-    def after_step(self) -> None:
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
         assert self.state is not None
         gradients, norm = self.state.gradients()
         result = combined(sorted(self.state.weights().items()))

@@ -1,6 +1,8 @@
-"""Whether PyTorch can use an accelerator of this node. Asking it would initialise CUDA before the
-script has had a chance to set CUDA_VISIBLE_DEVICES, so this matches the drivers' device files with
-the installed software."""
+"""Finds out whether PyTorch can use an accelerator of this node.
+
+Asking PyTorch would initialise CUDA before the script can set CUDA_VISIBLE_DEVICES. So this module
+matches the drivers' device files with the installed software.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ from importlib.util import find_spec
 
 import torch
 
-# By attribute of torch.version. /dev/dxg is any GPU under WSL.
+# The device files for each attribute of torch.version. Under WSL, /dev/dxg serves any GPU.
 BUILDS = {
     "cuda": ("/dev/nvidiactl", "/dev/nvmap", "/dev/dxg"),
     "hip": ("/dev/kfd", "/dev/dxg"),

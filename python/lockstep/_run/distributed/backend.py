@@ -26,7 +26,7 @@ from .connections import Connection, Connections
 from .groups import Groups
 
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
-# Served by Gloo as they are. The first ones are collectives, and so count for hang reports.
+# Gloo serves these methods. Those in the first list are collectives, which hang reports count.
 GLOO_COLLECTIVES = (
     "allreduce_sparse allreduce_coalesced reduce allgather allgather_coalesced gather "
     "gather_single scatter reduce_scatter alltoall"
@@ -43,7 +43,8 @@ class Work(dist.Work):
         self.timeout_s = timeout_s  # of this collective; 0: only the group's applies
 
     def wait(self, timeout: timedelta | None = None) -> bool:
-        """As with Gloo, a timeout of 0 is none, and the collective continues after a timeout."""
+        """Blocks until the collective ends. As with Gloo, it continues after a timeout; 0 means
+        none."""
         if timeout_s := timeout.total_seconds() if timeout else self.timeout_s:
             done = threading.Event()
             self.source.add_done_callback(lambda _: done.set())
@@ -53,7 +54,10 @@ class Work(dist.Work):
         return True
 
     def get_future(self) -> torch.futures.Future[Any]:
-        """C++ callers, such as DDP, only see the error of a future whose callback has raised."""
+        """Returns a future of the result.
+
+        C++ callers, such as DDP, see an error only if a callback of the future has raised it.
+        """
         return self.source.then(lambda done: done.wait())
 
     def is_completed(self) -> bool:
@@ -64,13 +68,14 @@ class Work(dist.Work):
 
 
 def _is_direct(*tensors: torch.Tensor) -> bool:
-    """Equal on all ranks, unlike the strides."""
+    """Returns whether all tensors are dense and on the CPU. The answer is equal on all ranks."""
     return all(
         each.is_cpu and each.layout == torch.strided and not each.is_quantized for each in tensors
     )
 
 
 def _sums(tensor: torch.Tensor, op: Any) -> bool:
+    """Returns whether Lockstep, rather than Gloo, performs this reduction."""
     averages = op == dist.ReduceOp.AVG and tensor.is_floating_point()
     return _is_direct(tensor) and tensor.dtype in SUMMABLE and (op == dist.ReduceOp.SUM or averages)
 
@@ -84,7 +89,7 @@ def _bytes(tensor: torch.Tensor) -> Any:
 
 
 def _write(tensor: torch.Tensor, fill: Callable[[torch.Tensor], object]) -> None:
-    """`fill` modifies a contiguous version of the tensor."""
+    """Lets `fill` modify the tensor, through a contiguous copy if necessary."""
     dense = tensor.contiguous()
     fill(dense)
     if dense is not tensor:
@@ -124,6 +129,7 @@ class LockstepBackend(torch_private.Backend):
     def _submit(
         self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any
     ) -> Work:
+        """Runs a collective in the order of its group, and returns its handle."""
         self.count_collective()
         work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
         is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
@@ -158,7 +164,8 @@ class LockstepBackend(torch_private.Backend):
         return self._submit(lambda: _write(tensors[0], spread), tensors, options)
 
     def _matches(self, whole: torch.Tensor, part: torch.Tensor) -> bool:
-        """If not, Gloo raises the error."""
+        """Returns whether `whole` holds one `part` per rank. If not, Gloo raises its usual
+        error."""
         return (
             _is_direct(whole, part)
             and whole.dtype == part.dtype
@@ -252,6 +259,8 @@ class LockstepBackend(torch_private.Backend):
 
 
 def _delegate(method: str) -> None:
+    """Adds a method to LockstepBackend that calls the Gloo method of the same name."""
+
     def delegated(self: LockstepBackend, *arguments: Any) -> Any:
         if method in GLOO_COLLECTIVES:
             self.count_collective()
@@ -261,7 +270,7 @@ def _delegate(method: str) -> None:
 
 
 def install(options: Options, groups: Groups) -> str:
-    """Returns what serves the CPU collectives."""
+    """Registers the backend if it is wanted and possible. Returns the name of what serves CPUs."""
     if options.cpu_backend == "gloo":
         return "Gloo"
     if (create_gloo := torch_private.gloo_creator()) is None:
@@ -283,7 +292,8 @@ def install(options: Options, groups: Groups) -> str:
             gloo, connections.take(gloo, request.group_id, request.timeout.total_seconds())
         )
 
-    # This makes its type CUSTOM. PyTorch would cast a backend of the type GLOO to its own class.
+    # Registering it this way makes its type CUSTOM. PyTorch would cast a backend of the type GLOO
+    # to its own class.
     dist.Backend.register_backend(
         "gloo", create, extended_api=True, devices=dist.Backend.backend_capability["gloo"]
     )

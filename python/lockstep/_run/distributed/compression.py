@@ -27,12 +27,12 @@ from .device_codecs import Ranks
 from .groups import Groups
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
-# as for `lockstep train`: encoding then overlaps with sending
+# Small buckets let encoding overlap with sending, as under `lockstep train`.
 CPU_BUCKETS = {"exchange.bucket_mib": 4}
 SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 MEASURED_STEPS = 3
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
-NO_SAVING = 0.9  # of the bytes of an uncompressed all-reduce
+NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
 Predicate = Callable[[Bucket], bool]
 
@@ -44,7 +44,7 @@ class Context(NamedTuple):
     groups: Groups
     directory: RunDirectory
     averages: list[Average]
-    reasons: set[str]  # that warn_not_applied() has printed
+    reasons: set[str]  # those that warn_not_applied() has printed
 
     def warn_not_applied(self, reason: str) -> None:
         if reason not in self.reasons:
@@ -53,7 +53,7 @@ class Context(NamedTuple):
 
     def warn_if_unused(self) -> None:
         if not (self.averages or self.reasons or self.groups.own_loop):
-            # DistributedOptimizer has the settings too
+            # An own loop needs no warning, because DistributedOptimizer gets the settings too.
             self.warn_not_applied(
                 ": the script uses neither DistributedDataParallel on several ranks nor "
                 "lockstep.compress_replicas()"
@@ -64,8 +64,10 @@ _context: Context | None = None  # set if the job compresses
 
 
 def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
-    """On the CPU, a copy of the bucket costs more than a call per gradient, so this writes into the
-    bucket itself."""
+    """Returns the bucket's flat tensor, filled with the gradients.
+
+    On a CPU, copying a whole bucket costs more than a call per gradient, so it is filled in place.
+    """
     parts = [gradients.get(name) for name in bucket.names]
     if not all(each is not None and each.is_cpu for each in parts):
         return bucket.pack(parts)
@@ -79,8 +81,10 @@ def _filled(bucket: Bucket, gradients: Mapping[str, torch.Tensor]) -> torch.Tens
 
 @contextlib.contextmanager
 def _exclusively(device: torch.device) -> Iterator[None]:
-    """Kernels of two NCCL communicators, here PyTorch's and ours, can deadlock if they are on a GPU
-    together."""
+    """Keeps the GPU free of other work during the block.
+
+    Kernels of two NCCL communicators, here PyTorch's and ours, can deadlock if they run together.
+    """
     if device.type == "cuda":
         torch.cuda.synchronize(device)
     yield
@@ -101,7 +105,8 @@ class LibraryExchange:
         device = self.exchange.channel.device  # the CPU, unless the exchange runs on the GPU
         if not complete:
             if self.exchange.overlap and device.type != "cuda":
-                # PyTorch may use NCCL until the backward pass ends
+                # On a GPU nothing starts early, because PyTorch may use NCCL until the backward
+                # pass ends.
                 self._start(
                     gradients, lambda bucket: all(name in gradients for name in bucket.names)
                 )
@@ -145,7 +150,8 @@ class Average:
         context.averages.append(self)
 
     def plan(self, buckets: Sequence[Mapping[str, torch.Tensor]]) -> None:
-        """Collective. The gradients are listed in the order in which backward completes them."""
+        """Collective. Creates the exchange. The gradients are in the order in which they
+        complete."""
         gradients = {name: each for bucket in buckets for name, each in bucket.items()}
         plan = self.context.options.compression
         if device_exchange.is_supported(
@@ -194,6 +200,7 @@ class Average:
             self.report()
 
     def report(self) -> None:
+        """Prints once which share of the uncompressed bytes the compressor has really sent."""
         if self.exchange is None or self.reported or self.steps <= self.warm_up:
             return
         self.reported = True
@@ -216,7 +223,7 @@ class Average:
 
 
 def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Context | None:
-    """Returns None if the job does not compress."""
+    """Returns the context of compression, or None if the job does not compress."""
     global _context
     if options.compressor and len(groups.everyone) > 1:
         _context = Context(options, groups, directory, averages=[], reasons=set())
@@ -241,6 +248,7 @@ def finish() -> None:
 
 
 def _in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
+    """Returns the shards in groups of about SHARD_BUCKET_VALUES values."""
     buckets: dict[int, dict[str, torch.Tensor]] = {}
     for (name, shard), end in zip(
         shards.items(), itertools.accumulate(map(torch.numel, shards.values()))
@@ -260,7 +268,8 @@ class Replicas:
     def __init__(self, average: Average) -> None:
         self.average = average
         self.pending = False
-        # FSDP's records, because to_empty() and loading replace the tensors
+        # These are FSDP's records of the parameters, because to_empty() and loading replace the
+        # tensors.
         self.parameters: dict[str, Any] = {}
 
     def __call__(self, tensor: torch.Tensor, group: Any, op: Any, async_op: bool = False) -> None:
@@ -270,6 +279,7 @@ class Replicas:
 
     @torch.no_grad()
     def after_backward(self) -> None:
+        """Averages the gradient shards of all layers over the replicas."""
         if not self.pending:
             return
         self.pending = False

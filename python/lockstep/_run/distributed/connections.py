@@ -23,8 +23,10 @@ OFFERED = 16  # idle connections that the members compare
 
 @dataclass
 class Connection:
-    """It outlives its process group, so that a hang report can still tell how far this rank has
-    come in it."""
+    """Serves one process group at a time.
+
+    It outlives the group, so that a hang report still has this rank's count of its collectives.
+    """
 
     group: Group
     worker: Worker
@@ -37,15 +39,15 @@ class Connection:
 
 
 def _gather(gloo: Any, values: list[int]) -> list[list[int]]:
-    """Collective. Gloo's timeout applies to an absent rank."""
+    """Collective. Returns the values of each rank. Gloo's timeout applies to an absent rank."""
     everyone = torch.empty(gloo.size() * len(values), dtype=torch.int64, device="cpu")
     gloo.all_gather_single(everyone, torch.tensor(values, device="cpu")).wait()
     return everyone.view(gloo.size(), -1).tolist()
 
 
 class Connections:
-    """All members create the connections of one kind in the same order, so an index means the same
-    to all."""
+    """The pool of connections. All members create those of one kind in the same order, so that an
+    index identifies a connection on all of them."""
 
     def __init__(self, groups: Groups, settings: Mapping[str, object]) -> None:
         self.groups = groups
@@ -55,8 +57,8 @@ class Connections:
         )
 
     def take(self, gloo: Any, name: str, timeout_s: float) -> Connection:
-        """Collective over the members of the Gloo backend. The script may number its ranks in
-        another way."""
+        """Collective. Returns an idle or new connection between the members of the Gloo backend."""
+        # The script may number its ranks in another way than MPI does.
         members = [rank for (rank,) in _gather(gloo, [self.groups.world.place.rank])]
         alike = self.by_kind[timeout_s, tuple(members)]
         connection = self._idle_on_all(gloo, alike)
@@ -73,6 +75,7 @@ class Connections:
         return connection
 
     def _idle_on_all(self, gloo: Any, alike: list[Connection]) -> Connection | None:
+        """Collective. Returns a connection of `alike` that all members have released, or None."""
         if not alike:
             return None
         idle = [

@@ -27,7 +27,7 @@ class Hook:
         self.device = next(each for each in model.module.parameters() if each.requires_grad).device
         self.gradients: dict[str, torch.Tensor] = {}
         self.buckets: list[dict[str, torch.Tensor]] = []  # the same gradients, as DDP has cut them
-        # by bucket, with its buffer
+        # By the index of a bucket: its buffer, and the views of its gradients.
         self.views: dict[int, tuple[torch.Tensor, dict[str, torch.Tensor]]] = {}
         self.waiting: list[tuple[torch.futures.Future[torch.Tensor], torch.Tensor]] = []
         self.steps = 0
@@ -41,7 +41,8 @@ class Hook:
         compressible = (
             not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
         )
-        if compressible and (gradients := self._gradients_of(bucket, buffer)):
+        gradients = self._gradients_of(bucket, buffer) if compressible else {}
+        if gradients:
             self.gradients.update(gradients)
             self.buckets.append(gradients)
         if compressible and planned:
@@ -59,7 +60,8 @@ class Hook:
         return result
 
     def _gradients_of(self, bucket: Any, buffer: torch.Tensor) -> dict[str, torch.Tensor]:
-        """DDP rarely replaces a buffer, and a view per parameter and step costs host time."""
+        """Returns the gradients in a bucket by name. The views are cached, because they cost host
+        time."""
         known, views = self.views.get(bucket.index(), (None, {}))
         if known is not buffer:
             pairs = zip(bucket.parameters(), bucket.gradients())
@@ -68,9 +70,10 @@ class Hook:
         return views
 
     def _end_step(self) -> None:
+        """Hands the averaged buckets back to DDP. After step 2, it also plans the exchange."""
         self.steps += 1
         if self.steps == 2 and self.gradients:
-            # DDP has now ordered its buckets as backward completes them
+            # DDP has now ordered its buckets as the backward pass completes them.
             self.average.plan(self.buckets)
         elif self.steps == 2:
             self.average.context.warn_not_applied(
@@ -87,10 +90,12 @@ def _call_hook(state: Hook, bucket: Any) -> Any:
     return state(bucket)
 
 
-_call_hook.__annotations__ = {}  # DDP compares them with its own types, but here they are strings
+# DDP compares the annotations with its own types, but in this file they are strings.
+_call_hook.__annotations__ = {}
 
 
 def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
+    """Registers and returns a Hook for the model, or returns None if it cannot have one."""
     if model.process_group.size() == 1:
         return None
     registered = torch_private.ddp_comm_hooks(model)
@@ -106,19 +111,20 @@ def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
         return None
     hook = Hook(context, model)
     model.register_comm_hook(hook, _call_hook)
-    registered.clear()  # a copy of the model could not share the connection
+    # DDP would register the hook in a copy of the model, which could not share the connection.
+    registered.clear()
     return hook
 
 
+def alive(models: list[weakref.ref[DistributedDataParallel]]) -> list[DistributedDataParallel]:
+    """Returns the models that the script still has."""
+    return [model for reference in models if (model := reference()) is not None]
+
+
 def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list[list[int]]:
-    """Of the trainable parameters of the models that are still alive."""
-    alive = [model for reference in models if (model := reference()) is not None]
-    return [
-        list(each.shape)
-        for model in alive
-        for each in model.parameters()
-        if each.requires_grad and each.numel()
-    ]
+    """Returns the shapes of the trainable parameters of the models that the script still has."""
+    parameters = (each for model in alive(models) for each in model.parameters())
+    return [list(each.shape) for each in parameters if each.requires_grad and each.numel()]
 
 
 def install(context: Context | None, models: list[weakref.ref[DistributedDataParallel]]) -> None:
@@ -133,12 +139,13 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
     ) -> None:
         construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
-        if context is not None and (hook := _attach(context, model)) is not None:
+        hook = None if context is None else _attach(context, model)
+        if hook is not None:
             hooks[model] = hook
 
     @functools.wraps(register)
     def register_or_replace(model: DistributedDataParallel, state: object, hook: Any) -> None:
-        """DDP accepts only one hook."""
+        """Lets the script's hook replace ours, because DDP accepts only one."""
         if (ours := hooks.pop(model, None)) is None:
             return register(model, state, hook)
         ours.replacement = functools.partial(hook, state)

@@ -21,7 +21,7 @@ HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
 BLOCK = 256  # values that share a scale
 LEVELS = 127
 ALIGNMENT = 64  # of a tensor among the blocks, as in comm/compress/compressor.h
-# below this fraction of its length, an orthogonalised vector is only rounding error
+# Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
 
 
@@ -35,7 +35,7 @@ class Ranks(NamedTuple):
 
     @staticmethod
     def of(group: Any, hosts: Sequence[str]) -> Ranks:
-        """`hosts` are those of its members."""
+        """Returns the placement of a process group whose members run on `hosts`."""
         counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
         is_regular = len(set(counts)) == 1 and counts[0] > 1
         return Ranks(
@@ -43,8 +43,7 @@ class Ranks(NamedTuple):
         )
 
     def _run(self, collective: Callable[..., Any], *arguments: object) -> None:
-        """On NCCL's own stream, in order with DDP's other collectives. Only the current stream
-        waits for it."""
+        """Runs a collective on NCCL's own stream, in order with DDP's. The host does not wait."""
         collective(*arguments, group=self.group, async_op=True).wait()
 
     def all_reduce(self, tensor: torch.Tensor) -> torch.Tensor:
@@ -52,16 +51,20 @@ class Ranks(NamedTuple):
         return tensor
 
     def all_reduce_bytes(self, size: int) -> int:
+        """Returns the bytes that one rank sends in a ring all-reduce of `size` bytes."""
         return 2 * (self.size - 1) * size // self.size
 
     def stages(self) -> list[range]:
-        """The peers on this node, and then those with the same local rank."""
+        """Returns the peers of each stage: those on this node, then those with the same local
+        rank."""
         local_rank = self.rank % self.per_node
         first = self.rank - local_rank
         stages = range(first, first + self.per_node), range(local_rank, self.size, self.per_node)
         return [peers for peers in stages if len(peers) > 1]
 
     def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
+        """Sends an equal share of the rows to each peer, and returns the rows that it has
+        received."""
         received = torch.empty_like(rows)
         splits = None
         if len(peers) < self.size:
@@ -70,7 +73,8 @@ class Ranks(NamedTuple):
         return received
 
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
-        """In the order in which stages() have divided them: by local rank, and then by node."""
+        """Returns the rows of all ranks in the order of stages(): by local rank, and then by
+        node."""
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
         self._run(
             getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows
@@ -89,20 +93,20 @@ class Codec:
     def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype = torch.float32) -> None:
         self.ranks = ranks
         self.dtype = dtype
-        # in the flat tensor, with the padding
+        # Each tensor's number of values in the flat tensor, with its padding.
         self.sizes = {name: each.numel() for name, each in tensors.items()}
-        # sent per step
+        # The bytes that this rank sends per step.
         self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
         self.pending: list[torch.Tensor] = []  # their values after this step
 
     def average(self, values: torch.Tensor) -> torch.Tensor:
-        """Collective. It may overwrite `values`."""
+        """Collective. Returns the mean of `values` over the ranks, and may overwrite `values`."""
         sent = values if values.dtype == self.dtype else torch.empty_like(values, dtype=self.dtype)
         return self.ranks.all_reduce(torch.mul(values, 1 / self.ranks.size, out=sent))
 
     def commit(self, is_finite: torch.Tensor) -> None:
-        """After a step. One with NaN or Inf leaves the state unchanged."""
+        """Keeps the new residuals and factors of a step, unless the step had NaN or Inf."""
         for new, old in zip(self.pending, self.state):
             torch.where(is_finite, new, old, out=old)
         self.pending = []
@@ -120,7 +124,8 @@ class TwoShot(Codec):
         self.stages = ranks.stages()
         self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
         self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
-        blocks = [sum(self.sizes.values()) // BLOCK]  # that each stage encodes, and then the owner
+        # The number of blocks that each stage encodes, and finally the owner of a chunk.
+        blocks = [sum(self.sizes.values()) // BLOCK]
         for peers in self.stages:
             blocks.append(blocks[-1] // len(peers))
         self.bytes = (
@@ -140,6 +145,7 @@ class TwoShot(Codec):
         return self._decode(self.ranks.all_gather(mean)).view(-1)
 
     def _with_feedback(self, blocks: torch.Tensor) -> torch.Tensor:
+        """Returns the payload of the blocks plus their residual, and computes the new residual."""
         if not self.state:
             return self._encode(blocks)
         payload = self._encode(blocks.add_(self.state[len(self.pending)]))
@@ -147,8 +153,11 @@ class TwoShot(Codec):
         return payload
 
     def _encode(self, blocks: torch.Tensor) -> torch.Tensor:
-        """A row of int8 is the codes and a bfloat16 scale, which is rounded up. It is infinite if a
-        value is not finite."""
+        """Returns the payload of the blocks.
+
+        For int8, a row is the codes and a bfloat16 scale. The scale is rounded up, and is infinite
+        if a value is not finite.
+        """
         if self.dtype != torch.int8:
             return blocks.to(self.dtype)
         scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(LEVELS)
@@ -170,12 +179,13 @@ def matrix_shape(tensor: torch.Tensor) -> tuple[int, int]:
 
 
 def random_factor(name: str, rank: int, columns: int) -> torch.Tensor:
-    """The same on all ranks."""
+    """Returns the initial factor Q of PowerSGD for a tensor, which is the same on all ranks."""
     generator = torch.Generator("cpu").manual_seed(zlib.crc32(name.encode()))
     return torch.randn(rank, columns, generator=generator, dtype=torch.float32, device="cpu")
 
 
 def _batches(flat: torch.Tensor, shapes: Sequence[tuple[int, int, int]]) -> list[torch.Tensor]:
+    """Returns consecutive views of a flat tensor with these shapes."""
     return [
         part.view(shape)
         for part, shape in zip(flat.split([math.prod(each) for each in shapes]), shapes)
@@ -231,8 +241,11 @@ class PowerSgd(Codec):
         return mean
 
     def _orthonormalise(self, all_p: torch.Tensor) -> None:
-        """Cholesky QR, which gives the result of Gram-Schmidt with a few kernels. Dependent rows
-        shrink towards zero."""
+        """Orthonormalises the rows of each P in place.
+
+        Cholesky QR gives the result of Gram-Schmidt with a few kernels. Dependent rows shrink
+        towards zero.
+        """
         doubles = all_p.double()
         ps = _batches(doubles, self.p_shapes)
         gram = torch.cat([p.bmm(p.mT) for p in ps])
@@ -251,12 +264,13 @@ class PowerSgd(Codec):
 
 
 def make_codec(name: str, settings: Mapping[str, Any], ranks: Ranks, tensors: Tensors) -> Codec:
-    """`settings` are those of the compressor. The tensors have one type."""
+    """Returns the codec of a compressor with these settings, for tensors of one data type."""
     if name == "none":
         return Codec(ranks, tensors, next(iter(tensors.values())).dtype)
     if name == "powersgd":
         return PowerSgd(ranks, tensors, settings["rank"], settings["feedback"])
     if name in HALVES and not settings["feedback"]:
-        # an all-reduce does not reveal its rounding errors
+        # Without error feedback, a plain all-reduce suffices. It would not reveal its rounding
+        # errors.
         return Codec(ranks, tensors, HALVES[name])
     return TwoShot(ranks, tensors, HALVES.get(name, torch.int8), settings["feedback"])

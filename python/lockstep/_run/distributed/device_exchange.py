@@ -20,19 +20,26 @@ from ..._base import torch_private
 from .device_codecs import Codec, Ranks, Tensors, make_codec, matrix_shape
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
-# uncompressed tensors wait for later buckets until they have this many, to share an all-reduce
+# Uncompressed tensors wait for later buckets until they have this many values, and share an
+# all-reduce.
 EXACT_VALUES = 1 << 18
 
 
 def is_supported(plan: Mapping[str, Any], device: torch.device, group: Any) -> bool:
-    """`plan` is Options.compression. Gloo has no all-to-all for GPU tensors."""
+    """Returns whether all compressors of `plan`, which is Options.compression, can run here.
+
+    Gloo has no all-to-all for GPU tensors.
+    """
     names = {plan["name"], *(name for _, name in plan["rules"])}
     uses_gloo = device.type == "cuda" and "cuda:gloo" in dist.get_backend_config(group)
     return device.type in DEVICE_TYPES and names <= plan["on_device"].keys() and not uses_gloo
 
 
 def _compressor_of(plan: Mapping[str, Any], name: str, gradient: torch.Tensor) -> str:
-    """As in comm/compress/rules.cpp, whose only wildcards are * and ?."""
+    """Returns the compressor of a gradient, as comm/compress/rules.cpp chooses it.
+
+    The only wildcards of a rule are * and ?.
+    """
     if gradient.ndim < 2 or gradient.numel() < plan["min_elements"]:
         return "none"
     matching = (
@@ -51,7 +58,7 @@ def _compressor_of(plan: Mapping[str, Any], name: str, gradient: torch.Tensor) -
 
 
 def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tuple[str, Tensors]]:
-    """Gradients of one type that are sent together, with their compressor."""
+    """Yields each compressor with the gradients of one data type that it sends together."""
     groups: dict[tuple[str, torch.dtype], dict[str, torch.Tensor]] = {}
     for bucket in buckets:
         for name, each in bucket.items():
@@ -75,7 +82,7 @@ class Part:
         self.shapes = {name: tensors[name].shape for name in self.names}
         gaps = {name: size - tensors[name].numel() for name, size in codec.sizes.items()}
         self.zeros = next(iter(tensors.values())).new_zeros(max(gaps.values()) + 1)
-        # The name of a gradient, or padding.
+        # Each item of the layout is the name of a gradient, or a tensor of padding.
         self.layout: list[Any] = []
         for name, gap in gaps.items():
             self.layout += [name, self.zeros[:gap]] if gap else [name]
@@ -89,7 +96,7 @@ class Part:
             }
         sources = [gradients[each] if isinstance(each, str) else each for each in self.layout]
         flat = torch_private.flatten_dense_tensors(sources)
-        # a single tensor is not copied
+        # Flattening does not copy a single tensor, but the codec may overwrite its input.
         mean = self.codec.average(flat.clone() if len(sources) == 1 else flat)
         results = torch_private.unflatten_dense_tensors(mean.to(flat.dtype), sources)
         places = [at for at, each in enumerate(self.layout) if isinstance(each, str)]
@@ -98,8 +105,11 @@ class Part:
 
 
 class DeviceExchange:
-    """`buckets` are in the order in which backward completes them. The first `exact_steps` are not
-    compressed."""
+    """Averages the gradients of a model in compressed parts, on their own device.
+
+    `buckets` are in the order in which the backward pass completes them. The first `exact_steps`
+    steps are not compressed.
+    """
 
     def __init__(
         self, plan: Mapping[str, Any], ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int
@@ -111,7 +121,8 @@ class DeviceExchange:
         self.stream = torch.cuda.Stream(device, priority=-1) if device.type == "cuda" else None
         self.sent = 0  # parts of this step
         self.total_bytes = 0
-        self.norms: list[torch.Tensor] = []  # of their results, which are equal on all ranks
+        # The norms of the parts' results, which are equal on all ranks.
+        self.norms: list[torch.Tensor] = []
 
         def parts(plan: Mapping[str, Any]) -> list[Part]:
             groups = _divide(plan, buckets)
@@ -127,7 +138,10 @@ class DeviceExchange:
 
     @contextlib.contextmanager
     def _on_own_stream(self) -> Iterator[None]:
-        """All our tensors belong to that stream, so the allocator does not reuse one too early."""
+        """Runs the block on the exchange's stream, after the work of the current stream.
+
+        All our tensors belong to that stream, so the allocator does not reuse one too early.
+        """
         if self.stream is not None:
             self.stream.wait_stream(torch.cuda.current_stream(self.stream.device))
         own = contextlib.nullcontext() if self.stream is None else torch.cuda.stream(self.stream)
@@ -154,6 +168,7 @@ class DeviceExchange:
             torch.cuda.current_stream(self.stream.device).wait_stream(self.stream)
 
     def _end_step(self) -> None:
+        """Commits the compressors' state, unless a result of this step was NaN or Inf."""
         if self.has_state:
             is_finite = torch.stack(self.norms).max() < math.inf
             for part in self.compressed:

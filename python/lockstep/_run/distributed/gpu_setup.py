@@ -17,7 +17,7 @@ from .. import patches
 from ..run_directory import RunDirectory
 from .groups import Groups
 
-# the driver reads them once, when it starts
+# The CUDA driver reads these variables only once, when it starts.
 GPU_CHOICES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")
 NCCL_LOG_SETTINGS = ("NCCL_DEBUG", "NCCL_CONF_FILE")  # prefixes
 CONNECTED_BY_STEP = 2
@@ -28,7 +28,7 @@ _network_reporter: RunDirectory | None = None  # on the rank that watches NCCL
 
 
 def _has_driver_started() -> bool:
-    """Before cuInit(), its functions return CUDA_ERROR_NOT_INITIALIZED."""
+    """Returns whether cuInit() has been called. Until then, each function of the driver fails."""
     with contextlib.suppress(OSError, AttributeError):
         driver = ctypes.CDLL("libcuda.so.1", os.RTLD_NOLOAD)
         return bool(driver.cuDeviceGetCount(ctypes.byref(ctypes.c_int())) == 0)
@@ -36,8 +36,10 @@ def _has_driver_started() -> bool:
 
 
 def install(groups: Groups, directory: RunDirectory) -> None:
-    """After MPI has started, and before the script. Rank 0 speaks for NCCL, whose ranks all use one
-    network."""
+    """Watches the script's changes to GPU variables, and on rank 0 the network that NCCL chooses.
+
+    Call it after MPI has started, and before the script.
+    """
     global _network_reporter
     fixed = {name: os.environ.get(name) for name in GPU_CHOICES} if _has_driver_started() else {}
     if directory.rank == 0 and len(set(groups.hosts)) > 1:
@@ -91,6 +93,7 @@ def explain(error: LockstepError, place: Place) -> LockstepError:
 
 
 def after_step(step: int) -> None:
+    """Warns if NCCL has chosen a slow network, once it must have connected."""
     if _network_reporter is None or step != CONNECTED_BY_STEP:
         return
     if (

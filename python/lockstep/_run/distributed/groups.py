@@ -23,7 +23,8 @@ from .. import patches
 from ..exits import flush_files
 from ..startup.early import NO_DEADLINE as NO_DEADLINE
 
-LAST_COLLECTIVES_S = 5  # for those that the script has not waited for
+# How long the end of the job waits for collectives that the script has not waited for.
+LAST_COLLECTIVES_S = 5
 
 
 class Count(NamedTuple):
@@ -43,7 +44,7 @@ class Groups:
         self.everyone = range(self.world.place.size)
         self.hosts = self.world.allgather_object(socket.gethostname())
         self.connected: list[Group] = []
-        # for the thread that exchanges stop requests
+        # This connection belongs to the thread that exchanges stop requests.
         self.control = self.connect(self.everyone, NO_DEADLINE)
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         # The members and the Connection of each process group that backend.py serves, by its name.
@@ -56,8 +57,10 @@ class Groups:
     def connect(
         self, members: Sequence[int], settings: Mapping[str, object], name: str = ""
     ) -> Group:
-        """Collective over `members`. It stays open until the job ends; connections.py explains
-        why."""
+        """Collective over `members`. Returns a new connection, whose calls count if it has a name.
+
+        It stays open until the job ends; connections.py explains why.
+        """
         group = self.world.subgroup(members, settings)
         self.connected.append(group)
         if name:
@@ -66,13 +69,16 @@ class Groups:
         return group
 
     def has_torch_ranks(self) -> bool:
-        """Whether the ranks of torch.distributed are those of the job. A script may number them
-        itself."""
+        """Returns whether torch.distributed numbers the ranks as MPI does. A script may renumber
+        them."""
         return (dist.get_rank(), dist.get_world_size()) == self.world.place[:2]
 
     def counts(self) -> dict[str, Count]:
-        """By a name that is equal on all members, and unique in the job. Any thread; it only reads
-        counters."""
+        """Returns the count of each group, under a name that is unique and equal on all its
+        members.
+
+        Any thread may call it, because it only reads counters.
+        """
         found = {
             name: Count(ranks, group.calls) for name, (ranks, group) in list(self.counted.items())
         }
@@ -91,7 +97,7 @@ class Groups:
         return found
 
     def collectives(self) -> int:
-        """How many the script has begun together with other ranks."""
+        """Returns how many collectives the script has begun together with other ranks."""
         counts = self.counts().items()
         return sum(
             each.collectives
@@ -100,7 +106,8 @@ class Groups:
         )
 
     def notice_messages(self) -> None:
-        """Most backends do not count sends and receives, as between the stages of a pipeline."""
+        """Sets `has_messages` at the first send or receive, because most backends do not count
+        those."""
 
         def notice(method: Callable[..., Any]) -> Callable[..., Any]:
             @functools.wraps(method)
@@ -114,7 +121,7 @@ class Groups:
             patches.install(f"{patches.GROUP}.{name}", notice)
 
     def counts_all(self) -> bool:
-        """Whether collectives() sees every process group. It never sees mpi4py."""
+        """Returns whether collectives() sees all communication. It never sees that of mpi4py."""
         names = torch_private.group_names().values()
         counts = self.counts()
         return (
@@ -123,6 +130,7 @@ class Groups:
         )
 
     def lost_host(self) -> str:
+        """Returns the host of a rank that MPI has lost, or ""."""
         library().lockstep_private_lost_host.restype = c_char_p
         return os.fsdecode(library().lockstep_private_lost_host(self.world.context))
 
@@ -136,7 +144,8 @@ class Groups:
             )
         ):
             flush_files()
-            # a thread is still waiting inside MPI, as after a timeout that the script has caught
+            # A thread may still wait inside MPI, as after a timeout that the script has caught, so
+            # MPI cannot be finalised.
             self.abort(exit_code)
         for group in self.connected:
             group.close()

@@ -22,6 +22,7 @@ from ..._base.group import Group
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.torch_private import STORE_FACTORY
 from .. import patches
+from ..observers import Observer
 from ..options import Options
 from ..run_directory import RunDirectory
 from . import gpu_setup
@@ -34,13 +35,13 @@ STORE_TIMEOUT = timedelta(seconds=30)
 AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 TRACE_SIZE = "TORCH_FR_BUFFER_SIZE"
 OLD_TRACE_SIZE = "TORCH_NCCL_TRACE_BUFFER_SIZE"
-# Builds without libuv need this. From 2.16 on, it is ignored with a warning.
+# Builds without libuv need this option. From 2.16 on, it is ignored with a warning.
 CLIENT_OPTIONS: dict[str, Any] = {"use_libuv": False} if torch.__version__ < "2.16.0.dev0" else {}
-# and these releases would log an error for the attempt
+# In these releases, libuv's server logs an error if it gets an existing socket.
 LIBUV_REFUSES_SOCKETS = ("2.4.", "2.5.", "2.6.", "2.7.")
 
 
-class Rendezvous:
+class Rendezvous(Observer):
     """The store's server on rank 0, and a client for each supervising thread."""
 
     def __init__(self, address: str, port: int, server: object) -> None:
@@ -52,7 +53,10 @@ class Rendezvous:
 
     @contextlib.contextmanager
     def connection(self) -> Iterator[Store | None]:
-        """Ignores the store's errors: if rank 0 is lost, MPI reports that."""
+        """Yields this thread's client of the store, or None.
+
+        Errors of the store are ignored, because MPI reports the loss of rank 0.
+        """
         if self.closed:
             yield None
             return
@@ -66,30 +70,33 @@ class Rendezvous:
         except RuntimeError:
             self.clients.store = None
 
-    def announce_end(self) -> None:
-        """Before this process exits. PyTorch prints a C++ stack trace on each rank that then uses
-        its server."""
+    def after_final_report(self) -> None:
+        """Asks the other ranks to leave the store, whose loss would make each print a C++ stack
+        trace."""
         if self.server is not None:
             with self.connection() as store:
                 if store is not None:
                     store.add("ending", 1)
 
     def is_ending(self, store: Store) -> bool:
-        """Once it is, there are no further connections."""
+        """Returns whether the store is about to end. If so, connection() yields None from now
+        on."""
         self.closed = store.add("ending", 0) > 0
         return self.closed
 
 
 def peek(store: Store, key: str) -> Any:
-    """The JSON value of a key, or None if it is not set yet. Older releases of PyTorch have no
-    Store.check(), and their compare_set() corrupts Python's heap, because it allocates its result
-    without the GIL."""
+    """Returns the JSON value of a key, or None if it is not set yet.
+
+    Older releases of PyTorch have no Store.check(), and their compare_set() corrupts Python's heap,
+    because it allocates its result without the GIL.
+    """
     store.append(key, "")  # type: ignore[attr-defined]
     return json.loads(store.get(key) or "null")
 
 
 def _interfaces() -> dict[str, str]:
-    """The names of this node's interfaces by their IPv4 addresses, without the loopback."""
+    """Returns the names of this node's interfaces by IPv4 address, without the loopback."""
     found = {}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
@@ -100,6 +107,7 @@ def _interfaces() -> dict[str, str]:
 
 
 def _listen(everywhere: bool) -> socket.socket:
+    """Returns a socket that listens on a free port, on all interfaces or only on the loopback."""
     if everywhere and socket.has_dualstack_ipv6():
         return socket.create_server(
             ("", 0), family=socket.AF_INET6, backlog=65535, dualstack_ipv6=True
@@ -108,7 +116,7 @@ def _listen(everywhere: bool) -> socket.socket:
 
 
 def _reach(address: str, port: int) -> tuple[str, str] | None:
-    """The addresses of both ends of a connection."""
+    """Connects to a port, and returns the local and the remote address, or None on failure."""
     try:
         with socket.create_connection((address, port), PROBE_S) as connection:
             return connection.getsockname()[0], connection.getpeername()[0]
@@ -137,8 +145,10 @@ def _serving_probes() -> Iterator[int]:
 
 
 def _choose_address(world: Group, hosts: list[str]) -> str:
-    """Collective. The first name or address of rank 0 that all nodes reach. Host names do not
-    resolve at all sites."""
+    """Collective. Returns the first name or address of rank 0 that all nodes can reach.
+
+    Host names do not resolve at all sites.
+    """
     rank = world.place.rank
     prober = hosts.index(hosts[rank])  # the rank that connects for this node
     with _serving_probes() if rank == 0 else contextlib.nullcontext(0) as port:
@@ -164,7 +174,10 @@ def _choose_address(world: Group, hosts: list[str]) -> str:
 
 
 def _choose_gloo_interface(own_address: str) -> None:
-    """Gloo listens on the address of the host name, which Debian maps to the loopback."""
+    """Directs Gloo to the interface with this address if the host name maps to the loopback.
+
+    Gloo listens on the address of the host name, and Debian maps that name to 127.0.1.1.
+    """
     with contextlib.suppress(OSError):
         if not socket.gethostbyname(socket.gethostname()).startswith("127."):
             return
@@ -173,8 +186,10 @@ def _choose_gloo_interface(own_address: str) -> None:
 
 
 def _start_server(address: str, port: int, listener: socket.socket) -> object:
-    """The store's own socket would accept connections from other nodes, also in a job on one
-    node."""
+    """Returns a store that serves on `listener`.
+
+    The store's own socket would accept connections from other nodes, even in a job on one node.
+    """
     start = functools.partial(
         TCPStore,
         address,
@@ -190,7 +205,7 @@ def _start_server(address: str, port: int, listener: socket.socket) -> object:
 
 
 def _serve(world: Group, hosts: list[str]) -> Rendezvous:
-    """Collective."""
+    """Collective. Starts the store on rank 0, and returns its address to all ranks."""
     several = len(set(hosts)) > 1
     address = _choose_address(world, hosts) if several else "127.0.0.1"
     port = 0
@@ -203,7 +218,7 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
 
 
 def _allow_own_port(port: int) -> None:
-    """A script that chooses a port other than that of the job's store must serve a store itself."""
+    """Lets a script that chooses a port other than the job's serve a store of its own."""
     name = f"torch.distributed.rendezvous.{STORE_FACTORY}"
     create_store = patches.attribute(name)
 
@@ -221,7 +236,7 @@ def _run_worker(port: int, function: Callable[..., object], *arguments: object) 
 
 
 def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
-    """The workers of torch.multiprocessing may use either store too."""
+    """Lets the workers of torch.multiprocessing choose a store too, and warns of them."""
     start_processes = vars(torch.multiprocessing)["start_processes"]
 
     @functools.wraps(start_processes)
@@ -239,10 +254,11 @@ def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
 
 
 def _prepare_devices(options: Options) -> None:
+    """Sets default variables for NCCL and Accelerate, depending on whether there is a GPU."""
     prefix = "" if torch.__version__.startswith("2.1.") else "TORCH_"
     os.environ.setdefault(prefix + "NCCL_ASYNC_ERROR_HANDLING", "1")
     if not (options.accelerator and has_usable_accelerator()):
-        # otherwise each rank of Accelerate silently trains alone
+        # Without this variable, each rank of Accelerate silently trains alone on a CPU.
         os.environ.setdefault("ACCELERATE_USE_CPU", "true")
     elif not os.environ.keys() & {TRACE_SIZE, OLD_TRACE_SIZE}:
         # Older releases record no NCCL calls for hangs.py by default, and newer ones warn about the
@@ -251,8 +267,10 @@ def _prepare_devices(options: Options) -> None:
 
 
 def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendezvous:
-    """Collective. The variables are those of
-    torch/distributed/elastic/agent/server/local_elastic_agent.py."""
+    """Collective. Starts the store, sets torchrun's variables, and returns the store.
+
+    The variables are those of torch/distributed/elastic/agent/server/local_elastic_agent.py.
+    """
     place = groups.world.place
     store = _serve(groups.world, groups.hosts)
     nodes = list(dict.fromkeys(groups.hosts))
@@ -273,7 +291,7 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
         "MASTER_PORT": store.port,
         "TORCHELASTIC_RESTART_COUNT": restarts,
         "TORCHELASTIC_MAX_RESTARTS": os.environ.get("LOCKSTEP_MAX_RESTARTS", 0),
-        # Lightning then starts no processes and ignores Slurm's variables
+        # With this variable, Lightning starts no processes and ignores Slurm's variables.
         "TORCHELASTIC_RUN_ID": directory.launch,
         AGENT_STORE: True,
         "LOCKSTEP_RUN_DIR": directory.path,
@@ -282,7 +300,7 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Rendez
     _prepare_devices(options)
     gpu_setup.install(groups, directory)
     if place.local_size > 1 and "OMP_NUM_THREADS" not in os.environ:
-        # _launch.py did not recognise the launcher
+        # _launch.py sets this earlier, unless it does not recognise the launcher.
         os.environ["OMP_NUM_THREADS"] = "1"
         torch.set_num_threads(1)
     _allow_own_port(store.port)

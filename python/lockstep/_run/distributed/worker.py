@@ -34,6 +34,7 @@ class Worker:
     def submit(
         self, task: Task, outputs: list[torch.Tensor], result: Future[Any], asynchronous: bool
     ) -> None:
+        """Runs or queues a task, which then completes `result` with `outputs`."""
         with self.counting:
             self.pending += 1
             # A callback of a future runs on the worker, and may wait for the collective that it
@@ -47,9 +48,11 @@ class Worker:
             self.tasks.put((task, outputs, result))
 
     def end(self, timeout_s: float) -> bool:
-        """Whether the thread has completed its tasks and ended. If it were still inside PyTorch's
-        C++ code when the interpreter exits, Python would unwind its stack, and that aborts the
-        process."""
+        """Ends the thread, and returns whether it has completed its tasks in time.
+
+        If the thread were still inside PyTorch's C++ code when the interpreter exits, Python would
+        unwind its stack, which aborts the process.
+        """
         self.tasks.put(None)
         self.thread.join(timeout_s)
         return not self.thread.is_alive()
@@ -57,7 +60,8 @@ class Worker:
     def _serve(self) -> None:
         while (entry := self.tasks.get()) is not None:
             self._run(*entry)
-            del entry  # or it would keep the process group's backend alive
+            # The finished task would keep the process group's backend alive.
+            del entry
 
     def _run(self, task: Task, outputs: list[torch.Tensor], result: Future[Any]) -> None:
         failure = None

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import math
 import os
 import threading
@@ -24,14 +25,15 @@ import torch
 from torch.optim import Optimizer
 
 from ..._base import torch_private
-from ..isolation import Observer, isolated
+from ..isolation import Isolated, isolated
 from ..progress.samples import Delivery, Samples
 from ..progress.steps import is_capturing
-from .readback import Number, Readback, local_part, zero
+from .readback import Number, Readback, constant, is_plain_on_cpu, local_part, zero
 
-CHECK_EVERY_S = 10
-CHECK_EVERY_S_WHILE_BAD = 1  # to notice a recovery
-SHARE_OF_CHECKS = 0.002  # of the time
+CHECK_EVERY_S = 10.0
+CHECK_EVERY_S_WHILE_BAD = 1  # a shorter interval notices a recovery sooner
+SHARE_OF_CHECKS = 0.002  # checks of the weights take at most this share of the time
+MOST_SEARCHES = 3
 MOST_PASSES = 256
 MOST_SUSPECTS = 64
 LARGEST_WITNESS = 1 << 20  # elements
@@ -55,8 +57,8 @@ class Pass:
 class Findings:
     """A rank's contribution to the report."""
 
-    finite_step: int = -1  # after which the weights were last found finite
-    # after which they were first found not to be; None while they are finite
+    finite_step: int = -1  # the last step after which the weights were found finite
+    # The first step after which the weights held NaN or Inf; None while they are finite.
     bad_step: int | None = None
     bad_tensors: int = 0
     tensors: int = 0
@@ -65,7 +67,10 @@ class Findings:
 
 
 def _witness_of(loss: torch.Tensor) -> torch.Tensor | None:
-    """Under FSDP this is the unsharded parameter, whose gradient is still that of one rank."""
+    """Returns the earliest small parameter in the graph of the loss, or None.
+
+    Under FSDP this is the unsharded parameter, whose gradient is still that of one rank.
+    """
     uses, seen, pending = [], set(), [loss.grad_fn]
     while pending:
         node: Any = pending.pop()
@@ -80,68 +85,82 @@ def _witness_of(loss: torch.Tensor) -> torch.Tensor | None:
     return min(uses, key=lambda each: each[:2])[2] if uses else None
 
 
-class Observations(Observer):
-    """The training thread calls all methods. Any thread may call update(), and read `findings`
-    under `lock`."""
+class Observations(Isolated):
+    """Observes the passes and the weights of one rank, on the training thread.
+
+    Any thread may call update(), and read `findings` under `lock`.
+    """
 
     subject = "NaN and Inf"
 
-    def __init__(self, samples: Samples) -> None:
+    def __init__(self, samples: Samples, warn: Callable[[str], None]) -> None:
+        super().__init__(warn)
         self.samples = samples
         self.readback = Readback()
         self.lock = threading.RLock()
         self.findings = Findings()
-        self.step = 0  # completed
+        self.step = 0  # the number of completed steps
         self.optimizer: Callable[[], Optimizer | None] = lambda: None
         self.witness: Callable[[], torch.Tensor | None] = lambda: None
-        self.searches = 0  # for the witness
+        self.searches = 0  # attempts to find the witness
         self.hook: Any = None
         self.unread: collections.deque[Pass] = collections.deque(maxlen=MOST_PASSES)
-        # in flight: its step, and the number of bad tensors
+        # The check that a GPU has not completed yet: its step, and the number of bad tensors.
         self.check: tuple[int, Number] | None = None
         self.checked_step = -1
-        # of the last suspect, and of the first finite pass after one
+        # The steps of the last suspect, and of the first finite pass after a suspect.
         self.suspected_step = self.relieved_step = -1
         self.next_check = 0.0
-        self.device = torch.device("cpu")  # of the last check
+        self.device = torch.device("cpu")  # the device of the last check
         self.last_check: weakref.finalize[Any, Any] | None = None
-        # By the id() of each trained parameter: which of its extremes were infinite from the start,
-        # as in a mask.
+        # For each trained parameter, by id(): whether its minimum and its maximum were infinite
+        # from the start. That is no fault, since masks have such values.
         self.allowed: dict[int, torch.Tensor] = {}
         self.passes = 0
         os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
 
     @isolated
     def before_backward(self, tensors: Any) -> None:
+        """Reads the loss of a backward pass, and arranges to read the witness's gradient."""
         root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
         if not isinstance(root, torch.Tensor) or is_capturing():
             return
-        loss = local_part(root) if root.numel() == 1 else None
-        current = Pass(
-            self.step + 1,
-            zero if loss is None else self.readback.send(loss),
-            self.samples.delivery(),
-        )
+        loss = self._sum_of(root) if root.numel() == 1 else zero
+        current = Pass(self.step + 1, loss, self.samples.delivery())
         with self.lock:
             self.unread.append(current)
         self.passes += 1
-        if not math.isfinite(current.loss() or 0) and self.checked_step < self.step:
-            self.check_weights()  # they may be the cause
-        if self.witness() is None and self.searches < 3:
+        if not math.isfinite(loss() or 0) and self.checked_step < self.step:
+            # The weights may be the cause of this loss, rather than its victim.
+            self.check_weights()
+        witness = self._find_witness(root)
+        if witness is not None and witness.requires_grad and not torch_private.compiles_backward():
+            self.hook = witness.register_hook(functools.partial(self._observe, current))
+
+    def _find_witness(self, root: torch.Tensor) -> torch.Tensor | None:
+        """Returns the witness. While there is none, the first passes search their graphs."""
+        witness = self.witness()
+        if witness is None and self.searches < MOST_SEARCHES:
             self.searches += 1
-            found = _witness_of(root)
-            self.witness = self.witness if found is None else weakref.ref(found)
-        if (
-            (witness := self.witness()) is not None
-            and witness.requires_grad
-            and not torch_private.compiles_backward()
-        ):
-            self.hook = witness.register_hook(lambda gradient: self._observe(current, gradient))
+            witness = _witness_of(root)
+            if witness is not None:
+                self.witness = weakref.ref(witness)
+        return witness
+
+    def _sum_of(self, tensor: torch.Tensor) -> Number:
+        """Returns the sum of this rank's part of a tensor, or 0 if that cannot be read."""
+        if is_plain_on_cpu(tensor):
+            # This runs twice in each pass, so the common case uses as few operations as possible.
+            return constant((tensor.sum() if tensor.ndim else tensor).item())
+        local = local_part(tensor)
+        if local is None:
+            return zero
+        return self.readback.send(local if local.numel() == 1 else local.sum(dtype=torch.float32))
 
     @isolated
     def _observe(self, current: Pass, gradient: torch.Tensor | None) -> None:
-        if gradient is not None and (local := local_part(gradient)) is not None:
-            current.gradient = self.readback.send(local.sum(dtype=torch.float32))
+        if gradient is not None:
+            current.gradient = self._sum_of(gradient)
 
     @isolated
     def after_backward(self) -> None:
@@ -151,7 +170,8 @@ class Observations(Observer):
         with self.lock:
             if self.unread:
                 self.unread[-1].has_ended = True
-        if self.check is not None:  # its slot would be used again if no step follows
+        if self.check is not None:
+            # The result is read now, because later passes would reuse its slot if no step follows.
             self.update()
 
     @isolated
@@ -160,6 +180,7 @@ class Observations(Observer):
         self.check_weights()
 
     def _follow(self, optimizer: Optimizer) -> None:
+        """Makes this optimizer the one whose weights are checked."""
         if self.optimizer() is optimizer:
             return
         self.optimizer = weakref.ref(optimizer)
@@ -171,6 +192,7 @@ class Observations(Observer):
 
     @isolated
     def _check_released(self, groups: list[dict[str, Any]]) -> None:
+        """Checks the weights one last time when their optimizer is destroyed."""
         if threading.current_thread() is threading.main_thread() and not is_capturing():
             self.update()
             self._begin_check(
@@ -185,18 +207,17 @@ class Observations(Observer):
         # A suspect may have spoilt good weights, and a finite pass after it may show that bad ones
         # have recovered.
         changed_step = self.suspected_step if self.findings.bad_step is None else self.relieved_step
-        if (
-            changed_step > self.checked_step
-            or step & (step - 1) == 0
-            or time.monotonic() >= self.next_check
-        ):
+        is_due = step & (step - 1) == 0 or time.monotonic() >= self.next_check
+        if is_due or changed_step > self.checked_step:
             self.check_weights()
 
     @isolated
     def check_weights(self) -> None:
-        """Begins a check, unless one is in flight. On a CPU, it also ends it."""
+        """Begins a check of the weights, unless one is in flight. On a CPU, it also completes
+        it."""
         self.update()
-        if (optimizer := self.optimizer()) is None or self.check is not None or is_capturing():
+        optimizer = self.optimizer()
+        if optimizer is None or self.check is not None or is_capturing():
             return
         parameters = (each for group in optimizer.param_groups for each in group["params"])
         state = getattr(optimizer, "state", {})
@@ -207,6 +228,7 @@ class Observations(Observer):
         )
 
     def _begin_check(self, parameters: list[torch.Tensor]) -> None:
+        """Starts counting the parameters with NaN or Inf, and schedules the next check."""
         began = time.monotonic()
         locals_ = {id(each): local_part(each) for each in parameters}
         parts = {
@@ -217,20 +239,23 @@ class Observations(Observer):
         self.device = next(
             (each.device for each in parts.values() if each.is_cuda), torch.device("cpu")
         )
-        with self.lock, contextlib.suppress(NotImplementedError):  # for their data type
+        with self.lock, contextlib.suppress(NotImplementedError):
+            # aminmax() is not implemented for all data types.
             self.check = self.step, self.readback.send(self._count_bad(parts)) if parts else zero
         self.findings.tensors = len(parts)
         self.findings.on_gpu = self.device.type == "cuda"
         self.checked_step = self.step
         self.update()
         interval_s = CHECK_EVERY_S if self.findings.bad_step is None else CHECK_EVERY_S_WHILE_BAD
-        self.next_check = began + max(
-            interval_s, (time.monotonic() - began) / SHARE_OF_CHECKS * (self.step > 2)
-        )
+        if self.step > 2:  # the first checks are slow, because they load kernels
+            interval_s = max(interval_s, (time.monotonic() - began) / SHARE_OF_CHECKS)
+        self.next_check = began + interval_s
 
     def _count_bad(self, parts: dict[int, torch.Tensor]) -> torch.Tensor:
-        """The extremes of a tensor are NaN if any element is, and computing them needs no
-        memory."""
+        """Returns the number of tensors with NaN or with a new infinite value.
+
+        The extremes of a tensor are NaN if any element is, and computing them needs no memory.
+        """
         ends = [
             end.to(self.device, non_blocking=True)
             for each in parts.values()
@@ -244,7 +269,7 @@ class Observations(Observer):
         return (extremes.isnan() | (infinite & ~allowed)).any(1).sum()
 
     def update(self) -> None:
-        """Reads the numbers that have arrived."""
+        """Evaluates the passes and the check whose numbers have arrived on the host."""
         with self.lock:
             while self.unread and self.unread[0].has_ended:
                 loss, gradient = self.unread[0].loss(), self.unread[0].gradient()
@@ -255,20 +280,25 @@ class Observations(Observer):
                     self._suspect(done, GRADIENT if math.isfinite(loss) else LOSS)
                 elif self.relieved_step <= self.suspected_step:
                     self.relieved_step = done.step
-            if self.check is not None and (count := self.check[1]()) is not None:
-                self._conclude(self.check[0], int(count))
-                self.check = None
+            if self.check is not None:
+                step, read_count = self.check
+                if (count := read_count()) is not None:
+                    self._conclude(step, int(count))
+                    self.check = None
 
     def _suspect(self, done: Pass, kind: str) -> None:
+        """Adds a pass with NaN or Inf in its loss or gradient to the suspects."""
         done.kind = kind
         done.is_cleared = done.step <= self.findings.finite_step
         self.suspected_step = max(self.suspected_step, done.step)
         suspects = self.findings.suspects
-        if len(suspects) >= MOST_SUSPECTS:  # the first ones since the last good check matter
+        if len(suspects) >= MOST_SUSPECTS:
+            # The first suspects after the last good check show the origin, so those are kept.
             suspects.pop(0 if suspects[0].is_cleared or self.findings.bad_step is None else -1)
         suspects.append(done)
 
     def _conclude(self, step: int, bad_tensors: int) -> None:
+        """Records the result of the check that followed this step."""
         findings = self.findings
         if bad_tensors == 0:
             findings.finite_step, findings.bad_step = step, None

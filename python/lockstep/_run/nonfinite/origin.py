@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..supervision.positions import ranks_on_hosts
 from .observations import GRADIENT, LOSS, Findings
 
-MOST_INDICES = 64  # in the log
+MOST_INDICES = 64  # that the log lists
 HINTS = {
     LOSS: "inspect these samples, and the loss for log(0), 0/0 or an overflow",
     GRADIENT: (
@@ -35,7 +34,7 @@ class Suspect(NamedTuple):
 
 
 class Contribution(NamedTuple):
-    """Of one rank."""
+    """What one rank contributes to the report."""
 
     findings: Findings  # without its suspects
     suspects: list[Suspect]
@@ -45,7 +44,7 @@ class Origin(NamedTuple):
     """The fields of `nonfinite` in summary.json, and the report."""
 
     step: int
-    ranks: list[int]  # empty if that is unknown
+    ranks: list[int]  # where it began; empty if unknown
     indices: list[object] | None
     unsafe_step: int  # a checkpoint that was saved after this step may be affected
     text: str
@@ -58,6 +57,7 @@ def _listed(indices: list[object]) -> str:
 
 
 def _batch(rank: int, suspect: Suspect) -> str:
+    """Returns the lines of the report that identify the batch of a pass, or "" if unknown."""
     if suspect.indices is None:
         return ""
     text = f"\n  the batch of rank {rank} had the dataset indices {_listed(suspect.indices)}"
@@ -71,42 +71,44 @@ def _where(ranks: list[int], hosts: Sequence[str]) -> str:
 
 
 def find(everyone: list[Contribution], hosts: Sequence[str]) -> Origin:
-    """At least one rank has found bad weights."""
+    """Returns where NaN or Inf began. At least one rank must have found bad weights."""
     bad_steps = {
         rank: each.findings.bad_step
         for rank, each in enumerate(everyone)
         if each.findings.bad_step is not None
     }
     suspects = [(rank, each) for rank, own in enumerate(everyone) for each in own.suspects]
-    step = min(
-        itertools.chain(
-            bad_steps.values(), (each.step for _, each in suspects if not each.is_cleared)
-        )
-    )
-    at_step = [(rank, each) for rank, each in suspects if each.step == step]
-    if not at_step:
-        return _without_suspect(
-            step, [rank for rank, each in bad_steps.items() if each == step], everyone, hosts
-        )
-    kind = LOSS if any(each.kind == LOSS for _, each in at_step) else GRADIENT
-    # an earlier pass may have been skipped
-    last = {rank: each for rank, each in at_step if each.kind == kind}
+    suspected_steps = [each.step for _, each in suspects if not each.is_cleared]
+    step = min([*bad_steps.values(), *suspected_steps])
+    if at_step := [(rank, each) for rank, each in suspects if each.step == step]:
+        finite_step = max(each.findings.finite_step for each in everyone)
+        return _from_suspects(step, at_step, finite_step, hosts)
+    ranks = [rank for rank, each in bad_steps.items() if each == step]
+    return _without_suspect(step, ranks, everyone, hosts)
+
+
+def _from_suspects(
+    step: int, suspects: list[tuple[int, Suspect]], finite_step: int, hosts: Sequence[str]
+) -> Origin:
+    """Returns the origin if passes of this step, each with its rank, have had NaN or Inf."""
+    kind = LOSS if any(each.kind == LOSS for _, each in suspects) else GRADIENT
+    # A rank's last pass counts, because the script may have discarded an earlier one.
+    last = {rank: each for rank, each in suspects if each.kind == kind}
     ranks = sorted(last)
     text = (
         f"the weights became NaN or Inf in step {step}, which began in the {kind} of "
-        f"{_where(ranks, hosts)}"
+        f"{_where(ranks, hosts)}{_batch(ranks[0], last[ranks[0]])}"
     )
     hint = ALL_RANKS_HINT if len(ranks) == len(hosts) > 1 and kind == LOSS else HINTS[kind]
-    # A bad loss may be the result of the previous update, unless the weights were checked after
-    # that.
-    is_proven = kind == GRADIENT or max(each.findings.finite_step for each in everyone) == step - 1
-    text += _batch(ranks[0], last[ranks[0]])
+    # A bad loss may come from the previous update, unless the weights were checked after that.
+    is_proven = kind == GRADIENT or finite_step == step - 1
     return Origin(step, ranks, last[ranks[0]].indices, step if is_proven else step - 1, text, hint)
 
 
 def _without_suspect(
     step: int, ranks: list[int], everyone: list[Contribution], hosts: Sequence[str]
 ) -> Origin:
+    """Returns the origin if the weights of `ranks` became bad although their passes were finite."""
     findings = everyone[ranks[0]].findings
     share = f"{findings.bad_tensors} of {findings.tensors} parameter tensors"
     if step == 0:

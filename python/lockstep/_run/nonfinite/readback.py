@@ -10,27 +10,35 @@ from typing import Any
 import torch
 
 SLOTS = 2048  # more than the launch queue of a GPU holds
-IN_FLIGHT = -(2.0**100)  # is in a slot until the copy overwrites it
+IN_FLIGHT = -(2.0**100)  # marks a slot until the copy overwrites it
 
-Number = Callable[[], "float | None"]  # None until it has arrived
+Number = Callable[[], "float | None"]  # returns None until the value has arrived
+
+
+def constant(value: float) -> Number:
+    return lambda: value
 
 
 def zero() -> float:
     return 0.0
 
 
+def is_plain_on_cpu(tensor: Any) -> bool:
+    """Returns whether this is an ordinary float32 tensor, which the host can read directly."""
+    is_plain = type(tensor) is torch.Tensor and tensor.layout is torch.strided
+    return is_plain and tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_nested
+
+
 def local_part(tensor: Any) -> torch.Tensor | None:
-    """What this rank holds of a tensor, as real numbers. None if that cannot be read."""
+    """Returns this rank's part of a tensor as real numbers, or None if that cannot be read."""
     value = tensor.detach()
-    value = value.to_local() if hasattr(value, "placements") else value  # a DTensor
-    if (
-        type(value) is not torch.Tensor
-        or value.layout != torch.strided
-        or not (value.is_cpu or value.is_cuda)
-    ):
+    if hasattr(value, "placements"):  # a DTensor
+        value = value.to_local()
+    is_dense = type(value) is torch.Tensor and value.layout == torch.strided
+    if not is_dense or not (value.is_cpu or value.is_cuda) or value.is_nested:
         return None
-    if value.is_nested or value.numel() == 0 or value.untyped_storage().nbytes() == 0:
-        # a wrapper may release it
+    # A wrapper such as FSDP may have released the storage.
+    if value.numel() == 0 or value.untyped_storage().nbytes() == 0:
         return None
     return torch.view_as_real(value.resolve_conj()) if value.is_complex() else value
 
@@ -44,12 +52,12 @@ class Readback:
         self.next = 0
 
     def send(self, scalar: torch.Tensor) -> Number:
+        """Starts copying a scalar to the host, and returns a function that reads it."""
         if scalar.is_cpu:
-            number = float(scalar)
-            return lambda: number
+            return constant(float(scalar))
         if not self.slots:
+            # Pinning memory without choosing the device would create a CUDA context on GPU 0.
             with torch.cuda.device(scalar.device), torch.inference_mode(False):
-                # not a context on GPU 0
                 self.slots = torch.empty(
                     SLOTS, dtype=torch.float32, device="cpu", pin_memory=True
                 ).unbind()

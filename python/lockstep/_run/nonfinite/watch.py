@@ -7,7 +7,6 @@ import dataclasses
 import threading
 import time
 from array import array
-from collections.abc import Callable
 
 import torch
 from torch.optim import Optimizer
@@ -15,6 +14,7 @@ from torch.optim import Optimizer
 from ..._base.group import Group
 from ..._base.library import DIVERGED, LockstepError
 from ..distributed.groups import Groups
+from ..observers import Observer, Observers
 from ..options import Options
 from ..progress.samples import Samples
 from ..progress.steps import Steps
@@ -34,9 +34,11 @@ PLANS = {
 }
 
 
-class Watch:
-    """The training thread reports its steps, and the thread that exchanges stop requests calls
-    exchange()."""
+class Watch(Observer):
+    """Decides what happens when weights become NaN or Inf.
+
+    The training thread reports its steps, and a supervising thread calls exchange().
+    """
 
     def __init__(
         self,
@@ -45,19 +47,23 @@ class Watch:
         directory: RunDirectory,
         samples: Samples,
         steps: Steps,
+        observers: Observers,
     ) -> None:
         self.steps = steps
         self.mode = options.on_nonfinite
         self.patience_s = PATIENCE_S[self.mode]
         self.groups = groups
         self.directory = directory
-        self.observations = Observations(samples)
-        self.observations.failure = "off" * (self.mode == "off")
-        samples.before_batch = self.before_batch
-        # from this step on; 0 after a recovery
-        self.avoid_saves: Callable[[int], None] = lambda step: None
-        self.is_bad = False  # on this rank, at a point at which all ranks have observed the cause
-        self.origin: origin.Origin | None = None  # while the weights of any rank are bad
+        self.observations = Observations(samples, directory.print)
+        if self.mode == "off":
+            # A measurement that has a failure does nothing.
+            self.observations.failure = "run.on_nonfinite is off"
+        self.observers = observers
+        # Whether this rank's weights are bad. It changes only when all ranks have observed the
+        # cause.
+        self.is_bad = False
+        # The origin is set while the weights of any rank are bad.
+        self.origin: origin.Origin | None = None
         self.has_reported = False
         self.reported_at = 0.0
         self.unsafe_step = 0
@@ -72,7 +78,7 @@ class Watch:
         self._publish()
 
     def before_batch(self) -> None:
-        """A script may skip all further steps because of the bad weights."""
+        """Checks the weights if that is overdue, because a script may skip all further steps."""
         observations = self.observations
         if (
             time.monotonic() > observations.next_check + 1
@@ -82,9 +88,11 @@ class Watch:
             self._publish()
 
     def before_save(self) -> None:
-        """Keeps the script from overwriting a good checkpoint. The save would wait for the GPU
-        anyway."""
-        # a sharded save calls it for each tensor
+        """Checks the weights, so that bad ones do not overwrite a good checkpoint.
+
+        The check waits for the GPU, but the save would do that anyway.
+        """
+        # A sharded save calls torch.save() for each tensor, but one check is enough.
         state = self.observations.step, self.observations.passes
         if (
             self.mode == "stop"
@@ -96,16 +104,22 @@ class Watch:
             self._publish()
 
     def _check_now(self) -> None:
+        """Checks the weights, and waits for the result."""
         observations = self.observations
-        for _ in range(0 if observations.failure else 2):  # a check in flight, and then a new one
+        if observations.failure:
+            return
+        for _ in range(2):
+            # The first round completes a check that is in flight, and the second makes a new one.
             observations.check_weights()
             if observations.check is not None:
                 torch.cuda.synchronize(observations.device)
             observations.update()
 
     def _publish(self) -> None:
-        """After a change, it holds the script back until the other thread has acted, because it may
-        save next."""
+        """Shows the state of the weights to the supervising thread.
+
+        After a change, the script is held until that thread has acted, because it may save next.
+        """
         was_bad, self.is_bad = self.is_bad, self.observations.findings.bad_step is not None
         if self.is_bad != was_bad and not self.observations.failure:
             limit = time.monotonic() + (ENDED_WITHIN_S if self.mode == "stop" else REPORT_WITHIN_S)
@@ -113,7 +127,8 @@ class Watch:
                 time.sleep(0.01)
 
     def exchange(self, group: Group) -> None:
-        """Collective, in each round of supervision."""
+        """Collective. Reports bad or recovered weights, and ends the job once its patience is
+        over."""
         if self.mode == "off":
             return
         counts = array("i", [self.is_bad])
@@ -121,11 +136,11 @@ class Watch:
         if counts[0] and self.origin is None:
             everyone = group.allgather_object(self._contribution())
             if any(each.findings.bad_step is not None for each in everyone):
-                # or they have just recovered
+                # The weights may have recovered since the counts were exchanged.
                 self._report(origin.find(everyone, self.groups.hosts))
         elif not counts[0] and self.origin is not None:
             self.origin = None
-            self.avoid_saves(0)
+            self.observers.on_nonfinite_weights(0)
             self.directory.note(f"the weights are finite again after step {self.directory.step}")
             self.has_reported = False
         if (
@@ -133,10 +148,12 @@ class Watch:
             and self.directory.rank == 0
             and time.monotonic() - self.reported_at >= self.patience_s
         ):
-            self.avoid_saves(self.unsafe_step)  # also those since the report
+            # This marks the saves since the report as well.
+            self.observers.on_nonfinite_weights(self.unsafe_step)
             self.directory.abort(self._error(self.origin))
 
     def _contribution(self) -> origin.Contribution:
+        """Returns this rank's findings in a form that can be sent to other ranks."""
         self.observations.update()
         with self.observations.lock:
             findings = self.observations.findings
@@ -149,8 +166,8 @@ class Watch:
     def _report(self, found: origin.Origin) -> None:
         self.origin, self.reported_at = found, time.monotonic()
         # Another optimizer may have spoilt its weights after the previous step, and before a save.
-        self.unsafe_step = max(found.unsafe_step - self.steps.has_several, 1)
-        self.avoid_saves(self.unsafe_step)
+        self.unsafe_step = max(found.unsafe_step - (1 if self.steps.has_several else 0), 1)
+        self.observers.on_nonfinite_weights(self.unsafe_step)
         if self.mode != "stop":
             self.directory.note(
                 f"warning: {found.text}\n  hint: {found.hint}\n  {PLANS[self.mode]}"

@@ -24,7 +24,7 @@ class InputSizes:
 
     def __init__(self) -> None:
         self.per_step: list[int] = []
-        self.model = 0  # by id()
+        self.model = 0  # the id() of this step's model
         self.elements = 0
         self.watching = contextlib.ExitStack()
 
@@ -38,6 +38,7 @@ class InputSizes:
             self.watching.close()
 
     def _count(self, module: torch.nn.Module, inputs: Iterable[object]) -> None:
+        """Counts the first input tensor if this is a training call of the step's model."""
         if self.model in (0, id(module)) and module.training and torch.is_grad_enabled():
             tensor = next(
                 (each for each in inputs if isinstance(each, torch.Tensor) and each.ndim), None
@@ -47,6 +48,7 @@ class InputSizes:
                 self.elements += tensor.numel()
 
     def _watch(self) -> None:
+        """Passes the inputs of module calls to _count() until `watching` is closed."""
         if (wrapper := compiled_wrapper_class()) is None:
             self.watching.callback(register_module_forward_pre_hook(self._count).remove)
             return

@@ -19,10 +19,11 @@ from torch.optim import Optimizer
 from ..._base.swallowed import raise_if_own_bug
 from ..._base.torch_private import grad_scale, uncompiled, version_of
 from .. import patches
-from ..isolation import Observer, isolated
+from ..isolation import Isolated, isolated
 from .steps import Steps, is_capturing
 
-MOST_TERMS = 4096  # of one step; a script that never steps must not accumulate them
+# The terms of one step are limited, so that a script that never steps does not accumulate them.
+MOST_TERMS = 4096
 SEARCHED_NODES = 256
 Scalar = Callable[[], "float | None"]  # None: unknown, or not yet on the host
 
@@ -32,9 +33,15 @@ def unknown() -> None:
 
 
 def _copied(tensor: Any) -> Scalar:
-    """Keeps no reference to the tensor or its graph, and neither waits nor communicates."""
+    """Returns a function that reads the value of a scalar tensor once it is on the host.
+
+    It keeps no reference to the tensor or its graph, and neither waits nor communicates.
+    """
     if not isinstance(tensor, torch.Tensor) or tensor.numel() != 1:
         return unknown
+    if type(tensor) is torch.Tensor and tensor.is_cpu:  # the fast path of the common case
+        number = float(tensor.item())
+        return lambda: number
     value: Any = tensor.detach()
     if hasattr(value, "placements"):  # a DTensor
         if not all(each.is_replicate() for each in value.placements):
@@ -51,6 +58,7 @@ def _copied(tensor: Any) -> Scalar:
 
 
 def _scalar(tensor: Any) -> Scalar:
+    """Like _copied(), but the value of a tensor that cannot be read is unknown."""
     try:
         return _copied(tensor)
     except Exception as error:  # a fake or complex tensor
@@ -59,6 +67,7 @@ def _scalar(tensor: Any) -> Scalar:
 
 
 def _parameter_of(loss: torch.Tensor) -> torch.Tensor | None:
+    """Returns a parameter near the root of the graph of the loss, or None."""
     nodes: collections.deque[Any] = collections.deque([loss.grad_fn])
     for _ in range(SEARCHED_NODES):
         node = nodes.popleft() if nodes else None
@@ -68,24 +77,26 @@ def _parameter_of(loss: torch.Tensor) -> torch.Tensor | None:
     return None
 
 
-class Loss(Observer):
+class Loss(Isolated):
     """Collects the terms of the current step, on one rank. timing/phases.py reports the backward
     passes."""
 
     subject = "the loss"
 
-    def __init__(self, steps: Steps) -> None:
+    def __init__(self, steps: Steps, warn: Callable[[str], None]) -> None:
+        super().__init__(warn)
         self.steps = steps
         self.terms: list[Scalar] = []
-        # the terms of this step whose gradients have left the parameters
+        # The terms of this step whose gradients have been removed from the parameters.
         self.cleared: list[Scalar] = []
         self.scale: Scalar | None = None
-        self.other_optimizers = 0  # that had stepped at the last backward pass
+        # The number of other optimizers that had stepped at the last backward pass.
+        self.other_optimizers = 0
         # One parameter shows whether gradients were cleared between two backward passes, as by
         # L-BFGS or SAM.
         self.witness: Callable[[], torch.Tensor | None] = unknown
         self.gradient_version: int | None = None
-        # whether an optimizer, by id(), updates copies of the parameters
+        # For an optimizer, by id(): whether it updates copies of the parameters.
         self.copies: dict[int, bool] = {}
 
     def install(self) -> None:
@@ -93,12 +104,13 @@ class Loss(Observer):
 
     @isolated
     def before_backward(self, tensors: Any, gradients: Any) -> None:
+        """Adds the arguments of torch.autograd.backward() to the terms of the step's loss."""
         if self.terms:
             self._drop_unused_terms()
         self.other_optimizers = len(self.steps.others)
         several = isinstance(tensors, (list, tuple))
         if gradients is not None or len(self.terms) + len(self.cleared) >= MOST_TERMS:
-            # as in a pipeline stage
+            # A pass with given gradients, as in a pipeline stage, does not start from a loss.
             self.terms = [unknown]
             self.cleared = []
         else:
@@ -120,17 +132,16 @@ class Loss(Observer):
             # them there.
             terms = self.cleared + terms
             if scale is None and getattr(self.witness(), "dtype", None) == torch.float16:
-                terms = [unknown]  # it also scales the loss, by a factor that only it knows
+                # The engine also scales the loss, by a factor that only it knows.
+                terms = [unknown]
         self._forget()
 
         def total() -> float | None:
             values = [term() for term in terms]
             divisor = scale() if scale else 1.0
-            return (
-                sum(filter(None, values)) / divisor
-                if values and None not in values and divisor
-                else None
-            )
+            if not values or None in values or not divisor:
+                return None
+            return sum(filter(None, values)) / divisor
 
         return total
 
@@ -140,6 +151,7 @@ class Loss(Observer):
         self.scale = None
 
     def _updates_copies(self, optimizer: Optimizer) -> bool:
+        """Returns whether the optimizer updates copies of the model's parameters."""
         witness = self.witness()
         if witness is not None and id(optimizer) not in self.copies:
             updated = (each for group in optimizer.param_groups for each in group["params"])
@@ -147,11 +159,13 @@ class Loss(Observer):
         return self.copies.get(id(optimizer), False)
 
     def _gradient_version(self) -> int | None:
+        """Returns the version counter of the witness's gradient, or None if it has no gradient."""
         parameter = self.witness()
         gradient = None if parameter is None else parameter.grad
         return None if gradient is None else version_of(gradient)
 
     def _drop_unused_terms(self) -> None:
+        """Removes the terms of earlier passes whose gradients will not be part of this step."""
         before, now = self.gradient_version, self._gradient_version()
         if len(self.steps.others) != self.other_optimizers:
             self.terms = []
@@ -159,12 +173,15 @@ class Loss(Observer):
         elif before is not None and now is None:
             self.cleared += self.terms
             self.terms = []
-        elif before is not None and now != before:  # zeroed, or only clipped
+        elif before is not None and now != before:
+            # The gradients were either zeroed or only clipped, which cannot be told apart.
             self.terms = [unknown]
 
     def _watch_scaler(self, scaler_class: Any) -> None:
-        """The scale is read in unscale_() or step(), because scale() may be inside a compiled
-        graph."""
+        """Wraps GradScaler to learn the loss scale.
+
+        The scale is read in unscale_() or step(), because scale() may be inside a compiled graph.
+        """
 
         def reading_scale(method: Callable[..., Any]) -> Callable[..., Any]:
             @functools.wraps(method)
@@ -179,7 +196,9 @@ class Loss(Observer):
 
         @functools.wraps(update)
         def forget_and_update(*arguments: Any, **keywords: Any) -> Any:
-            if self.scale is not None:  # the step was skipped, or it was another optimizer's
+            if self.scale is not None:
+                # A scale that is still set belongs to a skipped step or to another optimizer's
+                # step.
                 self._forget()
             return update(*arguments, **keywords)
 

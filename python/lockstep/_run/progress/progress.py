@@ -12,12 +12,15 @@ from torch.optim import Optimizer
 
 from ..._base.group import F64, HOST, Buffer, Group
 from ..frameworks import remaining_steps
+from ..observers import Observers
+from ..run_directory import RunDirectory
 from .loss import Loss, Scalar, unknown
 from .samples import Samples, Tally
 from .steps import Steps
 
-ROUNDS_PER_SUM = 8  # of supervision, about 2 s
-UNKNOWN_RATES = (math.nan, math.nan)  # of one rank; they make the sum over all ranks unknown too
+ROUNDS_PER_SUM = 8  # rounds of supervision, about 2 s
+# If the rates of one rank are unknown, NaN makes their sum over all ranks unknown too.
+UNKNOWN_RATES = (math.nan, math.nan)
 MOST_NEW_LOSSES = 1024  # between two updates of status.json
 
 
@@ -26,6 +29,7 @@ def _for_json(value: float) -> float | str:
 
 
 def _sum(group: Group, *values: float) -> array[float]:
+    """Collective. Returns the sums of the values over the ranks."""
     sums = array("d", values)
     group.call(
         "allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), b"the samples of a script"
@@ -34,30 +38,32 @@ def _sum(group: Group, *values: float) -> array[float]:
 
 
 def _rates(interval: Tally) -> tuple[float, float]:
-    """Samples per step and per second. They are 0 on a rank that gets its batches from another
-    one."""
+    """Returns the samples per step and per second, or zeros on a rank without its own loader."""
     if interval.steps == 0 or not interval.is_fed:
         return 0.0, 0.0
     return interval.samples / interval.steps, interval.samples / interval.time_s
 
 
 class Progress:
-    """The main thread calls after_step(), and a supervising thread calls exchange()."""
+    """Tracks the loss and the samples. The main thread calls after_step(), and a supervising thread
+    calls exchange()."""
 
-    def __init__(self, steps: Steps, step_limit: int, rank: int) -> None:
+    def __init__(
+        self, steps: Steps, step_limit: int, directory: RunDirectory, observers: Observers
+    ) -> None:
         """A `step_limit` of 0 means none."""
-        self.losses = Loss(steps) if rank == 0 else None
-        self.samples = Samples()
+        self.losses = Loss(steps, directory.print) if directory.rank == 0 else None
+        self.samples = Samples(observers, directory.print)
         self.step_limit = step_limit
-        self.planned_steps: int | None = None  # by a framework
-        self.loss: float | None = None  # the latest
+        self.planned_steps: int | None = None  # as a framework has planned them
+        self.loss: float | None = None  # the latest loss
         self.new_losses: collections.deque[tuple[object, float]] = collections.deque(
             maxlen=MOST_NEW_LOSSES
         )
-        self.samples_per_step: float | None = None  # of all ranks, recently
+        self.samples_per_step: float | None = None  # summed over the ranks, in recent steps
         self.rounds = 0
-        self.summed = Tally()  # at the end of the last interval
-        self.rates = UNKNOWN_RATES  # of this rank, in that interval
+        self.summed = Tally()  # the totals at the end of the last interval
+        self.rates = UNKNOWN_RATES  # this rank's rates in the last interval
 
     def install(self) -> None:
         self.samples.install()
@@ -66,11 +72,12 @@ class Progress:
 
     @property
     def total_steps(self) -> int | None:
-        """Of this launch."""
+        """Returns the number of steps that this launch is expected to make, or None if unknown."""
         return min(filter(None, (self.step_limit, self.planned_steps)), default=None)
 
     def after_step(self, step: int, optimizer: Optimizer) -> Scalar:
-        """On every rank. Returns the loss, to be read once the device has completed the step."""
+        """Counts a step's samples. Returns its loss, to be read once the device has completed
+        it."""
         self.samples.after_step()
         if self.losses is None:
             return unknown
@@ -81,7 +88,7 @@ class Progress:
         return unknown if self.losses.failure else loss
 
     def loss_field(self, step: object, loss: Scalar) -> dict[str, object]:
-        """For metrics.jsonl."""
+        """Records the loss of a step, and returns its field of metrics.jsonl, if it is known."""
         if (value := loss()) is None:
             return {}
         self.loss = value
@@ -90,8 +97,8 @@ class Progress:
         return {"loss": _for_json(value)}
 
     def status(self) -> dict[str, object]:
-        """For status.json, on any thread. The history has only the steps since the previous
-        call."""
+        """Returns fields of status.json, with the losses since the previous call. Any thread may
+        call it."""
         return dict(
             total_steps=self.total_steps,
             loss=None if self.loss is None else _for_json(self.loss),
@@ -100,8 +107,10 @@ class Progress:
         )
 
     def exchange(self, group: Group, last: bool = False) -> dict[str, object]:
-        """Collective. Returns a line for metrics.jsonl, or nothing. Each rank measures between its
-        own steps."""
+        """Collective. Every few rounds, returns a line for metrics.jsonl with the throughput.
+
+        Each rank measures between its own steps, so the ranks need not be in the same step.
+        """
         self.rounds += 1
         if self.rounds % ROUNDS_PER_SUM and not last:
             return {}
@@ -119,11 +128,11 @@ class Progress:
         )
 
     def summary(self, world: Group, median_ms: float | None) -> dict[str, object]:
-        """Collective, after the script. The fields of summary.json, which mean the same under
+        """Collective. Returns fields of summary.json, which mean the same under
         `lockstep train`."""
         tally = self.samples.tally
         rates = UNKNOWN_RATES if self.samples.failure else _rates(tally.since(self.samples.first))
-        samples, per_step, per_s = _sum(world, tally.samples * tally.is_fed, *rates)
+        samples, per_step, per_s = _sum(world, tally.samples if tally.is_fed else 0, *rates)
         fields: dict[str, object] = {}
         if self.loss is not None:
             fields["final_train_loss"] = _for_json(self.loss)

@@ -18,16 +18,17 @@ from typing import Any, NamedTuple
 from ..._base.torch_private import NEXT_INDICES, batch_epoch, delivers_in_order, sampler_of
 from .. import patches
 from ..frameworks import loader_looks_ahead
-from ..isolation import Observer, isolated
+from ..isolation import Isolated, isolated
+from ..observers import Observers
 
-MOST_PASSES = 256  # of one step
+MOST_PASSES = 256  # the backward passes of one step that are tracked
 
 
 class Tally(NamedTuple):
     """The totals of one rank at the end of a step."""
 
     steps: int = 0
-    fed_steps: int = 0  # that a DataLoader supplied
+    fed_steps: int = 0  # the steps that a DataLoader has supplied
     samples: int = 0
     time_s: float = 0.0
 
@@ -37,7 +38,10 @@ class Tally(NamedTuple):
 
     @property
     def is_fed(self) -> bool:
-        """A DataLoader that is read before few steps serves something else, such as evaluation."""
+        """Returns whether a DataLoader has supplied most steps.
+
+        A loader that is read before few steps serves something else, such as evaluation.
+        """
         return self.samples > 0 and 2 * self.fed_steps > self.steps
 
 
@@ -49,7 +53,7 @@ class Delivery:
     previous: Any = ()  # only if the script may load one batch ahead
 
     def indices(self) -> tuple[list[object] | None, list[object] | None]:
-        """Of both, as plain values. An IterableDataset has none."""
+        """Returns the indices of both batches as plain values. An IterableDataset has none."""
 
         def plain(batch: Any) -> list[object] | None:
             known = [each for each in batch if each is not None]
@@ -65,48 +69,48 @@ def _is_integer(index: Any) -> bool:
 
 
 class Batches:
-    """The batches of one iterator. Workers get their indices before the script asks for the
-    batch."""
+    """The batches of one DataLoader iterator. Its workers get their indices before the script asks
+    for the batch."""
 
     def __init__(self) -> None:
         self.requested: collections.deque[Sized] = collections.deque()
         self.epoch: int | None = None
         self.in_order = True
         self.looks_ahead: bool | None = None
-        # the first step has read one batch more than it has used
+        # Whether the first step has read one batch more than it has used; None before that step.
         self.may_look_ahead: bool | None = None
-        self.held: Sized | None = None  # by a wrapper that looks ahead
+        self.held: Sized | None = None  # the batch that a wrapper has read ahead
         self.recent: collections.deque[Sized] = collections.deque([(), ()], maxlen=MOST_PASSES + 1)
-        self.new = 0  # of those, since the last step
+        self.new = 0  # the batches in `recent` since the last step
         self.delivered = 0  # samples that are not yet counted for a step
-        self.fed_steps = 0  # in this epoch
-        self.has_fed_second_step = False  # of this epoch, with the step that has just ended
+        self.fed_steps = 0  # the steps that this epoch has supplied
+        # Whether the step that has just ended was the second one with a batch of this epoch.
+        self.has_fed_second_step = False
 
     def deliver(self, indices: Sized) -> None:
+        """Records that the script has received the batch with these indices."""
         self.recent.append(indices if self.in_order else ())
         self.new += 1
         self.delivered += len(indices)
 
     def assign(self, delivery: Delivery, age: int) -> None:
-        """`age` is 1 for the newest batch."""
+        """Gives a backward pass a recent batch. An `age` of 1 means the newest batch."""
         delivery.batch = self.recent[-age]
         delivery.previous = self.recent[-age - 1] if self.may_look_ahead else ()
 
 
-class Samples(Observer):
+class Samples(Isolated):
     """Watches the DataLoaders of one rank. Any thread may read `first` and `tally`."""
 
     subject = "the samples per second"
 
-    def __init__(self) -> None:
+    def __init__(self, observers: Observers, warn: Callable[[str], None]) -> None:
+        super().__init__(warn)
+        self.observers = observers
         self.iterators: weakref.WeakKeyDictionary[Any, Batches] = weakref.WeakKeyDictionary()
         self.last = Batches()
-        # of this step
+        # The backward passes of this step.
         self.passes: collections.deque[Delivery] = collections.deque(maxlen=MOST_PASSES)
-        self.before_batch: Callable[[], None] = lambda: None
-        self.after_batch: Callable[[object], None] = lambda batch: None
-        # It gets the sampler and the first indices.
-        self.begin_epoch: Callable[[Batches, object, object], None] = lambda *_: None
         self.first = self.tally = Tally()
 
     def install(self) -> None:
@@ -123,26 +127,28 @@ class Samples(Observer):
 
     @isolated
     def _request(self, iterator: Any, indices: Any) -> None:
+        """Records the indices that an iterator has drawn from its batch sampler."""
         batches = self._batches(iterator)
         epoch = batch_epoch(iterator)
-        if epoch != batches.epoch:  # persistent workers have started again
+        if epoch != batches.epoch:
+            # A new epoch begins, possibly with the same iterator and its persistent workers.
             batches.epoch = epoch
             batches.in_order = delivers_in_order(iterator)
             batches.held = None
             batches.requested.clear()
             batches.fed_steps = 0
-            self.begin_epoch(batches, sampler_of(iterator), indices)
+            self.observers.before_epoch(batches, sampler_of(iterator), indices)
         batches.requested.append(
             indices if epoch is not None and isinstance(indices, Sized) else ()
         )
 
     def next_batch(self, read: Callable[[Any], Any], iterator: Any) -> Any:
-        """timing/phases.py calls it in place of `read`, the iterator's __next__()."""
-        self.before_batch()
+        """Returns the next batch. It replaces `read`, which is the iterator's __next__()."""
+        self.observers.before_batch()
         batches = self._before_batch(iterator)
         batch = read(iterator)
         self._after_batch(batches)
-        self.after_batch(batch)
+        self.observers.after_batch(batch)
         return batch
 
     @isolated
@@ -167,13 +173,16 @@ class Samples(Observer):
         return self.iterators.get(iterator) or self.iterators.setdefault(iterator, Batches())
 
     def delivery(self) -> Delivery:
-        """Call it before each backward pass. The result is final after the step."""
+        """Returns the record of the batch of the next backward pass. It is final after the step."""
         self.passes.append(delivery := Delivery())
         self.last.assign(delivery, 1)
         return delivery
 
     def _match_passes(self, batches: Batches) -> None:
-        """A script may load all batches of a step before its first pass, as Trainer does."""
+        """Assigns the batches of a step to its backward passes.
+
+        A script may load all batches of a step before its first pass, as Trainer does.
+        """
         passes = len(self.passes)
         is_first = batches.may_look_ahead is None
         if is_first:
@@ -186,13 +195,14 @@ class Samples(Observer):
 
     @isolated
     def after_step(self) -> None:
+        """Adds the samples of the step to `tally`."""
         self._match_passes(self.last)
         size, self.last.delivered = self.last.delivered, 0
         if size > 0:
             self.last.fed_steps += 1
         self.last.has_fed_second_step = size > 0 and self.last.fed_steps == 2
         steps, fed_steps, samples, _ = self.tally
-        tally = Tally(steps + 1, fed_steps + (size > 0), samples + size, time.perf_counter())
+        tally = Tally(steps + 1, fed_steps + min(size, 1), samples + size, time.perf_counter())
         if steps == 0:
             self.first = tally
         self.tally = tally

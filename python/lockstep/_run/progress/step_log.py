@@ -25,6 +25,7 @@ from torch.optim import Optimizer
 
 from ..._base.group import Group
 from ..._base.torch_private import group_backend
+from ..observers import Observer
 from ..options import Options
 from .input_sizes import InputSizes
 from .loss import Scalar
@@ -35,23 +36,27 @@ MOST_TIMES = 1 << 14  # a longer run keeps a uniform sample of its step times
 
 
 def device_of(optimizer: Optimizer) -> torch.device:
+    """Returns the device of the optimizer's first parameter."""
     first = next((each for group in optimizer.param_groups for each in group["params"]), None)
     return first.device if first is not None else torch.device("cpu")
 
 
 def learning_rate(optimizer: Optimizer) -> float | None:
+    """Returns the learning rate of the first parameter group, or None if it cannot be read."""
     rate = optimizer.param_groups[0].get("lr", math.nan) if optimizer.param_groups else math.nan
-    if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":
-        # reading it would wait for the GPU
-        return None
-    with contextlib.suppress(TypeError, ValueError, RuntimeError):
-        if math.isfinite(number := float(rate)):
-            return number
-    return None
+    if type(rate) is not float:
+        if isinstance(rate, torch.Tensor) and rate.device.type != "cpu":
+            return None  # reading it would wait for the GPU
+        try:
+            rate = float(rate)
+        except (TypeError, ValueError, RuntimeError):
+            return None
+    return rate if math.isfinite(rate) else None
 
 
 def _backend(device: torch.device) -> str:
-    """What serves the default process group on this device; empty if there is none."""
+    """Returns the name of the backend that serves the default process group on this device, or
+    ""."""
     if not dist.is_initialized():
         return ""
     try:
@@ -61,8 +66,8 @@ def _backend(device: torch.device) -> str:
     return "lockstep" if type(backend).__name__ == "LockstepBackend" else str(backend.name())
 
 
-class StepLog:
-    """Times the steps of the script. It does nothing on the other ranks."""
+class StepLog(Observer):
+    """Times and logs the steps of the script on rank 0. Other ranks only count their samples."""
 
     def __init__(self, directory: str, world: Group, options: Options, progress: Progress) -> None:
         """Collective, before the script starts."""
@@ -73,7 +78,8 @@ class StepLog:
         self.began = time.perf_counter()
         self.steps = 0
         self.times_ms = array("d")
-        self.sampler = random.Random(0)  # not the script's generator
+        # The global generator belongs to the script.
+        self.sampler = random.Random(0)
         self.facts: dict[str, object] = {}
         self.inputs = InputSizes()
         # The end of a step is a host time in seconds, or a CUDA event.
@@ -90,8 +96,8 @@ class StepLog:
             else None
         )
 
-    def record(self, step: int, optimizer: Optimizer) -> None:
-        """On every rank, after each step. `step` counts from 1 in each launch."""
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        """Takes the time, the loss and the learning rate of a step, without waiting for a GPU."""
         loss = self.progress.after_step(step, optimizer)
         if self.file is None:
             return
@@ -111,10 +117,13 @@ class StepLog:
             self.facts = dict(
                 device=device.type, backend=_backend(device), threads=torch.get_num_threads()
             )
-        if self.options.steps and self.options.measures:  # as in a scaling study
+        if self.options.steps and self.options.measures:
+            # A limit on the steps means a scaling study, which compares the sizes of the inputs.
             self.inputs.after_step(step)
 
     def _queue_finished(self, wait: bool = False) -> None:
+        """Moves the steps that their device has completed to `unwritten`. With `wait`, it moves
+        all."""
         while self.pending and self.file is not None:
             line, (device, end), loss = self.pending[0]
             if device.type == "cuda" and wait:
@@ -131,8 +140,11 @@ class StepLog:
             line.update(self.progress.loss_field(line["step"], loss))
             self.unwritten.append(line)
 
+    def before_abort(self) -> None:
+        self.flush()
+
     def flush(self) -> None:
-        """On any thread."""
+        """Writes the queued lines. Any thread may call it."""
         with self.writing:
             lines = [self.unwritten.popleft() for _ in range(len(self.unwritten))]
             if self.board is not None:
@@ -142,7 +154,7 @@ class StepLog:
                     self.file.write("".join(json.dumps(line) + "\n" for line in lines).encode())
 
     def exchange(self, group: Group, last: bool = False) -> None:
-        """Collective, in each round of supervision."""
+        """Collective, in each round of supervision. Adds the throughput, and writes the lines."""
         if line := self.progress.exchange(group, last):
             self.unwritten.append(line)
         self.flush()
@@ -150,13 +162,14 @@ class StepLog:
             self.board.write()
 
     def _keep(self, step_ms: float) -> None:
+        """Keeps a step's time for the summary, by reservoir sampling once there are many."""
         if len(self.times_ms) < MOST_TIMES:
             self.times_ms.append(step_ms)
         elif (index := self.sampler.randrange(self.steps)) < MOST_TIMES:
             self.times_ms[index] = step_ms
 
     def close(self, status: str, fields: dict[str, object]) -> None:
-        """Collective, after the script has ended on all ranks. `status` is "done" or "stopped"."""
+        """Collective, after the script. Writes summary.json with this status and these fields."""
         self._queue_finished(wait=True)
         self.exchange(self.world, last=True)
         progress = self.progress.summary(

@@ -27,6 +27,7 @@ from ..frameworks import is_creating_state
 
 
 def is_capturing() -> bool:
+    """Returns whether the current stream is capturing a CUDA graph."""
     return bool(torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
 
 
@@ -36,10 +37,11 @@ class Steps:
     def __init__(self) -> None:
         self.count = 0
         self.process = os.getpid()
-        self.leader = 0  # by id(), so as not to keep an optimizer's state alive
-        self.others: set[int] = set()  # have stepped since the leader has
+        # Optimizers are identified by id(), because a reference would keep their state alive.
+        self.leader = 0
+        self.others: set[int] = set()  # those that have stepped since the leader's last step
         self.stepping = False
-        self.has_several = False  # optimizers
+        self.has_several = False  # the script has more than one optimizer
         self.in_captured_step = False
         self.captured: list[weakref.ref[Optimizer]] = []  # the steps of the capture in progress
         self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = (
@@ -49,7 +51,7 @@ class Steps:
     def install(
         self, before: Callable[[int, Optimizer], None], after: Callable[[int, Optimizer], None]
     ) -> None:
-        """Both get the number of completed steps."""
+        """Calls `before` and `after` around each step, with the number of completed steps."""
 
         def before_step(optimizer: Optimizer, *_: object) -> None:
             if os.getpid() != self.process or is_creating_state():
@@ -78,6 +80,7 @@ class Steps:
     def _watch_graphs(
         self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]
     ) -> None:
+        """Makes the replay of a CUDA graph count as the optimizer steps that it has captured."""
         end_capture, replay = torch.cuda.CUDAGraph.capture_end, torch.cuda.CUDAGraph.replay
 
         @functools.wraps(end_capture)
@@ -104,6 +107,7 @@ class Steps:
         patches.assign("torch.cuda.CUDAGraph.replay", replay_as_steps)
 
     def _leads(self, optimizer: Optimizer) -> bool:
+        """Returns whether an optimizer that is about to step is the leader, or becomes it."""
         key = id(optimizer)
         if self.leader in (0, key) or key in self.others:
             self.stepping = self.stepping and key == self.leader

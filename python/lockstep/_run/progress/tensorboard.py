@@ -13,11 +13,10 @@ from ..._base.library import check, library
 
 
 class TensorBoard:
-    """Any thread adds lines, and one thread at a time writes them, so that a step does not wait for
-    the file."""
+    """Buffers lines for the sink. Any thread adds lines, and one thread at a time writes them."""
 
     def __init__(self, directory: Path) -> None:
-        """On rank 0, before the first step. The curves continue those of earlier launches."""
+        """Counts the steps of earlier launches, so that the curves continue them."""
         self.directory = directory
         self.lines: collections.deque[dict[str, object]] = collections.deque()
         self.earlier_steps = 0

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from torch.optim import Optimizer
 
-from ..isolation import Observer, isolated
+from ..isolation import Isolated, isolated
 from . import contents
 from .assessment import Assessment, Grade, assess, predecessors
 from .contents import STATE_SUFFIX
@@ -42,12 +42,13 @@ DIGESTED_FILES = 8
 LARGEST_DIGESTED_BYTES = 1 << 20
 
 
-class Recorder(Observer):
+class Recorder(Isolated):
     """Any thread may call declare() and after_save()."""
 
     subject = "the script's saves"
 
     def __init__(self, finder: Finder, saves: Saves, directory: Path) -> None:
+        super().__init__(saves.warn)
         self.finder = finder
         self.record = finder.record
         self.saves = saves

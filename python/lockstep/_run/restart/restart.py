@@ -14,6 +14,7 @@ from ..._base import stop
 from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.swallowed import swallowed
 from ..distributed.groups import Groups
+from ..observers import Observer, Observers
 from ..options import Options
 from ..run_directory import RunDirectory
 from .finder import Finder
@@ -36,18 +37,19 @@ def _record_start_from(record: Record, run: Path) -> None:
         raise LockstepError(problem, hint, CHECKPOINT) from None
 
 
-class Restart:
+class Restart(Observer):
     """The command line of this launch, and what it leaves for the next one. Only rank 0 looks at
     the files."""
 
-    def __init__(self, options: Options, groups: Groups, directory: RunDirectory) -> None:
+    def __init__(
+        self, options: Options, groups: Groups, directory: RunDirectory, observers: Observers
+    ) -> None:
         """Collective. Ends the job if a checkpoint may exist, but none can be chosen."""
         self.options = options
         self.world = groups.world
         self.directory = directory
         self.place = Place(options.checkpoints or directory.path)
-        self.saves = Saves(self.place, options)
-        self.saves.warn = directory.print
+        self.saves = Saves(self.place, options, observers, directory.print)
         self.recorder: Recorder | None = None
         self.repeats: Repeats | None = None
         self.measured_save: Save | None = None
@@ -66,7 +68,6 @@ class Restart:
             )
             if self.recorder is not None and self.repeats.previous is not None:
                 self.recorder.reading = self.repeats.reads.paused
-            directory.report_loss = self._after_abrupt_stop
 
     def _begin(self) -> list[str] | LockstepError:
         """Returns the arguments to add."""
@@ -141,12 +142,12 @@ class Restart:
             "'--resume {checkpoint}'"
         )
 
-    def before_step(self, optimizer: Optimizer) -> None:
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
         if self.repeats is not None:
             with swallowed(RuntimeError):  # a wrapper may have released the storage of a parameter
                 self.repeats.before_step(optimizer)
 
-    def after_step(self, optimizer: Optimizer) -> None:
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
         self.saves.after_step()
         if self.recorder is not None:
             self.recorder.after_step(optimizer)
@@ -213,7 +214,13 @@ class Restart:
             and "SLURM_JOB_ID" not in os.environ
         )
 
-    def _after_abrupt_stop(self) -> None:
+    def on_nonfinite_weights(self, step: int) -> None:
+        if self.recorder is not None:
+            self.recorder.avoid_saves(step)
+
+    def on_abrupt_stop(self) -> None:
+        if self.directory.rank != 0:
+            return
         if self.recorder is not None:
             self.recorder.end(False)
         self._report_loss(self.saves.lost_steps(self.saves.step))

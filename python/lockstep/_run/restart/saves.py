@@ -23,6 +23,7 @@ import torch
 from ..._base import exhaustion
 from .. import patches
 from ..frameworks import how_to_save
+from ..observers import Observers
 from ..options import Options
 from .assessment import Grade, assess
 from .async_saves import AsyncSaves, Call
@@ -51,7 +52,9 @@ def _guesses(command: list[str]) -> list[str]:
 class Saves:
     """The saves of this rank, and the checkpoints that this launch has written."""
 
-    def __init__(self, place: Place, options: Options) -> None:
+    def __init__(
+        self, place: Place, options: Options, observers: Observers, warn: Callable[[str], None]
+    ) -> None:
         """Without --checkpoints, `place` is the run directory, and the script may well save
         elsewhere."""
         guesses = [(Place(each), GUESSED_ENTRIES) for each in _guesses(options.command)]
@@ -64,9 +67,9 @@ class Saves:
         self.steps = 0
         self.step_ends = array("d")  # of the first step, of all recent ones, and of some in between
         self.ended_steps = array("q")  # their numbers
-        self.before_save: Callable[[], None] = lambda: None
+        self.observers = observers
         self.after_save: Callable[[str], None] = lambda path: None
-        self.warn: Callable[[str], None] = lambda text: None
+        self.warn = warn
         self.unreported_bytes = 0  # that torch.save() has written
         self.step = 0  # of the last call of torch.save()
         self.time_s = 0.0  # of that call
@@ -89,7 +92,7 @@ class Saves:
         def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
             if torch.is_storage(obj):  # as in pickling a tensor
                 return save(obj, *arguments, **keywords)
-            self.before_save()
+            self.observers.before_save()
             destination = arguments[0] if arguments else keywords.get("f")
             try:
                 save(obj, *arguments, **keywords)

@@ -1,4 +1,4 @@
-"""Tells local SGD from a script that has forgotten to synchronise its ranks.
+"""Distinguishes local SGD from a script that has forgotten to synchronise its ranks.
 
 The two look the same until the first average. So what would be a warning is only a note at first.
 It is withdrawn when the ranks average their weights, and becomes a warning if they have not done so
@@ -17,11 +17,11 @@ from ..distributed.groups import Groups
 from ..run_directory import RunDirectory
 
 LONGEST_PERIOD = 1024  # steps; DiLoCo averages every 500
-ELEMENTS = 64  # of each parameter
+ELEMENTS = 64  # that are sampled from each parameter
 
 
 def elements_of(parameter: torch.Tensor) -> torch.Tensor:
-    """Evenly spaced in memory, which needs no copy whatever the strides."""
+    """Returns a view of some elements that are evenly spaced in memory, whatever the strides."""
     count = min(ELEMENTS, parameter.numel())
     return parameter.data.as_strided((count,), (parameter.numel() // count,))
 
@@ -34,14 +34,14 @@ class Averaging:
         self.groups = groups
         self.directory = directory
         self.seen = False
-        # a parameter, its elements, collectives
+        # The watched parameter, a copy of its elements, and the count of collectives at that time.
         self.watched: tuple[torch.Tensor, torch.Tensor, int] | None = None
-        # on the parameter's device, since reading it waits for the GPU
+        # The result stays on the parameter's device, because reading it would wait for the GPU.
         self.changed: torch.Tensor | bool = False
         self.suspicions: list[tuple[int, str]] = []  # steps and messages; any thread appends
 
     def watch(self, optimizer: Optimizer) -> None:
-        """After a step."""
+        """Copies some elements of one parameter after a step, for the next update()."""
         parameters = (each for group in optimizer.param_groups for each in group["params"])
         first = next((each for each in parameters if each.requires_grad), None)
         if first is not None and is_comparable(first):
@@ -49,8 +49,10 @@ class Averaging:
                 self.watched = first, elements_of(first).clone(), self.groups.collectives()
 
     def update(self, may_wait: bool) -> None:
-        """Before a step. Unless `may_wait`, it waits for the GPU only while there is a
-        suspicion."""
+        """Looks for an average since the last step, and withdraws or confirms the suspicions.
+
+        Unless `may_wait` is set, it waits for the GPU only while there is a suspicion.
+        """
         watched, self.watched = self.watched, None
         if (
             watched is not None
@@ -58,7 +60,7 @@ class Averaging:
             and is_comparable(watched[0])
         ):
             with contextlib.suppress(RuntimeError):
-                # likewise, or the script has moved it to another device
+                # The storage may have been released, or the parameter moved to another device.
                 self.changed = (elements_of(watched[0]) != watched[1]).any() | self.changed
         if may_wait or self.suspicions:
             self.seen = bool(self.changed)
@@ -71,11 +73,13 @@ class Averaging:
             self.warn()
 
     def suspect(self, problem: str) -> None:
-        """Any thread."""
+        """Prints a note that becomes a warning unless an average follows. Any thread may call
+        it."""
         if not self.seen:
             self.directory.print(f"note: unless the script uses local SGD, {problem}")
             self.suspicions.append((self.directory.step, problem))
 
     def warn(self) -> None:
+        """Prints the remaining suspicions as warnings."""
         while self.suspicions:
             self.directory.print(f"warning: {self.suspicions.pop(0)[1]}")

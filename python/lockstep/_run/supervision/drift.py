@@ -20,8 +20,10 @@ from torch.optim import Optimizer
 from ..._base import job, torch_private
 from ..._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
 from ..._base.messages import listing
+from ..distributed import ddp
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Store, peek
+from ..observers import Observer
 from ..run_directory import RunDirectory
 from .averaging import Averaging, elements_of
 
@@ -43,12 +45,12 @@ class Sample(NamedTuple):
 
 
 def _leaves_to_script(model: DistributedDataParallel) -> bool:
-    """Whether its last forward pass ran under no_sync(), or the script's own hook reduces its
-    gradients."""
+    """Returns whether DDP leaves the gradients to the script, under no_sync() or with its own
+    hook."""
     return not model.require_forward_param_sync or bool(torch_private.ddp_comm_hooks(model))
 
 
-class Drift:
+class Drift(Observer):
     """Takes samples on the main thread, and compares them on a supervising thread."""
 
     def __init__(self, groups: Groups, directory: RunDirectory) -> None:
@@ -64,11 +66,9 @@ class Drift:
         self.averaging = Averaging(groups, directory)
         groups.notice_messages()
 
-    def _live_models(self) -> list[DistributedDataParallel]:
-        return [model for reference in self.models if (model := reference()) is not None]
-
     def _may_average(self) -> bool:
-        if models := self._live_models():
+        """Returns whether the script may average its weights itself, as local SGD does."""
+        if models := ddp.alive(self.models):
             return any(map(_leaves_to_script, models))
         return not self.models and (dist.is_initialized() or job.current() is not None)
 
@@ -81,18 +81,18 @@ class Drift:
         if completed <= ALONE_AFTER:
             self._check_alone(completed)
         if self.enabled and not self.groups.own_loop:
-            # DistributedOptimizer compares its replicas itself
+            # DistributedOptimizer, the sign of an own loop, compares its replicas itself.
             with contextlib.suppress(RuntimeError):
-                # a wrapper may have released the storage of a parameter
+                # A wrapper may have released the storage of a parameter.
                 self._sample(completed, optimizer)
 
-    def after_step(self, optimizer: Optimizer) -> None:
-        if (
-            self.enabled and not self.groups.own_loop and self._may_average()
-        ) or self.averaging.suspicions:
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        compares = self.enabled and not self.groups.own_loop
+        if (compares and self._may_average()) or self.averaging.suspicions:
             self.averaging.watch(optimizer)
 
     def finish(self, stopped: bool) -> None:
+        """Turns remaining suspicions into warnings, unless a stop has cut the run short."""
         self.averaging.update(may_wait=True)
         if not stopped:
             self.averaging.warn()
@@ -104,6 +104,7 @@ class Drift:
             self.directory.print(f"warning: {problem}")
 
     def _check_alone(self, completed: int) -> None:
+        """Warns if this rank has made no collective call between its first steps."""
         if completed == 1:
             self.first_count = self.groups.collectives()
         if completed < ALONE_AFTER or self.groups.collectives() != self.first_count:
@@ -127,15 +128,16 @@ class Drift:
                 self._report(f"{problem} in steps 3 and 4; {cause}", self._may_average())
 
     def _sample(self, completed: int, optimizer: Optimizer) -> None:
+        """Samples the weights of each DDP model, or else those of the optimizer."""
         counts = self.groups.counts()
-        models = self._live_models()
+        models = ddp.alive(self.models)
         for index, model in enumerate(models):
             ignored = model.parameters_to_ignore
             named = {
                 name: each for name, each in model.module.named_parameters() if name not in ignored
             }
-            # With join(), ranks count different steps. Then they have also begun different numbers
-            # of collectives.
+            # Under join(), ranks count different steps. Their counts of collectives then differ
+            # too, so the samples are not compared.
             count = counts.get(
                 f"process group {torch_private.group_names().get(model.process_group)}"
             )
@@ -148,7 +150,7 @@ class Drift:
                     wrapped=True,
                 )
         parameters = [each for group in optimizer.param_groups for each in group["params"]]
-        # the shards of FSDP1 and DeepSpeed are flat
+        # The shards of FSDP1 and DeepSpeed are flat, and differ between ranks by design.
         has_shapes = any(each.ndim > 1 for each in parameters)
         if not models and has_shapes and not self.groups.has_messages:
             named = {
@@ -161,6 +163,7 @@ class Drift:
     def _keep(
         self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool
     ) -> None:
+        """Queues a sample of these parameters for the comparison with those of `first_rank`."""
         plain = {
             name: each
             for name, each in parameters.items()
@@ -183,12 +186,12 @@ class Drift:
             self.samples.append(sample)
 
     def poll(self, store: Store) -> None:
-        """On a supervising thread. Publishes this rank's samples, or compares them once the first
-        rank's are there."""
+        """Publishes the samples of a first rank, and compares those of the other ranks with
+        them."""
         samples = [self.samples.popleft() for _ in range(len(self.samples))]
         keys = [f"weights/{each.first_rank}/{each.key}" for each in samples]
         others = [key for key, sample in zip(keys, samples) if sample.first_rank != self.rank]
-        # in this order, no earlier step is missed
+        # The newest key is read first, so that no earlier step is missed if a later one is found.
         found = {key: peek(store, key) for key in reversed(others)}
         for key, sample in zip(keys, samples):
             if sample.first_rank == self.rank:
@@ -198,11 +201,14 @@ class Drift:
                     store.delete_key(self.published.popleft())
             elif (theirs := found[key]) is None:
                 self.samples.append(sample)
-            elif self.enabled and (problem := self._compare(sample, *theirs)):
-                if store.add("drift reported", 1) == 1:
+            elif self.enabled:
+                problem = self._compare(sample, *theirs)
+                if problem and store.add("drift reported", 1) == 1:
                     self._report(problem, sample.may_average)
 
     def _compare(self, mine: Sample, layout: object, values: list[float]) -> str:
+        """Returns the warning if this sample differs from the values of the first rank, or else
+        ""."""
         if layout != mine.layout:
             return ""
         sizes = list(mine.sizes.values())

@@ -32,7 +32,7 @@ class Handlers:
     handlers."""
 
     def __init__(self) -> None:
-        self.holds_sigterm = True  # its handler is not called when the signal arrives
+        self.holds_sigterm = True  # the script's SIGTERM handler is held back
         self._of_script: dict[int, Any] = dict.fromkeys(SIGNALS, signal.SIG_DFL)
         self._of_script[signal.SIGINT] = signal.default_int_handler
         self.arrived_at: dict[int, float] = {}  # when received() has last found each signal
@@ -56,8 +56,10 @@ class Handlers:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 
     def received(self) -> set[int]:
-        """The stop signals so far. The descriptor has them before the main thread has run a
-        handler."""
+        """Returns the stop signals so far.
+
+        The wakeup pipe has them even while the main thread is too busy to run a handler.
+        """
         with contextlib.suppress(BlockingIOError):
             numbers = self._of_script.keys() & os.read(self._pipe, 4096)
             self._received.update(numbers)
@@ -65,6 +67,7 @@ class Handlers:
         return self._received & set(SIGNALS)
 
     def exists(self, number: int) -> bool:
+        """Returns whether the script has a handler for this signal."""
         return callable(self._of_script.get(number))
 
     def was_called(self, number: int) -> bool:
@@ -74,15 +77,16 @@ class Handlers:
         """Calls the script's handler, if it has one and this is not a duplicate. On the main
         thread."""
         now = time.monotonic()
-        if (
-            self.exists(number)
-            and now - self._called_at.get(number, -math.inf) >= DUPLICATE_WITHIN_S[number]
-        ):
+        since_last_s = now - self._called_at.get(number, -math.inf)
+        if self.exists(number) and since_last_s >= DUPLICATE_WITHIN_S[number]:
             self._called_at[number] = now
             self._of_script[number](number, frame)
 
     def ignore(self) -> None:
-        """A duplicate may still arrive, and Python restores the default actions while it exits."""
+        """Ignores all stop signals from now on.
+
+        A duplicate may still arrive, and Python restores the default actions while it exits.
+        """
         for number in SIGNALS:
             self._set_handler(number, signal.SIG_IGN)
 
@@ -95,6 +99,7 @@ class Handlers:
         return number in self._of_script and os.getpid() == self._process
 
     def _replace(self, signalnum: int, handler: Any) -> Any:
+        """Replaces signal.signal(): stores the script's handler, and returns its previous one."""
         if not self._is_ours(signalnum):
             return self._set_handler(signalnum, handler)
         ignores = signalnum != signal.SIGTERM and handler == signal.SIG_IGN
@@ -106,13 +111,16 @@ class Handlers:
         return previous
 
     def _look_up(self, signalnum: int) -> Any:
+        """Replaces signal.getsignal(): returns the script's handler."""
         return (
             self._of_script[signalnum] if self._is_ours(signalnum) else self._get_handler(signalnum)
         )
 
     def _restore_in_child(self) -> None:
-        """A pool ends its workers with SIGTERM. No worker may die of the signal that precedes the
-        time limit."""
+        """Gives a forked child the script's own handlers, so that a pool can end it with SIGTERM.
+
+        SIGUSR1 and SIGUSR2 announce the time limit, so they do not get their default, fatal action.
+        """
         signal.set_wakeup_fd(-1)
         for number, handler in self._of_script.items():
             is_warning = number in (signal.SIGUSR1, signal.SIGUSR2)

@@ -26,10 +26,12 @@ from torch.utils.data import DistributedSampler
 
 from ..._base import torch_private
 from .. import patches
+from ..distributed import ddp
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Store
-from ..isolation import Observer, isolated
+from ..isolation import Isolated, isolated
 from ..nonfinite.readback import local_part
+from ..observers import Observer
 from ..progress.samples import Batches, Samples
 from ..progress.steps import is_capturing
 from ..run_directory import RunDirectory
@@ -37,11 +39,11 @@ from ..startup.disks import SHARED, mount_of
 from .positions import line_of
 
 COMPARED_STEPS = 4  # the forward passes are seen from step 2 on
-MOST_PASSES = 16  # in those steps
-ELEMENTS = 1024  # of each tensor of a batch
-WEIGHTS = 16  # of each parameter
-MOST_FILES = 4  # between two collectives
-MOST_SAVES = 16  # that have collectives between them
+MOST_PASSES = 16  # that are compared in those steps
+ELEMENTS = 1024  # compared elements of each tensor of a batch
+WEIGHTS = 16  # compared elements of each parameter
+MOST_FILES = 4  # files that are claimed between two collectives
+MOST_SAVES = 16  # saves that are watched, if collectives separate them
 PLAIN = (bool, int, float, str, bytes, type(None))
 
 SAME_BATCHES = (
@@ -81,7 +83,7 @@ class Claim(NamedTuple):
 class Epoch(NamedTuple):
     """The start of an iteration over a shuffling DistributedSampler."""
 
-    batches: weakref.ref[Batches]
+    batches: weakref.ref[Any]
     data: weakref.ref[Any]
     order: object  # the sampler's epoch and its first indices
     stack: traceback.StackSummary
@@ -97,9 +99,11 @@ def _excerpts(value: Any, elements: int = ELEMENTS) -> list[Any]:
     if isinstance(value, (Mapping, list, tuple)):
         items = value.values() if isinstance(value, Mapping) else value
         return [each for item in items for each in _excerpts(item, elements)]
-    if not isinstance(value, torch.Tensor) or (local := local_part(value)) is None:
+    local = local_part(value) if isinstance(value, torch.Tensor) else None
+    if local is None:
         raise TypeError(type(value))
-    stride = local.numel() // elements | 1  # an even one might see only the first token of each row
+    # The stride is odd, because an even one might see only the first token of each row.
+    stride = local.numel() // elements | 1
     return [local.take(torch.arange(0, local.numel(), stride, device=local.device))]
 
 
@@ -117,13 +121,14 @@ def _file_identity(path: str) -> object:
     path = os.path.realpath(path)
     if SHARED.match(mount_of(path)[1]):
         return path
-    directory = os.stat(os.path.dirname(path))  # containers on one machine may have their own
+    # Containers on one machine may each have their own directory at this path.
+    directory = os.stat(os.path.dirname(path))
     machine = Path("/proc/sys/kernel/random/boot_id").read_text()
     return machine, directory.st_dev, directory.st_ino, path
 
 
-class Mistakes(Observer):
-    """The script's threads report what they do, and a supervising thread calls poll()."""
+class Mistakes(Isolated, Observer):
+    """Collects claims on the script's threads. A supervising thread counts them in poll()."""
 
     subject = "the mistakes of the script"
 
@@ -132,29 +137,32 @@ class Mistakes(Observer):
         groups: Groups,
         directory: RunDirectory,
         models: list[weakref.ref[DistributedDataParallel]],
+        samples: Samples,
         home: str,
     ) -> None:
         """`home` is the directory of the script."""
+        super().__init__(directory.print)
+        self.samples = samples
         self.groups = groups
         self.directory = directory
         self.models = models
         self.home = home
         self.claims: collections.deque[Claim] = collections.deque()
-        self.compares = len(groups.everyone) > 1  # the batches
-        self.batch: list[Any] = []  # the excerpts of the last one from a DataLoader
-        self.passes: list[tuple[list[Any], list[Any]]] = []  # of the batch and of the model's input
-        self.source: traceback.StackSummary | None = None  # of the first pass's batch
-        self.module: Callable[[], nn.Module | None] = lambda: None  # that a pass has called first
+        self.compares = len(groups.everyone) > 1  # the batches are still being compared
+        self.batch: list[Any] = []  # the excerpts of a DataLoader's last batch
+        # For each forward pass: the excerpts of the batch and of the model's input.
+        self.passes: list[tuple[list[Any], list[Any]]] = []
+        self.source: traceback.StackSummary | None = None  # where the first batch was read
+        self.module: Callable[[], nn.Module | None] = lambda: None  # the root module of a pass
         self.epochs: collections.deque[Epoch] = collections.deque(maxlen=8)  # not yet trained on
-        self.trained: tuple[Epoch, weakref.ref[Optimizer]] | None = None  # the last one
+        self.trained: tuple[Epoch, weakref.ref[Optimizer]] | None = None  # the last trained epoch
         self.saves: dict[int, set[str]] = {}  # the paths, by the number of earlier collectives
         os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
 
-    def install(self, samples: Samples) -> None:
-        samples.begin_epoch = self._begin_epoch
-        samples.after_batch = self._after_batch
+    def install(self) -> None:
         replacement = patches.install("torch.save", self.watching_saves)
-        patches.assign("torch.serialization.save", replacement)  # pickle compares the two
+        # Pickle requires both names to refer to the same function.
+        patches.assign("torch.serialization.save", replacement)
 
     def watching_saves(self, save: Callable[..., Any]) -> Callable[..., Any]:
         """Wraps a function whose second argument is a path or a file."""
@@ -168,7 +176,8 @@ class Mistakes(Observer):
 
     @isolated
     def _before_save(self, destination: object) -> None:
-        """Writes that no collective separates may overlap."""
+        """Claims the file. Writes of several ranks may overlap unless a collective separates
+        them."""
         is_path = isinstance(destination, (str, os.PathLike))
         name: Any = destination if is_path else getattr(destination, "name", None)
         if not isinstance(name, (str, os.PathLike)) or len(self.saves) >= MOST_SAVES:
@@ -184,15 +193,19 @@ class Mistakes(Observer):
             self.claims.append(Claim(key, 2, SAME_FILE, traceback.extract_stack(), path))
 
     @isolated
-    def _begin_epoch(self, batches: Batches, sampler: object, indices: object) -> None:
-        """`indices` are the first ones of an iteration over a DataLoader."""
+    def before_epoch(self, iteration: object, sampler: object, indices: object) -> None:
+        """Notes the order with which a shuffling DistributedSampler begins an epoch."""
         if isinstance(sampler, DistributedSampler) and getattr(sampler, "shuffle", False):
             dataset = getattr(sampler, "dataset", None)
             data = weakref.ref(dataset if hasattr(dataset, "__weakref__") else sampler)
             order = getattr(sampler, "epoch", None), repr(indices)
-            self.epochs.append(Epoch(weakref.ref(batches), data, order, traceback.extract_stack()))
+            self.epochs.append(
+                Epoch(weakref.ref(iteration), data, order, traceback.extract_stack())
+            )
 
     def _check_order(self, batches: Batches, optimizer: Optimizer) -> None:
+        """Claims a mistake if the same optimizer has trained on this order in the previous
+        epoch."""
         epoch = next((each for each in reversed(self.epochs) if each.batches() is batches), None)
         if epoch is None:
             return
@@ -204,7 +217,8 @@ class Mistakes(Observer):
         self.trained = epoch, weakref.ref(optimizer)
 
     @isolated
-    def _after_batch(self, batch: object) -> None:
+    def after_batch(self, batch: object) -> None:
+        """Keeps excerpts of a batch, and the line of the script that has read the first one."""
         if self.compares and self.directory.step > 0:
             self.batch = self._excerpts_if_comparable(batch)
             if not self.passes:
@@ -212,13 +226,14 @@ class Mistakes(Observer):
 
     @isolated
     def before_forward(self, module: nn.Module, inputs: object) -> None:
-        """Call it with the first module of a forward pass. Ranks may split a batch before that."""
+        """Keeps excerpts of the model's input, since ranks may split a batch before they use it."""
         if self.compares and len(self.passes) < MOST_PASSES:
             self.passes.append((self.batch, self._excerpts_if_comparable(inputs)))
             self.source = self.source or traceback.extract_stack()
             self.module = weakref.ref(module)
 
     def _excerpts_if_comparable(self, value: object) -> list[Any]:
+        """Returns the excerpts of a value. If there are none, it ends the comparison of batches."""
         if not is_capturing():
             with contextlib.suppress(TypeError, RuntimeError):
                 return _excerpts(value)
@@ -230,7 +245,7 @@ class Mistakes(Observer):
 
         The ranks of tensor and pipeline parallelism share their batches, but not their weights.
         """
-        models = [model for reference in self.models if (model := reference()) is not None]
+        models = ddp.alive(self.models)
         module = self.module()
         members = [] if module is None else torch_private.fsdp_ranks(module)
         if models and not members:
@@ -242,6 +257,8 @@ class Mistakes(Observer):
         return _values(_excerpts([trained, called], WEIGHTS)), len(self.groups.everyone)
 
     def _claim_batches(self, optimizer: Optimizer) -> None:
+        """Claims the batches of the first steps, which is a mistake if all replicas claim the
+        same."""
         # A constant input is a benchmark's, or the model gets its data in another way.
         tensors = ([each for each in inputs if torch.is_tensor(each)] for _, inputs in self.passes)
         if len({_digest(_values(each)) for each in tensors}) < 2 or self.source is None:
@@ -252,19 +269,23 @@ class Mistakes(Observer):
             self.claims.append(Claim((replicas, values), ranks, SAME_BATCHES, self.source))
 
     @isolated
-    def after_step(self, step: int, optimizer: Optimizer, batches: Batches) -> None:
-        """`batches` are those of the DataLoader that was read last."""
-        if batches.has_fed_second_step:  # an evaluation may precede one step, but not two
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        """Checks the order of a new epoch, and after the first steps the batches."""
+        batches = self.samples.last
+        if batches.has_fed_second_step:
+            # Only training data supplies two steps in a row; an evaluation precedes just one.
             self._check_order(batches, optimizer)
         if step == COMPARED_STEPS:
             # The script may have released a tensor, or destroyed its process group.
             with contextlib.suppress(TypeError, RuntimeError, KeyError):
-                if self.compares and self.groups.collectives():  # or drift.py warns
+                if self.compares and self.groups.collectives():
+                    # If the ranks make no collective calls at all, drift.py warns instead.
                     self._claim_batches(optimizer)
             self.compares = False
             self.batch, self.passes = [], []
 
     def poll(self, store: Store) -> None:
+        """Counts the new claims in the store, and prints a warning if this rank completes one."""
         while self.claims:
             claim = self.claims.popleft()
             if store.add(f"claim/{_digest(claim.key)}", 1) != claim.ranks:

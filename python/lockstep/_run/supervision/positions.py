@@ -1,5 +1,4 @@
-"""Where each rank is during a hang, and what follows from that: who waits, who is missing, and the
-report."""
+"""Interprets the positions of the ranks during a hang: who waits, who is missing, and why."""
 
 from __future__ import annotations
 
@@ -26,18 +25,19 @@ class Position(NamedTuple):
 
     line: str
     step: int
-    counts: dict[str, int]  # of the collectives that it has begun, by group
+    counts: dict[str, int]  # the collectives that the rank has begun, by group
     communicating: bool
     ended: bool
     blocked_s: float
     gpu_busy: bool
     runs_ahead: bool  # the counts are the host's, and its GPU may not have got as far
-    in_backward: bool  # where DDP waits for its all-reduce
+    in_backward: bool  # inside the backward pass, where DDP waits for its all-reduce
     calls: Sequence[tuple[str, int, str]]  # see Reading in gpu_position.py
 
 
 def line_of(stack: traceback.StackSummary, home: str) -> str:
-    """The innermost line of the user's code, and the library function that it is in."""
+    """Returns the innermost line of the user's code, and the library function that it has
+    called."""
     own = [each for each in stack if is_users_code(each.filename, home)]
     outside = [each for each in stack if not each.filename.startswith(PYTHON_AND_LOCKSTEP)] or list(
         stack
@@ -53,7 +53,7 @@ def line_of(stack: traceback.StackSummary, home: str) -> str:
 
 
 def _ranks_text(ranks: Iterable[int]) -> str:
-    """ "rank 3" or "ranks 0-2, 5"."""
+    """Returns a text such as "rank 3" or "ranks 0-2, 5"."""
     ordered = sorted(ranks)
     runs = [
         [rank for _, rank in run]
@@ -64,7 +64,7 @@ def _ranks_text(ranks: Iterable[int]) -> str:
 
 
 def ranks_on_hosts(ranks: Collection[int], hosts: Sequence[str]) -> str:
-    """ "ranks 0-2 on n1, n2". `hosts` has the host of every rank."""
+    """Returns a text such as "ranks 0-2 on n1, n2". `hosts` has the host of every rank."""
     own = list(dict.fromkeys(hosts[rank] for rank in sorted(ranks)))
     return f"{_ranks_text(ranks)} on {', '.join(own[:4])}{', ...' if len(own) > 4 else ''}"
 
@@ -75,20 +75,24 @@ class Positions:
     def __init__(
         self, answers: dict[int, Position], hosts: Sequence[str], asker: int, is_hang: bool
     ) -> None:
-        """`is_hang`: the asking rank has exceeded a time limit."""
+        """Classifies the ranks. `is_hang` means that the asking rank has exceeded a time limit."""
         self.answers = answers
         self.hosts = hosts
         self.silent = set(range(len(hosts))) - answers.keys()
-        long_s = answers[asker].blocked_s / 2  # the GPU of a rank that works on alone is busy too
+        # The GPU of a rank that continues alone is busy too, so only a long wait counts.
+        long_s = answers[asker].blocked_s / 2
         self.on_gpu = {
             rank for rank, each in answers.items() if each.gpu_busy and each.blocked_s >= long_s
         }
         communicating = {rank for rank, each in answers.items() if each.communicating}
         ahead, behind = self._differing_from(min), self._differing_from(max)
         self.is_uncertain = any(each.runs_ahead for each in answers.values())
-        if self.is_uncertain:  # a rank that waits for its GPU may only seem to be behind
+        if self.is_uncertain:
+            # The counts are those of the hosts, and a host that waits for its GPU only seems
+            # behind.
             behind -= self.on_gpu
-        self.absent = behind - ahead or behind  # in a cycle, every rank also waits
+        # If the ranks wait for each other in a cycle, each is both ahead and behind.
+        self.absent = behind - ahead or behind
         if not self.absent and asker in communicating | self.on_gpu:
             self.absent = answers.keys() - communicating - self.on_gpu
         self.stuck_gpus = self.absent & self.on_gpu - ahead if is_hang else set()
@@ -121,7 +125,7 @@ class Positions:
         return False
 
     def _differing_from(self, extreme: Callable[[int, int], int]) -> set[int]:
-        """The ranks whose count in some group is not the extreme one."""
+        """Returns the ranks whose count of collectives in some group is not the `extreme` one."""
         extremes: dict[str, int] = {}
         for each in self.answers.values():
             for name, count in each.counts.items():
@@ -153,7 +157,8 @@ class Positions:
         return f"all GPUs have begun the same collectives: set NCCL_DEBUG=INFO, and check {links}"
 
     def report(self, records: str) -> str:
-        """`records` is the directory that has the details."""
+        """Returns a line for each set of ranks in one position. `records` is where the details
+        are."""
         alike: dict[tuple[bool, str, int, str], list[int]] = {}
         for rank, each in self.answers.items():
             state = " did not arrive" if rank in self.absent else ""

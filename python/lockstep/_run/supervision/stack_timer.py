@@ -30,8 +30,10 @@ class Event(ctypes.Structure):
 
 
 class StackTimer:
-    """Create, set and close it on the same thread. Without the resources for a timer, it does
-    nothing."""
+    """A timer that dumps the stacks to a descriptor. Create, set and close it on one thread.
+
+    If the system refuses a timer, it does nothing.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self.library = ctypes.CDLL("librt.so.1")
@@ -47,7 +49,7 @@ class StackTimer:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [SIGNAL])
 
     def set(self, delay_s: float) -> None:
-        """Replaces the previous delay."""
+        """Dumps the stacks after this delay, unless set() is called again before then."""
         interval_and_delay = (ctypes.c_long * 4)(0, 0, int(delay_s), int(delay_s % 1 * 1e9))
         if self.exists:
             self.library.timer_settime(self.timer, 0, interval_and_delay, None)

@@ -24,16 +24,18 @@ from typing import NoReturn
 from ..._base.group import Group
 from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
 from ..distributed.groups import NO_DEADLINE, Groups
+from ..observers import Observers
 from ..run_directory import RunDirectory
 from ..script import Ended
 from .handlers import Handlers
 
-# without a handler and without another step; Slurm kills after 30 s by default
+# After SIGTERM, the job waits this long for a step. By default, Slurm kills it after 30 s.
 TERMINATE_WITHIN_S = 20
 LONGEST_TIMER_S = 10
 
 
 def _add(group: Group, values: list[int], tag: str) -> list[int]:
+    """Collective. Returns the sums of the values over the ranks."""
     counts = array("i", values)
     group.allreduce_counts(counts, tag)
     return counts.tolist()
@@ -42,11 +44,14 @@ def _add(group: Group, values: list[int], tag: str) -> list[int]:
 class Stop:
     """The state of one rank between a stop signal and the end of its script.
 
-        running    `requested` is 0. Signals collect in `handlers`, and the script's SIGTERM handler is held back.
+        running    `requested` is 0. Signals collect in `handlers`, and the script's SIGTERM
+                   handler is held back.
            |       exchange() finds that some rank has a signal.
         requested  All ranks have the same `requested` and `passed`. The script continues.
-           |       after_step() passes the agreed step. If no step is coming, _stop_without_step() acts instead.
-        notified   `reason` is set. The script's handler has been called; without one, the script has been ended.
+           |       after_step() passes the agreed step. If no step is coming,
+           |       _stop_without_step() acts instead.
+        notified   `reason` is set. The script's handler has been called; without one, the script
+                   has been ended.
 
     Once the script has called should_stop(), `polled` is set. From then on its handler is not held
     back, and only poll() leads to `notified`, from either state.
@@ -55,33 +60,34 @@ class Stop:
     the main thread.
     """
 
-    def __init__(self, groups: Groups, directory: RunDirectory) -> None:
-        """Collective."""
+    def __init__(self, groups: Groups, directory: RunDirectory, observers: Observers) -> None:
+        """Collective. Opens the connection on which should_stop() agrees."""
+        self.observers = observers
         self.groups = groups
         self.directory = directory
         self.polls = groups.connect(groups.everyone, NO_DEADLINE, name="lockstep.should_stop()")
         self.handlers = Handlers()
         self.file = StopFile(groups.world.place.rank)
-        # a job that the script submits must not stop with this one
+        # A job that the script submits must not inherit the stop file, and stop with this one.
         os.environ.pop(STOP_FILE_VARIABLE, None)
         self.requested = 0  # the signal, once the ranks have agreed
         self.requested_at = 0.0
         self.has_trained = False  # any rank had completed a step by then
-        self.step = 0  # the last that has ended
+        self.step = 0  # the last step that has ended
         self.lock = threading.Lock()  # guards `step` and `passed`
-        # the script stops once its steps and collectives exceed both
+        # The script stops once its steps and its collectives exceed these two counts.
         self.passed: tuple[int, int] | None = None
         self.polled = False
         self.reason = ""  # set once the script has been notified
-        # on all ranks, before a stop aborts a job without a step
+        # All ranks call this function before a stop aborts a job that has made no step.
         self.clean_up: Callable[[], None] | None = None
         self.some_blocked = False  # a rank has been in one call for seconds
-        self.before_abort: Callable[[], None] = lambda: None  # only if `some_blocked`
 
     def install(self) -> None:
         self.handlers.install()
 
     def _signal(self) -> int:
+        """Returns the stop signal that this rank has received, or 0."""
         return max(self.handlers.received(), default=0) or self.file.requested
 
     def _name(self) -> str:
@@ -96,7 +102,7 @@ class Stop:
     def abort(self, reason: str) -> NoReturn:
         """Ends the job in the middle of a step."""
         if self.some_blocked:
-            self.before_abort()
+            self.observers.before_blocked_stop()
         self.directory.abort_stopped(reason)
 
     def exchange(self, ended: bool, is_blocked: bool) -> int:
@@ -109,7 +115,8 @@ class Stop:
         count, signals, blocked = _add(control, flags, "a round of supervision")
         self.some_blocked = blocked > 0
         if signals and not self.requested:
-            with self.lock:  # no rank passes a step while they agree on the last one
+            with self.lock:
+                # The lock keeps every rank from passing a step while they agree on the last one.
                 own = (
                     self.step,
                     self.groups.collectives(),
@@ -133,7 +140,7 @@ class Stop:
         return count
 
     def _clean_up_and_abort(self, clean_up: Callable[[], None]) -> None:
-        """Collective. Meanwhile, the script can neither complete a step nor report an error."""
+        """Collective. Cleans up and ends the job, while the script can neither step nor fail."""
         with self.lock, self.directory.aborting:
             _add(self.groups.control, [0], "the start of the clean-up")
             clean_up()
@@ -141,8 +148,11 @@ class Stop:
             self.abort(self._name())
 
     def _stop_without_step(self) -> None:
-        """Before the first step there is nothing to save, and a script need not use torch.optim at
-        all."""
+        """Stops the script if no step is coming at whose end it could stop.
+
+        Before the first step there is nothing to save, and a script need not use torch.optim at
+        all.
+        """
         overdue = (
             self.requested == signal.SIGTERM
             and time.monotonic() - self.requested_at > TERMINATE_WITHIN_S
@@ -154,33 +164,38 @@ class Stop:
         self._pass_on(lambda number: os.kill(os.getpid(), number))
 
     def _is_handled(self) -> bool:
+        """Returns whether the script has a handler for SIGTERM or for the requested signal."""
         return self.handlers.exists(signal.SIGTERM) or self.handlers.exists(self.requested)
 
     def _has_seen_signal(self) -> bool:
-        """The script's handlers of the other signals run at once."""
+        """Returns whether the script's handler of SIGUSR1 or SIGUSR2, which is never held back, has
+        run."""
         return any(map(self.handlers.was_called, (signal.SIGUSR1, signal.SIGUSR2)))
 
     def _pass_on(self, send: Callable[[int], None]) -> None:
+        """Notifies the script's handler through `send`, unless the script has seen a signal
+        already."""
         self.reason = self._name()
         if not self._has_seen_signal():
             self.handlers.holds_sigterm = False
             send(self.requested if self.handlers.exists(self.requested) else signal.SIGTERM)
 
     def explains(self, raised: BaseException) -> str:
-        """The signal that caused the error, if any. Slurm sends SIGTERM to the DataLoader workers
-        too."""
+        """Returns the name of the signal that has caused the error, or "".
+
+        Slurm sends SIGTERM to the DataLoader workers too, whose death is an error in the rank.
+        """
         return self._name() if self._signal() and "DataLoader worker" in str(raised) else ""
 
     def after_step(self, step: int) -> None:
+        """Notifies or ends the script if it has passed the step on which the ranks have agreed."""
         with self.lock:
             self.step = step
             passed = self.passed
-        if (
-            passed is None
-            or step <= passed[0]
-            or self.polled
-            or self.groups.collectives() <= passed[1]
-        ):
+        if passed is None or self.polled:
+            return
+        last_step, last_collective = passed
+        if step <= last_step or self.groups.collectives() <= last_collective:
             return
         if not self._is_handled():
             self.reason = self._name()
@@ -194,7 +209,8 @@ class Stop:
                     thread.join(LONGEST_TIMER_S)
 
     def poll(self) -> bool:
-        """Collective. lockstep.should_stop()."""
+        """Collective. Implements lockstep.should_stop(): returns whether any rank has a stop
+        signal."""
         self.polled = True
         self.handlers.holds_sigterm = False
         mine = self._signal()
@@ -208,6 +224,8 @@ class Stop:
         self.handlers.ignore()
 
     def cause_of_end(self) -> str:
-        """Why the script may have ended early, or "". It may have handled a signal before the
-        agreed step."""
+        """Returns why the script may have ended early, or "".
+
+        The script may have handled a signal before the agreed step.
+        """
         return self.reason or (self._name() if self._signal() and self._has_seen_signal() else "")

@@ -19,21 +19,33 @@ from ..._base import exhaustion
 from ..._base.library import check, library
 from ..distributed.groups import Groups
 from ..frameworks import saves_on_sigterm
+from ..observers import Observer
 from ..options import Options
 from ..progress.step_log import device_of
 from ..restart.restart import Restart
 from ..run_directory import RunDirectory
 from .stop import Stop
 
-MEMORY_STOP = "the memory limit"  # kMemoryStopReason
+MEMORY_STOP = "the memory limit"  # equals kMemoryStopReason in C++
 NOTHING, EARLIER_STEP, CURRENT_STEP = range(3)  # what a stop would save
-# the ranks exchange the names of their GPUs in this round, in the 32nd, and so on
+# The ranks exchange the names of their GPUs in this round, and in later powers of two.
 FIRST_GPU_ROUND = 16
 
 
-class Usage:
-    """The training thread reports its steps, and the thread that exchanges stop requests calls
-    exchange()."""
+def _name_of(device: torch.device) -> str:
+    """Returns a name that identifies an accelerator on its node, or "" for the CPU."""
+    if device.type == "cpu":
+        return ""
+    properties = torch.cuda.get_device_properties(device) if device.type == "cuda" else None
+    uuid = str(getattr(properties, "uuid", ""))
+    return uuid or f"{device} of {os.environ.get('CUDA_VISIBLE_DEVICES')}"
+
+
+class Usage(Observer):
+    """Requests a stop before memory runs out, if the script would save at that stop.
+
+    The training thread reports its steps, and a supervising thread calls exchange().
+    """
 
     def __init__(
         self,
@@ -43,18 +55,18 @@ class Usage:
         stop: Stop,
         restart: Restart,
     ) -> None:
-        """Collective."""
+        """Collective. Opens the monitor in liblockstep."""
         self.directory = directory
         self.control = groups.control
         self.saves = NOTHING  # the most that any rank would save; often only rank 0 does
-        self.optimizer: Callable[[], Optimizer | None] = lambda: None  # of the last step
-        self.framework_saves = False  # on a stop signal
-        self.is_stop_wanted = options.sets_memory_stop  # even if it may lose steps
+        self.optimizer: Callable[[], Optimizer | None] = lambda: None  # that made the last step
+        self.framework_saves = False  # the script's framework saves on a stop signal
+        self.is_stop_wanted = options.sets_memory_stop  # even if the stop may lose steps
         self.stop = stop
         self.restart = restart
         self.rounds = 0
         self.gpu = ""
-        self.is_stopping = False  # this rank has requested it
+        self.is_stopping = False  # this rank has requested a memory stop
         exhaustion.is_script = True
         exhaustion.save_places[:] = [str(restart.place.directory), directory.path]
         self.handle = c_void_p()
@@ -67,19 +79,15 @@ class Usage:
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         exhaustion.between_steps(step)
-        if self.optimizer() is not optimizer:  # a script may run several trainers
+        if self.optimizer() is not optimizer:
+            # A script may run several trainers in turn, each with its own options.
             self.optimizer = weakref.ref(optimizer)
             self.framework_saves = saves_on_sigterm()
-        if step == 1 and (device := device_of(optimizer)).type != "cpu":
-            uuid = (
-                getattr(torch.cuda.get_device_properties(device), "uuid", "")
-                if device.type == "cuda"
-                else ""
-            )
-            self.gpu = str(uuid) or f"{device} of {os.environ.get('CUDA_VISIBLE_DEVICES')}"
+        if step == 1:
+            self.gpu = _name_of(device_of(optimizer))
 
     def exchange(self) -> None:
-        """Collective, in each round of supervision."""
+        """Collective, in each round of supervision. Samples the usage, and may request a stop."""
         self.rounds += 1
         own = self._saves()
         counts = array("i", [own >= EARLIER_STEP, own >= CURRENT_STEP])
@@ -91,20 +99,24 @@ class Usage:
         if self.restart.new_saves:
             path, size = self.restart.new_saves.pop()
             request.update(saved=os.fsencode(path).decode(errors="replace"), saved_bytes=size)
-        if self._update(request)["stop"] and not (
-            self.is_stopping or self.stop.requested or self.stop.file.requested
-        ):
+        is_near_limit = self._update(request)["stop"]
+        is_requested = self.is_stopping or self.stop.requested or self.stop.file.requested
+        if is_near_limit and not is_requested:
             self.is_stopping = True
-            # unlike a signal, this calls no handler before the agreed step
+            # Unlike a real signal, this request calls no handler of the script before the agreed
+            # step.
             self.stop.file.requested = signal.SIGUSR1
 
     def cause(self, cause: str) -> str:
-        """Replaces the signal that has stood for this rank's request."""
+        """Returns the cause of a stop, with the memory limit in place of the signal that requested
+        it."""
         return MEMORY_STOP if self.is_stopping and cause == signal.SIGUSR1.name else cause
 
     def finish(self, reason: str, has_failed: bool) -> None:
-        """Collective, after the script. `reason` is why it is not done. After a failure, the
-        supervisor prints."""
+        """Collective, after the script. Reports the usage. `reason` is why the run is not done.
+
+        After a failure, the supervisor prints the report instead.
+        """
         lines = self._update(dict(gpu=self.gpu, end=reason))["lines"]
         for label, text in () if has_failed else lines:
             self.directory.note(f"{label} {text}")
@@ -122,6 +134,7 @@ class Usage:
         )
 
     def _update(self, request: dict[str, object]) -> dict[str, Any]:
+        """Passes a request to the monitor, prints its warnings, and returns its reply."""
         text = json.dumps(dict(request, step=self.directory.step, saves=self.saves)).encode()
         reply = c_char_p()
         check(library().lockstep_private_update_usage(self.handle, text, byref(reply)))

@@ -29,7 +29,10 @@ _loop: Callable[..., None] | None = None  # PyTorch's own, once install() has re
 
 
 def install(preloads_script: bool = True) -> None:
-    """A fork server that preloads the script reads its current version, not the frozen one."""
+    """Protects the workers that the script will start.
+
+    `preloads_script` must be False for frozen code, or a fork server would read the current file.
+    """
     global _loop
     _loop = patches.attribute(patches.WORKER_LOOP)
     patches.install(patches.WORKER_HANDLERS, _shielding)
@@ -42,12 +45,11 @@ def install(preloads_script: bool = True) -> None:
 
 @contextlib.contextmanager
 def noticing_deaths() -> Iterator[None]:
-    """Around the script. A worker that is killed while it hands over a batch breaks its connection
-    first.
+    """Replaces a connection error of the script by its cause, if a worker was killed.
 
-    PyTorch's handler of SIGCHLD usually raises the real cause a moment later, which must not
-    interrupt the report of the error. The handler can also miss the death, so the workers' exit
-    codes are checked too.
+    A worker that is killed while it hands over a batch breaks its connection first. PyTorch's
+    handler of SIGCHLD usually raises the real cause a moment later, which must not interrupt the
+    report. The handler can also miss the death, so the workers' exit codes are checked too.
     """
     try:
         yield
@@ -58,7 +60,7 @@ def noticing_deaths() -> Iterator[None]:
                 workers or callable(signal.getsignal(signal.SIGCHLD))
             ):
                 for _ in range(DEATH_POLLS):
-                    # another thread may receive the signal, which then ends no sleep
+                    # Another thread may receive SIGCHLD, which then interrupts no sleep here.
                     _raise_if_killed(workers, error)
                     time.sleep(DEATH_POLL_S)
             _raise_if_killed(workers, error)
@@ -68,7 +70,7 @@ def noticing_deaths() -> Iterator[None]:
 
 
 def _workers_of(error: Exception) -> set[BaseProcess]:
-    """The workers of the DataLoader iterators that the error has passed through."""
+    """Returns the workers of the DataLoader iterators that the error has passed through."""
     return {
         worker
         for frame, _ in traceback.walk_tb(error.__traceback__)
@@ -77,7 +79,7 @@ def _workers_of(error: Exception) -> set[BaseProcess]:
 
 
 def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
-    """With the message of PyTorch's handler, unless the error already has it."""
+    """Raises PyTorch's error for a killed worker, unless `error` already reports that."""
     for worker in workers:
         with contextlib.suppress(ValueError):  # its process object is closed
             if worker.exitcode == -signal.SIGKILL and not KILLED_WORKER.search(str(error)):
@@ -87,6 +89,8 @@ def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
 
 
 def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
+    """Returns a wrapper of a worker's signal setup that ignores SIGTERM from outside the rank."""
+
     @functools.wraps(set_handlers)
     def set_handlers_and_shield() -> None:
         set_handlers()
@@ -101,15 +105,17 @@ def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
 
 
 def _end_with(parent: int) -> None:
-    """PyTorch looks only between two batches, so a worker that is stuck in the dataset would
-    outlive the job."""
+    """Kills this worker once its parent is gone.
+
+    PyTorch checks only between two batches, so a worker that is stuck would outlive the job.
+    """
     while os.getppid() == parent:
         time.sleep(1)
     os.kill(os.getpid(), signal.SIGKILL)
 
 
 def _run_worker(*arguments: Any, **keywords: Any) -> None:
-    """A worker that was not forked from the rank has to install the patches again."""
+    """Runs PyTorch's worker loop. A worker that was spawned first installs the patches again."""
     if _loop is None:
         install()
     assert _loop is not None

@@ -8,7 +8,6 @@ import os
 import sys
 import weakref
 from array import array
-from collections.abc import Callable
 from ctypes import byref, c_char_p, c_int64, c_void_p
 from typing import Any
 
@@ -19,11 +18,13 @@ from torch.optim import Optimizer
 from ..._base import lines
 from ..._base.library import check, library
 from ..._base.torch_private import ddp_comm_hooks
-from ..distributed import compression
+from ..distributed import compression, ddp
 from ..distributed.groups import Groups
 from ..nonfinite.observations import Observations
+from ..observers import Observer
 from ..progress.progress import Progress
 from ..progress.step_log import device_of
+from ..restart.restart import Restart
 from ..run_directory import RunDirectory
 from ..supervision.gpu_position import GpuPosition
 from ..supervision.mistakes import Mistakes
@@ -31,39 +32,57 @@ from .phases import Phases
 from .timeline import BACKWARD, FORWARD, Timeline, failsafe
 from .waits import Waits
 
-WARM_UP_STEPS = 3  # they compile, allocate and rebuild DDP's buckets
-ROUNDS_PER_UPDATE = 12  # of supervision, about 3 s
+# The first steps are not timed, because they compile, allocate and rebuild DDP's buckets.
+WARM_UP_STEPS = 3
+ROUNDS_PER_UPDATE = 12  # rounds of supervision, about 3 s
 MOSTLY = 0.9
 
 
 def _script_directory() -> str:
-    """With -m, it is the working directory."""
+    """Returns the directory of the script's file, or the working directory under -m."""
     main = sys.modules["__main__"]
     is_file = getattr(main, "__spec__", None) is None and hasattr(main, "__file__")
     return os.path.dirname(main.__file__ or "") if is_file else os.getcwd()
 
 
 def _compressible_values(gradients: list[torch.nn.Parameter]) -> int:
-    """The gain of a compressor is predicted for an all-reduce of float32 values."""
+    """Returns the number of float32 gradient values, or 0 if they are not most of the bytes.
+
+    The gain of a compressor can only be predicted for an all-reduce of float32 values.
+    """
     values = sum(each.numel() for each in gradients if each.dtype == torch.float32)
     return values if 4 * values >= MOSTLY * sum(each.nbytes for each in gradients) else 0
 
 
-class Monitor:
-    """The training thread reports its steps, and the thread that exchanges stop requests calls
-    exchange()."""
+def _plain_gradients(models: list[DistributedDataParallel]) -> list[torch.nn.Parameter]:
+    """Returns the parameters whose gradients DDP all-reduces without a communication hook."""
+    plain = [model for model in models if not ddp_comm_hooks(model)]
+    return [each for model in plain for each in model.parameters() if each.requires_grad]
+
+
+def _device_facts(device: torch.device) -> dict[str, object]:
+    if device.type != "cuda":
+        return dict(gpu=False, uuid="", threads=torch.get_num_threads())
+    uuid = getattr(torch.cuda.get_device_properties(device), "uuid", "")
+    return dict(gpu=True, uuid=str(uuid), threads=1)
+
+
+class Monitor(Observer):
+    """Collects the times of the steps on the training thread. A supervising thread passes them on
+    by calling exchange()."""
 
     def __init__(
         self,
         groups: Groups,
         directory: RunDirectory,
         models: list[weakref.ref[DistributedDataParallel]],
+        restart: Restart,
         progress: Progress,
         gpu: GpuPosition,
         nonfinite: Observations,
         mistakes: Mistakes,
     ) -> None:
-        """Collective."""
+        """Collective. Opens the diagnosis in liblockstep."""
         self.directory = directory
         self.ranks = groups.world.place.size
         self.models = models
@@ -75,10 +94,11 @@ class Monitor:
         self.rounds = 0
         self.is_installed = False
         self.has_warned = False
-        self.to_skip = WARM_UP_STEPS - 1  # the timeline starts after the first
+        # The timeline does not have the first step anyway.
+        self.to_skip = WARM_UP_STEPS - 1
         self.facts: dict[str, object] = {}
         self.status: dict[str, object] = {}  # fields of status.json
-        self.latest_save: Callable[[], dict[str, object]] = dict
+        self.restart = restart
         if (job_end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():
             self.status["deadline_s"] = int(job_end)
         self.handle = c_void_p()
@@ -88,17 +108,23 @@ class Monitor:
         )
 
     def install(self) -> None:
-        """Without it, status.json shows the step and the checkpoint, but no diagnosis."""
+        """Starts timing the phases. Without this call, status.json has no diagnosis."""
         self.is_installed = True
         self.phases.install()
 
-    def before_step(self) -> None:
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
         if self.timeline.thread:
             self.phases.before_step()
 
+    def before_save(self) -> None:
+        self.phases.before_save()
+
     @failsafe
     def after_step(self, step: int, optimizer: Optimizer) -> None:
-        if step & (step - 1) == 0:
+        # Scripts rarely change their device or their settings, so these are read less and less
+        # often.
+        is_power_of_two = step & (step - 1) == 0
+        if is_power_of_two:
             self.waits.gpu.follow(device_of(optimizer))
         if self.timeline.failure or not self.is_installed:
             return
@@ -106,7 +132,7 @@ class Monitor:
             self.phases.start(device_of(optimizer))
         else:
             self.phases.after_step()
-        if step >= WARM_UP_STEPS and step & (step - 1) == 0:  # scripts change these rarely
+        if step >= WARM_UP_STEPS and is_power_of_two:
             self._find_facts(optimizer)
             self.phases.reads_settings = True
         if step == WARM_UP_STEPS:
@@ -114,31 +140,25 @@ class Monitor:
         self.waits.reductions = 0
 
     def _find_facts(self, optimizer: Optimizer) -> None:
-        device = device_of(optimizer)
-        on_gpu = device.type == "cuda"
+        """Describes the device, the parameters and the gradients, for the remedy of a verdict."""
         updated = [each for group in optimizer.param_groups for each in group["params"]]
-        models = [model for reference in self.models if (model := reference()) is not None]
-        plain = [model for model in models if not ddp_comm_hooks(model)]
-        gradients = [each for model in plain for each in model.parameters() if each.requires_grad]
+        models = ddp.alive(self.models)
+        gradients = _plain_gradients(models)
+        reductions = self.waits.reductions
         self.facts = dict(
-            gpu=on_gpu,
-            uuid=str(getattr(torch.cuda.get_device_properties(device), "uuid", ""))
-            if on_gpu
-            else "",
-            threads=1 if on_gpu else torch.get_num_threads(),
+            _device_facts(device_of(optimizer)),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
             gradient_values=0 if compression.is_applied() else _compressible_values(gradients),
-            reductions_per_step=max(self.waits.reductions, 1) if len(models) == 1 else 1,
+            reductions_per_step=max(reductions, 1) if len(models) == 1 else 1,
         )
-        if gradients:  # as a ring all-reduce sends them
-            exchanged = sum(each.nbytes for each in gradients) * max(
-                self.waits.reductions // len(models), 1
-            )
-            self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * exchanged // self.ranks
+        if gradients:
+            # The estimate is that of a ring all-reduce.
+            reduced = sum(each.nbytes for each in gradients) * max(reductions // len(models), 1)
+            self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * reduced // self.ranks
 
     def exchange(self) -> None:
-        """Collective, in each round of supervision."""
+        """Collective, in each round of supervision. Updates status.json every few rounds."""
         self.rounds += 1
         if self.rounds % ROUNDS_PER_UPDATE == 1:
             self._update(last=False)
@@ -150,13 +170,15 @@ class Monitor:
         return self._update(last=True, prints=prints)
 
     def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
+        """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""
         steps = [self.timeline.steps.popleft() for _ in range(len(self.timeline.steps))]
         steps, self.to_skip = steps[self.to_skip :], max(self.to_skip - len(steps), 0)
         samples = [self.timeline.samples.popleft() for _ in range(len(self.timeline.samples))]
         times = array("f", [value for step in steps for value in step])
-        # On a GPU, FSDP and other sharded models make streams wait, which no call shows.
+        # On a GPU, sharded models make streams wait, which no call on the host shows. So the wait
+        # is known there only if it was for the gradients of DDP.
         knows_wait = self.waits.seen if self.timeline.stream is None else self.waits.seen_gradients
-        if save := self.latest_save():
+        if save := self.restart.latest_save():
             self.status["checkpoint"] = save
         request = dict(
             self.facts,
@@ -180,9 +202,11 @@ class Monitor:
             )
         )
         fields: dict[str, Any] = json.loads(reply.value or b"{}")
-        if (line := fields.pop("line", "")) and prints:
+        line = fields.pop("line", "")
+        if line and prints:
             self.directory.note(f"verdict: {line}")
-        if (failure := fields.pop("error", self.timeline.failure)) and not self.has_warned:
+        failure = fields.pop("error", self.timeline.failure)
+        if failure and not self.has_warned:
             self.has_warned = True
             self.directory.print(
                 f"warning: the diagnosis has failed on rank {self.directory.rank}: {failure}"

@@ -1,10 +1,10 @@
-"""Tells from a script's calls into PyTorch which phase it is in.
+"""Determines the current phase of a script from its calls into PyTorch.
 
     data        inside a DataLoader
     forward     from the first call of a module to the backward pass
     backward    inside torch.autograd.backward()
     optimizer   inside Optimizer.step(), except for its closure up to the end of each backward pass
-    evaluation  from Module.eval(), or from loading data without gradients, to the next sign of training
+    evaluation  from Module.eval(), or from loading data without gradients, until training resumes
     checkpoint  from torch.save() and the like to the next sign of training or evaluation
 
 No hook is put on the script's own objects, which it may copy or pickle, and none is traced by
@@ -43,15 +43,17 @@ from .timeline import (
 )
 from .waits import Waits
 
-DEEPEST_INPUT = 4  # containers around a tensor
+DEEPEST_INPUT = 4  # levels of containers that are searched for tensors
 
 
 def _elements(value: Any, depth: int = DEEPEST_INPUT) -> int:
+    """Returns the number of elements in the tensors of a nested container."""
     if isinstance(value, torch.Tensor):
         return value.numel()
     if not isinstance(value, (tuple, list)):
         value = value.values() if isinstance(value, Mapping) else ()
-    elif value and isinstance(value[0], (str, int, float)):  # possibly thousands
+    elif value and isinstance(value[0], (str, int, float)):
+        # Such a list has no tensors, and may have thousands of items.
         return 0
     return sum([_elements(each, depth - 1) for each in value]) if depth else 0
 
@@ -75,22 +77,22 @@ class Phases:
         self.between = OTHER  # the activity outside all others; OPTIMIZER during a step
         self.in_backward = False
         self.opens_step = False  # Optimizer.step() has begun, and has not run a pass yet
-        self.seen: set[int] = set()  # activities
-        self.input_size = 0  # of this step
+        self.seen: set[int] = set()  # the activities that have occurred
+        self.input_size = 0  # the elements that the model has received in this step
         self.expects_forward = False
         self.module_hook: Any = None
-        # read last before a backward pass; see torch_private.loader_of()
+        # The loader that was read last before a backward pass, as torch_private.loader_of()
+        # identifies it.
         self.training_loader = (0, 0)
         self.last_loader = self.training_loader
-        # read since then, and since Module.train()
+        # A loader that was read for evaluation since the last backward pass and Module.train().
         self.evaluated_loader: tuple[int, int] | None = None
         self.watches_safetensors = False
-        self.settings: list[str] = []  # the costly ones
-        self.reads_settings = False  # in the next backward pass
+        self.settings: list[str] = []  # the settings of PyTorch that slow training down
+        self.reads_settings = False  # the next backward pass updates `settings`
 
     def install(self) -> None:
-        """Before the script starts, because it may import these, and torch.compile may guard on
-        them."""
+        """Wraps PyTorch's functions. It precedes the script, which may import them by name."""
         patches.install("torch.autograd.backward", self._timed_backward)
         counted = functools.partial(self.progress.samples.next_batch, LoaderIterator.__next__)
         functools.update_wrapper(counted, LoaderIterator.__next__)
@@ -100,7 +102,7 @@ class Phases:
 
         @functools.wraps(train)
         def watched_train(self: nn.Module, mode: bool = True) -> Any:
-            # torch.jit.freeze() removes the attribute.
+            # torch.jit.freeze() removes the attribute `training`.
             if not is_compiling() and timeline.thread and getattr(self, "training", mode) != mode:
                 change_mode(mode)
             return train(self, mode)
@@ -109,15 +111,15 @@ class Phases:
         patches.assign("torch.nn.Module.train", watched_train)
 
     def start(self, device: torch.device) -> None:
-        """After the first step."""
+        """Starts the timeline after the first step, and installs the remaining wrappers."""
         self.timeline.start(device)
         self.waits.install()
         patches.install("torch.utils.data.DataLoader.__iter__", self._timed_loading)
         patches.install("torch.optim.Optimizer.state_dict", self._saving)
         if torch_private.dynamo_wrapper_class() is not None:
-            # Compiled code calls such wrappers too: those of torch.compiler.disable(module).
+            # Compiled code also calls this wrapper, for a module under torch.compiler.disable().
             patches.install(patches.COMPILED_CALL, self._watched_call)
-        # or the graph would be guarded on the hook
+        # The hook is removed before a compilation, or the graph would be guarded on it.
         torch_private.before_compiling(self._stop_expecting)
         self._expect_forward()
 
@@ -131,24 +133,23 @@ class Phases:
         self.timeline.end_step(self.input_size)
         self.input_size = 0
         self._expect_forward()
-        if not self.watches_safetensors and hasattr(
-            sys.modules.get("safetensors.torch"), "serialize_file"
-        ):
+        safetensors = None if self.watches_safetensors else sys.modules.get("safetensors.torch")
+        if hasattr(safetensors, "serialize_file"):
             self.watches_safetensors = True
             patches.install("safetensors.torch.serialize_file", self._saving)
             patches.install("safetensors.torch.serialize_file", self.mistakes.watching_saves)
 
     @failsafe
     def before_save(self) -> None:
-        if get_ident() == self.timeline.thread and self.timeline.activity in (
-            OTHER,
-            FORWARD,
-            EVALUATION,
-        ):
+        """Begins the checkpoint phase, unless the save is part of a pass or of the update."""
+        can_begin = self.timeline.activity in (OTHER, FORWARD, EVALUATION)
+        if can_begin and get_ident() == self.timeline.thread:
             self.timeline.switch(CHECKPOINT)
             self._expect_forward()
 
     def _saving(self, function: Callable[..., Any]) -> Any:
+        """Returns a wrapper of `function` that begins the checkpoint phase."""
+
         @functools.wraps(function)
         def save(*arguments: Any, **keywords: Any) -> Any:
             self.before_save()
@@ -159,6 +160,7 @@ class Phases:
     @uncompiled
     @failsafe
     def _change_mode(self, training: bool) -> None:
+        """Begins or ends the evaluation phase when the script calls Module.eval() or train()."""
         timeline = self.timeline
         if get_ident() != timeline.thread or self.between != OTHER:
             return
@@ -170,15 +172,13 @@ class Phases:
             timeline.switch(EVALUATION)
 
     def _timed_loading(self, method: Callable[..., Any]) -> Any:
+        """Returns a wrapper that charges a method of a DataLoader or its iterator to DATA."""
         timeline = self.timeline
 
         @functools.wraps(method)
         def load(source: Any) -> Any:
-            if (
-                get_ident() != timeline.thread
-                or timeline.activity == DATA
-                or not self._begin_loading(source)
-            ):
+            is_outermost = get_ident() == timeline.thread and timeline.activity != DATA
+            if not (is_outermost and self._begin_loading(source)):
                 return method(source)
             try:
                 return method(source)
@@ -190,11 +190,10 @@ class Phases:
 
     @failsafe
     def _begin_loading(self, source: Any) -> bool:
-        """Returns whether it loads training data."""
+        """Switches to DATA or EVALUATION, and returns whether `source` supplies training data."""
         timeline, loader = self.timeline, torch_private.loader_of(source)
-        if loader != self.training_loader and (
-            timeline.activity == EVALUATION or not torch.is_grad_enabled()
-        ):
+        is_evaluating = timeline.activity == EVALUATION or not torch.is_grad_enabled()
+        if is_evaluating and loader != self.training_loader:
             self.evaluated_loader = loader
             if timeline.activity != EVALUATION:
                 timeline.switch(EVALUATION)
@@ -205,8 +204,11 @@ class Phases:
 
     @failsafe
     def _expect_forward(self) -> None:
-        """A global hook would slow down every module, so it lasts for one call. It would make
-        torch.compile recompile."""
+        """Arranges for the next call of a module to begin the forward phase.
+
+        A global hook would slow down every module, so the hook lasts for one call. It is not used
+        once a graph has been compiled, because it would cause a recompilation.
+        """
         self.expects_forward = True
         if (
             self.module_hook is None
@@ -220,6 +222,9 @@ class Phases:
             self._begin_forward(module, arguments, torch_private.keywords_of_hooked_call())
 
     def _watched_call(self, call: Callable[..., Any]) -> Any:
+        """Returns a wrapper of a compiled module's __call__(), which takes the place of the
+        hook."""
+
         @functools.wraps(call)
         def watched(module: nn.Module, /, *arguments: Any, **keywords: Any) -> Any:
             if not is_compiling() and self.expects_forward:
@@ -231,19 +236,24 @@ class Phases:
     @uncompiled
     @failsafe
     def _begin_forward(self, module: nn.Module, arguments: Any, keywords: Any) -> None:
+        """Begins the forward phase at the call of a module, unless the script is evaluating."""
         timeline = self.timeline
         if not timeline.thread:
             return self._stop_expecting()
-        if get_ident() != timeline.thread or timeline.activity == DATA:  # transforms may be modules
+        if get_ident() != timeline.thread or timeline.activity == DATA:
+            # A module that is called while data is loaded is one of the dataset's transforms.
             return
         self._stop_expecting()
         if timeline.activity != EVALUATION or (module.training and torch.is_grad_enabled()):
             if self.opens_step and timeline.activity == OPTIMIZER:
-                timeline.activity = FORWARD  # the time was the closure's, as in training_step()
+                # The time so far belongs to the optimizer's closure, such as Lightning's
+                # training_step().
+                timeline.activity = FORWARD
             self.opens_step = False
             timeline.switch(FORWARD)
             self.input_size += _elements(arguments) + (_elements(keywords) if keywords else 0)
-            self.mistakes.before_forward(module, (arguments, keywords))
+            if self.mistakes.compares:
+                self.mistakes.before_forward(module, (arguments, keywords))
 
     def _stop_expecting(self) -> None:
         self.expects_forward = False
@@ -252,11 +262,13 @@ class Phases:
             hook.remove()
 
     def _timed_backward(self, backward: Callable[..., None]) -> Any:
+        """Returns a wrapper of torch.autograd.backward() that times it and observes the loss."""
         losses, nonfinite = self.progress.losses, self.nonfinite
 
         @functools.wraps(backward)
         def timed(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
-            if self.in_backward:  # reentrant activation checkpointing nests them
+            if self.in_backward:
+                # Reentrant activation checkpointing nests backward passes.
                 return backward(tensors, grad_tensors, *arguments, **keywords)
             if losses is not None:
                 losses.before_backward(tensors, grad_tensors)
@@ -276,19 +288,19 @@ class Phases:
 
     @failsafe
     def _begin_backward(self, tensors: Any) -> Any:
-        """Returns the hook of Waits.watch_backward()."""
+        """Begins the backward phase. Returns a hook to remove after the pass, or None."""
         timeline = self.timeline
         if get_ident() != timeline.thread:
             return None
-        self._stop_expecting()  # activation checkpointing calls modules
+        # Activation checkpointing calls modules during the backward pass.
+        self._stop_expecting()
         self.opens_step = False
         self.training_loader = self.last_loader = self.evaluated_loader or self.last_loader
         self.evaluated_loader = None
-        # Either it was no evaluation, or no module was seen after the batch, as in a compiled
-        # function.
-        if timeline.activity == EVALUATION or (
-            timeline.activity == self.between and any(self.training_loader)
-        ):
+        # The time before a backward pass is a forward pass, even if it looked like an evaluation,
+        # or if a compiled function hid the modules.
+        saw_no_module = timeline.activity == self.between and any(self.training_loader)
+        if timeline.activity == EVALUATION or saw_no_module:
             timeline.activity = FORWARD
         self.seen.update((timeline.switch(BACKWARD), BACKWARD))
         if self.reads_settings:

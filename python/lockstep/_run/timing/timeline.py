@@ -27,19 +27,22 @@ from ..isolation import FAULTS
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# As Activity in trainer/bottleneck/activity.h. There, WAIT includes OWN_WAIT: for collectives
-# outside passes and updates.
+# The activities match Activity in trainer/bottleneck/activity.h, whose WAIT includes OWN_WAIT.
+# OWN_WAIT is the wait for the script's own collectives, outside passes and updates.
 ACTIVITIES = range(10)
 DATA, FORWARD, BACKWARD, OPTIMIZER, OTHER, GARBAGE, EVALUATION, CHECKPOINT, WAIT, OWN_WAIT = (
     ACTIVITIES
 )
 END_OF_STEP = -1
-MOST_MARKS = 256  # before they are read without the end of a step
+# The events of a GPU are read at the end of a step, or when this many have accumulated.
+MOST_MARKS = 256
 
 
 def failsafe(method: F) -> F:
-    """For the methods of an object with a `timeline`. After an error it returns None, and only the
-    diagnosis ends."""
+    """Decorates a method of an object with a `timeline`, so that an error ends only the diagnosis.
+
+    The method then returns None.
+    """
 
     @functools.wraps(method)
     def guarded(self: Any, *arguments: Any) -> Any:
@@ -52,29 +55,35 @@ def failsafe(method: F) -> F:
 
 
 class Timeline:
-    """Only the training thread changes it, or a thread that it waits for. Any thread may take from
-    `steps` and `samples`."""
+    """The times of the steps of one rank.
+
+    Only the training thread, or a thread that it waits for, changes the timeline. Any thread may
+    take items from `steps` and `samples`.
+    """
 
     def __init__(self) -> None:
-        self.thread = 0  # that trains; 0 until start(), and in a forked process
-        self.failure = ""  # why it has stopped
+        # The ID of the training thread. It is 0 until start(), and in a forked process.
+        self.thread = 0
+        self.failure = ""  # why the timeline has stopped
         self.activity = OTHER
-        self.seconds = [0.0 for _ in ACTIVITIES]  # of the first step that is not in `steps` yet
-        self.steps: collections.deque[list[float]] = collections.deque()  # each as a StepTimes
+        # The time of each activity in the oldest step that is not in `steps` yet.
+        self.seconds = [0.0 for _ in ACTIVITIES]
+        self.steps: collections.deque[list[float]] = collections.deque()  # rows of StepTimes in C++
         self.own_wait_lead_s = 0.0  # OWN_WAIT less WAIT, in all steps
-        self.stream: Any = None  # of a GPU
-        self.last: Any = None  # a host time or an event
-        # that have been read; creating one costs more than recording it
+        self.stream: Any = None  # the GPU's stream; None on a CPU
+        self.last: Any = None  # the host time or the event of the last switch
+        # Events that have been read are reused, because creating one costs more than recording it.
         self.spare_events: list[Any] = []
-        # What has ended, its event, the host's time then, and its samples.
+        # For each change of activity on a GPU: the activity that has ended, the event, the host's
+        # time, and the stack samples.
         self.marks: collections.deque[tuple[int, Any, float, list[tuple[float, Sample]]]] = (
             collections.deque()
         )
-        # of the current activity, with the host's time
+        # The stack samples of the current activity, each with the host's time.
         self.new_samples: list[tuple[float, Sample]] = []
-        # with their activities, for the step of `seconds`
+        # The stack samples of the step in `seconds`, each with its activity.
         self.step_samples: list[tuple[int, Sample]] = []
-        # for `steps`
+        # The stack samples of the steps in `steps`, each with its activity.
         self.samples: collections.deque[tuple[int, Sample]] = collections.deque(maxlen=MOST_SAMPLES)
         os.register_at_fork(after_in_child=lambda: setattr(self, "thread", 0))
 
@@ -89,12 +98,12 @@ class Timeline:
         raise_if_own_bug(error)
 
     def add_sample(self, sample: Sample, _: Stack) -> None:
-        """On the sampler's thread."""
+        """Keeps a stack sample of the current activity. The sampler's thread calls it."""
         if self.thread and len(self.new_samples) + len(self.step_samples) < MOST_SAMPLES:
             self.new_samples.append((0.0 if self.stream is None else perf_counter(), sample))
 
     def switch(self, activity: int) -> int:
-        """Returns the activity that has ended."""
+        """Begins an activity, and returns the activity that has ended."""
         ended, self.activity = self.activity, activity
         if self.stream is None:
             now = perf_counter()
@@ -109,13 +118,14 @@ class Timeline:
                 taken, self.new_samples = self.new_samples, []
                 self.marks.append((ended, self._event(), perf_counter(), taken))
                 if len(self.marks) > MOST_MARKS and GARBAGE not in (ended, activity):
-                    # which may interrupt a read
+                    # A garbage collection may interrupt a read, so it must not start another one.
                     self._read_marks()
         except FAULTS as error:
             self.give_up(error)
         return ended
 
     def end_step(self, input_size: int) -> None:
+        """Ends a step whose model has received `input_size` elements."""
         self.switch(OTHER)
         if self.stream is None:
             self._finish(input_size)
@@ -124,6 +134,7 @@ class Timeline:
             self._read_marks()
 
     def _event(self) -> Any:
+        """Records and returns an event on the GPU's stream."""
         event = (
             self.spare_events.pop()
             if self.spare_events
@@ -133,8 +144,10 @@ class Timeline:
         return event
 
     def _read_marks(self) -> None:
-        """A stream passes its events in order, so one query is enough while the GPU waits for the
-        host."""
+        """Adds the times of the events that the GPU has passed, without waiting for the others.
+
+        A stream passes its events in order, so one query suffices if it has passed the newest.
+        """
         newest = next(
             (mark for ended, mark, _, _ in reversed(self.marks) if ended != END_OF_STEP), None
         )
@@ -157,11 +170,12 @@ class Timeline:
             self.marks.popleft()
 
     def _finish(self, input_size: int) -> None:
+        """Moves the times of a completed step to `steps`."""
         seconds, self.seconds = self.seconds, [0.0] * len(ACTIVITIES)
         if self.step_samples:
             self._finish_samples(saved=bool(seconds[CHECKPOINT]))
         if seconds[CHECKPOINT]:
-            # scripts gather their state and create directories before they save
+            # Scripts gather their state and create directories before they save, outside any phase.
             seconds[CHECKPOINT] += seconds[OTHER]
             seconds[OTHER] = 0.0
         self.own_wait_lead_s += seconds[OWN_WAIT] - seconds[WAIT]
@@ -169,7 +183,11 @@ class Timeline:
         self.steps.append([*seconds[:OWN_WAIT], input_size, 1.0])
 
     def _finish_samples(self, saved: bool) -> None:
-        """Of the waits, only the script's own collectives have lines that it could change."""
+        """Moves the stack samples of a completed step to `samples`.
+
+        A wait keeps its source line only for the script's own collectives, which the user can
+        change.
+        """
         samples, self.step_samples = self.step_samples, []
         for activity, sample in samples:
             if activity in (WAIT, OWN_WAIT):

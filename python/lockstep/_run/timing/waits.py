@@ -39,8 +39,10 @@ OLDEST_GENERATION = 2
 
 
 def _as_override(wrapper: Any) -> Any:
-    """For a subclass in Python, pybind11 would call the wrapper again, unless the calling frame has
-    the method's name."""
+    """Returns the wrapper with its code object renamed to the method that it wraps.
+
+    For a subclass in Python, pybind11 would otherwise call the wrapper again.
+    """
     wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
     return torch_private.uncompiled(wrapper)
 
@@ -56,19 +58,18 @@ class Waits:
         gpu: GpuPosition,
     ) -> None:
         self.gpu = gpu
-        # DDP's group, and its count before this backward pass
+        # DDP's process group, and its count of collectives before this backward pass.
         self.reducing: tuple[Any, int | None] = None, None
         self.timeline = timeline
         self.models = models
         self.ranks = ranks
-        self.seen = False  # a wait
-        self.seen_gradients = False  # a wait for their all-reduce
+        self.seen = False  # a wait has occurred
+        self.seen_gradients = False  # a wait for the gradients' all-reduce has occurred
         self.reductions = 0  # backward passes that have all-reduced gradients
-        self.before_garbage: int | None = None  # the activity
+        self.before_garbage: int | None = None  # the activity that a collection interrupted
 
     def watch_comm_hooks(self) -> None:
-        """Before the script starts. What a DDP communication hook does inside the backward pass is
-        exposed."""
+        """Times the DDP communication hooks that the script will register, as waits."""
         register = getattr(dist, torch_private.REGISTER_COMM_HOOK, None)
         if register is None or self.ranks == 1:
             return
@@ -83,19 +84,22 @@ class Waits:
         patches.assign(f"torch.distributed.{torch_private.REGISTER_COMM_HOOK}", register_timed)
 
     def install(self) -> None:
+        """Wraps the calls that wait for other ranks, and starts timing garbage collections."""
         gc.callbacks.append(self._on_garbage)
         if self.ranks == 1:
             return
         for name in WAITING_CALLS:
             patches.install(name, self._timed)
         for name in (*WAITING_CALLS[1:], *SHARDING_CALLS) if self.gpu.stream is not None else ():
-            with contextlib.suppress(AttributeError):  # releases have different names
+            with contextlib.suppress(AttributeError):
+                # The names of these methods differ between releases of PyTorch.
                 patches.install(name, self._marked)
         backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
         Exchange.finish = self._timed(Exchange.finish, of_gradients=True)  # type: ignore[method-assign]
 
     def _timed(self, function: Callable[..., Any], of_gradients: bool = False) -> Any:
+        """Returns a wrapper that charges the function's time to WAIT or OWN_WAIT."""
         timeline = self.timeline
 
         @functools.wraps(function)
@@ -118,6 +122,7 @@ class Waits:
         return _as_override(timed)
 
     def _marked(self, collective: Callable[..., Any]) -> Any:
+        """Returns a wrapper that records the GPU's position before each call of a collective."""
         gpu = self.gpu
 
         @functools.wraps(collective)
@@ -128,21 +133,23 @@ class Waits:
         return _as_override(marked)
 
     def watch_backward(self, root: Any) -> Any:
-        """Before a backward pass. Returns a hook to remove after it, or None."""
+        """Arranges to time DDP's wait at the end of this backward pass.
+
+        Returns a hook to remove after the pass, or None.
+        """
         if isinstance(root, (list, tuple)) and root:
             root = root[0]
         if self.ranks == 1 or not (isinstance(root, torch.Tensor) and root.requires_grad):
             return None
         for reference in self.models:
-            if (model := reference()) is not None and model.require_forward_param_sync:
-                # not under no_sync()
+            model = reference()
+            if model is not None and model.require_forward_param_sync:
+                # DDP clears this flag under no_sync(), when it reduces no gradients.
                 self.reductions += 1
                 self.reducing = model.process_group, self.gpu.count(model.process_group)
-                return (
-                    None
-                    if torch_private.compiles_backward()
-                    else root.register_hook(self._queue_mark)
-                )
+                if torch_private.compiles_backward():
+                    return None
+                return root.register_hook(self._queue_mark)
         return None
 
     @failsafe
@@ -150,9 +157,10 @@ class Waits:
         torch_private.after_backward(self._mark)
 
     def _mark(self) -> None:
+        """Begins the wait for the gradients. Autograd calls it just before DDP waits."""
         self.seen = self.seen_gradients = True
         self.timeline.switch(WAIT)
-        # a reference would keep a destroyed group alive
+        # A remaining reference would keep a destroyed process group alive.
         reducing, self.reducing = self.reducing, (None, None)
         self.gpu.mark(*reducing, "allreduce")
 

@@ -1,0 +1,101 @@
+"""The events of a running script, and the list of the components that observe them.
+
+A component that notices an event reports it to `Observers`, and needs to know none of the
+components that react. launcher.py fills the list, and so decides their order.
+"""
+
+from __future__ import annotations
+
+from torch.optim import Optimizer
+
+
+class Observer:
+    """A component of `lockstep run` that reacts to events. It overrides those that it needs."""
+
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        """The optimizer is about to update the weights, after `completed` steps of this launch."""
+
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        """The optimizer has updated the weights. `step` counts from 1 in each launch."""
+
+    def before_epoch(self, iteration: object, sampler: object, indices: object) -> None:
+        """A DataLoader has drawn its first indices. `iteration` identifies its iterator."""
+
+    def before_batch(self) -> None:
+        """The script asks a DataLoader for a batch."""
+
+    def after_batch(self, batch: object) -> None:
+        """A DataLoader has delivered this batch."""
+
+    def before_save(self) -> None:
+        """The script has called torch.save()."""
+
+    def on_nonfinite_weights(self, step: int) -> None:
+        """Saves from this step on may hold NaN or Inf. A step of 0 means a recovery."""
+
+    def before_blocked_stop(self) -> None:
+        """A stop is about to abort a job in which a rank is blocked. Any thread reports it."""
+
+    def before_abort(self) -> None:
+        """This rank is about to abort the job, so buffered data must be written now."""
+
+    def on_abrupt_stop(self) -> None:
+        """A stop signal aborts the job before the script has ended."""
+
+    def after_final_report(self) -> None:
+        """This rank has reported why the job is aborted, and the other ranks can stay silent."""
+
+
+class Observers(Observer):
+    """Passes each event to all members.
+
+    The members nest like context managers: they get the events before a step or a save in reverse
+    order. The first member, which times these, therefore does not time the other members.
+    """
+
+    def __init__(self) -> None:
+        self.members: list[Observer] = []
+
+    def before_step(self, completed: int, optimizer: Optimizer) -> None:
+        for member in reversed(self.members):
+            member.before_step(completed, optimizer)
+
+    def after_step(self, step: int, optimizer: Optimizer) -> None:
+        for member in self.members:
+            member.after_step(step, optimizer)
+
+    def before_epoch(self, iteration: object, sampler: object, indices: object) -> None:
+        for member in self.members:
+            member.before_epoch(iteration, sampler, indices)
+
+    def before_batch(self) -> None:
+        for member in self.members:
+            member.before_batch()
+
+    def after_batch(self, batch: object) -> None:
+        for member in self.members:
+            member.after_batch(batch)
+
+    def before_save(self) -> None:
+        for member in reversed(self.members):
+            member.before_save()
+
+    def on_nonfinite_weights(self, step: int) -> None:
+        for member in self.members:
+            member.on_nonfinite_weights(step)
+
+    def before_blocked_stop(self) -> None:
+        for member in self.members:
+            member.before_blocked_stop()
+
+    def before_abort(self) -> None:
+        for member in self.members:
+            member.before_abort()
+
+    def on_abrupt_stop(self) -> None:
+        for member in self.members:
+            member.on_abrupt_stop()
+
+    def after_final_report(self) -> None:
+        for member in self.members:
+            member.after_final_report()
