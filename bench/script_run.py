@@ -3,8 +3,8 @@
 alternating runs.
 
     step      the step time of ResNet-18 on one host
-    link      the time to a target loss on two emulated hosts with a slow link (needs root); torchrun also
-              runs with PyTorch's own fp16 and PowerSGD hooks
+    link      the time to a target loss on two emulated hosts with a slow link (needs root);
+              torchrun also runs with PyTorch's own fp16 and PowerSGD hooks
     start     the time from the command to the end of the script's first step
     overhead  the cost of supervision per step, with Gloo under both launchers
 

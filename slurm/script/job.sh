@@ -72,11 +72,14 @@ request_sentinel() { # SECONDS [NODE]
   [ -z "$sentinel" ] || kill -KILL "$sentinel" 2>/dev/null
   sentinel=''
   [ $# = 2 ] || return 0
+  # The ID is ambiguous only if it is also that of the array. In other jobs, the array's variables may be inherited.
+  local own=$SLURM_JOB_ID
+  [ "$own" != "$SLURM_ARRAY_JOB_ID" ] || own=$job
   srun --job-name=sentinel --mpi=none --nodelist="$2" --nodes=1 --ntasks=1 --ntasks-per-node=1 "${takes_nothing[@]}" sh -c 'trap "" USR1 USR2
     while sleep "$2"; do
       nodes=$(squeue --noheader --jobs="$0" --states=RUNNING --format=%N) && [ -n "$nodes" ] &&
         nodes=$(scontrol show hostnames "$nodes") && ! echo "$nodes" | grep -qxF "$1" && scontrol requeue "$0"
-    done >/dev/null 2>&1' "$job" "$SLURMD_NODENAME" "$1" &>/dev/null &
+    done >/dev/null 2>&1' "$own" "$SLURMD_NODENAME" "$1" &>/dev/null &
   sentinel=$!
   disown
 }

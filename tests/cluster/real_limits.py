@@ -5,7 +5,8 @@ enforced by the kernel.
 Each case gets a new child of this process's own memory cgroup, or a tmpfs in a private mount
 namespace. It needs root and cgroup v1. The cases on Slurm run only if they are named:
 
-    tests/cluster/slurm.sh --nodes 1 --cores true --memory -- python3 tests/cluster/real_limits.py LOCKSTEP slurm_leak
+    tests/cluster/slurm.sh --nodes 1 --cores true --memory -- \\
+        python3 tests/cluster/real_limits.py LOCKSTEP slurm_leak
 """
 
 import contextlib

@@ -7,7 +7,8 @@ final weights must equal those of an undisturbed torchrun. The jobs are root's, 
 private. TEXT selects rows.
 
     node='--node 4,16,1,4,a100'
-    tests/cluster/slurm.sh $node $node $node --set SlurmdTimeout=60 -- python3 tests/cluster/slurm_gpus.py build/release/lockstep
+    tests/cluster/slurm.sh $node $node $node --set SlurmdTimeout=60 -- \\
+        python3 tests/cluster/slurm_gpus.py build/release/lockstep
 """
 
 import os

@@ -6,7 +6,8 @@ Prints the steps lost and the seconds from each fault to the next step. Fails if
 limits, if the job is requeued, or if its final hashes differ from those of an undisturbed run. The
 batch host is spared, and a lost node is repaired once training continues.
 
-    tests/cluster/slurm.sh --nodes 4 --default-timers -- tests/cluster/slurm_losses.py build/release/lockstep
+    tests/cluster/slurm.sh --nodes 4 --default-timers -- \\
+        tests/cluster/slurm_losses.py build/release/lockstep
 """
 
 import argparse

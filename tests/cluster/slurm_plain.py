@@ -287,6 +287,18 @@ def run_lane(lane, draws):
     return results
 
 
+def restart_on_a_cluster(lanes, words):
+    """Runs this program again, on a cluster with two nodes for each lane and some for salloc."""
+    command = [str(Path(__file__).with_name("slurm.sh"))]
+    if words.release:
+        command += ["--release", words.release]
+    for node in [node for node in lanes for _ in range(2)] + [NODES[-1]] * words.lanes:
+        command += ["--node", ",".join(map(str, astuple(node)))]
+    for setting in "SelectTypeParameters=CR_Core_Memory", "SlurmdTimeout=300", "MessageTimeout=60":
+        command += ["--set", setting]
+    os.execv(command[0], [*command, "--", sys.executable, "-B", *sys.argv])
+
+
 def main():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -303,22 +315,7 @@ def main():
     words = parser.parse_args()
     lanes = NODES * words.lanes
     if "SLURM_LAB" not in os.environ:
-        shapes = [node for node in lanes for _ in range(2)] + [NODES[-1]] * words.lanes
-        command = [
-            str(Path(__file__).with_name("slurm.sh")),
-            *(["--release", words.release] if words.release else []),
-        ]
-        for node in shapes:
-            command += ["--node", ",".join(map(str, astuple(node)))]
-        command += [
-            "--set",
-            "SelectTypeParameters=CR_Core_Memory",
-            "--set",
-            "SlurmdTimeout=300",
-            "--set",
-            "MessageTimeout=60",
-        ]
-        os.execv(command[0], [*command, "--", sys.executable, "-B", *sys.argv])
+        restart_on_a_cluster(lanes, words)
     (Path(os.environ["SLURM_LAB"]) / "home/lockstep").symlink_to(words.lockstep.resolve())
     run(
         "scontrol create PartitionName=interactive "

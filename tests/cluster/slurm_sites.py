@@ -4,7 +4,8 @@
 The jobs save only when they are stopped. CMakeLists.txt runs this with several settings of
 slurm.sh:
 
-    tests/cluster/slurm.sh --partition GraceTime=0 -- python3 tests/cluster/slurm_sites.py build/release/lockstep
+    tests/cluster/slurm.sh --partition GraceTime=0 -- \\
+        python3 tests/cluster/slurm_sites.py build/release/lockstep
 """
 
 import argparse

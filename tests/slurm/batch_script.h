@@ -26,7 +26,8 @@ class BatchScript : public testing::Test {
   /// $OVERLAPPING_GPUS, and $SMT gives the machine several threads per core.
   BatchScript() {
     tool("launch", kLaunch);
-    tool("srun", R"sh([[ $2 != true && $1 != *sentinel ]] || exit 0
+    tool("srun", R"sh([ "$1" != --job-name=sentinel ] || echo "${@: -3:1}" >../sentinel
+[[ $2 != true && $1 != *sentinel ]] || exit 0
 [[ $1 != *supervisor ]] || { echo "$*" >../supervisor; while [[ $1 == -* ]]; do shift; done; exec "$@"; }
 [ "$1" != --job-name=gpus ] || SLURM_STEP_GPUS=$OVERLAPPING_GPUS exec "${@: -4}"
 if [ "$1" = --job-name=probe ]; then

@@ -26,6 +26,18 @@ TEST_F(Relaunch, uses_spares_then_supported_sizes_then_the_queue) {
   EXPECT_EQ(calls(), "requeue 7\n");
 }
 
+TEST_F(Relaunch, the_sentinel_requeues_only_its_own_job) {
+  const Job job{.name = "q", .nodes = 2, .spare_nodes = 1};
+  const std::string launch = "until [ -s ../sentinel ]; do sleep 1; done; record done 0";
+  // Job 7 is the last task of array 7. It may also have been submitted by a task of array 5.
+  for (const auto& [array, expected] : {std::pair{"7", "7_2\n"}, std::pair{"5", "7\n"}}) {
+    std::filesystem::remove(place("sentinel"));
+    std::filesystem::remove(place("work/runs/q-7/.outcome"));
+    EXPECT_EQ(run(job, std::string("CODE=0 SLURM_ARRAY_TASK_ID=2 SLURM_ARRAY_JOB_ID=") + array, launch), 0);
+    EXPECT_EQ(read_all(place("sentinel")), expected);
+  }
+}
+
 TEST_F(Relaunch, finds_one_dead_node_of_a_thousand_with_few_job_steps) {
   EXPECT_EQ(run({.name = "q", .nodes = 1000, .spare_nodes = 2}, "CODE=4",
                 "record running null; " + in_turn({losing("n500")})),
