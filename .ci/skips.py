@@ -38,7 +38,8 @@ def skips(lines: list[str]) -> Iterator[str]:
             test = found[1] or found[2]
         if found := SKIPPED_TEST.search(line):
             skipped.add(found[1] or found[2])
-        if (found := REASON.search(line)) or GOOGLE_TEST.search(line):
+        found = REASON.search(line)
+        if found or GOOGLE_TEST.search(line):
             explained.add(test)
             yield f"{test}: {found[1] or found[2] if found else following}"
     yield from (f"{test}: no reason given" for test in sorted(skipped - explained))

@@ -2,7 +2,8 @@
 """Validation AP of the detector recipes over several seeds, with all labels and with a tenth of
 them.
 
-  bench/detection_accuracy.py --program build/release/lockstep --folder DIR --cyclones DATA --blood-cells DATA
+  bench/detection_accuracy.py --program build/release/lockstep --folder DIR \
+      --cyclones DATA --blood-cells DATA
 
 Each DATA folder has train.h5 and validation.h5. docs/benchmarks/training.md describes the method.
 """

@@ -163,7 +163,8 @@ def report(cases: list[Case]) -> None:
     for case, mode, hosts in itertools.product(cases, MODES, HOSTS):
         measured, forecast, low, high = case.compare(mode, hosts)
         errors.append(forecast / measured - 1)
-        inside += low <= measured <= high
+        if low <= measured <= high:
+            inside += 1
         print(
             f"| {case.link[0]} Mbit/s, {case.link[1]} ms | `{case.rule}` | {mode} | {hosts} | "
             f"{measured:.1f} | {forecast:.1f} | {low:.1f} to {high:.1f} | {100 * errors[-1]:+.1f} "

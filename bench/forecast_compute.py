@@ -3,7 +3,8 @@
 and compares its forecast for batch sizes 1 to 64 with the median of seven separate runs. Prints a
 Markdown table; * marks the calibrated batch sizes.
 
-  bench/forecast_compute.py --program build/release/lockstep --output runs/forecast-cnn fashion_cnn --set data.files=fashion.h5
+  bench/forecast_compute.py --program build/release/lockstep --output runs/forecast-cnn \
+      fashion_cnn --set data.files=fashion.h5
 
 Measurements are kept in --output and are not repeated.
 """
@@ -92,10 +93,10 @@ def main() -> None:
             "forecast", study, "--ranks", "1", "--set", f"batch.global={batch}", "--json", file
         )
         forecast = json.loads(file.read_text())["rows"][0]["compute_ms"]
+        mark = "*" if batch in calibrated else ""
         print(
-            f"| {batch}{'*' * (batch in calibrated)} | {measured:.2f} | {min(times[batch]):.2f}, "
-            f"{max(times[batch]):.2f} | {forecast:.2f} | {100 * (forecast / measured - 1):+.0f} % "
-            "|"
+            f"| {batch}{mark} | {measured:.2f} | {min(times[batch]):.2f}, {max(times[batch]):.2f} "
+            f"| {forecast:.2f} | {100 * (forecast / measured - 1):+.0f} % |"
         )
 
 

@@ -5,7 +5,8 @@ Lockstep's time is the median step of `lockstep train`, including its data loade
 one batch that is already in memory, in channels-last order, with a fused optimizer. Programs and
 thread counts alternate for --rounds rounds.
 
-    bench/large_models.py LOCKSTEP [detector unet cosmoflow resnet50] [--threads 1,2] [--compile | --no-pytorch] [--rounds 3] [--keep DIR]
+    bench/large_models.py LOCKSTEP [detector unet cosmoflow resnet50] [--threads 1,2]
+        [--compile | --no-pytorch] [--rounds 3] [--keep DIR]
 """
 
 import argparse
@@ -231,8 +232,14 @@ def pytorch_timer(network: Network, compiled: bool, threads: int) -> Callable[[]
     return lambda: statistics.median(step_s() for _ in range(max(network.steps - 2, 1)))
 
 
+def pytorch_modes(options: argparse.Namespace) -> list[str]:
+    if options.no_pytorch:
+        return []
+    return ["eager", "compiled"] if options.compile else ["eager"]
+
+
 def compare(name: str, folder: pathlib.Path, options: argparse.Namespace) -> None:
-    peers = [] if options.no_pytorch else ["eager", "compiled"] if options.compile else ["eager"]
+    peers = pytorch_modes(options)
     timers: dict[tuple[str, int], Callable[[], float]] = {
         ("Lockstep", threads): partial(lockstep_step_s, options.lockstep, folder, threads)
         for threads in options.threads

@@ -4,7 +4,8 @@ beside `lockstep train`: channels innermost, the whole set in memory, Distribute
 Gloo. What compiling takes is not counted.
 
     OMP_NUM_THREADS=1 torchrun --nproc-per-node 2 bench/pytorch_fashion.py build/data/fashion.h5
-    mpirun -n 2 --bind-to none lockstep train configs/fashion_cnn.yaml --set train.until.accuracy=0.92 --set eval.every_steps=468
+    mpirun -n 2 --bind-to none lockstep train configs/fashion_cnn.yaml \
+        --set train.until.accuracy=0.92 --set eval.every_steps=468
 """
 
 import argparse

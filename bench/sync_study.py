@@ -25,9 +25,9 @@ RANKS, BATCH, STEPS, EVAL_EVERY, TARGET = 4, 224, 384, 48, 0.84
 TUNING_SEED = 0  # measurements use the seeds from 1
 DIVERGED = 7  # exit code
 TIMEOUT_S = 120
-TASK = f"""device=cpu device.cpu.threads=1 model.mlp.hidden=[32] batch.global={BATCH} train.epochs=0 train.steps={STEPS}
-    rate.warmup_steps=16 eval.every_steps={EVAL_EVERY} run.log_every=16 checkpoint.best=false
-    checkpoint.every_minutes=0""".split()
+TASK = f"""device=cpu device.cpu.threads=1 model.mlp.hidden=[32] batch.global={BATCH}
+    train.epochs=0 train.steps={STEPS} rate.warmup_steps=16 eval.every_steps={EVAL_EVERY}
+    run.log_every=16 checkpoint.best=false checkpoint.every_minutes=0""".split()
 ASYNCHRONOUS = ["sync.name=hybrid", "sync.hybrid.asynchronous=true", f"sync.hybrid.groups={RANKS}"]
 
 

@@ -2,8 +2,8 @@
 """Compares Lockstep with DistributedDataParallel (DDP) on the same PyTorch module, on two ranks
 with one core each.
 
-  compare.py LOCKSTEP                         step time and peak memory
-  compare.py LOCKSTEP --text FILE             the Llama's training time to a validation loss on a text
+  compare.py LOCKSTEP              step time and peak memory
+  compare.py LOCKSTEP --text FILE  the Llama's training time to a validation loss on a text
 
 Run it under tests/cluster/slow_link.sh to put the ranks on two hosts. For step times, all variants
 are alive at once and take turns, so that drift in the machine's speed affects them alike.

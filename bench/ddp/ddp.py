@@ -69,12 +69,10 @@ def main() -> None:
         net.loss(model, training[first : first + job.batch]).backward()
         optimizer.step()
         seconds += time.perf_counter() - start
-        if (
-            job.target
-            and (step + 1) % job.every == 0
-            and (reached := validation_loss(module, validation) <= job.target)
-        ):
-            break
+        if job.target and (step + 1) % job.every == 0:
+            reached = validation_loss(module, validation) <= job.target
+            if reached:
+                break
     if rank == 0:
         target = {"reached": reached, "step": step + 1, "parts": {"steps_s": seconds, "data_s": 0}}
         Path(job.directory, "run").mkdir()

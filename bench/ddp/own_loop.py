@@ -2,7 +2,8 @@
 """Compares the step time of lockstep.DistributedOptimizer with that of DistributedDataParallel
 (DDP) over Gloo.
 
-  PYTHONPATH=build/release/share/lockstep/python mpirun -n 2 --bind-to core python3 bench/ddp/own_loop.py
+  export PYTHONPATH=build/release/share/lockstep/python
+  mpirun -n 2 --bind-to core python3 bench/ddp/own_loop.py
 
 The default model has 160 small parameters, so the result is the host's overhead per parameter. All
 variants run in the same processes, on one host, and take turns, so that drift in the machine's

@@ -27,7 +27,7 @@ IS_LAST = RANK == RANKS - 1
 WARM_UP, STEPS, BATCH = 3, 43, 12
 FORWARD_S, BACKWARD_S = 0.015, 0.025  # per BATCH samples
 WORKERS = {"one_worker": 1, "four_workers": 4}.get(CAUSE, 0)
-SAMPLE_S = 0.008 if WORKERS else 0.003 if CAUSE == "data" else 0
+SAMPLE_S = {"one_worker": 0.008, "four_workers": 0.008, "data": 0.003}.get(CAUSE, 0)
 COMPUTES = CAUSE in ("threads", "one_thread")
 
 
@@ -107,13 +107,9 @@ slow_link.__annotations__ = {}  # DDP compares them with its own types
 
 
 def loader() -> DataLoader[Any]:
-    size = (
-        BATCH
-        if CAUSE != "unequal"
-        else 2 * BATCH - BATCH // RANKS
-        if IS_LAST
-        else BATCH - BATCH // RANKS
-    )
+    size = BATCH
+    if CAUSE == "unequal":
+        size = (2 * BATCH if IS_LAST else BATCH) - BATCH // RANKS
     return DataLoader(
         Samples(2 * STEPS * BATCH * RANKS), size, collate_fn=collate, num_workers=WORKERS
     )

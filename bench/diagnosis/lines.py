@@ -78,7 +78,7 @@ def check(program: str, python: str, cause: str) -> bool:
     print(
         f"{cause:12} {verdict['cause']:10} {first['file']}:{first['line']} {first['ms']:.1f} ms: "
         f"predicted {predicted:.1%}, measured {measured:.1%}, load {os.getloadavg()[0]:.1f}",
-        *["FAILED"] * (not passed),
+        *([] if passed else ["FAILED"]),
         flush=True,
     )
     if not passed:

@@ -93,7 +93,7 @@ def check(program: str, python: str, ranks: int, cause: str) -> bool:
     gains = f"predicted {predicted:.1%}, measured {measured:.1%}"
     print(
         f"{ranks} ranks  {framework:10} {cause:12} {verdict['cause']}{culprit}: {gains}",
-        *["FAILED"] * (not passed),
+        *([] if passed else ["FAILED"]),
     )
     if not passed:
         print(f"    {verdict['text']}")

@@ -45,7 +45,8 @@ RECIPE: dict[str, object] = {
 }
 NET = """from torch import nn
 def model(task):
-    return nn.Sequential(nn.Flatten(), nn.Linear(task.input[0] * 64, 64), nn.ReLU(), nn.Linear(64, task.classes))
+    hidden = nn.Linear(task.input[0] * 64, 64)
+    return nn.Sequential(nn.Flatten(), hidden, nn.ReLU(), nn.Linear(64, task.classes))
 """
 
 

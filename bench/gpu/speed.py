@@ -134,7 +134,8 @@ class Job:
         self._signal(signal.SIGKILL)
         self.process.wait()
         for _ in range(100):  # forked workers keep the context open until they have ended too
-            if (freed := before - gpu_mib("used")) != 0 or self.failure:
+            freed = before - gpu_mib("used")
+            if freed != 0 or self.failure:
                 break
             time.sleep(0.1)
         while (more := before - gpu_mib("used")) > freed:
@@ -147,7 +148,7 @@ def command_of(
 ) -> list[str]:
     batch, workers = (2, 1) if options.tiny else (MODELS[model].batch, 4)
     if isinstance(variant, str):
-        words = [model, batch, variant, workers, LOG_EVERY, *["tiny"] * options.tiny]
+        words = [model, batch, variant, workers, LOG_EVERY, *(["tiny"] if options.tiny else [])]
         return [sys.executable, str(HERE / "plain_loop.py"), *map(str, words)]
     settings = [
         f"model.torch.python={sys.executable}",

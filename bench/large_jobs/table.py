@@ -13,6 +13,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from typing import Any
 
 Phases = dict[str, dict[str, int]]
 JOBS = {
@@ -27,6 +28,12 @@ COLUMNS = {
     "rss": ("peak RSS, MiB", 2**20),
     "files": ("files of the job", 1),
 }
+
+
+def rows_of(phase: str, output: str) -> list[dict[str, Any]]:
+    """Returns the measurements that the ranks have printed for a phase, one per rank."""
+    lines = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
+    return [line for line in lines if line["phase"] == phase]
 
 
 def measure(program: str, ranks: int, mpiexec: str, jobs: list[str]) -> Phases:
@@ -46,12 +53,11 @@ def measure(program: str, ranks: int, mpiexec: str, jobs: list[str]) -> Phases:
             done = subprocess.run(
                 command, capture_output=True, text=True, env=environment, check=False
             )
-            lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
+            finishing = ranks if job == "train" else ranks - 1
             for phase in JOBS[job]:
-                rows = [line for line in lines if line["phase"] == phase]
-                if len(rows) != (ranks if job == "train" else ranks - 1) or (
-                    done.returncode and job != "hang"
-                ):
+                rows = rows_of(phase, done.stdout)
+                has_failed = done.returncode != 0 and job != "hang"
+                if len(rows) != finishing or has_failed:
                     sys.exit(
                         f"{' '.join(command)}: {len(rows)} ranks finished '{phase}'\n"
                         f"{done.stderr[-2000:]}"

@@ -16,8 +16,8 @@ RANKS = 4
 DIVERGED = 7  # exit code
 # Periodic evaluations, checkpoints and samples of the compression error would add uncompressed
 # traffic.
-COMMON = """device=cpu device.cpu.threads=1 eval.every_steps=0 checkpoint.every_minutes=0 checkpoint.best=false
-    compress.sample_every=0""".split()
+COMMON = """device=cpu device.cpu.threads=1 eval.every_steps=0 checkpoint.every_minutes=0
+    checkpoint.best=false compress.sample_every=0""".split()
 MPI = {
     "OMPI_ALLOW_RUN_AS_ROOT": "1",
     "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",

@@ -1,8 +1,8 @@
 """Lightning (2.5.3 or later) that saves on SIGTERM, and resumes by itself. It does not import
 Lockstep.
 
-lockstep slurm --nodes 2 --checkpoints out --submit -- examples/scripts/lightning_module.py --out
-out
+lockstep slurm --nodes 2 --checkpoints out --submit -- \
+    examples/scripts/lightning_module.py --out out
 """
 
 from __future__ import annotations

@@ -46,10 +46,10 @@ def is_text(path: Path) -> bool:
 def listing(root: Path, name: str) -> str:
     """A directory as a page. Its links are relative to the parent directory, where the page is."""
     entries = sorted(each for each in (root / name).iterdir() if each.name not in NOT_LISTED)
-    links = [
-        f"- [`{each.name}{'/' * each.is_dir()}`]({quote(f'{Path(name).name}/{each.name}')})"
-        for each in entries
-    ]
+    links = []
+    for each in entries:
+        label = each.name + "/" if each.is_dir() else each.name
+        links.append(f"- [`{label}`]({quote(f'{Path(name).name}/{each.name}')})")
     return f"{UNSEARCHED}# `{name}/`\n\n" + "\n".join(links) + "\n"
 
 

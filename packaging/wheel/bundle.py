@@ -35,7 +35,8 @@ OMITTED_SOURCE = r"""
 /* libzip calls this for every archive that it opens. */
 int RAND_bytes(unsigned char* bytes, int size) { return getrandom(bytes, size, 0) == size; }
 static void omitted(const char* name) {
-  fprintf(stderr, "lockstep: the wheel has no S3 driver and no encryption (%s): build Lockstep from source\n", name);
+  fprintf(stderr, "lockstep: the wheel has no S3 driver and no encryption (%s): "
+                  "build Lockstep from source\n", name);
   _Exit(2);
 }
 """

@@ -13,9 +13,10 @@ HEADER_ONLY = ("cxxopts", "nlohmann_json")
 INTRODUCTION = """\
 This wheel contains the following software. Each directory here has the licence of one package.
 
-The libraries in lib/lockstep are conda-forge's builds of these versions, whose recipes name their source code. Only
-their file names, symbol names and search paths were changed. libgomp and libstdc++ are part of GCC, whose source code
-is at https://gcc.gnu.org/releases.html. This software is based in part on the work of the Independent JPEG Group.
+The libraries in lib/lockstep are conda-forge's builds of these versions, whose recipes name their
+source code. Only their file names, symbol names and search paths were changed. libgomp and
+libstdc++ are part of GCC, whose source code is at https://gcc.gnu.org/releases.html.
+This software is based in part on the work of the Independent JPEG Group.
 
 """
 

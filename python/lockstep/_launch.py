@@ -44,11 +44,9 @@ def reject(problem: str, hint: str) -> None:
         "hint": hint,
     }
     # As cli/dispatch.cpp does. The library cannot be used, because it may be what failed to load.
-    with (
-        contextlib.suppress(KeyError, OSError),
-        open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file,
-    ):
-        json.dump(failure, file)
+    with contextlib.suppress(KeyError, OSError):
+        with open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
+            json.dump(failure, file)
     with contextlib.suppress(KeyError, OSError, ValueError):
         directory = os.environ["LOCKSTEP_STARTING_RUN"]
         with open(directory + "/outcome.json") as file:
@@ -139,20 +137,26 @@ def preload_redirection(directory: str) -> None:
     os.execv(sys.executable, [sys.executable] + flags + sys.argv)
 
 
-def main() -> None:
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
-    runs_script = sys.argv[2] == "run"
-    checks_script = sys.argv[2] == "check-script"
-    # not empty in a trial of `lockstep check`
-    check_directory = os.environ.get("LOCKSTEP_CHECK_DIRECTORY")
-    if check_directory:
-        preload_redirection(check_directory)
-    elif check_directory is None and sys.argv[2] in ("check", "check-script", "check-reference"):
+def enter_trial(command: str) -> str:
+    """In a trial of `lockstep check`, redirects the file output and returns the trial's directory.
+    Otherwise it returns an empty string."""
+    directory = os.environ.get("LOCKSTEP_CHECK_DIRECTORY")
+    if directory:
+        preload_redirection(directory)
+    elif directory is None and command in ("check", "check-script", "check-reference"):
         problem = (
             "output cannot be redirected, because the wrapper around Python drops environment "
             "variables"
         )
         reject(problem, "use the interpreter itself, or run `lockstep check` inside its container")
+    return directory or ""
+
+
+def main() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt cannot pass through C++
+    runs_script = sys.argv[2] == "run"
+    checks_script = sys.argv[2] == "check-script"
+    check_directory = enter_trial(sys.argv[2])
     if runs_script:
         limit_threads()
     elif not (is_rank_zero() and os.isatty(2)):

@@ -197,9 +197,8 @@ def _fold_gradient(
     )
     with torch.enable_grad():
         output = FOLDS[how.op](inputs * how.prescale, 0) * how.postscale
-    return torch.autograd.grad(output, inputs, total.to(output.dtype))[0][
-        group.visible_place().rank
-    ]
+    (gradients,) = torch.autograd.grad(output, inputs, total.to(output.dtype))
+    return gradients[group.visible_place().rank]
 
 
 def reduce_with_gradient(
@@ -230,11 +229,10 @@ def reduce_with_gradient(
             total = reduce_with_gradient(gradient, how if saved is None else Reduction(Sum), group)
         if saved is not None:
             return _fold_gradient(saved, total, how, group)
-        return (
-            total * (how.prescale * how.postscale / (ranks if how.op is Average else 1))
-            if scatter
-            else total
-        )
+        if not scatter:
+            return total
+        divisor = ranks if how.op is Average else 1
+        return total * (how.prescale * how.postscale / divisor)
 
     reduced = differentiable(sent, lambda x: _reduce(x, how, group, scatter), adjoint)
     return codec.decompress(reduced, context)  # type: ignore[no-any-return]

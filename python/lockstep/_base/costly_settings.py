@@ -50,19 +50,23 @@ def _lacks_tf32(device: torch.device) -> bool:
     )
 
 
+def _elements(tensors: list[torch.Tensor]) -> int:
+    return sum(each.numel() for each in tensors)
+
+
 def costly_settings(loss: object) -> list[str]:
     """Call it just before the backward pass. It visits the whole graph, so call it rarely."""
     if isinstance(loss, (list, tuple)) and loss:
         loss = loss[0]
     leaves, multiplied = _leaves(loss) if isinstance(loss, torch.Tensor) else ([], [])
-    notable = NOTABLE * sum(each.numel() for each in leaves)
+    notable = NOTABLE * _elements(leaves)
+    in_float64 = [each for each in leaves if each.dtype == torch.float64]
     in_float32 = [each for each in multiplied if each.is_cuda and each.dtype == torch.float32]
+    blocks_launches = os.environ.get("CUDA_LAUNCH_BLOCKING") == "1"
     found = {
         "anomaly_detection": torch.is_anomaly_enabled(),
-        "float64": sum(each.numel() for each in leaves if each.dtype == torch.float64) > notable,
-        "no_tf32": sum(each.numel() for each in in_float32) > notable
-        and _lacks_tf32(in_float32[0].device),
-        "launch_blocking": os.environ.get("CUDA_LAUNCH_BLOCKING") == "1"
-        and any(each.is_cuda for each in leaves),
+        "float64": _elements(in_float64) > notable,
+        "no_tf32": _elements(in_float32) > notable and _lacks_tf32(in_float32[0].device),
+        "launch_blocking": blocks_launches and any(each.is_cuda for each in leaves),
     }
     return [name for name, applies in found.items() if applies]

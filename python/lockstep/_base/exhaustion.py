@@ -66,9 +66,7 @@ def classify(raised: BaseException) -> tuple[int | None, str] | None:
     """The exit code, or None to keep the usual one, and the hint. Returns None for all other
     errors."""
     causes = list(_causes(raised))
-    if _is_gpu_memory(raised) or (
-        raised.__cause__ is not None and _is_gpu_memory(raised.__cause__)
-    ):
+    if any(each is not None and _is_gpu_memory(each) for each in (raised, raised.__cause__)):
         return DEVICE, _gpu_hint(next(filter(_is_gpu_memory, causes)))
     if isinstance(raised, MemoryError) or "can't allocate memory" in str(raised).partition("\n")[0]:
         return DEVICE, _smaller_batch()
@@ -131,11 +129,11 @@ def _disk_errno(error: BaseException) -> int:
 def _disk_of(error: BaseException) -> str:
     if DISK_NOTE in vars(error):
         return str(vars(error)[DISK_NOTE])
-    if not (number := _disk_errno(error)) and not FAILED_WRITE.search(str(error)):
+    number = _disk_errno(error)
+    if not number and not FAILED_WRITE.search(str(error)):
         return ""
-    if isinstance(error, OSError) and isinstance(
-        path := error.filename2 or error.filename, (str, os.PathLike)
-    ):
+    path = (error.filename2 or error.filename) if isinstance(error, OSError) else None
+    if isinstance(path, (str, os.PathLike)):
         return full_disk(os.fsdecode(path), number)
     # A failed write does not name its file, and the partial file may be gone.
     places = list(
@@ -183,11 +181,10 @@ def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> i
     them itself."""
     total = 0
     for tensor in tensors:
+        # An entry may not be a tensor, or may have no storage.
         with contextlib.suppress(RuntimeError, AttributeError):
-            # no tensor, or one without a storage
-            storage = (
-                tensor.to_local() if hasattr(type(tensor), "to_local") else tensor
-            ).untyped_storage()
+            local = tensor.to_local() if hasattr(type(tensor), "to_local") else tensor
+            storage = local.untyped_storage()
             if storage.device == device and storage.resizable() and storage.data_ptr() not in seen:
                 seen.add(storage.data_ptr())
                 total += storage.nbytes()
@@ -199,8 +196,8 @@ def _model_state(device: torch.device) -> list[int]:
     device."""
     parameters, buffers, states = [], [], []
     for each in gc.get_objects():
+        # The attributes "training" and "state" exist once the constructor has run.
         if issubclass(type(each), torch.nn.Module) and "training" in vars(each):
-            # it has been initialised
             parameters += each.parameters(recurse=False)
             buffers += each.buffers(recurse=False)
         elif issubclass(type(each), torch.optim.Optimizer) and "state" in vars(each):
@@ -228,11 +225,8 @@ def _gpu_hint(error: BaseException) -> str:
     if not torch.cuda.is_initialized():
         return _smaller_batch()
     text = str(error)
-    index = (
-        int(found[1])
-        if (found := re.search(r"GPU (\d+)[ ;]", text))
-        else torch.cuda.current_device()
-    )
+    found = re.search(r"GPU (\d+)[ ;]", text)
+    index = int(found[1]) if found else torch.cuda.current_device()
     try:
         free, total = torch.cuda.mem_get_info(index)
         reserved = torch.cuda.memory_reserved(index)
@@ -245,6 +239,8 @@ def _gpu_hint(error: BaseException) -> str:
     modules = {
         frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)
     }
+    # A closure runs the passes inside the optimizer's step, which is then not the cause.
+    in_pass = bool(modules & {"torch.nn.modules.module", "torch.autograd"})
     in_use = _in_use.get(index, [0])
     hint = _explain(
         device=index,
@@ -252,9 +248,7 @@ def _gpu_hint(error: BaseException) -> str:
         free=free,
         requested=_size_in(text, "Tried to allocate {}") or 0,
         of_torch=[*state, max(reserved - sum(state), 0)],
-        # A closure runs the passes inside the optimizer's step.
-        in_optimizer="torch.optim.optimizer" in modules
-        and not modules & {"torch.nn.modules.module", "torch.autograd"},
+        in_optimizer="torch.optim.optimizer" in modules and not in_pass,
         unusable=_size_in(text, "{} is reserved by PyTorch but unallocated") or 0,
         leaked=in_use[-1] - in_use[0],
         is_script=is_script,

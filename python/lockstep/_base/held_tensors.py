@@ -6,7 +6,7 @@ from __future__ import annotations
 import collections
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -71,19 +71,42 @@ def _resembles(one: torch.Tensor, other: torch.Tensor) -> bool:
     return bool(torch.cosine_similarity(_sample(one), _sample(other), dim=0) > LEAST_COSINE)
 
 
-def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict[str, torch.Tensor]:
-    """By name, a sample of each unregistered copy of trainable weights, such as a moving average in
-    a dict.
-
-    It searches `roots`, the model and its Lightning callbacks. It leaves out optimizers, which save
-    their own state, and the places in which weight normalisation and pruning keep weights that each
-    pass computes again: a tensor that is itself an attribute of a layer, and the list of a
-    recurrent layer.
-    """
+def _weights_by_shape(model: nn.Module) -> dict[torch.Size, list[nn.Parameter]]:
+    """Returns the trainable matrices and filters that are large enough to recognise in a copy."""
     weights = collections.defaultdict(list)
     for each in model.parameters():
         if each.requires_grad and each.ndim > 1 and each.numel() >= FEWEST_ELEMENTS:
             weights[each.shape].append(each)
+    return weights
+
+
+def _may_be_copy(tensor: torch.Tensor, shapes: Container[torch.Size], registered: set[int]) -> bool:
+    """Returns whether a tensor has one of the weights' shapes, is not an activation, and does not
+    start at one of the `registered` addresses."""
+    if tensor.shape not in shapes or not tensor.is_floating_point():
+        return False
+    return tensor.grad_fn is None and tensor.data_ptr() not in registered
+
+
+def _needs_no_saving(find: Find, layer: nn.Module | None) -> bool:
+    """Returns whether a resume restores the find anyway. `layer` has it as an attribute, if any.
+
+    Optimizers save their own state. Weight normalisation and pruning compute a weight again in
+    each pass, and keep it as a tensor attribute of a layer, or in the list of a recurrent layer.
+    """
+    if any(issubclass(type(each.value), torch.optim.Optimizer) for each in find.route()):
+        return True
+    is_tensor_attribute = layer is not None and isinstance(find.value, torch.Tensor)
+    return is_tensor_attribute or isinstance(layer, nn.RNNBase)
+
+
+def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict[str, torch.Tensor]:
+    """Finds copies of the trainable weights that the model does not register, such as a moving
+    average in a dict. Returns some elements of each copy, by its name.
+
+    It searches `roots`, the model and its Lightning callbacks.
+    """
+    weights = _weights_by_shape(model)
     registered = set()
     for tensor in itertools.chain(model.parameters(), model.buffers()):
         with swallowed(RuntimeError, ValueError):  # a sparse or lazy tensor has no address
@@ -93,27 +116,11 @@ def weight_copies(home: str, model: nn.Module, roots: Mapping[str, Any]) -> dict
     layers = {id(vars(each)): each for each in model.modules()}
     copies = {}
     for find, tensors in held_tensors(home, {"self": model, **callbacks, **roots}, [trainer]):
-        in_optimizer = any(
-            issubclass(type(each.value), torch.optim.Optimizer) for each in find.route()
-        )
-        layer = layers.get(id(find.holder))
-        if (
-            in_optimizer
-            or isinstance(layer, nn.RNNBase)
-            or (layer is not None and isinstance(find.value, torch.Tensor))
-        ):
+        if _needs_no_saving(find, layers.get(id(find.holder))):
             continue
         with swallowed(RuntimeError, ValueError):
-            shaped = [
-                each for each in tensors if each.shape in weights and each.is_floating_point()
-            ]
-            shaped = [
-                each
-                for each in shaped
-                if each.grad_fn is None and each.data_ptr() not in registered
-            ]
+            shaped = [each for each in tensors if _may_be_copy(each, weights, registered)]
             if shaped and any(_resembles(shaped[0], weight) for weight in weights[shaped[0].shape]):
-                copies[name_of(find).removesuffix("._parameters")] = torch.cat(
-                    list(map(_sample, shaped))
-                )
+                name = name_of(find).removesuffix("._parameters")
+                copies[name] = torch.cat(list(map(_sample, shaped)))
     return copies

@@ -47,11 +47,8 @@ default_settings: dict[str, str] = {}  # of init(): those of `lockstep run --set
 def current() -> Job | None:
     """A worker that multiprocessing has spawned belongs to the job of its parent."""
     global _current
-    if (
-        _current is None
-        and PARENT in os.environ
-        and (workers := sys.modules.get("multiprocessing"))
-    ):
+    workers = sys.modules.get("multiprocessing") if _current is None else None
+    if workers and PARENT in os.environ:
         # A worker has no parent_process() yet while it imports the main module.
         if workers.parent_process() or getattr(workers.current_process(), "_inheriting", False):
             _current = Job(Place(*json.loads(os.environ[PARENT])), 0)

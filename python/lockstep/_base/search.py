@@ -129,6 +129,12 @@ def _attributes(value: Any) -> Iterator[Reference]:
                         yield name, slot.__get__(value), value, slot
 
 
+def _class_members(kind: type) -> Iterator[Reference]:
+    """Yields the base classes of a class, and its attributes other than the constructor."""
+    yield from ((base.__name__, base, None, None) for base in kind.__bases__)
+    yield from ((name, each, kind, name) for name, each in vars(kind).items() if name != "__init__")
+
+
 def _fixed(value: Any, *names: str) -> list[Reference]:
     return [(name, getattr(value, name, None), None, None) for name in names]
 
@@ -212,7 +218,8 @@ class Search:
         places = set()
         nested = 0
         for find in self.find((int, float), roots, skip):
-            nested += len(find.route()) > 3
+            if len(find.route()) > 3:
+                nested += 1
             if find.late or nested > MOST_NESTED_NUMBERS:
                 break
             place = id(find.holder), find.key
@@ -238,6 +245,7 @@ class Search:
         return is_users_code(getattr(module, "__dict__", {}).get("__file__") or "", self.home)
 
     def _references(self, value: Any, with_entries: bool) -> Iterator[Reference]:
+        """Yields the references that the search follows from a value of any type."""
         kind = type(value)
         if issubclass(kind, types.ModuleType):
             if not self.libraries and self._is_users(value):
@@ -251,27 +259,28 @@ class Search:
             yield from _fixed(value, "fget" if kind is property else "__func__")
         elif issubclass(kind, type):
             if self.libraries or self._is_users(value.__module__):
-                yield from ((base.__name__, base, None, None) for base in value.__bases__)
-                yield from (
-                    (name, each, value, name)
-                    for name, each in vars(value).items()
-                    if name != "__init__"
-                )
+                yield from _class_members(value)
         else:
-            yield "__class__", kind, None, None
-            if issubclass(kind, functools.partial):
-                yield from _fixed(value, "func", "args", "keywords")
-            elif with_entries:
-                yield from _entries(value)
-            if (
-                self.libraries
-                or issubclass(kind, NAMESPACES)
-                or self._is_users(kind.__module__)
-                or self.opens(kind)
-            ):
-                yield from _attributes(value)
-            elif issubclass(kind, nn.Module):
-                yield from ((name, child, None, None) for name, child in own_modules(value).items())
+            yield from self._instance_members(value, with_entries)
+
+    def _instance_members(self, value: Any, with_entries: bool) -> Iterator[Reference]:
+        """Yields an object's class, its entries, and its attributes if the search opens its
+        class."""
+        kind = type(value)
+        yield "__class__", kind, None, None
+        if issubclass(kind, functools.partial):
+            yield from _fixed(value, "func", "args", "keywords")
+        elif with_entries:
+            yield from _entries(value)
+        if (
+            self.libraries
+            or issubclass(kind, NAMESPACES)
+            or self._is_users(kind.__module__)
+            or self.opens(kind)
+        ):
+            yield from _attributes(value)
+        elif issubclass(kind, nn.Module):
+            yield from ((name, child, None, None) for name, child in own_modules(value).items())
 
     def _used_by(self, function: types.FunctionType) -> Iterator[Reference]:
         code = function.__code__

@@ -44,9 +44,8 @@ class StopFile:
             self.next_poll = time.monotonic() + POLL_EVERY_S
             now = self._read()
             if now is not None and now != self.at_start:
-                self.requested = {b"TERM": signal.SIGTERM, b"USR2": signal.SIGUSR2}.get(
-                    now[1], signal.SIGUSR1
-                )
+                named = {b"TERM": signal.SIGTERM, b"USR2": signal.SIGUSR2}
+                self.requested = named.get(now[1], signal.SIGUSR1)
         return self.requested
 
 
@@ -100,7 +99,8 @@ def should_stop() -> bool:
         )
     if job is not None:
         return any(job.gather_integers(_is_requested(job.place.rank), "should_stop()"))
-    if (torch := sys.modules.get("torch")) is None or not torch.distributed.is_initialized():
+    torch = sys.modules.get("torch")
+    if torch is None or not torch.distributed.is_initialized():
         return _is_requested(0)
     from .torch_private import group_device_types
 

@@ -57,9 +57,8 @@ def _edited(sent: list[Sent], gradients: Mapping[str, torch.Tensor]) -> list[str
     edited = []
     for each in itertools.compress(sent, torch.stack(flags).tolist()):
         changed = _changed_bits(each, gradients)
-        edited += [
-            name for name, place in each.bucket.ranges.items() if changed[place].any()
-        ] or each.bucket.names
+        names = [name for name, place in each.bucket.ranges.items() if changed[place].any()]
+        edited += names or each.bucket.names
     return edited
 
 
@@ -149,14 +148,19 @@ class Overlap:
         )
         if not stale and not edited:
             edited = _edited(self.sent, gradients)
+        if edited and not self.paused:
+            self._warn_of_edits(edited, gradients)
+        if edited or (self.sent and rate != self.rate):
+            self.paused = PAUSE
+            stale = True
+        return stale and bool(self.sent)
+
+    def _warn_of_edits(self, edited: list[str], gradients: Mapping[str, torch.Tensor]) -> None:
+        """Warns if the script has changed a gradient of this step, other than by zeroing it."""
         ours = (gradients[name] for name in edited if name in self.passes and name in gradients)
-        if not self.paused and any(each.to_dense().any() for each in ours):
+        if any(each.to_dense().any() for each in ours):
             warnings.warn(
                 "gradients were modified before they were averaged, so each rank modified its "
                 "own; to clip or unscale the average, call optimizer.synchronize() first",
                 stacklevel=1,
             )
-        if edited or (self.sent and rate != self.rate):
-            self.paused = PAUSE
-            stale = True
-        return stale and bool(self.sent)

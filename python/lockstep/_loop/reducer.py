@@ -28,7 +28,8 @@ from .overlap import Overlap
 
 
 def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
-    if (reducer := reference()) is not None and (gradient := parameter.grad) is not None:
+    reducer, gradient = reference(), parameter.grad
+    if reducer is not None and gradient is not None:
         with reducer.lock:  # autograd has one thread per device
             reducer.averaged = None
             if reducer.overlap.accumulated(name, gradient):
@@ -91,14 +92,19 @@ class Reducer:
         types."""
         self.group.require_active()
         every = [each for group in self.optimizer.param_groups for each in group["params"]]
-        lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]  # has no shape yet
+        # A lazy parameter has no shape yet.
+        lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]
         description = [
             issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad)
             for p in every
         ]
-        if description == self.described[0]:
-            return self.described[1]
-        listed = {id(each): each for each in every}
+        if description != self.described[0]:
+            self.described = description, self._adopt(every)
+        return self.described[1]
+
+    def _adopt(self, parameters: list[torch.Tensor]) -> int:
+        """Names these parameters and hooks the trainable ones. Returns the hash of their layout."""
+        listed = {id(each): each for each in parameters}
         named = {
             self.names.get(key, f"#{index}"): each
             for index, (key, each) in enumerate(listed.items())
@@ -112,11 +118,8 @@ class Reducer:
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
                 self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
-        layout = zlib.crc32(
-            repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode()
-        )
-        self.described = description, layout
-        return layout
+        layout = [(name, each.shape, each.dtype, each.is_cuda) for name, each in found.items()]
+        return zlib.crc32(repr(layout).encode())
 
     def rate(self) -> float:
         if self.exchange is None or not self.exchange.compresses:
@@ -245,11 +248,9 @@ class Reducer:
             self.exchange = Exchange(
                 self, {name: self.parameters[name] for name in order}, self.settings, self.group
             )
-            if (
-                self.exchange.compresses
-                and self.group.place.rank == 0
-                and (detour := self.exchange.host_detour())
-            ):
+            reports = self.exchange.compresses and self.group.place.rank == 0
+            detour = self.exchange.host_detour() if reports else ""
+            if detour:
                 warnings.warn(
                     f"DistributedOptimizer {detour}, because this build has no CUDA support",
                     stacklevel=1,
@@ -260,9 +261,8 @@ class Reducer:
     def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
         """Adds to `mine` the gradients that only other ranks have."""
         for name in [name for name in used if name not in mine or mine[name].is_sparse]:
-            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(
-                mine.get(name, 0)
-            )
+            dense = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
+            mine[name] = self.parameters[name].grad = dense
         gradients = mine if len(mine) == len(used) else {name: mine[name] for name in used}
         if self.exchange is not None:
             rate = self.rate()
@@ -273,11 +273,16 @@ class Reducer:
             self.exchange.finish(
                 gradients, divisor=self.group.place.size if self.op is Average else 1, rate=rate
             )
-        others: dict[object, list[torch.Tensor]] = {}
         unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
-        for name in sorted(unbucketed):
-            others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
-        for group in others.values():
+        if unbucketed:
+            self._reduce_unbucketed([mine[name] for name in sorted(unbucketed)])
+
+    def _reduce_unbucketed(self, gradients: list[torch.Tensor]) -> None:
+        """Collective. Reduces the gradients in place, with one all-reduce per type and device."""
+        groups: dict[object, list[torch.Tensor]] = {}
+        for each in gradients:
+            groups.setdefault((each.dtype, each.device), []).append(each)
+        for group in groups.values():
             total = self.allreduce(torch.cat([each.reshape(-1) for each in group]))
             for gradient, result in zip(group, total.split([each.numel() for each in group])):
                 gradient.copy_(result.view(gradient.shape))

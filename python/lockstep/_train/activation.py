@@ -67,6 +67,17 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
     return Activation(""), "the targets are not class labels"
 
 
+def applied_by_model(
+    expected: Activation, row: torch.Tensor, again: Callable[[], torch.Tensor]
+) -> Activation | None:
+    """Returns the activation that the model has applied itself, or None if `row` holds logits."""
+    values = row.double()
+    is_distribution = bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all())
+    if is_distribution and expected.kind == "softmax":
+        return Activation("softmax", in_model=True)
+    return Activation("sigmoid", in_model=True) if ends_with_sigmoid(row, again) else None
+
+
 def activation_for(
     runner: Runner, row: torch.Tensor, again: Callable[[], torch.Tensor]
 ) -> Activation:
@@ -74,23 +85,17 @@ def activation_for(
     loss = runner.objective.options["name"]
     if runner.script.defines("predict"):
         return Activation("")
+    classes = runner.script.task.classes
     if loss == "binary_cross_entropy":
         activation, evidence = Activation("sigmoid"), ""
-    elif (classes := runner.script.task.classes) < 2 or row.shape[:1] != (classes,):
+    elif classes < 2 or row.shape[:1] != (classes,):
         return Activation("")
     elif loss != "softmax_cross_entropy":
         activation, evidence = Activation(""), f"the loss is {loss}"
     else:
         activation, evidence = from_targets(runner, row)
     if activation.kind and runner.objective.own:
-        values = row.double()
-        if (
-            bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all())
-            and activation.kind == "softmax"
-        ):
-            activation = Activation("softmax", in_model=True)
-        elif ends_with_sigmoid(row, again):
-            activation = Activation("sigmoid", in_model=True)
+        activation = applied_by_model(activation, row, again) or activation
     if evidence and (runner.objective.own or activation.kind != "softmax"):
         action = (
             f"applying {activation.kind} to the output"

@@ -22,7 +22,8 @@ def needs_closure(optimizer: Any) -> bool | None:
     """None if only a call can tell: SAM is commonly declared as step(closure=None), and raises
     without one."""
     parameters = inspect.signature(type(optimizer).step).parameters
-    if (closure := parameters.get("closure")) and closure.default is closure.empty:
+    closure = parameters.get("closure")
+    if closure and closure.default is closure.empty:
         return True
     return None if is_foreign(optimizer) and len(parameters) > 1 else False
 

@@ -107,18 +107,17 @@ class Gradients:
             raise backward_in_loss()
         if self.order is not None:
             self.order.append(i)
-        # A graph that the model keeps alive, or a side stream, makes autograd run the hook on
-        # another stream.
-        if (
-            self.stream is not None
-            and (current := torch.cuda.current_stream(self.device)) != self.stream
-        ):
+        if self.stream is None:
+            self._move(self.groups[i], backward)
+        elif (current := torch.cuda.current_stream(self.device)) == self.stream:
+            self._move(self.groups[i], backward)
+        else:
+            # A graph that the model keeps alive, or a side stream, makes autograd run the hook on
+            # another stream.
             self.on_side_streams.add(i)
             current.wait_stream(self.stream)
             self._move(self.groups[i], backward)
             self.stream.wait_stream(current)
-        else:
-            self._move(self.groups[i], backward)
         if backward.ready is not None:
             before = backward.reported
             while backward.reported < self.early and backward.used[backward.reported]:

@@ -78,12 +78,8 @@ class HookRunner:
         with_loss = self.hooks.has("optimizer_step") or any(
             reads_argument(each, 0) for each in at_batch_end
         )
-        if (
-            self.optimizer
-            and self.together
-            and self.hooks.closed
-            and (with_loss or self.hooks.has(*END))
-        ):
+        reads_logged_values = with_loss or self.hooks.has(*END)
+        if self.optimizer and self.together and self.hooks.closed and reads_logged_values:
             self.script.logged.watch_all(with_loss)
         if self.plan.microbatches > 1 and any(reads_argument(each, 1) for each in at_batch_end):
             note(
@@ -128,15 +124,7 @@ class HookRunner:
         between_epochs = hooks.has(*EPOCH) and step % self.script.task.steps_per_epoch == 0
         if self.optimizer and (between_epochs or hooks.has("on_train_batch_start")):
             self.optimizer.remember_state()  # a resume repeats these hooks
-        compares = (
-            hooks.closed
-            and self.together
-            and self.plan.ranks > 1
-            and hooks.has(*UPDATE, "on_train_epoch_end")
-        )
-        if compares and self.compares is None:
-            self.compares = self._ranks_agree(call)
-        compares = bool(self.compares) and step > 0 and (between_epochs or is_guarded(step))
+        compares = self._is_comparison_due(call, between_epochs)
         try:
             if between_epochs:
                 self._between_epochs(call)
@@ -149,6 +137,21 @@ class HookRunner:
             raise hooks.rejection(
                 f"after {names}, the ranks train differently: a hook uses the data of its own rank"
             )
+
+    def _is_comparison_due(self, call: abi.Pass, between_epochs: bool) -> bool:
+        """Returns whether to check in this step that the hooks have kept the ranks equal.
+
+        The first call is collective. It tests whether the ranks agree before any hook has run,
+        because otherwise a later difference would prove nothing.
+        """
+        hooks, step = self.hooks, call.step
+        has_equal_replicas = self.together and self.plan.ranks > 1
+        may_differ = (
+            hooks.closed and has_equal_replicas and hooks.has(*UPDATE, "on_train_epoch_end")
+        )
+        if may_differ and self.compares is None:
+            self.compares = self._ranks_agree(call)
+        return bool(self.compares) and step > 0 and (between_epochs or is_guarded(step))
 
     def _gather(self, value: tuple[float, str] | None) -> list[tuple[float, str]]:
         with self.replica.collectives.between_passes():
@@ -217,13 +220,9 @@ class HookRunner:
             name: math.nan if value is None else value for name, value in values
         }
         replica = self.replica
-        if (
-            values
-            and self.reported != step
-            and self.plan.rank == 0
-            and replica.passes
-            and not replica.training
-        ):
+        has_new_results = bool(values) and self.reported != step
+        has_just_evaluated = replica.passes > 0 and not replica.training
+        if has_new_results and has_just_evaluated and self.plan.rank == 0:
             with (
                 replica.collectives.job.running(Mode.ALONE),
                 replica.on_stream(replica.stream),
@@ -251,7 +250,8 @@ class HookRunner:
             self.optimizer.advance(step)  # as Lightning does after the last step
         before = self._checksums()
         for name in END:
-            self._call_after(step, name, *["fit"] * (name == "teardown"))
+            arguments = ["fit"] if name == "teardown" else []
+            self._call_after(step, name, *arguments)
         after, state = self._checksums(), model.state_dict()
         if before.keys() != after.keys():
             raise self.hooks.rejection(
@@ -260,9 +260,8 @@ class HookRunner:
         if self.script.keeper:
             path = Path(self.script.keeper[1], FINAL_CHANGES)
             path.unlink(missing_ok=True)
-            if changed := {
-                name: state[name].cpu() for name in after if after[name] != before[name]
-            }:
+            changed = {name: state[name].cpu() for name in after if after[name] != before[name]}
+            if changed:
                 with replacing(path) as partial:
                     torch.save({"step": step, "tensors": changed}, partial)
 

@@ -107,9 +107,20 @@ def checked(result: Any) -> tuple[torch.Tensor, Any]:
         )
     if isinstance(count, torch.Tensor) and count.numel() == 1:
         return value.reshape(()), count.reshape(())
-    return value.reshape(()), None if count is None else scalar(
-        count, "the count that loss() returned"
-    )
+    number = None if count is None else scalar(count, "the count that loss() returned")
+    return value.reshape(()), number
+
+
+def is_skipped(count: Any) -> bool:
+    """Returns whether the count of a loss is known on the host to be 0, as for a skipped batch."""
+    return isinstance(count, float) and count == 0
+
+
+def divided(total: torch.Tensor, count: Any) -> torch.Tensor:
+    """Returns total / count in float32, or the total if the count is 0."""
+    if isinstance(count, torch.Tensor):
+        return total.float() / (count.float() + (count == 0))  # an `if` would wait for the device
+    return total.float() / (count or 1)
 
 
 @contextlib.contextmanager
@@ -157,7 +168,8 @@ class Objective:
             or getattr(each, "loss_type", "") == "ForCausalLM"
             for each in model.modules()
         )
-        if not settings.training and (choices := Trials(script).get("loss", settings.loss)):
+        choices = None if settings.training else Trials(script).get("loss", settings.loss)
+        if choices:
             self.restore(choices)
 
     def choices(self) -> dict[str, Any]:
@@ -227,23 +239,18 @@ class Objective:
         rows = max(rows_of(batch), 1) if self.reading else 0
         with thawed(self.model) if self.needs_graph and not training else contextlib.nullcontext():
             value, count = self.evaluate_loss(batch, training)
-        if self.may_skip and isinstance(count, float) and count == 0:
+        if self.may_skip and is_skipped(count):
             return Loss(value, count)
         reading = self.reading or Reading(divisor="count", weight="count")
         if reading.divisor == "rows":
-            return Loss(
-                value.float() * (((training and self.step_samples) or reading.scale) / rows)
-            )
+            global_batch = (training and self.step_samples) or reading.scale
+            return Loss(value.float() * (global_batch / rows))
         if reading.needs_graph:
             # absent if this batch took another branch
             denominator = denominators(value).get(reading.weight)
             return Loss(value, reading.scale * rows if denominator is None else denominator.value)
         if reading.divisor == "count" and count is not None:
-            # never 0
-            divisor = (
-                count.float() + (count == 0) if isinstance(count, torch.Tensor) else count or 1
-            )
-            value = value.float() / divisor
+            value = divided(value, count)
         return Loss(value, count if reading.weight == "count" else None)
 
     def inspect(self, batch: Any, size: int | None = None) -> float | None:

@@ -34,17 +34,18 @@ from .recipe.optimizers import (
     read_state,
 )
 from .replica import Replica
-from .schedule import Schedule, direction_of
+from .schedule import Schedule, Scheduler, direction_of
 from .state.optimizer_objects import OptimizerObjects, is_foreign
 from .state.variables import on_own_device
 
 
 def is_fused_adam(optimizer: Any) -> bool:
     """These kernels scale the gradients and skip the step themselves, as they do for GradScaler."""
-    plain = type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) and not has_step_pre_hooks(
+    if type(optimizer) not in (torch.optim.Adam, torch.optim.AdamW) or has_step_pre_hooks(
         optimizer
-    )
-    return plain and all(group.get("fused") for group in optimizer.param_groups)
+    ):
+        return False
+    return all(group.get("fused") for group in optimizer.param_groups)
 
 
 def closure_needs_bulk() -> LockstepError:
@@ -64,36 +65,8 @@ class OwnOptimizer:
         self.replica, self.parameters = replica, replica.parameters
         self.on_gpu = replica.device.type == "cuda"
         script = replica.script
-        known = set(replica.model.state_dict(keep_vars=True))
-        with self.parameters.masters():
-            self.optimizers, schedulers = call_file(script, replica.model)
-        if added := [
-            name for name in replica.model.state_dict(keep_vars=True) if name not in known
-        ]:
-            warn(
-                f"optimizer() adds {listing(added)} to the model, which is too late to save it: "
-                "create it in model()"
-            )
-        for each in schedulers:
-            if each.follows_evaluations and script.logged.watch(
-                each.monitor, replica.result_names()
-            ):
-                each.follows_evaluations, each.logged = False, script.logged
-                if replica.settings.rule != "bulk":
-                    raise LockstepError(
-                        f"monitoring '{each.monitor}' needs all ranks in each step",
-                        "set sync.name to bulk",
-                    )
-        for each in (each for each in schedulers if each.follows_evaluations):
-            if each.mode == direction_of(best):
-                each.monitor = each.monitor or best.partition("=")[0]
-            if not periodic:
-                warn(
-                    "ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs "
-                    "or eval.every_steps"
-                )
-            elif (results := replica.result_names()) is not None:
-                each.metric_among(results)
+        self.optimizers, schedulers = self._create()
+        self._connect_monitors(schedulers, best, periodic)
         self.schedule = Schedule(self.optimizers, schedulers, script.task, runs_ahead=self.on_gpu)
         assert replica.plan
         self.definition = repr(
@@ -107,25 +80,12 @@ class OwnOptimizer:
         self.factor = 1.0
         self.stream: int | None = None  # of the last step
         self.hooked = script.hooks.has(*UPDATE)
-        self.fused = all(map(is_fused_adam, self.optimizers)) and not script.hooks.has(
-            *GRADIENT, "optimizer_step"
-        )
+        shows_gradients = script.hooks.has(*GRADIENT, "optimizer_step")
+        self.fused = all(map(is_fused_adam, self.optimizers)) and not shows_gradients
         # whether hooks have dropped the gradients of the last step that had NaN or Inf
         self.discarded = False
         self.foreign = any(map(is_foreign, self.optimizers))
-        # PyTorch's other optimizers compute the same from a dense gradient. Others may not, as
-        # row-wise Adagrad.
-        self.sparse = {
-            each
-            for optimizer in self.optimizers
-            for group in optimizer.param_groups
-            for each in group["params"]
-            if isinstance(optimizer, torch.optim.SparseAdam)
-            or (
-                each in replica.preparation.sparse
-                and not type(optimizer).__module__.startswith("torch.")
-            )
-        }
+        self.sparse = self._sparse_parameters()
         self.used = [False] * len(self.parameters.trainable)  # in any step so far
         self.evaluation: tuple[int, dict[str, float]] | None = None
         # another thread may save a checkpoint while the next step begins
@@ -137,17 +97,66 @@ class OwnOptimizer:
         self.before_hook: dict[str, Any] | None = None
         self.initial_groups = [len(each.param_groups) for each in self.optimizers]
         self.objects = OptimizerObjects(self.optimizers, replica.model)
+        if sets_peak:
+            self._summarise(f"{peak:g} (rate.peak)")
+        else:
+            self._summarise("unset" if own_peak is None else f"{float(own_peak):g}")
+
+    def _create(self) -> tuple[list[Any], list[Scheduler]]:
+        """Calls the file's optimizer() on the master weights. Returns optimizers and schedulers."""
+        model = self.replica.model
+        known = set(model.state_dict(keep_vars=True))
+        with self.parameters.masters():
+            made = call_file(self.replica.script, model)
+        if added := [name for name in model.state_dict(keep_vars=True) if name not in known]:
+            warn(
+                f"optimizer() adds {listing(added)} to the model, which is too late to save it: "
+                "create it in model()"
+            )
+        return made
+
+    def _connect_monitors(self, schedulers: list[Scheduler], best: str, periodic: bool) -> None:
+        """Gives each plateau scheduler its metric: a value logged in training, or a result of the
+        evaluation."""
+        replica, logged = self.replica, self.replica.script.logged
+        for each in schedulers:
+            if each.follows_evaluations and logged.watch(each.monitor, replica.result_names()):
+                each.follows_evaluations, each.logged = False, logged
+                if replica.settings.rule != "bulk":
+                    message = f"monitoring '{each.monitor}' needs all ranks in each step"
+                    raise LockstepError(message, "set sync.name to bulk")
+        for each in (each for each in schedulers if each.follows_evaluations):
+            if each.mode == direction_of(best):
+                each.monitor = each.monitor or best.partition("=")[0]
+            if not periodic:
+                warn(
+                    "ReduceLROnPlateau has no effect without evaluations: set eval.every_epochs "
+                    "or eval.every_steps"
+                )
+            elif (results := replica.result_names()) is not None:
+                each.metric_among(results)
+
+    def _sparse_parameters(self) -> set[torch.Tensor]:
+        """Returns the parameters whose optimizer must get a sparse gradient.
+
+        Except for SparseAdam, PyTorch's optimizers compute the same from a dense gradient. Those
+        of other libraries, such as row-wise Adagrad, may not.
+        """
+        sparse = set()
+        for optimizer in self.optimizers:
+            own = [each for group in optimizer.param_groups for each in group["params"]]
+            if isinstance(optimizer, torch.optim.SparseAdam):
+                sparse.update(own)
+            elif not type(optimizer).__module__.startswith("torch."):
+                sparse.update(each for each in own if each in self.replica.preparation.sparse)
+        return sparse
+
+    def _summarise(self, rate: str) -> None:
+        """Adds the optimizers and the schedulers to the start-up summary."""
         names = " and ".join(type(each).__name__ for each in self.optimizers)
-        rate = (
-            f"{peak:g} (rate.peak)"
-            if sets_peak
-            else "unset"
-            if own_peak is None
-            else f"{float(own_peak):g}"
-        )
-        function = getattr(script.module.optimizer, "__name__", "optimizer")
+        function = getattr(self.replica.script.module.optimizer, "__name__", "optimizer")
         recipe["optimizer"] = f"{names} from {function}() with lr {rate}"
-        if schedulers:
+        if schedulers := self.schedule.schedulers:
             recipe["schedule"] = " and ".join(dict.fromkeys(map(str, schedulers)))
 
     def _check(self) -> None:
@@ -268,12 +277,9 @@ class OwnOptimizer:
         with replica.on_stream(stream):
             if replica.script.logged.watched:
                 with replica.collectives.between_passes():
-                    begins_epoch = (
-                        self.schedule.step % (replica.script.task.steps_per_epoch or 1) == 0
-                    )
-                    replica.script.logged.end_step(
-                        replica.device, replica.settings.ranks, begins_epoch
-                    )
+                    script = replica.script
+                    begins_epoch = self.schedule.step % (script.task.steps_per_epoch or 1) == 0
+                    script.logged.end_step(replica.device, replica.settings.ranks, begins_epoch)
             skipped = replica.scalar_at(skip).view(torch.int32)
             if (self.hooked or not (self.fused and self.on_gpu)) and skipped.item():
                 return self._show_nonfinite(gradients)
@@ -371,9 +377,8 @@ class OwnOptimizer:
         if self.replica.used_all and not self.replica.settings.delayed:
             self.used = [True] * len(self.used)
             return self.used
-        flags = list(
-            map(bool, abi.tensor_at(address, [len(self.used)], self.replica.device).tolist())
-        )
+        on_any_rank = abi.tensor_at(address, [len(self.used)], self.replica.device)
+        flags = list(map(bool, on_any_rank.tolist()))
         self.used = list(map(max, self.used, flags))
         return self.used if once_used else flags
 
@@ -381,11 +386,9 @@ class OwnOptimizer:
     def _scaled_rates(self) -> Iterator[None]:
         """Schedulers compute each learning rate from the previous one, so the factor must not
         remain in it."""
-        groups = (
-            []
-            if self.factor == 1
-            else [each for each in self.schedule.groups if each.get("lr") is not None]
-        )
+        groups = []
+        if self.factor != 1:
+            groups = [each for each in self.schedule.groups if each.get("lr") is not None]
         rates = [each["lr"] for each in groups]
         for group, rate in zip(groups, rates):
             group["lr"] = rate * self.factor

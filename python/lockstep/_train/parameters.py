@@ -28,6 +28,20 @@ def real_shape(parameter: torch.Tensor) -> tuple[int, ...]:
     return (*parameter.shape, 2) if parameter.is_complex() else tuple(parameter.shape)
 
 
+def copied_indices(model: nn.Module, parameters: list[nn.Parameter]) -> set[int]:
+    """Returns the indices of the parameters that cannot be views of their master values."""
+    recurrent = {
+        each for rnn in model.modules() if isinstance(rnn, nn.RNNBase) for each in rnn.parameters()
+    }
+    return {
+        i
+        for i, each in enumerate(parameters)
+        if each.dtype not in (torch.float32, torch.complex64)
+        or not each.is_contiguous()
+        or (each.is_cuda and each in recurrent)  # cuDNN needs its own layout
+    }
+
+
 class Parameters:
     """The stored parameters, in backward order. `fired` lists the gradients of a trial pass, with
     repetitions."""
@@ -53,26 +67,13 @@ class Parameters:
         self.device = self.all[0].device
         self.trainable = [each for each in self.all if each in trained]
         self.matrices = hidden_matrices(model, [each for each in self.all if times[each]])
-        if unused := [
-            stored[each] for each in self.trainable if each.requires_grad and not times[each]
-        ]:
+        unused = [stored[each] for each in self.trainable if each.requires_grad and not times[each]]
+        if unused:
             note(
                 f"unused parameters in the first microbatch: {listing(unused)}; steps that do not "
                 "use them skip them"
             )
-        packed = {
-            each
-            for rnn in model.modules()
-            if isinstance(rnn, nn.RNNBase)
-            for each in rnn.parameters()
-        }
-        self.copied = {
-            i
-            for i, each in enumerate(self.all)
-            if each.dtype not in (torch.float32, torch.complex64)
-            or not each.is_contiguous()
-            or (each.is_cuda and each in packed)  # cuDNN needs its own layout
-        }
+        self.copied = copied_indices(model, self.all)
         self.arrays: dict[int, list[torch.Tensor]] = {}
         self.values: list[torch.Tensor] = []
         self.loaded = 0  # the address of the trainer's weights in the last pass
@@ -81,13 +82,9 @@ class Parameters:
 
     def declarations(self) -> list[abi.Parameter]:
         def flags(parameter: nn.Parameter) -> int:
-            return (
-                abi.NO_DECAY
-                if parameter.ndim < 2
-                else abi.MATRIX
-                if parameter in self.matrices
-                else 0
-            )
+            if parameter.ndim < 2:
+                return abi.NO_DECAY
+            return abi.MATRIX if parameter in self.matrices else 0
 
         return [
             abi.parameter(name, real_shape(each), flags(each))
@@ -134,9 +131,8 @@ class Parameters:
         self.loaded = addresses[0]
         if weights:
             start = weights(call.step).data_ptr()
-            addresses = [start + each for each in self.offsets] + addresses[
-                len(self.offsets) : len(self.all)
-            ]
+            frozen = addresses[len(self.offsets) : len(self.all)]
+            addresses = [start + each for each in self.offsets] + frozen
         values = self._views(addresses, self.all)
         if values is not self.values:
             self.values = values

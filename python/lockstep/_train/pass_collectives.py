@@ -90,8 +90,10 @@ def callback(call: abi.Pass) -> Iterator[None]:
     except BaseException as raised:
         # After a hardware fault the trainer does not finish the step, and notifies the other ranks
         # itself.
-        if training and job.in_step and (error := as_error(raised)).status != UNFIT:
-            job.report(error)
+        if training and job.in_step:
+            error = as_error(raised)
+            if error.status != UNFIT:
+                job.report(error)
         raise
 
 
@@ -148,11 +150,13 @@ class PassCollectives:
         """Precedes each collective of a training pass. A restart that skips the trial passes calls
         it itself."""
         for_norm = tag == TAG.encode()
-        if (plan := self.plan) is None or self.used:
+        plan = self.plan
+        if plan is None or self.used:
             self.used = self.used or not for_norm
             return
         what = TAG if for_norm else "a collective in the training pass"
-        if plan.ranks > 1 and (obstacle := _obstacle(self.settings, plan)):
+        obstacle = _obstacle(self.settings, plan)
+        if plan.ranks > 1 and obstacle:
             raise LockstepError(
                 f"{what} needs all ranks to run each pass together, but {obstacle[0]}", obstacle[1]
             )

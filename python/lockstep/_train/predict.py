@@ -65,15 +65,8 @@ class Predictor:
 
     def _open(self, name: str) -> Iterator[Input]:
         if os.path.isdir(name):
-            for path in sorted(Path(name).rglob("*")):
-                hidden = any(part.startswith(".") for part in path.relative_to(name).parts)
-                if path.is_file() and not hidden:
-                    if (
-                        self.script.defines("inputs")
-                        or path.suffix == ".npy"
-                        or self._is_image(str(path))
-                    ):
-                        yield from self._open(str(path))
+            for file in self._files_in(name):
+                yield from self._open(file)
         elif not os.path.exists(name):
             dataset = self.datasets().open(name) if name.isidentifier() else None
             if dataset is None:
@@ -98,6 +91,16 @@ class Predictor:
             hint = "define inputs(path), which returns the samples of a file; "
             hint += "or pass a .npy file or the name of a split"
             raise LockstepError(f"cannot turn '{name}' into samples for this model", hint, DATA)
+
+    def _files_in(self, directory: str) -> Iterator[str]:
+        """Yields the files below a directory that can be turned into samples, except hidden
+        ones."""
+        reads_any_file = self.script.defines("inputs")
+        for path in sorted(Path(directory).rglob("*")):
+            hidden = any(part.startswith(".") for part in path.relative_to(directory).parts)
+            if path.is_file() and not hidden:
+                if reads_any_file or path.suffix == ".npy" or self._is_image(str(path)):
+                    yield str(path)
 
     def _is_image(self, name: str) -> bool:
         """Whether the evaluation split, a torchvision ImageFolder or the like, can read the
@@ -125,10 +128,9 @@ class Predictor:
         pending = ((each, i) for each in self.inputs for i in range(each.size))
         while origins := list(itertools.islice(pending, self.runner.microbatch)):
             samples = [self._read(*origin) for origin in origins]
-            raw = isinstance(origins[0][0].samples, torch.Tensor) and not self.script.defines(
-                "inputs"
-            )
-            wrapped = raw and not self.script.bare_samples
+            is_tensor = isinstance(origins[0][0].samples, torch.Tensor)
+            is_raw_array = is_tensor and not self.script.defines("inputs")
+            wrapped = is_raw_array and not self.script.bare_samples
             batch = self.runner.upload(
                 (torch.stack(samples),) if wrapped else collate(self.script, samples)
             )

@@ -47,6 +47,13 @@ def holds_tensor(parameter: nn.Parameter, attribute: str) -> bool:
     return any(True for _ in tensors_in(vars(parameter).get(attribute)))
 
 
+def added_tensor_attributes(before: dict[nn.Parameter, set[str]]) -> list[str]:
+    """Returns the names of the attributes with tensors that the parameters have gained. `before`
+    has the names that each parameter had earlier."""
+    added = {key for each, known in before.items() for key in vars(each).keys() - known}
+    return sorted(key for key in added if any(holds_tensor(each, key) for each in before))
+
+
 def trim_heap() -> None:
     """Returns freed memory to the system, because the trainer's large arrays cannot reuse it."""
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
@@ -73,6 +80,8 @@ class Replica(Runner):
     before_step: Callable[[abi.Pass], None] = staticmethod(lambda _: None)
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
+        """Runs the trial passes, and returns the parameters and buffers that the trainer must
+        allocate. Collective. The state of the model is the same afterwards."""
         model, settings = self.model, self.settings
         reject_unsupported(model)
         self._prepare_batch_norm()
@@ -89,6 +98,7 @@ class Replica(Runner):
         stored, trained = self._select_parameters(task)
         if settings.recompute:
             recompute_blocks(model)
+
         self.set_training(True)
         flags = Trainability([each for each in stored if each in trained])
         initial = snapshot([flags])
@@ -96,19 +106,8 @@ class Replica(Runner):
             prepared = self.preparation = Preparation(
                 self, task, trials, stored, self.collectives, self.eager_loss
             )
-        if self.foresight.freezes and not settings.delayed:
-            prepared.plan.exact.append(flags)
-        hooks = self.script.hooks
-        if hooks.closed and hooks.has(*EPOCH, *UPDATE) and not settings.delayed:
-            self.switches = Switches(
-                model, list(filter(prepared.objects.is_users, model.modules()))
-            )
-            prepared.plan.exact.append(self.switches)
+        self.state = self._create_state(prepared, flags)
         self.unsaved_flags = None if flags in prepared.plan.exact else (flags, initial[flags])
-        relaxed = settings.local_steps or settings.delayed
-        self.state = State(
-            prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else ""
-        )
         self.constants = prepared.constants
         initial = snapshot(self.state.variables) | initial
         if settings.plan_only:
@@ -121,29 +120,19 @@ class Replica(Runner):
             spec = super().describe(task, prepared.result.get("evaluation"))
         restore(initial)
         self.hook_check.check_read_metrics()
-        added = {key for each, known in attributes.items() for key in vars(each).keys() - known}
-        found = sorted(key for key in added if any(holds_tensor(each, key) for each in attributes))
-        # a restart may run no trial pass
+
+        # A restart may skip the trial passes, and then uses the results that the run has stored.
+        found = added_tensor_attributes(attributes)
         self.pass_attributes = prepared.result.setdefault("pass_attributes", found)
         self.script.logged.names = prepared.result.setdefault("logged", self.script.logged.names)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
         self.copies: Copies | None = None
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
-        self.parameters = Parameters(model, stored, trained, prepared.fired)
-        self.gradients = Gradients(
-            self.parameters.trainable, self.parameters.names, self.parameters.early
-        )
-        self.untrained = [
-            each for each in model.parameters() if each.numel() and each not in trained
-        ]
+        self._connect_parameters(stored, trained, prepared.fired)
         self._declare(spec)
         if settings.compile and not settings.plan_only:
-            # Reproducible mode needs the same kernels on any number of ranks.
-            separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
-            compiled = compile_model(model, self.compute_loss, separate)
-            if not self.objective.needs_graph:  # a compiled loss does not show its denominators
-                self.compute_loss = compiled
+            self._compile()
         del initial
         self.empty_cache()  # the trainer allocates its arrays next
         if self.device.type == "cuda" and not settings.plan_only:
@@ -151,15 +140,48 @@ class Replica(Runner):
         trim_heap()
         return spec
 
+    def _create_state(self, prepared: Preparation, flags: Trainability) -> State:
+        """Returns the state that the trainer stores: what the trial passes have changed, and the
+        flags that only later steps or hooks may change."""
+        model, settings, hooks = self.model, self.settings, self.script.hooks
+        if self.foresight.freezes and not settings.delayed:
+            prepared.plan.exact.append(flags)
+        if hooks.closed and hooks.has(*EPOCH, *UPDATE) and not settings.delayed:
+            users_layers = list(filter(prepared.objects.is_users, model.modules()))
+            self.switches = Switches(model, users_layers)
+            prepared.plan.exact.append(self.switches)
+        relaxed = settings.local_steps or settings.delayed
+        return State(prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else "")
+
+    def _connect_parameters(
+        self, stored: dict[nn.Parameter, str], trained: set[nn.Parameter], fired: list[nn.Parameter]
+    ) -> None:
+        """Orders the parameters as their gradients have arrived (`fired`), and hooks them."""
+        parameters = self.parameters = Parameters(self.model, stored, trained, fired)
+        self.gradients = Gradients(parameters.trainable, parameters.names, parameters.early)
+        self.untrained = [
+            each for each in self.model.parameters() if each.numel() and each not in trained
+        ]
+
+    def _compile(self) -> None:
+        settings = self.settings
+        # Reproducible mode needs the same kernels on any number of ranks.
+        separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
+        compiled = compile_model(self.model, self.compute_loss, separate)
+        if not self.objective.needs_graph:  # a compiled loss does not show its denominators
+            self.compute_loss = compiled
+
     def _prepare_batch_norm(self) -> None:
         layers = {each for each in self.model.modules() if isinstance(each, BATCH_NORMS)}
         if self.loader and layers:
             self.loader.least_samples = 2  # they reject a single value per channel
         layers.difference_update(*(each.modules() for each in self.always_evaluating.values()))
-        if layers and (plan := self.plan) and plan.microbatches > 1:
+        plan = self.plan
+        if layers and plan and plan.microbatches > 1:
             size = -(-self.global_batch // plan.microbatches)
-            remedies = ["use nn.SyncBatchNorm"] * (plan.real_ranks > 1)
-            remedies += ["raise batch.microbatch"] * (plan.microbatches > plan.real_ranks)
+            remedies = ["use nn.SyncBatchNorm"] if plan.real_ranks > 1 else []
+            if plan.microbatches > plan.real_ranks:
+                remedies.append("raise batch.microbatch")
             text = (
                 f"batch norm sees the {size} samples of a microbatch, not the global batch of "
                 f"{self.global_batch}"
@@ -264,15 +286,13 @@ class Replica(Runner):
             # the first pass, when the weights are loaded and the optimizer exists
             self.copies = Copies(self.script, self.model)
         self._reject_unfrozen()
-        if self.unsaved_flags and not torch.equal(
-            self.unsaved_flags[0].get(), self.unsaved_flags[1]
-        ):
+        unsaved = self.unsaved_flags
+        if unsaved and not torch.equal(unsaved[0].get(), unsaved[1]):
             self.unsaved_flags = None
             problem = "requires_grad changed in training, but checkpoints leave it out"
             print(f"warning: {problem}; for an exact resume, set it in every step", file=sys.stderr)
-        if not self.constants or not (
-            names := constants.changed(self.constants, self.fingerprints)
-        ):
+        names = constants.changed(self.constants, self.fingerprints) if self.constants else []
+        if not names:
             return
         if self.passes == 0:
             raise other_constants(names, "the checkpoint" if self.script.record else "rank 0")

@@ -97,21 +97,7 @@ class Runner:
             self.tuning = flags.Tuning(settings.tune)
             if loader:
                 loader.buffers = self.uploader.buffers
-        # Checkpoints leave out frozen parameters, so a trained model may need its initial weights
-        # too.
-        trained = settings.weights or script.record
-        if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
-            weights.load(
-                self.model, settings.init_weights, settings.init_mismatch, settings.init_prefix
-            )
-        if script.hooks.has(*START):
-            self._call_start_hooks()
-        if settings.weights:
-            weights.load(
-                self.model,
-                settings.weights,
-                prefix="" if settings.init_weights else settings.init_prefix,
-            )
+        self._load_weights()
         self.model.to(self.device).eval()
         self.objective = Objective(script, self.model, settings)
         self.predicts = task.example_count == 0 and not settings.training
@@ -124,20 +110,36 @@ class Runner:
         self.counts = False  # whether the loss reports a number of labels
         self.scalars: dict[int, torch.Tensor] = {}
 
+    def _load_weights(self) -> None:
+        """Loads the initial weights, calls Lightning's start hooks, and loads the trained
+        weights."""
+        settings, model = self.settings, self.model
+        # Checkpoints leave out frozen parameters, so a trained model may need its initial weights.
+        trained = settings.weights or self.script.record
+        if settings.init_weights and (not trained or os.path.exists(settings.init_weights)):
+            weights.load(model, settings.init_weights, settings.init_mismatch, settings.init_prefix)
+        if self.script.hooks.has(*START):
+            self._call_start_hooks()
+        if settings.weights:
+            prefix = "" if settings.init_weights else settings.init_prefix
+            weights.load(model, settings.weights, prefix=prefix)
+
     @property
     def global_batch(self) -> int:
         """In training. With a batch sampler, the batch settings only give the number of
         microbatches."""
-        return (self.loader.global_batch() if self.loader else 0) or (
-            self.plan.global_batch if self.plan else 0
+        of_sampler = self.loader.global_batch() if self.loader else 0
+        return (
+            of_sampler
+            or (self.plan.global_batch if self.plan else 0)
+            or (self.plan.global_batch if self.plan else 0)
         )
 
     @property
     def evaluation_microbatch(self) -> int:
         sets = self.evaluation.sets()
-        return (
-            sets[self.script.task.evaluation_set]["microbatch"] if sets else 0
-        ) or self.microbatch
+        of_set = sets[self.script.task.evaluation_set]["microbatch"] if sets else 0
+        return of_set or self.microbatch
 
     def _call_start_hooks(self) -> None:
         """Before the trained weights are loaded, so that every start repeats the first one."""
@@ -208,13 +210,8 @@ class Runner:
         plan = self.evaluation
         several = self.loader and len(self.loader.datasets.sets) > 1
         doubtful = any(each["level"] == "skipped" and "raised" in each["text"] for each in findings)
-        if (
-            plan.builtin
-            or self.objective.builtin_metrics
-            or several
-            or doubtful
-            or not self.evaluates
-        ):
+        has_builtin = plan.builtin or self.objective.builtin_metrics
+        if has_builtin or several or doubtful or not self.evaluates:
             return None
         return list(dict.fromkeys(["loss", *self.metrics, *plan.names]))
 
@@ -284,9 +281,8 @@ class Runner:
 
     def _first_example(self, task: abi.Task) -> tuple[Batch, int]:
         if self.loader is None:
-            return self.example(task, 0), task.examples[
-                0
-            ].contents.size if task.example_count else self.microbatch
+            batch = self.example(task, 0)
+            return batch, task.examples[0].contents.size if task.example_count else self.microbatch
         samples = min(self.evaluation_microbatch, len(self.loader.datasets.splits[False]))
         return self._prepare(self.loader.take(Request(False, 0, 0, tuple(range(samples))))), samples
 

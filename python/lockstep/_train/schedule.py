@@ -95,14 +95,14 @@ class Scheduler:
         """A stream without a length may have no epoch boundary that the run reaches, or that
         Lockstep can find."""
         remedy = "count in steps" if self.is_timm else 'set its "interval" to "step"'
-        remedy += ' and its "frequency" to the value of eval.every_steps' * (
-            self.follows_evaluations and not self.is_timm
-        )
+        needs_evaluation = self.follows_evaluations and not self.is_timm
+        if needs_evaluation:
+            remedy += ' and its "frequency" to the value of eval.every_steps'
         if task.steps_per_epoch and task.epoch_unknown:
             raise LockstepError(
                 f"{self} needs epochs, but {UNCOUNTED}", f"give the data a __len__, or {remedy}"
             )
-        if task.stream_end_unseen and self.follows_evaluations and not self.is_timm:
+        if task.stream_end_unseen and needs_evaluation:
             warn(
                 f"{self} never steps, because the first epoch of the stream is longer than the "
                 f"run: {remedy}"
@@ -122,14 +122,11 @@ class Scheduler:
             if self.per_epoch and step % task.steps_per_epoch == 0:
                 self.scheduler.step(step // task.steps_per_epoch)
             self.scheduler.step_update(step)
-        elif self.is_due(step, task) and self.logged is None:
-            self._step(step)
-        elif (
-            self.is_due(step, task)
-            and self.logged
-            and (value := self.logged.value(self.monitor)) is not None
-        ):
-            self._step(step, value)
+        elif self.is_due(step, task):
+            if self.logged is None:
+                self._step(step)
+            elif (value := self.logged.value(self.monitor)) is not None:
+                self._step(step, value)
 
     def _step(self, step: int, *metric: float) -> None:
         if self.hook:
@@ -168,9 +165,17 @@ class Scheduler:
             self.pending = None
 
     def __str__(self) -> str:
-        per_evaluation = self.follows_evaluations and (self.is_timm or not self.per_epoch)
-        unit = "evaluation" if per_evaluation else "epoch" if self.per_epoch else "step"
+        if self.follows_evaluations and (self.is_timm or not self.per_epoch):
+            unit = "evaluation"
+        else:
+            unit = "epoch" if self.per_epoch else "step"
         return f"{type(self.scheduler).__name__} per {unit}"
+
+
+def configured(scheduler: Any, options: Mapping[str, Any], interval: str) -> Scheduler:
+    """Applies the `options` of a Lightning scheduler config. `interval` is the default for it."""
+    fields = {key: options[key] for key in ("interval", "frequency", "monitor") if options.get(key)}
+    return Scheduler(scheduler, **{"interval": interval, **fields})
 
 
 def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
@@ -189,12 +194,7 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
         elif hasattr(item, "param_groups") and hasattr(item, "step"):
             optimizers.append(item)
         elif hasattr(item, "step") and (hasattr(item, "state_dict") or hasattr(item, "optimizer")):
-            fields = {
-                key: options[key]
-                for key in ("interval", "frequency", "monitor")
-                if options.get(key)
-            }
-            schedulers.append(Scheduler(item, **{"interval": interval, **fields}))
+            schedulers.append(configured(item, options, interval))
         elif callable(item) and optimizers:  # a factor as a function of the step
             for each in optimizers:
                 visit(LambdaLR(each, item), options)

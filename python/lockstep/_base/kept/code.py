@@ -62,11 +62,9 @@ class Snapshot:
 
         def moved(path: str) -> str:
             new = os.path.normpath(os.path.join(home, os.path.relpath(path, self.home)))
-            return (
-                new
-                if is_below(path, self.home) or os.path.exists(new) or not os.path.exists(path)
-                else path
-            )
+            if is_below(path, self.home) or os.path.exists(new):
+                return new
+            return path if os.path.exists(path) else new
 
         return Snapshot(home, {moved(path): source for path, source in self.modules.items()})
 
@@ -111,14 +109,12 @@ class Snapshot:
     def left_out(self, holder: str, limit_bytes: int) -> str:
         """A sentence on the files without content; empty if there are none."""
         paths = [path for path, source in self.modules.items() if source.content is None]
-        limit = f"{limit_bytes / 2**20:g} MiB"
-        problem = (
-            f"{holder} keeps at most {limit} of local modules, which leaves out {listing(paths)}"
-        )
+        if not paths:
+            return ""
         return (
-            f"{problem}: their current versions will be used, with a note if they have changed"
-            if paths
-            else ""
+            f"{holder} keeps at most {limit_bytes / 2**20:g} MiB of local modules, which leaves "
+            f"out {listing(paths)}: their current versions will be used, with a note if they have "
+            "changed"
         )
 
     def _copy_of(self, path: str, run: str) -> Path:

@@ -13,8 +13,8 @@ import re
 from collections.abc import Iterator
 
 STATEMENT = re.compile(
-    r"(?:^|[:;])[ \t]*(?:from[ \t]+([\w.]+)[ \t]*)?\bimport[ \t]*(\((?:#.*|[^)#])*\)|[ "
-    r"\t](?:\\\r?\n|[^\n#;])+)",
+    r"(?:^|[:;])[ \t]*(?:from[ \t]+([\w.]+)[ \t]*)?\bimport[ \t]*"
+    r"(\((?:#.*|[^)#])*\)|[ \t](?:\\\r?\n|[^\n#;])+)",
     re.M,
 )
 # The constant start of the name, and what follows it: a closing quote and a comma or parenthesis if

@@ -99,10 +99,10 @@ class LocalModules:
 
     def _absolute(self, path: str) -> str:
         path = os.path.join(self.directory, path)
-        resolves = "/../" in path and os.path.realpath(path) != os.path.realpath(
-            os.path.normpath(path)
-        )
-        return os.path.realpath(path) if resolves else os.path.normpath(path)
+        normal = os.path.normpath(path)
+        # After a symbolic link, ".." leads to the parent of the link's target.
+        leaves_link = "/../" in path and os.path.realpath(path) != os.path.realpath(normal)
+        return os.path.realpath(path) if leaves_link else normal
 
     def _use(self, name: str, path: str) -> Source | None:
         if path not in self.used and path != self.file:
@@ -110,7 +110,8 @@ class LocalModules:
             if not (source := self.choose(path, current) or current):
                 return None
             self.used[path] = source
-            if (root := root_of(name, path)) and root not in self.roots:
+            root = root_of(name, path)
+            if root and root not in self.roots:
                 self.roots.append(root)
         return self.used.get(path)
 
@@ -166,7 +167,8 @@ class LocalModules:
                 if not self.prefers_kept or (elsewhere and os.path.exists(file)):
                     return found
             return spec_from_file_location(name, file)
-        if found is None and (member := self.members.get(name)):
+        member = self.members.get(name)
+        if found is None and member:
             found = ModuleSpec(name, None, is_package=True)
             root = root_of(member, self.kept_paths[member])
             found.submodule_search_locations = [os.path.join(root, *name.split("."))]
@@ -189,9 +191,8 @@ class LocalModules:
             for path in pending:
                 module = self.used.get(path) or Source("", "", source)
                 scanned.add(path)
-                if (
-                    budget_bytes := budget_bytes - len(module.content or "")
-                ) > 0 or path == self.file:
+                budget_bytes -= len(module.content or "")
+                if budget_bytes > 0 or path == self.file:
                     self._scan_file(path, module, packages)
             pending = [path for path in self.used if path not in scanned]
 

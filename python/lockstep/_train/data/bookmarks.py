@@ -44,7 +44,8 @@ class Bookmarks:
         due = time.monotonic() > self.due_at and number == cursor.blocks > 0 and not cursor.ahead
         state = self._state() if due else None
         items = cursor.block(number, size, wraps, wanted)
-        if state and (digest := content_digest(items)):
+        digest = content_digest(items) if state else ""
+        if digest:
             with contextlib.suppress(OSError):
                 save(directory, number, pickle.dumps((state, wanted, digest)))
         return items

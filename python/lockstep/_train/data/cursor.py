@@ -173,12 +173,7 @@ class Cursor:
         self.blocks += 1
         for renewed in False, False, True:
             start = self.offset
-            kept = []
-            for offset, item in enumerate(self.items(size)):
-                if wraps and start == 0:
-                    self.first_block.append(copy.deepcopy(item))
-                if offset in wanted:
-                    kept.append(item)
+            kept = self._take(size, wanted, remember=wraps and start == 0)
             count = self.offset - start
             if count == size:
                 return kept
@@ -193,3 +188,14 @@ class Cursor:
         hint = "lower the batch size, or set data.tail to wrap" if count else self.hint_if_empty
         message = f"{self.name} has {count} samples in epoch {self.epoch}, but a step takes {size}"
         raise LockstepError(message, hint, DATA)
+
+    def _take(self, size: int, wanted: range, remember: bool) -> list[Any]:
+        """Reads up to `size` items, and returns those at the offsets `wanted`. With `remember`, it
+        copies all of them to `first_block`."""
+        kept = []
+        for offset, item in enumerate(self.items(size)):
+            if remember:
+                self.first_block.append(copy.deepcopy(item))
+            if offset in wanted:
+                kept.append(item)
+        return kept

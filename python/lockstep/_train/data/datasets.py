@@ -206,11 +206,8 @@ class Datasets:
         held_out = choice.name and choice.flaw != TRAINING_DATA
         limit = max(wanted, LONGEST_STREAM if held_out and not wanted else ENDLESS_SAMPLES)
         key = [split.name, limit, wanted, self.code]
-        if (
-            self.needs_training
-            and (earlier := self.recorded.get("stream"))
-            and earlier.get("key") == key
-        ):
+        earlier = self.recorded.get("stream")
+        if self.needs_training and earlier and earlier.get("key") == key:
             return dict(earlier)
         with self.script.setting_up():
             counted = split.dataset.count(limit + 1)
@@ -224,18 +221,7 @@ class Datasets:
         self._open_training()
         self._open_passed_over(choice)
         if False not in self.used:
-            if choice.name or True not in self.used:
-                split = self._candidate(choice.name or self.settings.train_split)
-            else:
-                split = self.used[True].twin(own_reader=self.settings.eval_split != "none")
-            if split is None:
-                raise LockstepError(
-                    f"dataset('{choice.name or 'test'}') returned None", "check eval.split", DATA
-                )
-            self.used[False] = split
-            self.sets = split.members()
-            sizes = (getattr(each.loader, "batch_size", 0) or 0 for each in self.sets)
-            self.script.evaluation_sets = dict(zip(split.sets or [""], sizes))
+            self._open_evaluation(choice)
         if facts["stream"]:
             self.used[False].dataset.size = facts["stream"]["samples"]
         for split in self.sets:
@@ -253,6 +239,21 @@ class Datasets:
             self.lanes = Lanes(
                 self.grid[0], self.grid[1], self._cursor_for, wraps=self.settings.wraps, key=key
             )
+
+    def _open_evaluation(self, choice: Choice) -> None:
+        """Opens the chosen split and its evaluation sets. If the choice has no name, the training
+        split is evaluated."""
+        if choice.name or True not in self.used:
+            split = self._candidate(choice.name or self.settings.train_split)
+        else:
+            split = self.used[True].twin(own_reader=self.settings.eval_split != "none")
+        if split is None:
+            message = f"dataset('{choice.name or 'test'}') returned None"
+            raise LockstepError(message, "check eval.split", DATA)
+        self.used[False] = split
+        self.sets = split.members()
+        sizes = (getattr(each.loader, "batch_size", 0) or 0 for each in self.sets)
+        self.script.evaluation_sets = dict(zip(split.sets or [""], sizes))
 
     def _cursor_for(self, index: int) -> Cursor:
         first = self.used[True]

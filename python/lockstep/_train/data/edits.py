@@ -84,7 +84,8 @@ def _members(value: Any) -> Any:
 
 
 def _places(value: Any, place: Place, seen: set[int]) -> Iterator[tuple[Place, Any]]:
-    if (members := _members(value)) is None or id(value) in seen or len(place) > DEEPEST:
+    members = _members(value)
+    if members is None or id(value) in seen or len(place) > DEEPEST:
         return
     seen.add(id(value))
     for key, member in list(members.items() if isinstance(members, dict) else enumerate(members)):
@@ -102,12 +103,8 @@ def _version(value: Any) -> Any:
     if isinstance(value, dict):
         return id(value), len(value)
     if isinstance(value, list):
-        is_long = len(value) > LONGEST_CONTAINER
-        return (
-            id(value),
-            len(value),
-            [id(value[i]) for i in evenly(len(value), COMPARED_ITEMS * is_long)],
-        )
+        compared = evenly(len(value), COMPARED_ITEMS) if len(value) > LONGEST_CONTAINER else []
+        return id(value), len(value), [id(value[i]) for i in compared]
     if type(value).__name__ == "ndarray" and value.size:
         return id(value), value.flat[evenly(value.size, COMPARED_ITEMS)].tobytes()
     return (id(value),)
@@ -153,10 +150,10 @@ class EditWatch:
     def _add(self, place: Place, value: Any, in_place: bool, change: Change) -> None:
         split = (self.datasets.used[True], *self.datasets.sets)[place[0]]
         if split.streamed:
-            if "epoch" not in str(place[-1]) or not hasattr(
-                split.dataset.cursor.iterable, "set_epoch"
-            ):
-                # it is called
+            # Lockstep calls set_epoch() of a stream itself, so a hook that sets the epoch is
+            # harmless.
+            has_set_epoch = hasattr(split.dataset.cursor.iterable, "set_epoch")
+            if not ("epoch" in str(place[-1]) and has_set_epoch):
                 problem = (
                     f"{self.hook} sets '{place[-1]}' of {split.title}, which is iterable and read "
                     "ahead"

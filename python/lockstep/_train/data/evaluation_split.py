@@ -34,9 +34,9 @@ def is_training_data(split: Split, training: Split) -> bool:
     if split.streamed != training.streamed:
         return False
     if split.streamed:
-        if split.dataset.length != training.dataset.length or split.spread(
-            COMPARED
-        ) != training.spread(COMPARED):
+        if split.dataset.length != training.dataset.length:
+            return False
+        if split.spread(COMPARED) != training.spread(COMPARED):
             return False
     elif len(split.dataset) != len(training.dataset):
         return False
@@ -59,7 +59,8 @@ def label_flaw(split: Split, training: Split) -> str:
     """Benchmarks hide their test labels behind one value, such as -1, or omit them."""
     indices = split.spread(COMPARED)
     values = (uniform_value(label_of(split.inspect([index])[0])) for index in indices)
-    if (value := next(values)) is None or any(other != value for other in values):
+    value = next(values)
+    if value is None or any(other != value for other in values):
         return ""
     placeholder = value in ("missing", "nan") or value.startswith("-")
     trained = []
@@ -88,9 +89,9 @@ def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split |
     for name in NAMES:
         try:
             if split := open_split(name):
-                return split, failures[0].message.splitlines()[
-                    0
-                ] if failures else "there is no split 'test'"
+                if failures:
+                    return split, failures[0].message.splitlines()[0]
+                return split, "there is no split 'test'"
         except NoSuchSplit as error:
             failures.append(error)
     if failures:
@@ -128,6 +129,12 @@ def choose(
             remark = f"evaluating on the split '{name}': '{first.name}' {flaws[first.name]}"
             passed_over = tuple(each for each, flaw in flaws.items() if flaw in (HIDDEN, SUSPECT))
             return Choice(name, remark=remark, passed_over=passed_over)
+    return least_flawed(flaws, keep_first)
+
+
+def least_flawed(flaws: dict[str, str], keep_first: bool) -> Choice:
+    """Chooses among splits that all have a flaw. `flaws` has them by name, in the order in which
+    they were opened."""
     remedy = "set eval.split to a held-out split, or to none"
     usable = [
         name
@@ -136,10 +143,10 @@ def choose(
         if keep_first or flaws[name] == flaw
     ]
     if not usable:
-        remark = f"the split '{first.name}' {HIDDEN}, so the training data is evaluated: {remedy}"
+        first = next(iter(flaws))
+        remark = f"the split '{first}' {HIDDEN}, so the training data is evaluated: {remedy}"
         return Choice("", HIDDEN, remark, tuple(flaws))
     name = usable[0]
     passed_over = tuple(each for each, flaw in flaws.items() if flaw != TRAINING_DATA)
-    return Choice(
-        name, flaws[name], f"the evaluation split '{name}' {flaws[name]}: {remedy}", passed_over
-    )
+    remark = f"the evaluation split '{name}' {flaws[name]}: {remedy}"
+    return Choice(name, flaws[name], remark, passed_over)

@@ -16,7 +16,7 @@ from ..._base.messages import warn
 from ..staging import HostBuffers
 from .datasets import Datasets, Request
 from .edits import Edits, EditWatch
-from .samplers import share
+from .samplers import Order, share
 from .streams import StreamRequest
 from .workers import Worker
 
@@ -64,25 +64,10 @@ class Loader:
         with self.edits.watching(hook) as change:
             yield
         if change.obstacle:
-            problem, remedy = f"{hook} {change.obstacle}", "assign a plain value to an attribute"
-            if self.workers:
-                problem, remedy = (
-                    f"{problem}, which the workers cannot repeat",
-                    f"{remedy}, or set model.torch.workers=0",
-                )
-                if not self.datasets.script.record:  # an existing run continues as it began
-                    raise LockstepError(problem, remedy)
-            warn(
-                f"{problem}: {remedy}"
-                if self.workers
-                else f"{problem}, so a resume is not exact: {remedy}"
-            )
+            self._report_obstacle(f"{hook} {change.obstacle}")
             self._forget_results()
-        if any(
-            each is own
-            for each in change.assigned
-            for own in (*vars(model).values(), *model.children())
-        ):
+        attributes = (*vars(model).values(), *model.children())
+        if any(each is own for each in change.assigned for own in attributes):
             problem = (
                 f"{hook} gives a dataset an object of the model, but after a resume it has a copy"
             )
@@ -90,6 +75,19 @@ class Loader:
         self.adopt(change.edits)
         if change.edits.values and saves and self.run:
             self.edits.save(self.run, step)
+
+    def _report_obstacle(self, problem: str) -> None:
+        """Warns of a change to a dataset that cannot be repeated. Raises instead if a new run has
+        workers, which would miss the change."""
+        remedy = "assign a plain value to an attribute"
+        if not self.workers:
+            warn(f"{problem}, so a resume is not exact: {remedy}")
+            return
+        problem += ", which the workers cannot repeat"
+        remedy += ", or set model.torch.workers=0"
+        if not self.datasets.script.record:  # an existing run continues as it began
+            raise LockstepError(problem, remedy)
+        warn(f"{problem}: {remedy}")
 
     def adopt(self, edits: Edits) -> None:
         """Passes them to the workers, and forgets what has been read ahead without them."""
@@ -100,9 +98,8 @@ class Loader:
 
     def _forget_results(self) -> None:
         """Except those of a stream, which cannot be read again."""
-        for key in [
-            each for each in self.results if not self.datasets.used[each.training].streamed
-        ]:
+        used = self.datasets.used
+        for key in [each for each in self.results if not used[each.training].streamed]:
             self.results.pop(key).cancel()
 
     def select_set(self, number: int) -> None:
@@ -118,12 +115,9 @@ class Loader:
             return request._replace(evaluation_set=self.datasets.script.task.evaluation_set), None
         if not (order or self.datasets.lanes):
             return request, None
-        global_batch = size * self.microbatches
         if order is None and self.started:
-            window = size * self.own_microbatches
-            return StreamRequest(
-                request.position, size, global_batch, window=window, run=self.run
-            ), None
+            global_batch, window = size * self.microbatches, size * self.own_microbatches
+            return StreamRequest(request.position, size, global_batch, window, self.run), None
         if order is None or not (self.started or order.batched):
             first = order.first_indices() if order else range(request.position + size)
             indices = (
@@ -131,26 +125,25 @@ class Loader:
                 for each in range(request.position, request.position + size)
             )
             return request._replace(epoch=0, indices=tuple(indices)), None
+        return self._from_sampler(request, order)
+
+    def _from_sampler(self, request: Request, order: Order) -> tuple[Request, int | None]:
+        """Like _resolve(), for a request that takes its share of the sampler's batch."""
+        size = len(request.indices)
         if self.started:
             step, microbatch = divmod(request.position // size, self.microbatches)
-            epoch, batch = order.batch(step, global_batch)
+            epoch, batch = order.batch(step, size * self.microbatches)
         else:
             step, microbatch = request.position // size, 0
             epoch, batch = 0, order.first_batch(step)
         used = self.microbatches
-        if (
-            order.batched
-            and self.least_samples > 1
-            and len(batch) < self.least_samples * used <= len(order.first[0])
-        ):
+        has_minimum = order.batched and self.least_samples > 1
+        if has_minimum and len(batch) < self.least_samples * used <= len(order.first[0]):
+            # A partial batch fills fewer microbatches, so that each has the minimum size.
             used = max(len(batch) // self.least_samples, 1)
-        offsets = (
-            share(len(batch), microbatch, used)
-            if microbatch < used
-            else range(len(batch), len(batch))
-        )
-        # An empty microbatch gets filler samples, two of them because batch norm rejects a single
-        # one.
+        empty = range(len(batch), len(batch))
+        offsets = share(len(batch), microbatch, used) if microbatch < used else empty
+        # An empty microbatch gets two filler samples, because batch norm rejects a single one.
         own = batch[offsets.start : offsets.stop] or batch[:2]
         resolved = request._replace(epoch=epoch, indices=tuple(own))
         if order.batched:
@@ -163,9 +156,8 @@ class Loader:
         if not self.workers:
             return None
         if isinstance(request, StreamRequest):
-            return self.workers[
-                request.position // request.global_batch % self.datasets.grid[1] % len(self.workers)
-            ]
+            turn = request.position // request.global_batch % self.datasets.grid[1]
+            return self.workers[turn % len(self.workers)]
         if self.datasets.used[request.training].streamed:
             # this process has the first training samples
             return None if request.training else self.workers[-1]

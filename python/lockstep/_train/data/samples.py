@@ -90,23 +90,25 @@ def uniform_value(label: Any) -> str | None:
 
 
 def read_same_files(first: Any, second: Any) -> bool:
-    """Recognises the same data under other transforms."""
+    """Returns whether two datasets hold the same data, even if their transforms differ."""
     if isinstance(first, Subset) and isinstance(second, Subset):
-        return digest(first.indices) == digest(second.indices) and read_same_files(
-            first.dataset, second.dataset
-        )
+        same_indices = digest(first.indices) == digest(second.indices)
+        return same_indices and read_same_files(first.dataset, second.dataset)
     if type(first) is not type(second):
         return False
     ours, theirs = (getattr(each, "__dict__", {}) for each in (first, second))
-    if (
-        any(kind.__module__.startswith("torchvision.") for kind in type(first).__mro__)
-        and "data" in ours
-    ):
-        return hasattr(ours["data"], "shape") and digest(ours["data"][:64]) == digest(
-            theirs["data"][:64]
-        )
+    of_torchvision = any(kind.__module__.startswith("torchvision.") for kind in type(first).__mro__)
+    if of_torchvision and "data" in ours:
+        is_array = hasattr(ours["data"], "shape")
+        return is_array and digest(ours["data"][:64]) == digest(theirs["data"][:64])
+    return list_same_files(first, ours, theirs)
+
+
+def list_same_files(dataset: Any, ours: dict[str, Any], theirs: dict[str, Any]) -> bool:
+    """Returns whether `ours`, the attributes of `dataset`, include a list with one file per sample
+    that `theirs` include too."""
     for name, entries in ours.items():
-        if isinstance(entries, list) and len(entries) == len(first) > 1:
+        if isinstance(entries, list) and len(entries) == len(dataset) > 1:
             paths = [
                 each[0] if isinstance(each, tuple) and each else each
                 for each in (entries[0], entries[-1])
@@ -119,7 +121,8 @@ def read_same_files(first: Any, second: Any) -> bool:
 def class_names(dataset: Any) -> list[str]:
     """From `classes`, or from the only ClassLabel of a Hugging Face dataset."""
     names = getattr(dataset, "classes", None)
-    if names is None and isinstance(features := getattr(dataset, "features", None), Mapping):
+    features = getattr(dataset, "features", None) if names is None else None
+    if isinstance(features, Mapping):
         for columns in (
             features.values(),
             [getattr(each, "feature", None) for each in features.values()],

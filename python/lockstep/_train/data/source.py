@@ -137,8 +137,7 @@ class Data:
             warn(f"resume is not exact: {difference}; unless you have changed it, {cause}")
 
     def _report(self) -> None:
-        datasets = self.datasets
-        title = datasets.used[False].title
+        title = self.datasets.used[False].title
         recipe["split"] = chosen(title) if self.facts["guessed"] else title
         if self.settings.eval_split == "none":
             recipe["split"] = "none"
@@ -147,7 +146,8 @@ class Data:
             finding("evaluation split", "warning", choice.remark)
         elif choice.remark:
             note(choice.remark)
-        if (stream := self.facts["stream"]) and stream["cut"] and not self.settings.eval_samples:
+        stream = self.facts["stream"]
+        if stream and stream["cut"] and not self.settings.eval_samples:
             remedy = "give it a __len__, or set eval.microbatches"
             note(
                 f"{title} seems endless, so its first {stream['samples']} samples are evaluated: "
@@ -163,8 +163,12 @@ class Data:
         elif self.facts.get("mixing"):
             problem = "collate() mixes samples, and also builds the evaluation batches"
             finding("collate", "warning", f"{problem}: {explicit}")
-        if self.purpose != "train":
-            return
+        if self.purpose == "train":
+            self._report_training_order()
+
+    def _report_training_order(self) -> None:
+        """Logs how a batch sampler or the streams determine the training batches."""
+        datasets = self.datasets
         if datasets.order and datasets.order.batched:
             note(
                 "each batch of the sampler is the global batch of one step; the batch settings "
@@ -189,26 +193,32 @@ class Data:
         return self._loader
 
     def split(self, training: bool) -> dict[str, Any]:
+        """Describes the training or the evaluation split to the trainer."""
         assert self.loader
         split = self.datasets.used[training]
         order = self.datasets.order if training else None
         streamed = training and split.streamed
-        readers = len(self.loader.workers)
-        if split.streamed:
-            readers = min(readers, self.datasets.grid[1] if training else 1)
+        batched = bool(order and order.batched)
         return {
             "name": split.title,
             "samples": (order and order.length) or len(split.dataset),
-            "prefetch": 2 * readers,
+            "prefetch": 2 * self._readers(training),
             "prefetches_steps": streamed,
             "own_order": streamed or bool(order),
-            "own_epochs": training
-            and (self._epoch_length() is None or bool(order and order.batched)),
+            "own_epochs": training and (self._epoch_length() is None or batched),
             "own_batch": order.usual if order else 0,
             "own_batch_varies": bool(order and order.varies),
             "whole_batches_of": 0 if training else self._whole_batches_of(),
             "several": not training and len(self.datasets.sets) > 1,
         }
+
+    def _readers(self, training: bool) -> int:
+        """Returns how many workers can read the split in parallel. Each stream has one reader."""
+        assert self._loader
+        workers = len(self._loader.workers)
+        if not self.datasets.used[training].streamed:
+            return workers
+        return min(workers, self.datasets.grid[1] if training else 1)
 
     def samples_in(self, step: int) -> int:
         """Of a finished step, whose batch a batch sampler has formed."""
@@ -259,33 +269,48 @@ class Data:
         return int(self.recorded.get("whole_batches_of", self.settings.batch))
 
     def steps_per_epoch(self, microbatch: int, microbatches: int) -> int:
-        """A run whose epochs have no known length counts as one epoch, until something needs their
-        length."""
+        """Returns the steps in an epoch, for steps of `microbatches` x `microbatch` samples."""
         assert self._loader
-        datasets = self.datasets
         batch = microbatch * microbatches
         self._loader.microbatches = microbatches
         self.facts["whole_batches_of"] = batch if self._whole_batches_of() else 0
+        self._check_batch_of_streams(batch)
+        length, order = self._epoch_length(), self.datasets.order
+        if length is None:
+            return self._steps_without_length(batch)
+        if order and order.batched:
+            return length or self.settings.steps
+        return -(-length // batch) if self.settings.wraps else length // batch
+
+    def _check_batch_of_streams(self, batch: int) -> None:
+        """Raises if the global batch is too small for the streams, and warns if it overrides the
+        batch size of a stream's DataLoader."""
+        datasets = self.datasets
         if datasets.grid[0] > batch:
             message = (
                 f"each step reads from {datasets.grid[0]} streams, but the global batch has only "
                 f"{batch} samples"
             )
             raise LockstepError(message, "raise the batch size, or lower `streams` in a new run")
-        if (
-            datasets.lanes
-            and (own := datasets.used[True].loader) is not None
-            and own.batch_size != batch
-        ):
+        own = datasets.used[True].loader if datasets.lanes else None
+        if own is not None and own.batch_size != batch:
             problem = (
                 f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch "
                 f"is {batch} samples"
             )
             warn(f"{problem}; for a stream, the setting batch.global determines it")
-        length = self._epoch_length()
-        needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
-        if length is None and datasets.lanes:
-            if needs_epochs and (steps := self._count_epoch(batch)):
+
+    def _steps_without_length(self, batch: int) -> int:
+        """Returns the steps in an epoch of a sampler or stream that has no length.
+
+        The whole run counts as one epoch, unless the settings need epochs and the stream can be
+        counted.
+        """
+        datasets = self.datasets
+        if datasets.lanes:
+            needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
+            steps = self._count_epoch(batch) if needs_epochs else None
+            if steps:
                 if self.script.task.stream_end_unseen:
                     warn(
                         "eval.every_epochs evaluates only at the end, because the stream outlasts "
@@ -294,20 +319,18 @@ class Data:
                 return steps
             self.script.task.count_epoch = functools.partial(self._count_epoch, batch)
             note("the stream has no length, so the log shows the whole run as one epoch")
-        if length is None and self.settings.evaluates_per_epoch:
+        if self.settings.evaluates_per_epoch:
             warn(
                 "eval.every_epochs evaluates only at the end, because epochs have no known "
                 "length: set eval.every_steps"
             )
-        if length is None and not self.settings.steps:
+        if not self.settings.steps:
             what = "the sampler" if datasets.order else datasets.used[True].title
-            hint = "set train.steps, and train.epochs to 0" + (
-                "" if datasets.sharded else "; or give it a __len__"
-            )
+            hint = "set train.steps, and train.epochs to 0"
+            if not datasets.sharded:
+                hint += "; or give it a __len__"
             raise LockstepError(f"{what} has no length, so train.epochs cannot be counted", hint)
-        if length is None or (datasets.order and datasets.order.batched):
-            return length or self.settings.steps
-        return -(-length // batch) if self.settings.wraps else length // batch
+        return self.settings.steps
 
     def set_plan(self, plan: Plan) -> None:
         """Called in training, after split() and before the first microbatch is read."""

@@ -239,9 +239,8 @@ class Split:
             )
             self.generators.seed(derive(run_seed, "sample", training, position))
             return samples
-        if hasattr(
-            owner := dataset if hasattr(dataset, "set_epoch") else whole(dataset), "set_epoch"
-        ):
+        owner = dataset if hasattr(dataset, "set_epoch") else whole(dataset)
+        if hasattr(owner, "set_epoch"):
             owner.set_epoch(epoch)
         seeds = [derive(run_seed, "sample", training, position + i) for i in range(len(indices))]
         entropy = Entropy(0)

@@ -62,13 +62,14 @@ def ends_with_sigmoid(output: torch.Tensor, compute: Callable[[], torch.Tensor])
 def default_accuracy(output: Any, batch: Any, objective: Objective, classes: int) -> Sums:
     """Only for a classifier. Under the user's loss, an output of another width than `classes` may
     be an embedding."""
-    target = (
-        batch[1] if is_pair(batch) else batch.get("labels") if isinstance(batch, Mapping) else None
-    )
-    if (
-        not (isinstance(output, torch.Tensor) and isinstance(target, torch.Tensor))
-        or target.is_floating_point()
-    ):
+    target = None
+    if is_pair(batch):
+        target = batch[1]
+    elif isinstance(batch, Mapping):
+        target = batch.get("labels")
+    if not (isinstance(output, torch.Tensor) and isinstance(target, torch.Tensor)):
+        return {}
+    if target.is_floating_point():
         return {}
     if output.ndim != 2 or output.shape[1] < 2 or output.shape[:1] != target.shape:
         return {}
@@ -136,9 +137,8 @@ class BuiltinMetric:
                     output, lambda: apply(model, inputs_of(batch))
                 )
             output = output.logit(1e-7) if binary and self.probabilities else output
-            output, target = (self._tags if self.name == "auroc" else self._classes)(
-                output, target, binary
-            )
+            convert = self._tags if self.name == "auroc" else self._classes
+            output, target = convert(output, target, binary)
         self.targets |= {"shape": list(target.shape[1:]), "multi_label": self.name == "auroc"}
         self.tensors = {
             "prediction": output.cpu().contiguous(),
@@ -226,9 +226,8 @@ class BuiltinMetric:
         """Classes that exclude each other are evaluated as one against the rest."""
         if binary:
             shape = (len(target), 1) if target.ndim == 1 else target.shape
-            return output.reshape(shape), target.float().masked_fill(
-                target == self.ignored, torch.nan
-            ).reshape(shape)
+            known = target.float().masked_fill(target == self.ignored, torch.nan)
+            return output.reshape(shape), known.reshape(shape)
         output, labels = self._labels(output, target)
         tags = (
             F.one_hot(labels.masked_fill(labels == self.ignored, 0), output.shape[1])

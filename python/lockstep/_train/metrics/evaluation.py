@@ -218,6 +218,13 @@ class Metrics:
             self.objects.clear()
             return self._add(original, rows, trial, repeated=True)
         self.first = self.first or First(original, rows, usage, returned, recording)
+        self._collect(returned, rows, usage)
+        if recording and not trial:
+            self.share.keep_columns(recording, self.check.verdict)
+        return returned.sums
+
+    def _collect(self, returned: Returned, rows: int, usage: Usage) -> None:
+        """Adds each form of value that metrics() has returned for a microbatch to the totals."""
         self.share.add(returned.sums, rows)
         for name, value in returned.per_batch.items():
             self.share.per_batch.setdefault(name, []).append(value)
@@ -227,9 +234,6 @@ class Metrics:
         for name, (metric, *arguments) in returned.objects.items():
             self.returned_objects.setdefault(name, (metric, bool(arguments)))
             self.objects.add(name, metric, tuple(arguments), usage)
-        if recording and not trial:
-            self.share.keep_columns(recording, self.check.verdict)
-        return returned.sums
 
     def _rerun(self, batch: Any, rows: int, usage: Usage, seed: int = 0) -> Returned:
         """Leaves the share as it is."""
@@ -241,7 +245,8 @@ class Metrics:
 
     def finish_trial(self, example: Example) -> None:
         """Call it after evaluate(), with the same microbatch."""
-        if (first := self.first) and first.recording:
+        first = self.first
+        if first and first.recording:
             of_loss = self.share.of_loss.values()
             for name in of_loss:
                 finding(
@@ -324,25 +329,32 @@ class Metrics:
                 obstacle = str(error)
         if obstacle == TOO_LARGE or not verdict.whole:  # later evaluations need not try again
             verdict.obstacle = obstacle
-        if first.rows == share.rows:  # a single microbatch is the whole split
-            return values
+        if (
+            first.rows != share.rows
+        ):  # a single microbatch is the whole split, and is never averaged
+            self._warn_of_uncorrected(values, obstacle)
+            self._check_doubtful(first, usage, obstacle)
+        return values
+
+    def _warn_of_uncorrected(self, corrected: dict[str, float], obstacle: str) -> None:
+        """Warns once of each metric that is not a mean, and is not among the `corrected` ones."""
         warned = " ".join(each["text"] for each in findings if each["level"] == "warning")
-        for name in verdict.whole:
-            if name not in values and f"the metric '{name}'" not in warned:
+        for name in self.check.verdict.whole:
+            if name not in corrected and f"the metric '{name}'" not in warned:
                 text = (
                     f"the metric '{name}' is averaged over microbatches, although it is not a "
                     "mean over samples"
                 )
                 finding("metrics", "warning", f"{text}, because {obstacle or NO_REPLAY}: {REMEDY}")
-        doubtful = [
-            name for name in verdict.unconfirmed if obstacle or name not in verdict.replayable
-        ]
-        if doubtful and self.evaluations & (self.evaluations + 1) == 0:  # in ever rarer evaluations
+
+    def _check_doubtful(self, first: First, usage: Usage, obstacle: str) -> None:
+        """In evaluations 1, 2, 4, 8, ..., tests the metrics that no replay can confirm as means."""
+        verdict = self.check.verdict
+        has_doubts = any(obstacle or name not in verdict.replayable for name in verdict.unconfirmed)
+        if has_doubts and self.evaluations & (self.evaluations + 1) == 0:
             with swallowed():
-                self._check_with_model(
-                    self.runner.spread_example or first.as_example(), usage, obstacle
-                )
-        return values
+                example = self.runner.spread_example or first.as_example()
+                self._check_with_model(example, usage, obstacle)
 
     def _check_with_model(self, example: Example, usage: Usage, obstacle: str) -> None:
         batch = self.runner.upload(copy.deepcopy(example.batch))

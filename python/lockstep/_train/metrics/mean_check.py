@@ -362,17 +362,24 @@ class MeanCheck:
         for name in [name for name in verdict.unconfirmed if name in differences]:
             self._report(name, differences[name], obstacle or NO_REPLAY)
         remaining = [name for name in verdict.unconfirmed if name not in replays.verdict.replayable]
+        if remaining and not noisy:
+            self._compare_on_model(replays, remaining, run, sums, example)
+
+    def _compare_on_model(
+        self, scratch: MeanCheck, names: list[str], run: Run, sums: Sums, example: Example
+    ) -> None:
+        """Runs the model on the parts of the example, and reports those of the metrics `names` that
+        differ from `sums`. `scratch` is a copy of this check, whose verdict is discarded."""
         collated = example.collated
-        if not remaining or example.rows < 2 or collated is None or noisy:
+        if example.rows < 2 or collated is None:
             return
         # Kernels depend on the batch size, and their rounding may change a prediction.
-        slack = 1.5 / example.rows if replays.rounds_coarsely else 0
+        slack = 1.5 / example.rows if scratch.rounds_coarsely else 0
         with swallowed(CannotReplay):
-            differences = replays._compare(
+            differences = scratch._compare(
                 sums, lambda rows: run(collated(rows), len(rows), 0), example.rows, slack
             )
-            self.give_up(set(remaining) - set(replays.verdict.unconfirmed))
-            for name in [
-                name for name in verdict.unconfirmed if name in remaining and name in differences
-            ]:
-                self._report(name, differences[name], NO_REPLAY)
+            self.give_up(set(names) - set(scratch.verdict.unconfirmed))
+            for name in list(self.verdict.unconfirmed):
+                if name in names and name in differences:
+                    self._report(name, differences[name], NO_REPLAY)

@@ -234,9 +234,8 @@ class Recording:
         number = 0
 
         def check(path: str, value: Any) -> Any:
-            if isinstance(expected := columns.get(path), torch.Tensor) and not is_close(
-                value, expected
-            ):
+            expected = columns.get(path)
+            if isinstance(expected, torch.Tensor) and not is_close(value, expected):
                 raise CannotReplay
             return value
 
@@ -253,10 +252,9 @@ class Recording:
 
 
 def is_close(value: Any, expected: torch.Tensor) -> bool:
-    if not isinstance(value, torch.Tensor) or (value.shape, value.dtype) != (
-        expected.shape,
-        expected.dtype,
-    ):
+    if not isinstance(value, torch.Tensor):
+        return False
+    if (value.shape, value.dtype) != (expected.shape, expected.dtype):
         return False
     tolerance = 1e-4 if value.element_size() > 2 else 2**-6
     exact = not (value.is_floating_point() or value.is_complex())

@@ -70,6 +70,14 @@ def reduced(values: list[PerBatch]) -> float:
     return mean_of((sum(number * weight for number, weight in zip(numbers, weights)), sum(weights)))
 
 
+def is_reading(value: Any, readings: set[int]) -> bool:
+    """Returns whether a value, or each item of a sequence, has an id() that is in `readings`."""
+    if id(value) in readings:
+        return True
+    is_sequence = isinstance(value, (tuple, list)) and len(value) > 0
+    return is_sequence and all(id(each) in readings for each in value)
+
+
 @dataclass
 class Returned:
     """The result of one call of metrics()."""
@@ -109,7 +117,7 @@ class Returned:
                 self._add(joined(name, key), item, samples, readings)
         elif is_sequence and callable(value[0]):
             (self.objects if is_metric_object(value[0]) else self.functions)[name] = tuple(value)
-        elif id(value) in readings or (is_sequence and all(id(each) in readings for each in value)):
+        elif is_reading(value, readings):
             self.readings[name] = value
         elif is_sequence and len(value) == 2:
             self.sums[name] = scalar(value[0], what), scalar(value[1], what)
@@ -168,23 +176,25 @@ def concatenated(parts: list[Any]) -> Any:
         items = [item for each in parts for item in each]
         return tuple(items) if isinstance(first, tuple) else items
     if hasattr(first, "shape"):
-        # squeeze() leaves a last microbatch of one sample without its first axis.
-        axes = max(1, *(each.ndim for each in parts))
-        parts = [each[None] if each.ndim < axes else each for each in parts]
-        if other := next(
-            (each.shape for each in parts if each.shape[1:] != parts[0].shape[1:]), None
-        ):
-            raise ValueError(
-                f"microbatches have the shapes {list(parts[0].shape)} and {list(other)}"
-            )
-        if isinstance(first, torch.Tensor):
-            return torch.cat(parts)
-        import numpy
-
-        return numpy.concatenate(parts)
+        return concatenated_arrays(parts)
     if any(each != first for each in parts):
         raise ValueError(f"a value of type {type(first).__name__} differs between microbatches")
     return first
+
+
+def concatenated_arrays(parts: list[Any]) -> Any:
+    """Joins tensors or NumPy arrays along axis 0. Raises ValueError if other axes differ."""
+    # squeeze() leaves a last microbatch of one sample without its first axis.
+    axes = max(1, *(each.ndim for each in parts))
+    arrays = [each[None] if each.ndim < axes else each for each in parts]
+    shape = arrays[0].shape
+    if other := next((each.shape for each in arrays if each.shape[1:] != shape[1:]), None):
+        raise ValueError(f"microbatches have the shapes {list(shape)} and {list(other)}")
+    if isinstance(parts[0], torch.Tensor):
+        return torch.cat(arrays)
+    import numpy
+
+    return numpy.concatenate(arrays)
 
 
 def joined_arguments(name: str, microbatches: list[list[Any]]) -> list[Any]:

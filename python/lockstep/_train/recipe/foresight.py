@@ -28,6 +28,7 @@ STEP_HOOKS = re.compile(
     r"step_(pre|post)_hook|(pre|post)_step_hook|on_train_batch_end|on_train_epoch_start"
 )
 COPIES = re.compile(r"deepcopy|AveragedModel|EMA|Ema")
+FLAG_SETTERS = ("requires_grad", "requires_grad_", "unfreeze")
 
 
 class Foresight(NamedTuple):
@@ -88,34 +89,37 @@ def flags_set_in(function: ast.FunctionDef) -> Iterator[bool]:
             target, values = node.func, [*node.args, *(each.value for each in node.keywords)]
         else:
             continue
-        if isinstance(target, ast.Attribute) and target.attr in (
-            "requires_grad",
-            "requires_grad_",
-            "unfreeze",
-        ):
+        if isinstance(target, ast.Attribute) and target.attr in FLAG_SETTERS:
             root = re.split(r"\W", ast.unparse(target))[0]
             if iterates or MODULE_NAMES.fullmatch(root):
                 yield list(map(ast.unparse, values)) != ["False"]
 
 
-def returns_none(function: ast.FunctionDef, others: list[ast.FunctionDef]) -> bool:
-    """Explicitly, or through one of the `others`. A function that only lacks its return statement
-    is a mistake."""
+def returned_values(function: ast.FunctionDef) -> list[ast.expr | None]:
+    """Returns the expressions that a function may return, with None for a bare `return`.
+
+    For a returned variable, they include the values assigned to it. For a conditional expression,
+    they include both branches.
+    """
     inner = {node for each in functions_in(function) for node in ast.walk(each)}
     nodes = [each for each in ast.walk(function) if each not in inner]
     values = [each.value for each in nodes if isinstance(each, ast.Return)]
     names = {each.id for each in values if isinstance(each, ast.Name)}
-    values += [
-        each.value
-        for each in nodes
-        if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) in names
-    ]
-    values += [
-        branch
-        for each in values
-        if isinstance(each, ast.IfExp)
-        for branch in (each.body, each.orelse)
-    ]
+    for node in nodes:
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) in names:
+            values.append(node.value)
+    for value in list(values):
+        if isinstance(value, ast.IfExp):
+            values += value.body, value.orelse
+    return values
+
+
+def returns_none(function: ast.FunctionDef, others: list[ast.FunctionDef]) -> bool:
+    """Returns whether a function may return None on purpose, itself or through one of the `others`.
+
+    A function without any return statement does not count, because that is a mistake.
+    """
+    values = returned_values(function)
     called = {
         ast.unparse(each.func).rpartition(".")[2] for each in values if isinstance(each, ast.Call)
     }
@@ -123,11 +127,13 @@ def returns_none(function: ast.FunctionDef, others: list[ast.FunctionDef]) -> bo
     last = function.body[-1]
     falls_through = bool(values) and isinstance(last, ast.If) and not last.orelse
     delegates = any(returns_none(each, rest) for each in rest if each.name in called)
-    return (
-        falls_through
-        or delegates
-        or any(each is None or ast.unparse(each) == "None" for each in values)
-    )
+    is_explicit = any(each is None or ast.unparse(each) == "None" for each in values)
+    return falls_through or delegates or is_explicit
+
+
+def methods_among(nodes: list[ast.AST]) -> list[ast.FunctionDef]:
+    members = {each for owner in nodes if isinstance(owner, ast.ClassDef) for each in owner.body}
+    return [each for each in nodes if isinstance(each, ast.FunctionDef) and each in members]
 
 
 @functools.lru_cache(1)
@@ -138,8 +144,7 @@ def foresee(script: Script) -> Foresight:
             tree.body += ast.parse(inspect.getsource(module)).body
     nodes = list(ast.walk(tree))
     functions = [each for each in nodes if isinstance(each, ast.FunctionDef)]
-    members = {each for owner in nodes if isinstance(owner, ast.ClassDef) for each in owner.body}
-    methods = [each for each in functions if each in members]
+    methods = methods_among(nodes)
     flags = [flag for each in step_functions(functions, methods) for flag in flags_set_in(each)]
     losses = [each for each in functions if each.name in ("loss", "training_step")]
     names = " ".join(names_of(nodes))

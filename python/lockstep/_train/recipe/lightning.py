@@ -44,9 +44,9 @@ def adopt(script: Script, module: nn.Module) -> None:
         _define_functions(script, hooks.adapter)
         _collect_hooks(script, model)
         _set_up(script, model)
-    if not hooks.has(*TRANSFER) and (
-        unused := [name + "()" for name in TRANSFER if overrides(script.datamodule, name)]
-    ):
+    if hooks.has(*TRANSFER):
+        return
+    if unused := [name + "()" for name in TRANSFER if overrides(script.datamodule, name)]:
         problem = f"Lockstep does not call {listing(unused)} of {type(script.datamodule).__name__}"
         raise LockstepError(
             f"{problem} without a training_step()", "do that in the collate_fn or in loss()"
@@ -86,11 +86,8 @@ def _define_functions(script: Script, adapter: Adapter) -> None:
             setattr(script.module, name, function)
     if _stands_for(script, "loss") and not getattr(model, "automatic_optimization", True):
         raise script.hooks.rejection("training_step() with manual optimization is not supported")
-    if (
-        _stands_for(script, "metrics")
-        and overrides(model, "on_validation_epoch_end")
-        and len(script.evaluation_sets) > 1
-    ):
+    ends_epochs = _stands_for(script, "metrics") and overrides(model, "on_validation_epoch_end")
+    if ends_epochs and len(script.evaluation_sets) > 1:
         problem = "on_validation_epoch_end() is not supported with several validation sets"
         raise script.hooks.rejection(f"{problem}: log in validation_step() instead")
 
@@ -103,60 +100,58 @@ def _callbacks(script: Script, model: Any) -> list[Any]:
         made = model.configure_callbacks() or []
     own = []
     for callback in made if isinstance(made, Sequence) else [made]:
-        bases = {each.__name__ for each in filter(is_lightnings, type(callback).__mro__)} - {
-            "Callback"
-        }
+        classes = filter(is_lightnings, type(callback).__mro__)
+        bases = {each.__name__ for each in classes} - {"Callback"}
         name = type(callback).__name__
         if bases.intersection(REPORTING_CALLBACKS):
             note(f"the callback {name} is not run: Lockstep writes its own log and checkpoints")
         elif bases:
-            instead = "; Lockstep's own early stopping is train.patience" * (
-                "EarlyStopping" in bases
-            )
-            raise script.hooks.rejection(
-                f"the callback {name} of configure_callbacks() is not supported{instead}"
-            )
+            problem = f"the callback {name} of configure_callbacks() is not supported"
+            if "EarlyStopping" in bases:
+                problem += "; Lockstep's own early stopping is train.patience"
+            raise script.hooks.rejection(problem)
         else:
             own.append(callback)
     return own
 
 
 def _collect_hooks(script: Script, model: Any) -> None:
-    hooks, trainer = script.hooks, script.hooks.adapter.trainer
+    """Decides which of Lightning's hooks this run calls, and registers their overrides."""
+    hooks = script.hooks
     called = set(known.CALLED if hooks.closed else known.CALLED_EARLIER)
-    # or it has no validation_step()
-    replaced = set() if _stands_for(script, "metrics") else set(known.VALIDATION)
+    # The validation hooks are irrelevant unless validation_step() computes the metrics.
+    ignored = set() if _stands_for(script, "metrics") else set(known.VALIDATION)
     if not _stands_for(script, "loss"):
         if not any(map(is_lightnings, type(model).__mro__)):
-            return  # its other methods only have the names of hooks
-        # the file calls them itself
-        replaced |= {name[1:] for name in names_used_in(script) if name[0] == "."} - {*known.SET_UP}
-        called -= {
-            *TRANSFER,
-            *known.PASS,
-            *known.WITH_OPTIMIZER,
-            *(() if hooks.closed else known.EPOCH),
-        }
-    trainer.set(callbacks=_callbacks(script, model))
-    data = (
-        []
-        if script.datamodule is None or type(script.datamodule) is type(model)
-        else [script.datamodule]
-    )
+            return  # the methods of a plain module are not hooks, whatever their names
+        # A file with its own loss() is assumed to call the methods that its source mentions.
+        ignored |= {name[1:] for name in names_used_in(script) if name[0] == "."} - {*known.SET_UP}
+        called -= {*TRANSFER, *known.PASS, *known.WITH_OPTIMIZER}
+        if not hooks.closed:
+            called -= set(known.EPOCH)
+    hooks.adapter.trainer.set(callbacks=_callbacks(script, model))
+    _register_overrides(script, model, called, ignored)
+
+
+def _register_overrides(script: Script, model: Any, called: set[str], ignored: set[str]) -> None:
+    """Sorts the hooks that the callbacks, the module and the data module override into
+    script.hooks.called and script.hooks.uncalled. It leaves out the `ignored` names."""
+    hooks, trainer = script.hooks, script.hooks.adapter.trainer
+    has_data_module = script.datamodule is not None and type(script.datamodule) is not type(model)
+    data = [script.datamodule] if has_data_module else []
     for owner in *trainer.callbacks, model, *data:
-        for name in sorted(set(overridden_hooks(owner)) - replaced):
+        for name in sorted(set(overridden_hooks(owner)) - ignored):
             method = getattr(owner, name)
             if owner in data and name in known.SET_UP:
-                continue  # data/datamodule.py calls it
+                continue  # data/datamodule.py calls these hooks
             if name not in called:
                 hooks.uncalled.append((owner, name))
             elif owner in data and name in TRANSFER:
-                hooks.called[name] = [method]  # as in Lightning, in place of the module's
+                hooks.called[name] = [method]  # as in Lightning, it replaces the module's hook
             else:
-                is_callback = owner in trainer.callbacks
-                hooks.called.setdefault(name, []).append(
-                    functools.partial(method, trainer, model) if is_callback else method
-                )
+                if owner in trainer.callbacks:
+                    method = functools.partial(method, trainer, model)
+                hooks.called.setdefault(name, []).append(method)
 
 
 def _set_up(script: Script, model: Any) -> None:

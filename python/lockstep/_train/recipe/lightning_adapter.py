@@ -70,10 +70,9 @@ class Adapter:
             if getattr(reduce_fx, "__name__", reduce_fx) == "mean":
                 self.script.logged.log(name, value, on_step, on_epoch)
             return
-        names = [
-            f"val_{name}" if name in ("loss", "samples") else name,
-            *([f"{name}_epoch"] if on_step else []),
-        ]
+        names = [f"val_{name}" if name in ("loss", "samples") else name]
+        if on_step:
+            names.append(f"{name}_epoch")
         if self.in_validation_step:
             if on_epoch is False:
                 return
@@ -110,15 +109,12 @@ class Adapter:
     def clip_gradients(
         self, optimizer: Any, gradient_clip_val: Any = None, gradient_clip_algorithm: Any = None
     ) -> None:
-        by_value = (
-            str(getattr(gradient_clip_algorithm, "value", gradient_clip_algorithm)).lower()
-            == "value"
-        )
+        algorithm = str(getattr(gradient_clip_algorithm, "value", gradient_clip_algorithm))
+        by_value = algorithm.lower() == "value"
         if gradient_clip_val and gradient_clip_val > 0:
             parameters = [each for group in optimizer.param_groups for each in group["params"]]
-            (nn.utils.clip_grad_value_ if by_value else nn.utils.clip_grad_norm_)(
-                parameters, gradient_clip_val
-            )
+            clip = nn.utils.clip_grad_value_ if by_value else nn.utils.clip_grad_norm_
+            clip(parameters, gradient_clip_val)
 
     def all_gather(
         self, data: torch.Tensor, group: Any = None, sync_grads: bool = False
@@ -138,7 +134,8 @@ class Adapter:
         """The batch is on the device already."""
         index = 0 if self.model.training else self.script.task.evaluation_set
         for name in filter(self.hooks.has, TRANSFER):
-            device = [next(self.model.parameters()).device] * (name == "transfer_batch_to_device")
+            takes_device = name == "transfer_batch_to_device"
+            device = [next(self.model.parameters()).device] if takes_device else []
             with self.trainer.lending(self.script.datamodule or self.model):
                 batch = self.hooks.call(name, batch, *device, index)
         return batch
@@ -157,25 +154,17 @@ class Adapter:
         if self.model.training:
             return self._train(self.transferred(batch))
         own = cloned(batch) if self.hooks.has(*TRANSFER) else batch
+        collects_outputs = self.hooks.has("on_train_epoch_end")
         try:
-            with (
-                self.keeping_lists()
-                if self.hooks.has("on_train_epoch_end")
-                else contextlib.nullcontext()
-            ):
+            with self.keeping_lists() if collects_outputs else contextlib.nullcontext():
                 return loss_of(self.step("training_step", self.transferred(own), 0))
         except Exception:
-            validates = overrides(self.model, "validation_step")
-            losses = (
-                [each for name, each in self.validate(batch).items() if "loss" in name]
-                if validates
-                else []
-            )
+            logged = self.validate(batch) if overrides(self.model, "validation_step") else {}
+            losses = [each for name, each in logged.items() if "loss" in name]
             if not losses:
                 raise
-            return torch.as_tensor(
-                losses[0].value if isinstance(losses[0], PerBatch) else losses[0]
-            )
+            first = losses[0]
+            return torch.as_tensor(first.value if isinstance(first, PerBatch) else first)
 
     def _train(self, batch: Any) -> Any:
         hooks = self.hooks
@@ -197,10 +186,8 @@ class Adapter:
         its buffers."""
         groups = [group for each in self.trainer.optimizers for group in each.param_groups]
         if self.groups[0] != self.script.task.step or self.hooks.rehearsing:
-            self.groups = (
-                -1 if self.hooks.rehearsing else self.script.task.step,
-                list(map(dict, groups)),
-            )
+            step = -1 if self.hooks.rehearsing else self.script.task.step
+            self.groups = step, list(map(dict, groups))
         for group, values in zip(groups, self.groups[1]):
             group.update(values)
         if self.hooks.call("on_train_batch_start", batch, self.batch_index(needed=True)) == -1:
@@ -222,9 +209,8 @@ class Adapter:
     def validate(self, batch: Any) -> dict[str, Any]:
         """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which
         values are means."""
-        if self.report_batch is None and self.hooks.has(
-            "on_validation_epoch_end", "on_validation_end"
-        ):
+        may_report = self.hooks.has("on_validation_epoch_end", "on_validation_end")
+        if may_report and self.report_batch is None:
             self.report_batch = cloned(batch)
         return self._validate_safely(batch, reporting=False)
 
@@ -250,15 +236,16 @@ class Adapter:
             hooks.call("on_validation_start")
         with hooks.silenced() if reporting else contextlib.nullcontext():
             self._call_epoch_hook("on_validation_epoch_start")
-            place = [task.evaluation_batch] + [task.evaluation_set] * (
-                len(self.script.evaluation_sets) > 1
-            )
+            place = [task.evaluation_batch]  # Lightning's batch_idx and dataloader_idx
+            if len(self.script.evaluation_sets) > 1:
+                place.append(task.evaluation_set)
             batch = self.transferred(batch)
             self.in_validation_step = True
             hooks.call("on_validation_batch_start", batch, *place)
             outputs = self.step("validation_step", batch, *place)
             hooks.call("on_validation_batch_end", outputs, batch, *place)
-            is_loss = isinstance(loss := loss_of(outputs), torch.Tensor) and loss.numel() == 1
+            loss = loss_of(outputs)
+            is_loss = isinstance(loss, torch.Tensor) and loss.numel() == 1
             if is_loss and not any("loss" in each for each in self.logged):
                 self.log("val_loss", loss)
             self.in_validation_step = False

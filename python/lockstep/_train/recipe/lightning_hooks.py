@@ -62,9 +62,10 @@ CALLED_EARLIER = (
 # Hooks that Trainer.fit() does not call, the parts of the recipe, and methods that only the user's
 # code calls.
 OTHER_METHODS = re.compile(
-    r"_.*|(.*_)?(test|predict)_.*|on_exception|(training|validation)_step|configure_(optimizers|callbacks)"
-    r"|(train|val)_dataloader|log|log_dict|print|all_gather|optimizers|lr_schedulers|clip_gradients|manual_backward"
-    r"|(un)?freeze|(un)?toggled?_optimizer|to_.*|load_from_checkpoint|from_datasets|(save|remove)_.*hyperparameters"
+    r"_.*|(.*_)?(test|predict)_.*|on_exception|(training|validation)_step"
+    r"|configure_(optimizers|callbacks)|(train|val)_dataloader|log|log_dict|print|all_gather"
+    r"|optimizers|lr_schedulers|clip_gradients|manual_backward|(un)?freeze|(un)?toggled?_optimizer"
+    r"|to_.*|load_from_checkpoint|from_datasets|(save|remove)_.*hyperparameters"
 )
 
 
@@ -80,9 +81,8 @@ def class_overrides(kind: type, name: str) -> bool:
 
 
 def overrides(owner: object, name: str) -> bool:
-    return class_overrides(type(owner), name) or inspect.isroutine(
-        getattr(owner, "__dict__", {}).get(name)
-    )
+    assigned = getattr(owner, "__dict__", {}).get(name)
+    return class_overrides(type(owner), name) or inspect.isroutine(assigned)
 
 
 def overridden_hooks(owner: object) -> list[str]:
@@ -102,7 +102,9 @@ def syntax_of(method: Any) -> list[ast.AST] | None:
     with swallowed():
         source = inspect.getsource(getattr(method, "func", method))
         # Dedenting would fail for a string with less indentation than the method.
-        return list(ast.walk(ast.parse("if True:\n" * source[0].isspace() + source)))
+        if source[0].isspace():
+            source = "if True:\n" + source
+        return list(ast.walk(ast.parse(source)))
     return None
 
 
@@ -112,9 +114,8 @@ def reads_argument(method: Any, position: int) -> bool:
         # the signature and the source would be those without the decorator
         return True
     parameters = list(inspect.signature(method).parameters.values())
-    receiving = [
-        each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL
-    ] or parameters[position : position + 1]
+    variadic = [each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL]
+    receiving = variadic or parameters[position : position + 1]
     if not receiving:
         return False
     nodes = syntax_of(method)

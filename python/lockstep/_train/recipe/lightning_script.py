@@ -18,11 +18,8 @@ CHECKPOINTS = "fit-checkpoints"  # a common name could hold those of another run
 
 def _source_of(value: Any) -> str:
     if isinstance(value, dict):
-        return (
-            "AttributeDict({"
-            + ", ".join(f"{key!r}: {_source_of(each)}" for key, each in value.items())
-            + "})"
-        )
+        items = ", ".join(f"{key!r}: {_source_of(each)}" for key, each in value.items())
+        return "AttributeDict({" + items + "})"
     return repr(value)
 
 
@@ -44,9 +41,9 @@ def _data(script: Script, model: Any) -> list[str]:
     arguments = []
     for training, (split, loader, streamed) in sorted(script.loaders.items(), reverse=True):
         data = _call(script, "dataset", repr(split))
-        options = ", shuffle=True" * (
-            training and not streamed
-        ) + ", collate_fn=net.collate" * script.defines("collate")
+        options = ", shuffle=True" if training and not streamed else ""
+        if script.defines("collate"):
+            options += ", collate_fn=net.collate"
         arguments.append(
             data if loader is not None else f"torch.utils.data.DataLoader({data}, 32{options})"
         )
@@ -55,10 +52,11 @@ def _data(script: Script, model: Any) -> list[str]:
 
 def _saver(package: str) -> str:
     """Since release 2.5.3, Lightning can save when it is stopped."""
-    name = package + ".pytorch" * (package == "lightning") + ".callbacks"
+    name = "lightning.pytorch.callbacks" if package == "lightning" else f"{package}.callbacks"
     kind = getattr(sys.modules.get(name), "ModelCheckpoint", None)
     at_stop = kind is None or "save_on_exception" in inspect.signature(kind).parameters
-    return f'{name}.ModelCheckpoint("{CHECKPOINTS}"{", save_on_exception=True" * at_stop})'
+    option = ", save_on_exception=True" if at_stop else ""
+    return f'{name}.ModelCheckpoint("{CHECKPOINTS}"{option})'
 
 
 def run_with_trainer(script: Script, model: Any) -> str:
@@ -66,19 +64,17 @@ def run_with_trainer(script: Script, model: Any) -> str:
     classes = filter(is_lightnings, type(model).__mro__)
     package = next((each.__module__.partition(".")[0] for each in classes), "lightning")
     task, data = script.task, _data(script, model)
-    fit = (
-        f"trainer.fit({', '.join([_call(script, 'model'), *data])}, ckpt_path=checkpoint)"
-        + "  # pass your DataLoaders" * (data == ["..."])
-    )
+    fit = f"trainer.fit({', '.join([_call(script, 'model'), *data])}, ckpt_path=checkpoint)"
+    if data == ["..."]:
+        fit += "  # pass your DataLoaders"
+    fabric = "lightning.fabric" if package == "lightning" else "lightning_fabric"
     fields = {name: getattr(task, name) for name in ("args", "seed", "input", "target", "classes")}
     stem = script.path.stem
     lines = [
         f"import os, sys, torch, {package}",
         f"{package}.seed_everything({task.seed})",
         "import net" if stem == "net" else f"net = __import__({stem!r})",
-        "from "
-        f"{'lightning.fabric' if package == 'lightning' else 'lightning_fabric'}.utilities.data "
-        "import AttributeDict",
+        f"from {fabric}.utilities.data import AttributeDict",
         f"task = {_source_of(fields)}",
         'ranks, devices = int(os.environ["WORLD_SIZE"]), int(os.environ["LOCAL_WORLD_SIZE"])',
         f"saver = {_saver(package)}",
@@ -89,7 +85,7 @@ def run_with_trainer(script: Script, model: Any) -> str:
         fit,
     ]
     if "task)" not in fit:
-        del lines[3:5]
+        del lines[3:5]  # the definition of `task`, which no function takes
     path = os.path.relpath(script.path.with_name("fit.py"))
     command = (
         f"lockstep run -n 2 --checkpoints {CHECKPOINTS} --on-restart '{{checkpoint}}' "

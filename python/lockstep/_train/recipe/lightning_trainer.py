@@ -70,12 +70,8 @@ class CallbackMetrics(dict[str, torch.Tensor]):
 
     def __missing__(self, name: str) -> torch.Tensor:
         script, stand_in = self.trainer.script, self.trainer.stand_in
-        if (
-            script.logged.awaits_evaluation(name)
-            and self.trainer.training
-            and not script.hooks.rehearsing
-            and script.task.step
-        ):
+        in_training = self.trainer.training and not script.hooks.rehearsing and script.task.step > 0
+        if in_training and script.logged.awaits_evaluation(name):
             warn_at_once(
                 f"self.trainer.callback_metrics has no '{name}' before an evaluation: set "
                 "eval.every_epochs=1"
@@ -153,7 +149,9 @@ class Trainer:
     @contextlib.contextmanager
     def after(self, steps: int, epoch_ended: bool = False) -> Iterator[None]:
         """Lightning counts a step before the hooks that follow it, and an epoch after them."""
-        epoch = max(steps - 1, 0) // (self.script.task.steps_per_epoch or 1) + epoch_ended
+        epoch = max(steps - 1, 0) // (self.script.task.steps_per_epoch or 1)
+        if epoch_ended:
+            epoch += 1
         self.set(progress=SimpleNamespace(step=steps, epoch=epoch))
         try:
             yield

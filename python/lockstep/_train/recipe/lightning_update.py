@@ -57,11 +57,8 @@ class Update:
             hooks.call("on_train_batch_end", *self.adapter.last_pass(), place[1])
         if hooks.has("optimizer_zero_grad"):  # Lightning calls it before the next backward pass
             hooks.call("optimizer_zero_grad", *place, self.optimizer)
-            if any(
-                each.grad is not None
-                for group in self.optimizer.param_groups
-                for each in group["params"]
-            ):
+            groups = self.optimizer.param_groups
+            if any(each.grad is not None for group in groups for each in group["params"]):
                 raise hooks.rejection("optimizer_zero_grad() does not set all gradients to None")
 
     def _closure(self) -> torch.Tensor | None:

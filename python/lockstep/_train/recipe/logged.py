@@ -35,13 +35,11 @@ class Logged:
         """With both flags, Lightning adds two names, and the plain one holds the epoch's mean at
         its end."""
         both = bool(on_epoch) and on_step is not False
-        names = {
-            name: EPOCH if on_epoch else STEP,
-            **({f"{name}_step": STEP, f"{name}_epoch": EPOCH} if both else {}),
-        }
-        if isinstance(value, (int, float)) or (
-            isinstance(value, torch.Tensor) and value.numel() == 1
-        ):
+        names = {name: EPOCH if on_epoch else STEP}
+        if both:
+            names |= {f"{name}_step": STEP, f"{name}_epoch": EPOCH}
+        is_scalar_tensor = isinstance(value, torch.Tensor) and value.numel() == 1
+        if is_scalar_tensor or isinstance(value, (int, float)):
             self.names.update(
                 {each: kind for each, kind in names.items() if each not in self.names}
             )
@@ -57,11 +55,8 @@ class Logged:
 
     def watch(self, name: str, evaluated: Collection[str] | None) -> bool:
         """Whether training logs this name, unless evaluation reports it."""
-        if (
-            self.names.get(name) in (EPOCH, STEP)
-            and name not in (evaluated or ())
-            and name not in self.watched
-        ):
+        only_in_training = self.names.get(name) in (EPOCH, STEP) and name not in (evaluated or ())
+        if only_in_training and name not in self.watched:
             self.watched.append(name)
         return name in self.watched
 

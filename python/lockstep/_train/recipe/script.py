@@ -38,6 +38,17 @@ FOR_A_SCRIPT = "put the script and its arguments after `lockstep check --`, or a
 _opened: list[Script] = []  # a sweep may have several files; only the last one can import modules
 
 
+def _note_submitted_version(
+    path: str, submitted: Source, current: Source | None, trained: Source | None
+) -> None:
+    """Logs if the submitted version of a file differs from the current or the trained one."""
+    if not current or current.sha256 != submitted.sha256:
+        state = "has changed" if current else "was removed"
+        note(f"'{path}' {state} since the job was submitted: using the submitted version")
+    if trained and trained.sha256 != submitted.sha256:
+        note(f"'{path}' has changed since the run was trained: using the submitted version")
+
+
 class Script:
     """Imports the user's file, calls its functions, and keeps a copy of it in the run directory."""
 
@@ -109,11 +120,8 @@ class Script:
             copy = os.path.abspath(Path(self.run, Path(self.record["file"]).name))
             if trained := read_source("", copy):
                 trained.copy = copy
-                file = (
-                    file
-                    if self.path.parent.is_dir() or self.record.get("modules") or self.submission
-                    else copy
-                )
+                if not (self.path.parent.is_dir() or self.record.get("modules") or self.submission):
+                    file = copy
         home = os.path.dirname(file)
         self.trained = Snapshot(home)
         if "modules" in self.record:
@@ -130,34 +138,27 @@ class Script:
         return file
 
     def _choose(self, path: str, current: Source | None) -> Source | None:
-        """The version of a file to use, or None for the current one. Reports every difference."""
+        """Returns the version of a file to use, or None for the current one. Logs any
+        difference."""
         trained, submitted = self.trained.modules.get(path), self.submitted.modules.get(path)
         if submitted and submitted.content is not None:
-            if not current or current.sha256 != submitted.sha256:
-                state = "has changed" if current else "was removed"
-                note(f"'{path}' {state} since the job was submitted: using the submitted version")
-            if trained and trained.sha256 != submitted.sha256:
-                note(f"'{path}' has changed since the run was trained: using the submitted version")
+            _note_submitted_version(path, submitted, current, trained)
             return submitted
-        changed = (
-            f"'{path}' has changed and differs from the file that the run was trained with: using "
-            "the"
-        )
-        if trained and trained.content is not None:
-            if not current:
+        has_copy = trained is not None and trained.content is not None
+        if not current:
+            if trained and has_copy:
                 note(f"'{path}' is missing: using the run's copy, '{trained.copy}'")
                 return trained
-            if self.run_copy and current.sha256 != trained.sha256:
-                other = (
-                    ""
-                    if self.submission
-                    else f"; --set model.torch.file={self.path} selects the new one"
-                )
-                note(f"{changed} run's copy{other}")
+        elif trained and current.sha256 != trained.sha256:
+            changed = (
+                f"'{path}' has changed and differs from the file that the run was trained with"
+            )
+            if has_copy and self.run_copy:
+                other = f"; --set model.torch.file={self.path} selects the new one"
+                note(f"{changed}: using the run's copy{'' if self.submission else other}")
                 return trained
-        if current and trained and current.sha256 != trained.sha256:
-            note(f"{changed} new version")
-        elif current and submitted and current.sha256 != submitted.sha256:
+            note(f"{changed}: using the new version")
+        elif submitted and current.sha256 != submitted.sha256:
             note(
                 f"'{path}' has changed since the job was submitted, and was too large to keep: "
                 "using the new version"
@@ -235,14 +236,8 @@ class Script:
 
     def local_modules(self) -> list[types.ModuleType]:
         """The model's file, then those of its local modules that this process has imported."""
-        return [
-            self.module,
-            *(
-                sys.modules[name]
-                for name in dict.fromkeys(self.local.imported)
-                if name in sys.modules
-            ),
-        ]
+        names = dict.fromkeys(self.local.imported)
+        return [self.module, *(sys.modules[name] for name in names if name in sys.modules)]
 
     def search_roots(self) -> dict[str, types.ModuleType]:
         """The local modules, by the prefix of their variables' paths. That of the model's file is
@@ -281,9 +276,8 @@ class Script:
 
     def takes_task(self, name: str, arguments: int) -> bool:
         """Whether the function has one more parameter, which is required or called `task`."""
-        extra = list(inspect.signature(getattr(self.module, name)).parameters.values())[
-            arguments : arguments + 1
-        ]
+        parameters = list(inspect.signature(getattr(self.module, name)).parameters.values())
+        extra = parameters[arguments : arguments + 1]
         return any(
             each.kind != each.VAR_KEYWORD and (each.name == "task" or each.default is each.empty)
             for each in extra
@@ -296,14 +290,10 @@ class Script:
             return getattr(self.module, name)(*arguments)
 
     def restore_task(self) -> None:
-        self.task.input, self.task.target = (
-            tuple(self.record["input"]),
-            tuple(self.record["target"]),
-        )
-        self.task.classes, self.task.class_names = (
-            self.record["classes"],
-            self.record["class_names"],
-        )
+        """Copies the shapes and the classes of the training data from the record to the task."""
+        task, record = self.task, self.record
+        task.input, task.target = tuple(record["input"]), tuple(record["target"])
+        task.classes, task.class_names = record["classes"], record["class_names"]
 
     def keep_copy(self, run: str) -> None:
         """Also keeps the modules that this process imports from now on."""
@@ -320,12 +310,8 @@ class Script:
             "directory": self.directory,
             "bare_samples": self.bare_samples,
         }
-        record.update(
-            {
-                name: getattr(self.task, name)
-                for name in ("input", "target", "classes", "class_names")
-            }
-        )
+        for name in "input", "target", "classes", "class_names":
+            record[name] = getattr(self.task, name)
         record.update(
             snapshot.store(run), submitted=os.environ[code.SUBMITTED] if self.submission else ""
         )

@@ -65,7 +65,9 @@ def warn_of_unused_hooks(script: Script) -> None:
     if not script.defines("optimizer"):
         used -= {"scheduler"} - names_used_in(script)
     for name in dict.fromkeys(defined):
-        if name not in used and hasattr(script.module, name) and (hook := hook_meant_by(name)):
+        if name in used or not hasattr(script.module, name):
+            continue
+        if hook := hook_meant_by(name):
             # With the real hook present, this is more likely a leftover or a helper for other
             # programs.
             if not script.defines(hook) or hook == "scheduler":

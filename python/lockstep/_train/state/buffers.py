@@ -56,13 +56,10 @@ def for_all(
 ) -> None:
     """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts
     are uniform."""
-    groups: dict[
-        tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]
-    ] = {}
+    groups: dict[object, list[tuple[torch.Tensor, torch.Tensor]]] = {}
     for target, source in pairs:
-        groups.setdefault(
-            (target.dtype, source.dtype, target.stride() == source.stride()), []
-        ).append((target, source))
+        kind = target.dtype, source.dtype, target.stride() == source.stride()
+        groups.setdefault(kind, []).append((target, source))
     for group in groups.values():
         operation(*zip(*group))
 
@@ -125,7 +122,8 @@ class State:
     def _gather(self) -> None:
         copies = []
         for variable, view in self.views.items():
-            if (value := variable.get()) is None or value.shape != view.shape:
+            value = variable.get()
+            if value is None or value.shape != view.shape:
                 raise LockstepError(
                     f"'{variable.name}' changed its shape", "register a cache with persistent=False"
                 )
@@ -148,7 +146,9 @@ class State:
         self.words.copy_((words[self.split :] / words[-1]).round_())
         copies = []
         for variable, view in self.views.items():
-            if variable.in_place and (tensor := variable.get()).grad_fn is None:
+            if not variable.in_place:
+                variable.set(view)
+            elif (tensor := variable.get()).grad_fn is None:
                 copies.append((tensor, view))
             else:
                 variable.set(view)

@@ -34,9 +34,9 @@ class Copies:
         self.calls += 1
         if not self.watching or self.calls & (self.calls - 1):
             return
-        if changed := [
-            name for name, each in self._search().items() if not same(each, self.initial.get(name))
-        ]:
+        copies = self._search()
+        changed = [name for name, each in copies.items() if not same(each, self.initial.get(name))]
+        if changed:
             self.watching = False
             warn_at_once(
                 f"a resume will lose the copy of the weights in {listing(changed)}, which changes "

@@ -132,7 +132,8 @@ class OptimizerObjects:
         others: Attributes = {path: {} for path in self.members}
         for path, member in self.members.items():
             for name, value in vars(member).items():
-                if name not in TABLES and (text := text_of(value)) is not None:
+                text = None if name in TABLES else text_of(value)
+                if text is not None:
                     if text != self.initial.get(path, {}).get(name):
                         scalars[path][name] = value
                 elif path.partition(".")[0] in self.foreign:

@@ -34,9 +34,9 @@ def checksum(tensor: torch.Tensor | None) -> object:
 def tensor_stamp(value: object) -> object:
     """Changes with assignments and in-place operations, other than through .data. Does not read
     device memory."""
-    return id(value), isinstance(value, torch.Tensor) and not value.is_inference() and version_of(
-        value
-    )
+    if isinstance(value, torch.Tensor) and not value.is_inference():
+        return id(value), version_of(value)
+    return id(value), False
 
 
 def stamp(variable: Variable) -> object:
@@ -70,7 +70,8 @@ class Unsaved:
             del self.stamps[variable]
         if not all(map(operator.is_, map(dict.get, self.owners, self.keys), self.values)):
             for variable, before in zip(self.numbers, self.values):
-                if not isinstance(now := stamp(variable), (int, float)) or now != before:
+                now = stamp(variable)
+                if not isinstance(now, (int, float)) or now != before:
                     written.append(variable)
             self._watch_numbers([each for each in self.numbers if each not in written])
         self._check([each for each in written if each in self.checksums])

@@ -56,9 +56,8 @@ class UserObjects:
         files = self.script.search_roots()
         modules = {each.__name__ for each in files.values()}
         count = len(self.found)
-        for find in self.search.numbers(files, skip=self.layers.values()) + self.search.numbers(
-            self.layers
-        ):
+        in_files = self.search.numbers(files, skip=self.layers.values())
+        for find in in_files + self.search.numbers(self.layers):
             place = id(find.holder), find.key
             if is_number(find.value) and place not in self.known and find.path not in self.paths:
                 self.known.add(place)
@@ -97,13 +96,8 @@ def is_shallow(find: Find, modules: set[str]) -> bool:
         return isinstance(root.value, ModuleType) and len(members) == 1
     owner = members[0].value
     own = getattr(owner, "__module__", None) in modules or isinstance(owner, SimpleNamespace)
-    container = (
-        owner
-        if isinstance(owner, (dict, list))
-        else getattr(owner, "__dict__", None)
-        if own
-        else None
-    )
+    attributes = getattr(owner, "__dict__", None) if own else None
+    container = owner if isinstance(owner, (dict, list)) else attributes
     is_plain = find.holder is container and type(container) in (dict, list)
     return is_plain and len(find.holder) <= MOST_SHALLOW_ITEMS and isinstance(find.key, (str, int))
 

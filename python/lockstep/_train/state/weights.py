@@ -18,7 +18,7 @@ from ..._base.torch_private import EXTRA_STATE
 from ..model import plain_name
 from .buffers import SHARE
 from .constants import FINGERPRINTS, changed, name_key
-from .variables import BITS, GLOBAL, variables_of
+from .variables import BITS, GLOBAL, Variable, variables_of
 
 PYTORCH_FORMATS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt")
 FINAL_CHANGES = "after-training.pt"  # in the run directory
@@ -91,7 +91,10 @@ def final_changes(path: Path) -> dict[str, torch.Tensor]:
 
 
 def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = "") -> None:
-    """`mismatch` and `prefix` are the settings init.mismatch and init.prefix."""
+    """Loads the weights at `path` into the model, and raises if too many of them do not match.
+
+    `mismatch` and `prefix` are the settings init.mismatch and init.prefix.
+    """
     prefix = prefix and prefix.removesuffix(".") + "."
     saved = {
         plain_name(name).replace("%2F", "/"): value for name, value in read(path, prefix).items()
@@ -100,10 +103,29 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
     saved = {name: value for name, value in saved.items() if not name.startswith(GLOBAL)}
     supplied = load_checkpoint_extras(model, saved, path, strict=mismatch == "refuse")
     state = model.state_dict(keep_vars=True)
-    described = tuple(
-        plain_name(name) + "." for name, value in state.items() if is_description(name, value)
-    )
     saved = without_prefix(saved, {plain_name(name) for name in state}, plain_name(prefix))
+    fitting, unfit = take_fitting(saved, state)
+    missing = missing_entries(model, state, fitting, supplied, path)
+    parts = (
+        ("missing or mismatched", missing),
+        ("other shapes in the file", unfit),
+        ("unexpected", unexpected_entries(saved, state)),
+    )
+    if problems := "; ".join(f"{kind}: {listing(names)}" for kind, names in parts if names):
+        has_match = any(map(torch.is_tensor, fitting.values()))
+        if not (tolerated(mismatch, missing, model, len(state)) and has_match):
+            advice = "check the model and init.prefix, or set init.mismatch=new_slots"
+            hint = SAME_MODEL if mismatch == "refuse" else advice
+            raise LockstepError(f"'{path}' does not match the model: {problems}", hint, CHECKPOINT)
+        note(
+            f"weights of '{path}': parameters without a match keep their initial values; {problems}"
+        )
+    model.load_state_dict({**state, **fitting}, strict=False)
+
+
+def take_fitting(saved: dict[str, Any], state: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """Removes from `saved` the entries that the model's `state` has too. Returns those that can be
+    loaded, and the name and shape of each one whose shape differs."""
     fitting, unfit = {}, []
     for name, target in state.items():
         if (value := saved.pop(plain_name(name), None)) is None:
@@ -117,6 +139,14 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
                 unfit.append(f"{name} {list(value.shape)}")
                 continue
         fitting[name] = value
+    return fitting, unfit
+
+
+def missing_entries(
+    model: nn.Module, state: dict[str, Any], fitting: dict[str, Any], supplied: set[str], path: str
+) -> list[str]:
+    """Returns the required entries of the model's `state` that are neither `fitting` nor already
+    `supplied`. A tied tensor needs to be loaded under only one of its names."""
     loaded = {
         id(value)
         for name, value in state.items()
@@ -124,32 +154,23 @@ def load(model: nn.Module, path: str, mismatch: str = "refuse", prefix: str = ""
     }
     if not path.endswith(PYTORCH_FORMATS):
         loaded |= computed_entries(model, state)
-    missing = [
+    return [
         name
         for name, value in state.items()
         if id(value) not in loaded and not is_optional(name, value)
     ]
-    extra = [
+
+
+def unexpected_entries(unused: dict[str, Any], state: dict[str, Any]) -> list[str]:
+    """Returns the names in `unused`, except for descriptions and the tensors inside of them."""
+    described = tuple(
+        plain_name(name) + "." for name, value in state.items() if is_description(name, value)
+    )
+    return [
         name
-        for name, value in saved.items()
+        for name, value in unused.items()
         if not (is_description(name, value) or name.startswith(described))
     ]
-    parts = (
-        ("missing or mismatched", missing),
-        ("other shapes in the file", unfit),
-        ("unexpected", extra),
-    )
-    if problems := "; ".join(f"{kind}: {listing(names)}" for kind, names in parts if names):
-        if not tolerated(mismatch, missing, model, len(state)) or not any(
-            map(torch.is_tensor, fitting.values())
-        ):
-            advice = "check the model and init.prefix, or set init.mismatch=new_slots"
-            hint = SAME_MODEL if mismatch == "refuse" else advice
-            raise LockstepError(f"'{path}' does not match the model: {problems}", hint, CHECKPOINT)
-        note(
-            f"weights of '{path}': parameters without a match keep their initial values; {problems}"
-        )
-    model.load_state_dict({**state, **fitting}, strict=False)
 
 
 def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
@@ -204,8 +225,10 @@ def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict
 def load_checkpoint_extras(
     model: nn.Module, saved: dict[str, Any], path: str, strict: bool
 ) -> set[str]:
-    """Takes from `saved` what only a checkpoint has. Returns the names of the variables that need
-    nothing more."""
+    """Removes from `saved` what only Lockstep's checkpoints have, and applies it to the model.
+
+    Returns the names of the variables that are restored, or that are constant and unchanged.
+    """
     share = saved.pop(SHARE, None)
     fingerprints = saved.pop(FINGERPRINTS, None)
     keys = set() if fingerprints is None else set(fingerprints[:, 0].tolist())
@@ -217,25 +240,33 @@ def load_checkpoint_extras(
             if variable.in_place and saved[name + BITS].numel() != (current.nbytes + 1) // 2:
                 continue
             variable.set_words(saved.pop(name + BITS) / share)
-        elif name in saved and variable.in_place and (current is None or not variable.persistent):
+        elif name in saved:
+            if not variable.in_place or is_in_state_dict(variable, current):
+                continue  # load_state_dict() loads it
             variable.set(saved.pop(name))
-        elif (
-            name not in saved
-            and current is not None
-            and variable.persistent
-            and name_key(variable) in keys
-        ):
+        elif is_in_state_dict(variable, current) and name_key(variable) in keys:
             constants.append(variable)
         else:
             continue
         supplied.add(name)
-    if constants and (names := changed(constants, fingerprints)):
+    check_constants(constants, fingerprints, path, expected=len(keys) if strict else 0)
+    return supplied
+
+
+def is_in_state_dict(variable: Variable, value: torch.Tensor | None) -> bool:
+    return value is not None and variable.persistent
+
+
+def check_constants(constants: list[Variable], fingerprints: Any, path: str, expected: int) -> None:
+    """Raises if the model's constant tensors differ from the fingerprints in the checkpoint at
+    `path`, or if there are fewer than `expected`."""
+    names = changed(constants, fingerprints) if constants else []
+    if names:
         raise other_constants(names, f"'{path}'")
-    if strict and len(constants) < len(keys):
+    if len(constants) < expected:
         raise LockstepError(
             f"'{path}' was trained with frozen tensors that the model lacks", SAME_MODEL, CHECKPOINT
         )
-    return supplied
 
 
 def other_constants(names: list[str], origin: str) -> LockstepError:
