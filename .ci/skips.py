@@ -46,7 +46,7 @@ def skips(lines: list[str]) -> Iterator[str]:
 
 
 def expected(stage: str) -> list[str]:
-    """The patterns that apply to this stage on this machine."""
+    """Returns the patterns of the skips that are expected in this stage on this machine."""
     patterns = []
     here = Path(__file__).resolve().parent
     for line in (here / "expected-skips").read_text().splitlines():

@@ -45,8 +45,7 @@ def text_of(path: str) -> str:
 
 @cache
 def includes(path: str) -> list[str]:
-    """The files of the source tree that a file includes directly. Unity sources use absolute
-    paths."""
+    """Returns the files of the source tree that a file includes directly."""
     names = re.findall(r'# *include ["<](.+?)[">]', text_of(path))
     bases = os.path.dirname(path), ".", "include"
     candidates = {os.path.relpath(os.path.join(base, name)) for name in names for base in bases}
@@ -63,10 +62,11 @@ def with_includes(source: str) -> set[str]:
 
 
 def added_lines(commit: str) -> Lines:
-    """Added lines that contain code. A moved file keeps its old lines."""
+    """Returns the lines with code that were added since a commit. A moved file keeps its old
+    lines."""
     added: Lines = {}
     name, number = "", 0
-    # those are C, which needs typedef and (void)
+    # The headers in include/ are left out, because they are C, which needs typedef and (void).
     paths = "*.cpp", "*.h", "*.hpp", "*.cu", "*.cuh", ":!include/*.h"
     options = "-U0", "--find-renames=30%", "-l0", "--no-color", "--no-prefix"
     diff = output_of("git", "diff", *options, commit, "--", *paths)
@@ -97,7 +97,8 @@ def units_of(build: str) -> Iterator[Unit]:
 
 
 def file_read(unit: Unit, name: str) -> str:
-    """The file that the compiler reads for `name`: its translation, if the build has one."""
+    """Returns the file that the compiler reads for `name`: its translation, if the build has
+    one."""
     translated = f"{unit.build}/translated/{name}{'.cpp' if name.endswith('.cu') else ''}"
     return os.path.abspath(translated if os.path.exists(translated) else name)
 
@@ -118,11 +119,11 @@ def fewest_units(build: str, wanted: set[str]) -> Iterator[tuple[Unit, set[str]]
 
 
 def compiled_lines(unit: Unit, wanted: Lines) -> Lines:
-    """Those that the preprocessor keeps. A translation has other line numbers, so it counts as a
-    whole."""
+    """Returns the wanted lines that the preprocessor keeps. A translated file has other line
+    numbers, so all its lines count."""
     if not any(re.search(r"^\s*#\s*if", text_of(name), re.MULTILINE) for name in wanted):
         return wanted
-    # OpenMP's pragmas would shift the line numbers
+    # OpenMP is turned off, because its pragmas would shift the line numbers.
     options = "-E", "-fdirectives-only", "-dI", "-fno-openmp"
     text = output_of(*unit.command, *options, unit.source, cwd=unit.directory)
     pieces = re.split(r'^# (\d+) "(.*)".*\n', text, flags=re.MULTILINE)
@@ -162,7 +163,7 @@ def line_filter(unit: Unit, name: str, lines: set[int]) -> dict[str, object]:
 def check(unit: Unit, lines: Lines) -> bool:
     """Prints the findings, and returns whether there were none."""
     ranges = [line_filter(unit, name, numbers) for name, numbers in lines.items()]
-    # OpenMP's is part of each compiler
+    # Clang needs the headers of GCC too, because each compiler ships its own omp.h.
     gcc_headers = output_of(unit.command[0], "-print-file-name=include").strip()
     options = [
         "--quiet",

@@ -44,7 +44,7 @@ ROWS = {
 
 
 def average_precision(options: argparse.Namespace, name: str, seed: int) -> float:
-    """At IoU 0.5, of the last weights."""
+    """Trains one row with one seed, and returns the AP of its last weights at IoU 0.5."""
     row, run = ROWS[name], options.folder / f"{name}-{seed}"
     data = getattr(options, row.data)
     settings = [

@@ -124,7 +124,8 @@ class Case:
                 )
 
     def compare(self, mode: str, hosts: int) -> tuple[float, float, float, float]:
-        """The measured step time, and the forecast with its lower and upper bound, in ms."""
+        """Returns the measured step time, and the forecast with its lower and upper bound, in
+        ms."""
         steps = [line["step_ms"] for line in lines_of(self.folder / f"{mode}-{hosts}", "step")][
             WARM_UP:
         ]

@@ -25,6 +25,8 @@ INPUTS = "images", "images.zip", "images.tar"
 
 
 def png() -> bytes:
+    """Returns a PNG file with SIZE x SIZE random pixels."""
+
     def chunk(kind: bytes, body: bytes) -> bytes:
         return (
             struct.pack(">I", len(body)) + kind + body + struct.pack(">I", zlib.crc32(kind + body))
@@ -36,6 +38,7 @@ def png() -> bytes:
 
 
 def write_inputs(directory: Path, count: int) -> None:
+    """Writes the same random images as a directory, a ZIP file and a tar file."""
     for number in range(CLASSES):
         (directory / f"images/{number}").mkdir(parents=True)
     with (
@@ -51,8 +54,10 @@ def write_inputs(directory: Path, count: int) -> None:
 
 
 def measure(lockstep: str, source: Path) -> tuple[float, float]:
-    """Seconds, and the peak in MiB. A forked process would inherit the peak of this one, so /proc
-    is polled."""
+    """Imports the images, and returns the seconds and the peak memory in MiB.
+
+    It polls /proc, because the ru_maxrss of a forked process would include the peak of this one.
+    """
     (output := source.with_name("out.h5")).unlink(missing_ok=True)
     command = [
         lockstep,

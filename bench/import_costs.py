@@ -165,7 +165,7 @@ IMPORTS: dict[str, tuple[str, Maker]] = {
 
 
 def measure(program: pathlib.Path, name: str, factor: float) -> tuple[float, float, float]:
-    """MB of input, seconds, and peak MB of memory of one import."""
+    """Runs one import, and returns the MB of input, the seconds, and the peak memory in MB."""
     with tempfile.TemporaryDirectory() as folder:
         # Inputs are made by another process: Linux counts the memory of the process that starts a
         # program as its own.

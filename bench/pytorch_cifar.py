@@ -21,7 +21,7 @@ GROUPS, SHIFT = (64, 256, 256), 2
 
 
 def convolution(inputs: int, outputs: int) -> nn.Conv2d:
-    """Three by three, the first outputs a copy of the inputs."""
+    """Returns a 3 x 3 convolution whose first outputs start as a copy of its inputs."""
     layer = nn.Conv2d(inputs, outputs, 3, padding="same", bias=False)
     with torch.no_grad():
         nn.init.dirac_(layer.weight[:inputs])
@@ -93,7 +93,7 @@ def moved(padded: torch.Tensor) -> torch.Tensor:
 
 
 def accuracy(network: nn.Module, images: torch.Tensor, labels: torch.Tensor) -> float:
-    """Of the mean scores of six views."""
+    """Returns the accuracy of the mean scores over six views of each image."""
     padded = F.pad(images, (1,) * 4, "reflect")
     shifted = [
         images,
@@ -161,7 +161,7 @@ def optimizers(words: argparse.Namespace, network: Network, steps: int) -> list[
     first, last = network.whiten.bias, network.head.weight
     if words.optimizer == "muon":
         muon = Muon(filters, 0.24, 0.6)
-        rate = 1.5 / words.batch  # of a sum over the batch
+        rate = 1.5 / words.batch  # the loss is a sum over the batch
         sgd = torch.optim.SGD(
             [{"params": [first, *biases], "lr": rate * 64}, {"params": [last], "lr": rate}],
             momentum=0.85,
@@ -176,7 +176,7 @@ def optimizers(words: argparse.Namespace, network: Network, steps: int) -> list[
                 for each in (muon, sgd)
             ),
         ]
-    # of a sum over the batch: the published ones are of 1024 samples
+    # The loss is a sum over the batch, and the published values are for 1024 samples.
     rate, decay = 11.5 / 7851, 0.0153 / 11.5 * words.batch
     sgd = torch.optim.SGD(
         [
@@ -200,7 +200,7 @@ def optimizers(words: argparse.Namespace, network: Network, steps: int) -> list[
 def train(
     words: argparse.Namespace, network: Network, images: torch.Tensor, labels: torch.Tensor
 ) -> None:
-    """All epochs."""
+    """Trains the network for all epochs."""
     steps_an_epoch = len(images) // words.batch
     moving = optimizers(words, network, steps_an_epoch * words.epochs)
     network.train()
@@ -220,7 +220,7 @@ def train(
 
 
 def main() -> None:
-    """Runs after a first one that compiles."""
+    """Times the runs, after a first run that compiles."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

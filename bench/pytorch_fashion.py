@@ -46,7 +46,7 @@ def load(file: str, split: str) -> tuple[torch.Tensor, torch.Tensor]:
 
 
 def accuracy(model: nn.Module, images: torch.Tensor, labels: torch.Tensor) -> float:
-    """Of all ranks' images."""
+    """Collective. Returns the accuracy on all images, of which each rank evaluates a part."""
     rank, ranks = dist.get_rank(), dist.get_world_size()
     model.eval()
     with torch.no_grad():
@@ -70,7 +70,7 @@ def step(
 
 
 def rate(at: int, steps: int) -> float:
-    """Of step `at`: linear warm-up, then half a cosine."""
+    """Returns the learning rate of step `at`: a linear warm-up, then half a cosine."""
     return PEAK * (
         at / WARM_UP
         if at < WARM_UP
@@ -79,7 +79,7 @@ def rate(at: int, steps: int) -> float:
 
 
 def main() -> None:
-    """A training up to the target."""
+    """Trains until the target accuracy is reached."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

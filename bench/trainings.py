@@ -8,12 +8,12 @@ from typing import Any
 
 
 def sets(settings: list[str]) -> list[str]:
-    """Options of the command line."""
+    """Returns the command-line options for these settings."""
     return [word for setting in settings for word in ("--set", setting)]
 
 
 def lines_of(run: pathlib.Path, event: str) -> list[dict[str, Any]]:
-    """What a training has logged up to here; its last line may be half written."""
+    """Returns a run's logged events of one kind. It skips the last line if that is half written."""
     log = run / "metrics.jsonl"
     whole = log.read_text().split("\n")[:-1] if log.exists() else []
     return [line for line in map(json.loads, whole) if line["event"] == event]

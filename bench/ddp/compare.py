@@ -27,7 +27,8 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 ON_LINK = "LOCKSTEP_SLOW_LINK" in os.environ
 TURN = 5  # as in net.py
-# turns after the first, which covers Lockstep's trial passes and DDP's rebuilding of buckets
+# These turns are not timed. They follow a first one, which covers Lockstep's trial passes and DDP's
+# rebuilding of buckets.
 WARM_UP = 1
 MODELS = {"resnet18": (16, "sgd", 1e-5), "llama": (4, "adamw", 5e-4)}
 
@@ -41,7 +42,7 @@ VARIANTS: dict[str, Any] = {
 if ON_LINK:
     VARIANTS |= {
         "DDP, fp16 hook": {"bucket": 4, "hook": "fp16"},
-        # one bucket keeps its all-reduces in order
+        # A single bucket keeps the hook's all-reduces in order.
         "DDP, PowerSGD hook": {"bucket": 100, "hook": "powersgd"},
         "Lockstep, int8": ["compress=int8"],
         "Lockstep, PowerSGD": [
@@ -126,7 +127,8 @@ class Job:
         return [json.loads(self.pipes[f"report-{rank}"].readline()) for rank in range(2)]
 
     def take_turn(self) -> None:
-        """A step lasts as long as on its slower rank. The first one of a turn has cold caches."""
+        """Times one turn. A step lasts as long as on its slower rank, and the first, with cold
+        caches, is left out."""
         self.times.append(statistics.mean(list(map(max, *self.ask(b"go\n")))[1:]))
 
 

@@ -36,7 +36,7 @@ def make_step(variant: str, layers: int, width: int) -> Callable[[], None]:
     ]
     model: torch.nn.Module = torch.nn.Sequential(*blocks)
     for each in model.parameters():
-        # orthogonal weights keep the gradients from becoming denormal, which is slow
+        # Orthogonal weights keep the gradients from becoming denormal, which is slow.
         torch.nn.init.orthogonal_(each) if each.ndim == 2 else torch.nn.init.zeros_(each)
     optimizer: torch.optim.Optimizer = torch.optim.SGD(model.parameters(), 1e-3)
     if variant.startswith("DDP"):
@@ -56,8 +56,8 @@ def make_step(variant: str, layers: int, width: int) -> Callable[[], None]:
 
 
 def take_turn(step: Callable[[], None], steps: int) -> tuple[float, float]:
-    """Milliseconds per step: elapsed on the slowest rank, and CPU time of all threads as the mean
-    over the ranks."""
+    """Returns the milliseconds per step: the elapsed time of the slowest rank, and the ranks' mean
+    CPU time."""
     step()  # warms the caches and aligns the ranks
     start = time.perf_counter(), time.process_time()
     for _ in range(steps):

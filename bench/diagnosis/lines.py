@@ -38,7 +38,8 @@ TRAINING = (
 
 @functools.lru_cache(maxsize=None)
 def run(program: str, python: str, file: Path, cause: str) -> tuple[float, dict[str, Any]]:
-    """A time that is proportional to that of a step, and the verdict."""
+    """Runs a file with a cause. Returns a time that is proportional to the step time, and the
+    verdict."""
     arguments = ["run", "-n", "2", "--python", python, "--run-dir", "run", str(file), cause]
     if file == NET:
         settings = [
@@ -59,6 +60,8 @@ def run(program: str, python: str, file: Path, cause: str) -> tuple[float, dict[
 
 
 def check(program: str, python: str, cause: str) -> bool:
+    """Prints and returns whether the verdict names the slow line of this cause, and predicts its
+    gain."""
     file = CASES[cause]
     (number,) = [
         at

@@ -52,12 +52,14 @@ class Shards(IterableDataset[torch.Tensor]):
 
 
 def produce() -> None:
+    """Fills the prefetch queue more slowly than the steps empty it."""
     while True:
         time.sleep(0.09)
         prefetched.put(None)
 
 
 def tokenize(seconds: float) -> None:
+    """Keeps the interpreter busy for this long, like a slow loop in Python."""
     end = time.perf_counter() + seconds
     any(time.perf_counter() > end for _ in iter(int, 1))  # slow: python_loop
 
@@ -70,6 +72,7 @@ def before_forward() -> None:
 
 
 def after_step(step: int) -> None:
+    """Runs the slow line of the causes that follow the optimizer's step."""
     if CAUSE == "subprocess":
         subprocess.run(["sleep", "0.04"], check=True)  # slow: subprocess
     if CAUSE == "holds_gil" and step % 5 == 0:

@@ -45,7 +45,7 @@ REMOVED = {"threads": "one_thread", "one_worker": "four_workers"}  # otherwise "
 def run(
     program: str, python: str, ranks: int, framework: str, cause: str
 ) -> tuple[float, dict[str, Any]]:
-    """The time of the steps by the script's own clock, and the verdict."""
+    """Runs job.py, and returns the time of its steps by its own clock, and the verdict."""
     with tempfile.TemporaryDirectory() as directory:
         command = [
             program,

@@ -21,7 +21,7 @@ import time
 
 LAYERS, WIDTH = 12, 2048
 WARM_UP_STEPS = 4
-# The compressor under `lockstep run`, or the hook under torchrun.
+# Each variant is a compressor for `lockstep run`, or else a hook for torchrun.
 VARIANTS = {
     "DDP": ("", "none"),
     "DDP with fp16_compress_hook": ("", "fp16"),
@@ -30,6 +30,8 @@ VARIANTS = {
 
 
 def train(options: argparse.Namespace) -> None:
+    """Trains as one rank of a variant. Rank 0 prints the step times and the simulator's
+    counters."""
     import simulated_gpu as gpu
     import torch
     import torch.distributed as dist
@@ -71,6 +73,7 @@ def train(options: argparse.Namespace) -> None:
 
 
 def compare(options: argparse.Namespace) -> None:
+    """Starts this script once per variant, and prints a Markdown table of the results."""
     print(
         "| | step, ms (least to most) | relative | MB sent | kernels | host waits | bytes to the "
         "host |\n" + "|---" * 7 + "|"

@@ -29,6 +29,7 @@ COUNTERS = "host_waits", "pacing_waits", "bytes_to_host", "kernels", "events"
 
 
 def commands(lockstep: str, name: str, directory: Path) -> dict[str, list[str]]:
+    """Returns the three commands that train the model `name`, by their labels in the table."""
     script = [str(JOB), name, str(BATCH), "eager", "0", str(LOG_EVERY)]
     settings = {
         "model.torch.args": json.dumps({"name": name, "tiny": False}),
@@ -82,7 +83,8 @@ class Job:
         self.turns: list[dict[str, float]] = []
 
     def take_turn(self) -> None:
-        """Keeps the larger value of the two ranks."""
+        """Lets the ranks run one turn, and records the larger of their values for each
+        measurement."""
         for rank in self.ranks:
             rank.send(b"1")
         reports = [json.loads(rank.recv(4096)) for rank in self.ranks]
@@ -98,6 +100,7 @@ def kill(pid: int) -> None:
 
 
 def measure(lockstep: str, name: str, turns: int) -> None:
+    """Prints the table's rows for one model. The jobs' order alternates between turns."""
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         named = commands(lockstep, name, Path(directory))
         jobs = {

@@ -120,13 +120,13 @@ class Job:
         with contextlib.suppress(ChildProcessError):
             while self._next(60)[1] < resumed:
                 pass
-            # by now the queues of batches and kernels are as in steady state
+            # After one more log line, the queues of batches and kernels are in their steady state.
             first = last = self._next(60)
             while last[1] - first[1] < seconds:
                 last = self._next(60)
             self.step_ms.append(1000 * (last[1] - first[1]) / (last[0] - first[0]))
         self._signal(signal.SIGSTOP)
-        # the GPU finishes the enqueued steps
+        # The GPU must finish the enqueued steps before the next job is timed.
         time.sleep(min(0.5, 0.002 * max(self.step_ms, default=0)))
 
     def end(self) -> None:

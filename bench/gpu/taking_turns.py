@@ -18,7 +18,7 @@ import torch
 import workloads
 from workloads import dataset as dataset, model as model
 
-WARM_UP = 20  # calls, which include Lockstep's trial passes
+WARM_UP = 20  # calls of loss(), including Lockstep's trial passes
 STEPS_PER_TURN = 10
 
 
@@ -32,6 +32,8 @@ class Turns:
         self.connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
     def begin_step(self) -> None:
+        """Records the start of a step. At the end of a turn, it reports and waits for the next
+        turn."""
         self.calls += 1
         self.starts.append(time.perf_counter())
         if self.calls < WARM_UP or (self.calls - WARM_UP) % STEPS_PER_TURN:
@@ -42,7 +44,7 @@ class Turns:
             name: count / STEPS_PER_TURN
             for name, count in simulated_gpu.counters(self.counters).items()
         }
-        # the first step has cold caches
+        # The first step of a turn is left out, because its caches are cold.
         step_ms = 1e3 * (self.starts[-1] - self.starts[1]) / (len(self.starts) - 2)
         self.connection.send(json.dumps({"step_ms": step_ms, **counted}).encode())
         self.connection.recv(1)

@@ -37,7 +37,8 @@ def rows_of(phase: str, output: str) -> list[dict[str, Any]]:
 
 
 def measure(program: str, ranks: int, mpiexec: str, jobs: list[str]) -> Phases:
-    """The maximum of each quantity over all ranks, which are threads if `mpiexec` is empty."""
+    """Runs the jobs, and returns the maximum of each quantity over the ranks, by phase. The ranks
+    are threads if `mpiexec` is empty."""
     phases: Phases = {}
     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
     with tempfile.TemporaryDirectory() as directory:
@@ -84,8 +85,10 @@ def print_table(results: dict[str, Phases]) -> None:
 
 
 def violations(small: Phases, large: Phases) -> list[str]:
-    """From 8 to 64 ranks a logarithm doubles. Each added rank may also cost a few words per
-    collective."""
+    """Returns the quantities that grow too much from 8 ranks (`small`) to 64 (`large`).
+
+    Over that range a logarithm doubles. Each added rank may also cost a few words per collective.
+    """
     added = 64 - 8
     found = []
     for phase, before in small.items():

@@ -14,7 +14,7 @@ class Row:
 # Over a whole run, int4 sends the fewest bytes at default settings: the stronger compressors have a
 # warm-up.
 INT4 = "compress.name=int4"
-# as the recipe's AdamW
+# Muon gets the weight decay and beta2 of the recipe's AdamW.
 MUON = ["optimizer.name=muon", "optimizer.muon.weight_decay=0.1", "optimizer.muon.beta2=0.99"]
 MULOCO = [
     *MUON,

@@ -28,7 +28,8 @@ MPI = {
 
 @dataclasses.dataclass(frozen=True)
 class Runs:
-    """Another program or dataset needs another folder."""
+    """Starts runs and caches their results in `folder`. Another program or dataset needs another
+    folder."""
 
     program: pathlib.Path
     data: pathlib.Path

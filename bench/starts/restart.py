@@ -46,16 +46,19 @@ class Start(NamedTuple):
 
 
 def busy_s() -> float:
+    """Returns the CPU seconds that the whole machine has been busy since it booted."""
     user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
     return (user + nice + system) / os.sysconf("SC_CLK_TCK")
 
 
 def children_s() -> float:
+    """Returns the CPU seconds of all child processes that have ended."""
     return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
 
 @contextlib.contextmanager
 def mounted(work: Path, delay_ms: float) -> Iterator[Path]:
+    """Mounts slow_fs with this delay per call, and yields the mount point."""
     point = work / "mount"
     server = subprocess.Popen(
         [work / "slow_fs", work / "served", point, str(round(1000 * delay_ms)), work / "counters"]
@@ -67,11 +70,13 @@ def mounted(work: Path, delay_ms: float) -> Iterator[Path]:
             time.sleep(0.05)
         yield point
     finally:
-        server.terminate()  # it unmounts
+        server.terminate()  # the server unmounts when it ends
         server.wait()
 
 
 def start(name: str, top: Path, work: Path, options: argparse.Namespace) -> Start:
+    """Runs train.py with the launcher `name` from the file system at `top`, and returns the
+    measurements."""
     python, ranks = top / "environment/bin/python3", str(options.ranks)
     command: list[str | Path] = [top / "lockstep/lockstep", "run", "-n", ranks, "--python", python]
     if name == TORCHRUN:
@@ -126,6 +131,7 @@ def report(title: str, starts: dict[str, list[Start]]) -> None:
 
 
 def prepare(work: Path, program: Path) -> None:
+    """Builds slow_fs, and links the environment and Lockstep into the directory that it serves."""
     flags = subprocess.check_output(
         ["pkg-config", "--cflags", "--libs", "fuse3"], text=True
     ).split()
@@ -150,7 +156,7 @@ def main() -> None:
         work = Path(directory)
         prepare(work, options.program)
         few = argparse.Namespace(ranks=2)
-        # writes the .pyc files, and fills the page cache
+        # This first start writes the .pyc files, and fills the page cache.
         start(TORCHRUN, work / "served", work, few)
         for is_slow, names in (True, [LATER, TORCHRUN]), (False, [LATER, TORCHRUN, PLAIN]):
             if options.only == ("local" if is_slow else "fuse"):

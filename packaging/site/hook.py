@@ -44,7 +44,8 @@ def is_text(path: Path) -> bool:
 
 
 def listing(root: Path, name: str) -> str:
-    """A directory as a page. Its links are relative to the parent directory, where the page is."""
+    """Returns a page that lists a directory. Its links are relative to the parent, where the page
+    is."""
     entries = sorted(each for each in (root / name).iterdir() if each.name not in NOT_LISTED)
     links = []
     for each in entries:
@@ -54,6 +55,8 @@ def listing(root: Path, name: str) -> str:
 
 
 def source_page(root: Path, name: str) -> str:
+    """Returns a page that shows a file as a code block, with a fence that the file does not
+    contain."""
     path = root / name
     text = path.read_text(encoding="utf-8", errors="replace")
     fence = "`" * max(map(len, ["``", *re.findall("`+", text)])) + "`"
@@ -97,8 +100,10 @@ class Site:
         return uri
 
     def convert(self, markdown: str, name: str, uri: str) -> str:
-        """Links without a target in the repository stay as they are, so that MkDocs reports
-        them."""
+        """Returns the Markdown of the file `name` with links that work at `uri` in the site.
+
+        Links without a target in the repository stay as they are, so that MkDocs reports them.
+        """
 
         def replace(match: re.Match[str]) -> str:
             if match["nested"]:
@@ -111,7 +116,7 @@ class Site:
             if target == "." or target.startswith(("..", "/")) or not (self.root / target).exists():
                 return match[0]
             link = posixpath.relpath(self.add(target), posixpath.dirname(uri) or ".")
-            # source pages have no line anchors
+            # Only Markdown pages keep their anchors, because source pages have no line anchors.
             anchor = match["anchor"] if target.endswith(".md") else ""
             return f"{match['opening']}{quote(link)}{anchor or ''}"
 
@@ -119,7 +124,8 @@ class Site:
 
 
 def github_anchors() -> Callable[[str, str], str]:
-    """The `slugify` function for one page. Repeated anchors end with -1, -2, ..."""
+    """Returns a `slugify` function for one page. Repeated anchors end with -1, -2, ..., as on
+    GitHub."""
     used: set[str] = set()
 
     def slugify(title: str, separator: str) -> str:
@@ -135,6 +141,8 @@ def github_anchors() -> Callable[[str, str], str]:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
+    """Converts the links of all pages, and adds the files that they lead to. MkDocs calls it
+    once."""
     site = Site(files, config)
     for page in list(files.documentation_pages()):
         page.content_string = site.convert(page.content_string, DOCS + page.src_uri, page.src_uri)
@@ -144,5 +152,6 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, config: MkDocsConfig, **_: object) -> str:
+    """Gives each page its own set of anchors. MkDocs calls it before it renders the page."""
     config.mdx_configs["toc"]["slugify"] = github_anchors()
     return markdown

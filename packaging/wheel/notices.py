@@ -44,8 +44,7 @@ def licence_files(package: Package, conda: Path, packages: dict[str, Package]) -
 
 
 def write_stb_notice(conda: Path, directory: Path) -> str:
-    """Its header starts with the version and ends with the licence. Returns its line of the
-    index."""
+    """Copies the licence from the end of stb's header, and returns stb's line of the index."""
     header = (conda / "include/stb/stb_image.h").read_text(encoding="utf-8")
     (directory / "stb").mkdir()
     (directory / "stb/LICENSE").write_text(
@@ -56,7 +55,8 @@ def write_stb_notice(conda: Path, directory: Path) -> str:
 
 
 def write_notices(libraries: list[Path], conda: Path, directory: Path) -> None:
-    """The index has one line per package: its name, version, licence and libraries."""
+    """Copies the licences, and writes an index with each package's name, version, licence and
+    libraries."""
     records = (
         json.loads(file.read_text(encoding="utf-8")) for file in conda.glob("conda-meta/*.json")
     )

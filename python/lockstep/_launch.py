@@ -17,6 +17,7 @@ import time
 
 
 def is_rank_zero() -> bool:
+    """Returns whether the launcher's variables name this process rank 0, or are not set."""
     ranks = [
         os.environ.get(name)
         for name in ("OMPI_COMM_WORLD_RANK", "PMIX_RANK", "PMI_RANK", "SLURM_PROCID")
@@ -25,13 +26,14 @@ def is_rank_zero() -> bool:
 
 
 def overwrite(path: str, text: str) -> None:
-    """In place, which needs no free space."""
+    """Replaces the contents of a file in place, which needs no free space."""
     with open(path, "r+") as file:
         file.write(text)
         file.truncate()
 
 
 def reject(problem: str, hint: str) -> None:
+    """Prints a config error, records it for the launcher and the run, and exits with code 2."""
     if not is_rank_zero():
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         time.sleep(4)  # if rank 0 has the same problem, the launcher ends this rank first
@@ -43,7 +45,8 @@ def reject(problem: str, hint: str) -> None:
         "error": problem,
         "hint": hint,
     }
-    # As cli/dispatch.cpp does. The library cannot be used, because it may be what failed to load.
+    # This writes the same files as cli/dispatch.cpp. The library cannot do it, because it may be
+    # what has failed to load.
     with contextlib.suppress(KeyError, OSError):
         with open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
             json.dump(failure, file)
@@ -60,8 +63,10 @@ def reject(problem: str, hint: str) -> None:
 
 
 def try_other_interpreters(interpreters: str) -> None:
-    """Starts again with the first one that has PyTorch, if any has. cli/installation.cpp lists
-    them, one per line."""
+    """Restarts this script with the first interpreter that has PyTorch, and returns if none has.
+
+    `interpreters` has one path per line, from cli/installation.cpp.
+    """
     probe = (
         "import importlib.util, sys; sys.exit(sys.hexversion < 0x03090000 or not "
         "importlib.util.find_spec('torch'))"
@@ -78,6 +83,8 @@ def try_other_interpreters(interpreters: str) -> None:
 
 
 def require_python(setting: str) -> None:
+    """Restarts with another interpreter if this one is too old or lacks PyTorch, and exits if it is
+    too old and there is no other. `setting` is for the hint."""
     others = os.environ.pop("LOCKSTEP_OTHER_PYTHONS", "")
     is_old = sys.hexversion < 0x03090000
     if is_old or not importlib.util.find_spec("torch"):
@@ -90,7 +97,10 @@ def require_python(setting: str) -> None:
 
 
 def require_torch(setting: str) -> None:
-    """Before liblockstep is loaded, so that PyTorch gets its own NCCL, cuDNN and OpenMP."""
+    """Imports PyTorch, or exits if it is missing or too old.
+
+    Call it before liblockstep is loaded, so that PyTorch gets its own NCCL, cuDNN and OpenMP.
+    """
     other = "set %s to an interpreter that has it" % setting
     hint = "install it with `%s -m pip install --upgrade torch`, or %s" % (
         shlex.quote(sys.executable),
@@ -111,23 +121,24 @@ def require_torch(setting: str) -> None:
 
 
 def limit_threads() -> None:
-    """As torchrun does. PyTorch and NumPy read the variable when they are imported."""
+    """Sets a default for OMP_NUM_THREADS, as torchrun does. PyTorch and NumPy read it on import."""
     local_ranks = (
         os.environ.get("OMPI_COMM_WORLD_LOCAL_SIZE") or os.environ.get("MPI_LOCALNRANKS") or "1"
     )
     threads = os.environ.get("SLURM_CPUS_PER_TASK") or ("1" if local_ranks != "1" else "")
     if os.environ.get("SLURM_GPUS_ON_NODE", "0") not in ("0", "1"):
-        # the CPUs are for DataLoader workers, which inherit it
+        # With several GPUs per node, the CPUs are for DataLoader workers, which inherit the
+        # variable.
         threads = "1"
     if threads:
         os.environ.setdefault("OMP_NUM_THREADS", threads)
 
 
 def preload_redirection(directory: str) -> None:
-    """Starts again with the library of tools/check/redirect, which a wrapper around Python might
-    have dropped."""
+    """Restarts this script with the library that redirects file output in LD_PRELOAD, unless it is
+    loaded. A wrapper around Python may have dropped it."""
     library = directory + "/liblockstep_redirect.so"
-    if " " in library or ":" in library:  # they separate the entries of LD_PRELOAD
+    if " " in library or ":" in library:  # these characters separate the entries of LD_PRELOAD
         library = os.path.realpath(library)
     others = os.environ.get("LD_PRELOAD", "")
     if library in others or hasattr(ctypes.CDLL(None), "lockstep_redirect_start"):

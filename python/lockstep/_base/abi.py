@@ -46,7 +46,7 @@ def tensor_at(
     device: torch.device = CPU,
     dtype: torch.dtype = torch.float32,
 ) -> torch.Tensor:
-    """A tensor over memory that Lockstep owns, with a storage of its own. It must not outlive that
+    """Returns a tensor over memory that the library owns. The tensor must not outlive that
     memory."""
     size = math.prod(shape) * dtype.itemsize
     if size == 0:

@@ -25,8 +25,8 @@ _pytorch_forward = nn.SyncBatchNorm.forward
 
 
 def _global_statistics(x: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
-    """The count, mean and biased variance of each channel, in at least fp32. A rank may have no
-    samples."""
+    """Collective. Returns the count, mean and biased variance of each channel, in at least fp32. A
+    rank may have no samples."""
     channels = x.shape[1]
     mine = x.new_zeros((3, channels), dtype=torch.promote_types(x.dtype, torch.float32))
     if x.numel():
@@ -60,8 +60,8 @@ class _Normalise(torch.autograd.Function):
     @staticmethod
     @once_differentiable
     def backward(context: Any, dy: torch.Tensor) -> Any:
-        """With y = w z + b and the normalised input z: dx = w / std * (dy - mean(dy) - z mean(dy
-        z))."""
+        """Collective. For y = w z + b with the normalised input z, the gradient is `dx = w / std *
+        (dy - mean(dy) - z mean(dy z))`."""
         x, weight = context.saved_tensors
         count, mean, variance = context.statistics
         eps = context.eps
@@ -95,6 +95,8 @@ _normalise: Callable[..., torch.Tensor] = _Normalise.apply
 
 @torch_private.uncompiled
 def _synchronised(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
+    """Collective. Normalises with the statistics of all ranks, and updates the running
+    statistics."""
     torch_private.check_input_dim(layer, x)
     with torch.no_grad():
         statistics = count, mean, variance = _global_statistics(x.detach())
@@ -138,5 +140,8 @@ def _forward(self: Any, input: torch.Tensor) -> torch.Tensor:
 
 
 def install() -> None:
-    """Replaces the method of the class, because an own loop never shows Lockstep its modules."""
+    """Makes nn.SyncBatchNorm communicate through Lockstep, unless torch.distributed is initialised.
+
+    It patches the class, because a user's own loop never shows Lockstep its modules.
+    """
     nn.SyncBatchNorm.forward = _forward  # type: ignore[method-assign]

@@ -53,7 +53,8 @@ class Bucket:
             self.views[name] = (view.view(torch.complex64) if each.is_complex() else view).view(
                 each.shape
             )
-        # With the type and device of the gradients, so that concatenating them needs no conversion.
+        # The padding has the type and device of the gradients, so that concatenating needs no
+        # conversion.
         gaps = [start - end for start, end in zip(starts[1:], ends)] + [0]
         self.zeros = parameters[self.names[0]].detach().real.new_zeros(max(gaps) + 1)
         self.padding = [self.zeros[:gap] for gap in gaps]
@@ -63,14 +64,14 @@ class Bucket:
             self.parts += [index, len(gaps) + index] if gap else [index]
 
     def pack(self, gradients: Sequence[torch.Tensor | None]) -> torch.Tensor:
-        """A new tensor in the layout of `flat`, on the parameters' device. A missing gradient
-        counts as zeros."""
+        """Returns the gradients as a new tensor in the layout of `flat`, on the parameters' device.
+        A missing gradient counts as zeros."""
         device = self.zeros.device
         with torch_private.without_autograd(), torch_private.without_autocast():
             # Inspecting the gradients takes longer than copying them, so first try them as they
             # are.
+            # That fails if a gradient is missing, sparse or on another device.
             with contextlib.suppress(TypeError, RuntimeError):
-                # one is missing, sparse or on another device
                 flat = self.concatenate(gradients)
                 if flat.device == device and flat.layout is torch.strided and not flat.is_complex():
                     return flat
@@ -89,8 +90,8 @@ class Bucket:
         return flat.clone() if len(self.parts) == 1 else flat  # a single tensor is not copied
 
     def unpack(self, gradients: Mapping[str, torch.Tensor], factor: float | torch.Tensor) -> None:
-        """Writes the bucket times `factor` into those of its gradients that are given. It becomes
-        undefined."""
+        """Writes the bucket times `factor` into the given gradients. The bucket is undefined
+        afterwards."""
         names = [name for name in self.names if name in gradients]
         if self.flat.is_cpu and self.flat.numel() > len(names) * VALUES_PER_CALL:
             if all(_is_like(gradients[name], self.flat) for name in names):

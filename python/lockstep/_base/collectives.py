@@ -100,7 +100,8 @@ def _as_bytes(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def _part_sizes(rows: Sequence[int], data: torch.Tensor, unit: int) -> object:
-    """The counts for the library, if an element of `data` has `unit` elements of the buffer."""
+    """Converts numbers of rows to element counts for the library. An element of `data` is `unit`
+    elements of the buffer."""
     row = math.prod(data.shape[1:]) * unit
     return (c_int64 * len(rows))(*(count * row for count in rows))
 
@@ -130,7 +131,8 @@ def _gather_rows(mine: torch.Tensor, rows: list[int], group: Group, tag: str) ->
 def exchange_rows(
     mine: torch.Tensor, sent: list[int], received: list[int], group: Group, tag: str
 ) -> torch.Tensor:
-    """An all-to-all with so many rows to and from each rank. The result may be on the host."""
+    """Sends `sent[r]` rows to each rank r, and returns the rows that arrive, possibly on the
+    host."""
     channel = Channel(mine.device, group)
     source = channel.copy(mine)
     target = source.new_empty((sum(received), *mine.shape[1:]))
@@ -152,13 +154,14 @@ def reduce_sparse(tensor: torch.Tensor | None, op: ReduceOp, group: Group) -> to
 def _fold_scatter(
     data: torch.Tensor, rows: list[int], op: ReduceOp, group: Group, tag: str
 ) -> torch.Tensor:
-    """A reduce-scatter with Min, Max or Product. It sends as many bytes as that of a sum."""
+    """Reduce-scatters with Min, Max or Product, and sends as many bytes as for a sum."""
     mine = rows[group.visible_place().rank]
     parts = exchange_rows(data, rows, [mine] * len(rows), group, tag)
     return FOLDS[op](parts.view(len(rows), mine, *data.shape[1:]), 0)
 
 
 def _reduce(tensor: torch.Tensor, how: Reduction, group: Group, scatter: bool) -> torch.Tensor:
+    """All-reduces a tensor, or with `scatter` reduce-scatters it, without a gradient."""
     place = group.visible_place()
     tag = f"{'reducescatter with ' if scatter else ''}{how} of {describe(tensor)}"
     how.require_support(tensor)
@@ -208,7 +211,7 @@ def reduce_with_gradient(
     compression: Any = None,
     scatter: bool = False,
 ) -> torch.Tensor:
-    """An all-reduce, or with `scatter` a reduce-scatter."""
+    """Returns the differentiable result of an all-reduce, or with `scatter` of a reduce-scatter."""
     describe(tensor)
     if scatter and tensor.ndim == 0:
         raise ArgumentError("reducescatter cannot split a scalar", "use allreduce()")
@@ -241,7 +244,7 @@ def reduce_with_gradient(
 @uncompiled
 @torch.no_grad()
 def sum_in_place(tensor: torch.Tensor) -> None:
-    """Over all ranks of the job."""
+    """Collective. Replaces the tensor with its sum over all ranks of the job."""
     tensor.copy_(reduce_with_gradient(tensor, Reduction(Sum, widens_integers=True), job()))
 
 
@@ -263,7 +266,7 @@ def gather_with_gradient(tensor: torch.Tensor, group: Group) -> torch.Tensor:
 
 
 def broadcast_from(tensor: torch.Tensor, root: int, group: Group, label: str = "") -> torch.Tensor:
-    """`root` is a rank of the group."""
+    """Collective. Returns a copy of the tensor of `root`, which is a rank of the group."""
     if tensor.is_sparse:
         return group.broadcast_object(tensor.detach().cpu(), root).to(tensor.device, copy=True)
     channel = Channel(tensor.device, group)

@@ -36,8 +36,8 @@ class Compression:
 
 
 def compressor(compression: Any) -> Any:
-    """For a single collective, which also takes the script's own object with compress() and
-    decompress()."""
+    """Returns the object with compress() and decompress() for a collective's `compression`
+    argument."""
     if hasattr(compression, "compress"):
         return compression
     if compression not in (None, "none", "fp16"):

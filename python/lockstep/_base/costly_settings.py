@@ -1,8 +1,8 @@
-"""Reads the settings that slow down a run without showing in any phase.
-trainer/bottleneck/remedies.cpp words them.
+"""Detects the settings that slow down a run without showing in any phase of a step.
+trainer/bottleneck/remedies.cpp has the messages for them.
 
-The autograd graph shows what the model computes with, wherever the user has enabled autocast: under
-it, a cast lies between a parameter and its matrix multiplication.
+The autograd graph shows the precision wherever the user has enabled autocast: under autocast, there
+is a cast between a parameter and its matrix multiplication.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ import torch
 
 MOST_NODES = 20_000
 MULTIPLICATIONS = ("AddmmBackward0", "MmBackward0")
-NOTABLE = 0.25  # of the parameters' elements
+NOTABLE = 0.25  # a precision is reported if this share of the parameters' elements uses it
 
 
 def _leaves(loss: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
-    """All that get a gradient, and those that enter a matrix multiplication without a cast."""
+    """Returns the leaves of the loss's graph, and those of them that enter a matrix multiplication
+    without a cast."""
     leaves, multiplied = [], {}
     pending: list[Any] = [] if loss.grad_fn is None else [loss.grad_fn]
     seen = set(pending)
@@ -40,10 +41,11 @@ def _leaves(loss: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]
 
 
 def _lacks_tf32(device: torch.device) -> bool:
-    """Whether this GPU has TF32, but matrix multiplications may not use it."""
+    """Returns whether this GPU supports TF32, but matrix multiplications are not allowed to use
+    it."""
     if torch.version.hip or torch.cuda.get_device_capability(device) < (8, 0):
         return False
-    # from 2.9 on, reading allow_tf32 raises if the script has set fp32_precision
+    # From PyTorch 2.9 on, reading allow_tf32 raises if the script has set fp32_precision.
     flags = torch.backends.cuda.matmul
     return bool(
         flags.fp32_precision != "tf32" if torch.__version__ >= "2.9" else not flags.allow_tf32
@@ -55,7 +57,10 @@ def _elements(tensors: list[torch.Tensor]) -> int:
 
 
 def costly_settings(loss: object) -> list[str]:
-    """Call it just before the backward pass. It visits the whole graph, so call it rarely."""
+    """Returns the names of the costly settings that apply to this loss.
+
+    Call it just before the backward pass, and rarely, because it visits the whole graph.
+    """
     if isinstance(loss, (list, tuple)) and loss:
         loss = loss[0]
     leaves, multiplied = _leaves(loss) if isinstance(loss, torch.Tensor) else ([], [])

@@ -10,13 +10,14 @@ ROUNDING = 1e-5  # relative distance that different processors or thread counts 
 
 
 def next_check(step: int, longest_interval: int) -> int:
-    """The interval doubles, because most mistakes show in the first steps."""
+    """Returns the step of the next comparison. The interval doubles, since most mistakes show
+    early."""
     return step + min(max(step, 1), longest_interval)
 
 
 def is_comparable(tensor: torch.Tensor) -> bool:
-    """Dense and with data. Not a DTensor, which FSDP2 and tensor parallelism keep consistent
-    themselves."""
+    """Returns whether a tensor is dense and has data. A DTensor is excluded, because FSDP2 and
+    tensor parallelism keep it consistent themselves."""
     if torch.nn.parameter.is_lazy(tensor) or type(tensor.data) is not torch.Tensor:
         return False
     return (
@@ -31,6 +32,6 @@ def tolerance_of(tensor: torch.Tensor) -> float:
 
 
 def drift(own: torch.Tensor, other: torch.Tensor, tolerance: float) -> float:
-    """The relative distance, or 0 if it is within the tolerance or NaN."""
+    """Returns the relative distance of two tensors, or 0 if it is within the tolerance or NaN."""
     distance = float((own - other).norm() / torch.maximum(own.norm(), other.norm()))
     return distance if distance > tolerance else 0

@@ -36,7 +36,10 @@ def _real_shape(tensor: torch.Tensor) -> list[int]:
 
 
 def _free_abandoned(group: Group) -> None:
-    """Freeing is collective, so the garbage collector cannot do it."""
+    """Collective. Frees the exchanges whose owner is gone on all ranks.
+
+    The garbage collector cannot do it, because freeing is collective.
+    """
     exchanges = list(group.exchanges)
     for exchange, *abandoned in zip(
         exchanges, *group.allgather_object([each.owner() is None for each in exchanges])
@@ -86,8 +89,8 @@ class Exchange:
             for first, end in zip([0, *self.ends], self.ends)
         ]
         self.views = {name: view for bucket in self.buckets for name, view in bucket.views.items()}
-        # What error feedback released for parameters without a gradient, times the learning rate.
-        # It is sent again.
+        # Error feedback may release values for a parameter without a gradient. They are kept here,
+        # times the learning rate, and sent again.
         self.deferred: dict[str, torch.Tensor] = {}
 
     def call(self, function: str, *arguments: object) -> None:
@@ -95,8 +98,8 @@ class Exchange:
             check(getattr(library(), "lockstep_exchange_" + function)(self.handle, *arguments))
 
     def host_detour(self) -> str:
-        """The predicate of a warning if the gradients are on a device that the library cannot use,
-        otherwise empty."""
+        """Returns the end of a warning if the library cannot use the gradients' device, so that
+        they are copied through the host. Otherwise it returns an empty string."""
         if self.buckets[0].zeros.device == self.channel.device:
             return ""
         megabytes = 2 * sum(bucket.flat.nbytes for bucket in self.buckets) / 1e6
@@ -107,7 +110,7 @@ class Exchange:
         )
 
     def wait_for_readers(self) -> None:
-        """PyTorch's kernels may still read the buckets."""
+        """Waits for the GPU, because PyTorch's kernels may still read the buckets."""
         if self.channel.stream is not None:
             torch.cuda.synchronize(self.channel.device)
 
@@ -151,7 +154,7 @@ class Exchange:
             bucket.unpack(gradients, factor)
 
     def state_dict(self) -> dict[str, Any]:
-        """Collective, between steps. The state of all ranks."""
+        """Collective, between steps. Returns the compressor state of all ranks."""
         mine = {}
 
         def visit(_: object, tensor: Any) -> None:

@@ -33,20 +33,22 @@ SHARED_MEMORY = re.compile(
     r"out of shared memory|unable to (allocate shared memory|write to file </torch_)"
 )
 GPU_MEMORY = re.compile(r"CUDA (error: )?out of memory|CUBLAS_STATUS_ALLOC_FAILED")
-# they lack the errno
+# torch.save() reports a failed write with these messages, which lack the errno.
 FAILED_WRITE = re.compile(r"unexpected pos \d+ vs \d+|PytorchStreamWriter failed")
 SIZE = r"([\d.]+) (bytes|KiB|MiB|GiB)"
 UNITS = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
-DISK_NOTE = "lockstep_disk"  # an attribute of the error of a save
+DISK_NOTE = "lockstep_disk"  # note_failed_save() stores its text in this attribute of the error
 MOST_CAUSES = 8
 
-is_script = False  # `lockstep run`, where the settings of `lockstep train` do not apply
+is_script = False  # True under `lockstep run`, whose hints must not name training settings
 save_places: list[str] = []  # where the script is known to save
-_first_step = sys.maxsize  # of this launch
-_in_use: dict[int, list[int]] = {}  # by GPU: PyTorch's bytes between two steps, early and lately
+_first_step = sys.maxsize  # the step before the first one that this launch has completed
+# For each GPU, these are PyTorch's bytes between two steps: early in the launch, and most recently.
+_in_use: dict[int, list[int]] = {}
 
 
 def _explain(**facts: object) -> str:
+    """Returns the library's hint for these facts, or an empty string if it has none."""
     text = c_char_p()
     with contextlib.suppress(LockstepError):
         check(library().lockstep_private_explain(json.dumps(facts).encode(), byref(text)))
@@ -54,7 +56,10 @@ def _explain(**facts: object) -> str:
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Frameworks wrap errors, and torch.save() fails again while it cleans up."""
+    """Yields an error and the chain of its causes.
+
+    Frameworks wrap errors, and torch.save() fails again while it cleans up.
+    """
     for _ in range(MOST_CAUSES):
         if error is None:
             return
@@ -63,8 +68,10 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def classify(raised: BaseException) -> tuple[int | None, str] | None:
-    """The exit code, or None to keep the usual one, and the hint. Returns None for all other
-    errors."""
+    """Returns the exit code and the hint for the error of an exhausted resource, or else None.
+
+    The exit code is None if the usual one applies.
+    """
     causes = list(_causes(raised))
     if any(each is not None and _is_gpu_memory(each) for each in (raised, raised.__cause__)):
         return DEVICE, _gpu_hint(next(filter(_is_gpu_memory, causes)))
@@ -88,25 +95,30 @@ def classify(raised: BaseException) -> tuple[int | None, str] | None:
 
 
 def _smaller_batch() -> str:
+    """Returns the general advice for a lack of memory."""
     if is_script:
         return "lower the batch size, or shard the model with FSDP2"
     return "lower batch.microbatch, or set model.recompute=blocks"
 
 
 def killed_worker_hint(process: int) -> str:
-    """With the last sample of this node's memory, if there is one."""
+    """Returns the hint for a killed data worker, with the node's last memory sample if there is
+    one."""
     return _explain(worker=process) or "the node may have run out of memory: use fewer workers"
 
 
 def full_disk(path: str, number: int = 0) -> str:
-    """Says which file system is full or over quota, if that of `path` is. `number` is the errno, if
-    it is known."""
+    """Returns a description of the file system of `path` if it is full or over quota, or else an
+    empty string. `number` is the errno, if it is known."""
     return _explain(path=os.fsencode(path).decode(errors="replace"), errno=number)
 
 
 def note_failed_save(error: Exception, destination: object) -> str:
-    """Call it at once, since the script may remove the partial file. `destination` is a path or a
-    file."""
+    """Attaches the result of full_disk() to the error of a save, and returns it.
+
+    Call it at once, because the script may remove the partial file. `destination` is a path or a
+    file.
+    """
     path = (
         destination
         if isinstance(destination, (str, os.PathLike))
@@ -120,13 +132,17 @@ def note_failed_save(error: Exception, destination: object) -> str:
 
 
 def _disk_errno(error: BaseException) -> int:
-    """Libraries such as safetensors keep only the system's text."""
+    """Returns ENOSPC or EDQUOT if the error's text mentions it, or else 0.
+
+    Libraries such as safetensors keep only the system's text, and not the errno.
+    """
     return next(
         (each for each in (errno.ENOSPC, errno.EDQUOT) if os.strerror(each) in str(error)), 0
     )
 
 
 def _disk_of(error: BaseException) -> str:
+    """Returns a description of the full disk that has caused an error, or an empty string."""
     if DISK_NOTE in vars(error):
         return str(vars(error)[DISK_NOTE])
     number = _disk_errno(error)
@@ -161,7 +177,7 @@ def _is_gpu_memory(error: BaseException) -> bool:
 
 
 def between_steps(completed: int) -> None:
-    """Notes PyTorch's GPU memory after 2, 4, 8, ... steps of this launch, to recognise a leak
+    """Records PyTorch's GPU memory after 2, 4, 8, ... steps of this launch, to recognise a leak
     later."""
     global _first_step
     _first_step = min(_first_step, completed - 1)
@@ -172,13 +188,18 @@ def between_steps(completed: int) -> None:
 
 
 def _size_in(text: str, pattern: str) -> int | None:
+    """Returns the size in bytes that stands for "{}" in the pattern, or None if the text lacks
+    it."""
     found = re.search(pattern.format(SIZE), text)
     return int(float(found[1]) * UNITS[found[2]]) if found else None
 
 
 def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> int:
-    """Counts each storage once. Those that cannot be resized belong to liblockstep, which counts
-    them itself."""
+    """Returns the bytes of the tensors' storages on the device, except those whose address is
+    `seen`.
+
+    Storages that cannot be resized belong to liblockstep, which counts them itself.
+    """
     total = 0
     for tensor in tensors:
         # An entry may not be a tensor, or may have no storage.
@@ -192,8 +213,7 @@ def _bytes_of(tensors: Iterable[Any], device: torch.device, seen: set[int]) -> i
 
 
 def _model_state(device: torch.device) -> list[int]:
-    """The bytes of all weights, gradients and optimizer states that this process has on the
-    device."""
+    """Returns the bytes of this process's weights, gradients and optimizer states on the device."""
     parameters, buffers, states = [], [], []
     for each in gc.get_objects():
         # The attributes "training" and "state" exist once the constructor has run.
@@ -220,8 +240,10 @@ def _model_state(device: torch.device) -> list[int]:
 
 
 def _gpu_hint(error: BaseException) -> str:
-    """Some tensors were freed while the error was raised, but the allocator still reserves their
-    memory."""
+    """Returns the hint for a GPU out-of-memory error, from what occupies the memory.
+
+    It uses the reserved memory, because some tensors were freed while the error was raised.
+    """
     if not torch.cuda.is_initialized():
         return _smaller_batch()
     text = str(error)

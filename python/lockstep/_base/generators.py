@@ -13,10 +13,13 @@ from .search import Find, Search
 
 
 def numpy_random() -> Any:
+    """Returns numpy.random if NumPy has been imported, or else None."""
     return sys.modules["numpy"].random if "numpy" in sys.modules else None
 
 
 def global_generators() -> list[Any]:
+    """Returns the default generators of PyTorch on the CPU, of `random`, and of NumPy if
+    imported."""
     numpy = numpy_random()
     return [
         torch.default_generator,
@@ -26,8 +29,10 @@ def global_generators() -> list[Any]:
 
 
 def find_generators(home: Path, *, libraries: bool = True, **roots: Any) -> list[Find]:
-    """All except the global ones, in an order that is the same in every process. The arguments are
-    those of Search."""
+    """Returns the generators that the roots refer to, except the global ones.
+
+    Their order is the same in every process. The arguments are those of Search.
+    """
     numpy = numpy_random()
     kinds = (
         torch.Generator,
@@ -39,6 +44,7 @@ def find_generators(home: Path, *, libraries: bool = True, **roots: Any) -> list
 
 
 def reseed(generator: Any, seed: int) -> None:
+    """Seeds a generator of PyTorch, Python or NumPy in place."""
     if isinstance(generator, torch.Generator):
         generator.manual_seed(seed)
     elif isinstance(generator, random.Random):

@@ -62,16 +62,16 @@ class Group:
         self.comm = c_void_p()
         self.exchanges: list[Any] = []
         self.requests = Requests(self)
-        # subgroups that close with this one; None if this rank is outside
+        # These subgroups close with this group. An entry is None if this rank is not a member.
         self.groups: dict[int, Group | None] = {}
-        self.parent_ranks: list[int] | None = None  # of a subgroup
+        self.parent_ranks: list[int] | None = None  # the parent's ranks, if this is a subgroup
         self.calls = 0  # collectives that this rank has begun, for hang reports
         self.optimizers = 0
         self.closed = False
 
     @classmethod
     def connect(cls: type[G], context: c_void_p, settings: Mapping[str, object]) -> G:
-        """Collective. Takes ownership of `context`."""
+        """Collective. Returns a new group, which takes ownership of `context`."""
         group = cls(
             Place(*(getattr(library(), "lockstep_" + name)(context) for name in Place._fields)),
             os.getpid(),
@@ -87,7 +87,8 @@ class Group:
         return group
 
     def subgroup(self, ranks: Sequence[int], settings: Mapping[str, object]) -> Group:
-        """Collective over `ranks` only. They may be all ranks, for use by another thread."""
+        """Collective over `ranks` only. Returns their group. It may have all ranks, for another
+        thread."""
         context = c_void_p()
         check(
             library().lockstep_init_group(
@@ -99,14 +100,14 @@ class Group:
         return group
 
     def close(self) -> None:
-        """Collective, with no timeout."""
+        """Collective, with no timeout. Frees this group and its subgroups."""
         for exchange in self.exchanges:
             exchange.wait_for_readers()
         self.call("comm_free")
         self.comm = c_void_p()
         self.closed = True
         for group in filter(None, self.groups.values()):
-            # all ranks have created them in the same order
+            # The subgroups close in the same order on all ranks, because they were created so.
             group.close()
         library().lockstep_finalize(self.context)
         self.context = c_void_p()
@@ -138,12 +139,17 @@ class Group:
             )
 
     def call(self, function: str, *arguments: object) -> None:
+        """Calls a function of the library. It first serves any round that another rank has
+        started."""
         while not self.attempt(function, *arguments):
             self.requests.join_round(blocked=True)
 
     def attempt(self, function: str, *arguments: object) -> bool:
-        """Returns False on all ranks if only some of them have started a round of asynchronous
-        collectives."""
+        """Calls a function of the library once, and returns whether it has run.
+
+        It returns False on all ranks if only some of them have started a round of asynchronous
+        collectives.
+        """
         self.require_active()
         if function not in LOCAL_CALLS:
             self.calls += 1
@@ -156,7 +162,8 @@ class Group:
         return True
 
     def index_of(self, root_rank: int) -> int:
-        """As in Horovod, the root of a broadcast is a rank of the job, also in a process set."""
+        """Converts the root of a broadcast from a rank of the job, as in Horovod, to a rank of this
+        group."""
         if self.parent_ranks is None:
             return root_rank
         if root_rank not in self.parent_ranks:
@@ -197,7 +204,7 @@ class Group:
         return [pickle.loads(each) for each in everyone]
 
     def visible_place(self) -> Place:
-        """What rank() and size() report."""
+        """Returns the place that rank() and size() report."""
         return self.place
 
 
@@ -237,7 +244,7 @@ class Requests:
         self.unnamed: collections.Counter[str] = collections.Counter()  # by kind
 
     def add(self, kind: str, name: str | None, work: Callable[[], Any]) -> Request:
-        """Requests without a name are matched by their order."""
+        """Records an asynchronous call. Requests without a name are matched by their order."""
         self.group.require_active()
         if name is None:
             self.unnamed[kind] += 1
@@ -264,11 +271,14 @@ class Requests:
                 request.error = error
 
     def start_round(self, blocked: bool) -> None:
-        """`blocked`: this rank can add no request unless the round completes one."""
+        """Starts a round. `blocked` means that this rank can add no request until one is
+        complete."""
         self.group.attempt("barrier", ROUND.encode())
         self.join_round(blocked)
 
     def join_round(self, blocked: bool) -> None:
+        """Collective. Runs the requests that all ranks have, and raises if all are blocked without
+        one."""
         offers = self.group.allgather_object((blocked, list(self.pending)))
         common = set(self.pending).intersection(*(keys for _, keys in offers))
         if not common and all(stuck for stuck, _ in offers):

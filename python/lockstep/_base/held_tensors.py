@@ -16,14 +16,15 @@ from .search import CONTAINERS, LONG, Find, Search
 from .swallowed import swallowed
 
 CLOSED_PACKAGES = ("torch", "lockstep", "logging")
-MOST_ENTRIES = 4096  # of a container; more are samples
+MOST_ENTRIES = 4096  # a container with more entries probably holds samples
 REGISTRY = re.compile(r"\._(modules|buffers)\b")  # the dictionaries of an nn.Module
-SAMPLED_ELEMENTS = 64  # of each tensor of a copy
+SAMPLED_ELEMENTS = 64  # about this many elements of each tensor are compared
 # Two random vectors with this many elements reach this cosine with a probability of about 1e-4.
 FEWEST_ELEMENTS, LEAST_COSINE = 16, 0.8
 
 
 def _is_searched(kind: type) -> bool:
+    """Returns whether the search looks at the attributes of objects of this class."""
     return (
         issubclass(kind, nn.Module) or str(kind.__module__).partition(".")[0] not in CLOSED_PACKAGES
     )
@@ -41,8 +42,10 @@ def _entries(value: Any) -> list[Any]:
 def held_tensors(
     home: str, roots: Mapping[str, Any], skip: Iterable[Any] = ()
 ) -> Iterator[tuple[Find, list[torch.Tensor]]]:
-    """Yields each single tensor, and each container with its tensors, which the search skips in a
-    long one."""
+    """Yields each find with its tensors: a tensor by itself, or the entries of a container.
+
+    Containers are read here, because the search skips the entries of long ones.
+    """
     for find in Search(home, opens=_is_searched).find((torch.Tensor, *CONTAINERS), roots, skip):
         if issubclass(type(find.value), torch.Tensor):
             is_entry = find.parent is not None and issubclass(type(find.parent.value), CONTAINERS)
@@ -56,10 +59,12 @@ def held_tensors(
 
 
 def name_of(find: Find) -> str:
+    """Returns the path of a find as the user would write it, without nn.Module's internal dicts."""
     return REGISTRY.sub("", find.path)
 
 
 def _sample(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a float64 copy of some evenly spaced elements, on the host."""
     return (
         tensor.detach()
         .reshape(-1)[:: tensor.numel() // SAMPLED_ELEMENTS | 1]
@@ -68,6 +73,7 @@ def _sample(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def _resembles(one: torch.Tensor, other: torch.Tensor) -> bool:
+    """Returns whether the sampled elements of two tensors point in nearly the same direction."""
     return bool(torch.cosine_similarity(_sample(one), _sample(other), dim=0) > LEAST_COSINE)
 
 

@@ -18,9 +18,10 @@ class Job(Group):
 
     def __init__(self, place: Place, process: int) -> None:
         super().__init__(place, process)
-        self.settings: dict[str, object] = {}  # of the connection
-        self.places: list[Place] = []  # of all ranks, if they are on several nodes
-        # initial weights, until the first step; see _loop/replicas.py
+        self.settings: dict[str, object] = {}  # the settings of the connection
+        self.places: list[Place] = []  # the places of all ranks, if they are on several nodes
+        # The initial weights that rank 0's have replaced are kept until the first step; see
+        # _loop/replicas.py.
         self.overwritten: list[Any] = []
 
     @property
@@ -41,11 +42,11 @@ class Job(Group):
 
 
 _current: Job | None = None
-default_settings: dict[str, str] = {}  # of init(): those of `lockstep run --set`
+default_settings: dict[str, str] = {}  # the defaults of init(), from `lockstep run --set`
 
 
 def current() -> Job | None:
-    """A worker that multiprocessing has spawned belongs to the job of its parent."""
+    """Returns this process's job, or None. A spawned worker belongs to the job of its parent."""
     global _current
     workers = sys.modules.get("multiprocessing") if _current is None else None
     if workers and PARENT in os.environ:
@@ -56,12 +57,14 @@ def current() -> Job | None:
 
 
 def job() -> Job:
+    """Returns this process's job, and raises if there is none."""
     if (found := current()) is None:
         raise LockstepError("Lockstep is not initialised", "call lockstep.init() first")
     return found
 
 
 def begin(new: Job) -> None:
+    """Makes `new` the job of this process and of the workers that it spawns."""
     global _current
     _current = new
     os.environ[PARENT] = json.dumps(new.place)

@@ -9,9 +9,9 @@ import os
 from pathlib import Path
 
 LIBRARY = "lib/liblockstep.so.1"
-# of the binary wheel, which has one library per MPI ABI
+# The binary wheel has one library per MPI ABI, and this loader chooses among them.
 LOADER = "lib/lockstep/liblockstep_loader.so"
-# include/lockstep/status.h
+# These status codes are those of include/lockstep/status.h.
 CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED, UNFIT = 2, 3, 4, 5, 6, 7, 77
 
 
@@ -41,6 +41,7 @@ class ArgumentError(LockstepError, ValueError):
 
 
 def find_library() -> Path | None:
+    """Returns the library or the loader in the nearest directory above this file, or None."""
     candidates = (
         parent / name
         for parent in Path(os.path.abspath(__file__)).parents
@@ -55,8 +56,8 @@ def preload_runtime() -> None:
     path = find_library()
     if path is None:
         return
+    # Only a conda build has this list. If a dependency is missing, library() reports it.
     with contextlib.suppress(OSError):
-        # other builds have no list, and library() reports what is missing
         for dependency in path.with_name("lockstep-preload.txt").read_text().splitlines():
             try:
                 ctypes.CDLL(os.path.basename(dependency), os.RTLD_NOLOAD)  # never a second copy
@@ -70,7 +71,7 @@ preload_runtime()
 def load_mpi(loader: Path) -> str:
     """Lets the loader choose and load an MPI library, and returns the path of the liblockstep for
     its ABI."""
-    # global: see packaging/wheel/loader.cpp
+    # packaging/wheel/loader.cpp explains why the loader needs RTLD_GLOBAL.
     load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load
     load.restype = ctypes.c_char_p
     problem, hint = ctypes.c_char_p(), ctypes.c_char_p()
@@ -82,8 +83,8 @@ def load_mpi(loader: Path) -> str:
 
 @functools.lru_cache(maxsize=None)
 def library() -> ctypes.CDLL:
-    """Loads it with RTLD_LOCAL, so that its HDF5 and oneDNN do not clash with those of Python
-    packages."""
+    """Loads liblockstep once, with RTLD_LOCAL so that its HDF5 and oneDNN do not clash with those
+    of Python packages."""
     path = find_library()
     if path is None:
         hint = (

@@ -32,9 +32,9 @@ from .user_code import is_below, is_users_code
 # A sample delays the training by about 0.2 ms. The interval grows once a short run would have
 # enough samples.
 SHORTEST_INTERVAL_S, LONGEST_INTERVAL_S, ENOUGH_SAMPLES = 0.05, 0.1, 100
-MOST_SAMPLES = 4096  # that wait for a report
+MOST_SAMPLES = 4096  # at most this many samples wait for a report
 DEEPEST_STACK = 256
-LONGEST_FILE = 150  # bytes
+LONGEST_FILE = 150  # a file name is shortened to this many bytes
 TORCH_FILES = os.path.join(os.path.dirname(torch.__file__), "")
 MODULE_FILE = torch.nn.modules.module.__file__
 GIL_FUNCTIONS = (ctypes.c_void_p * 3)(
@@ -50,7 +50,7 @@ Stack = list[tuple[CodeType, int]]  # with line numbers, the innermost frame fir
 
 
 class Sample(NamedTuple):
-    """As LineSamples::Place, after the time that it stands for."""
+    """The time that a sample stands for, and the user's line in it (LineSamples::Place in C++)."""
 
     seconds: float
     file: str = ""
@@ -60,14 +60,16 @@ class Sample(NamedTuple):
 
 
 def report(samples: Iterable[tuple[int, Sample]], settings: list[str]) -> dict[str, object]:
-    """For read_observed_code(). Each sample follows its activity."""
+    """Returns the JSON for read_observed_code() in C++. `samples` are (activity, sample) pairs."""
     return {"samples": [[activity, *sample] for activity, sample in samples], "settings": settings}
 
 
 @functools.lru_cache(maxsize=4096)
 def _shown_name(file: str, home: str) -> str:
-    """Empty unless the user has written the file. torch.compile writes its code into a temporary
-    directory."""
+    """Returns the short name of a file of the user, or an empty string for any other file.
+
+    The code that torch.compile generates in a temporary directory is not the user's.
+    """
     if "/torchinductor_" in file or not is_users_code(file, home):
         return ""
     name = os.path.relpath(file, home) if is_below(file, home) else file
@@ -76,19 +78,21 @@ def _shown_name(file: str, home: str) -> str:
 
 @contextlib.contextmanager
 def other_frames() -> Iterator[dict[int, FrameType]]:
-    """sys._current_frames(), without the calling thread. Walk the frames only inside the block.
+    """Yields sys._current_frames() without the calling thread. Use the frames only inside the
+    block.
 
-    Before Python 3.12, creating a frame object can start a collection, which lets other threads
-    run. Inside that call, this deadlocks (CPython's gh-106883). Inside f_back, the frame can end
-    meanwhile, and the process crashes.
+    Before Python 3.12, the block pauses the garbage collector. Creating a frame object can start a
+    collection, which lets other threads run. Inside _current_frames(), that deadlocks (CPython's
+    gh-106883). Inside f_back, the frame can end meanwhile, and the process crashes.
     """
-    with _FRAMES_LOCK:  # or one caller could enable the collector for another
+    with _FRAMES_LOCK:  # otherwise one caller could enable the collector for another
         pauses = sys.version_info < (3, 12) and gc.isenabled()
         if pauses:
             gc.disable()
         try:
             frames = sys._current_frames()
-            # it refers to `frames`, so only a collection would free them all
+            # This thread's frame refers to `frames`. That cycle would keep all frames alive until a
+            # collection.
             del frames[threading.get_ident()]
             yield frames
         finally:
@@ -105,8 +109,8 @@ def _stack_of(frame: FrameType | None) -> Stack:
 
 
 class LineSampler:
-    """Calls `receive` on its own thread. It keeps no frame, which would keep the frame's tensors
-    alive."""
+    """Takes samples on its own thread, and passes each to `receive`. It keeps no frame, because
+    that would keep the frame's tensors alive."""
 
     def __init__(self, receive: Callable[[Sample, Stack], None]) -> None:
         self.receive = receive
@@ -114,7 +118,8 @@ class LineSampler:
         self.thread: threading.Thread | None = None
 
     def start(self, home: str, thread: int | None = None) -> None:
-        """Samples that thread, or else all others. `home` is the directory of the user's file."""
+        """Starts sampling `thread`, or all other threads if it is None. `home` is the user's
+        directory."""
         sampling = threading.Thread(
             target=self._run, args=(home, thread), name="lockstep lines", daemon=True
         )
@@ -128,7 +133,8 @@ class LineSampler:
             self.thread.join()
 
     def _run(self, home: str, thread: int | None) -> None:
-        jitter = random.Random()  # or the samples could keep hitting the same part of a step
+        """Takes samples at random intervals until stop() is called."""
+        jitter = random.Random()  # otherwise samples could keep hitting the same part of a step
         await_sample = library().lockstep_private_await_sample
         began = last = perf_counter()
         while True:
@@ -151,6 +157,8 @@ class LineSampler:
 
     @staticmethod
     def _sample(stack: Stack, seconds: float, home: str) -> Sample:
+        """Returns the innermost line of the user's code in a stack, and whether it is outside the
+        model."""
         for depth, (code, line) in enumerate(stack):
             if name := _shown_name(code.co_filename, home):
                 files = [each.co_filename for each, _ in stack]

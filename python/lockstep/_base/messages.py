@@ -18,7 +18,7 @@ HARDWARE_FAULT = re.compile(
     r"CUDA error: (uncorrectable (ECC|NVLink)|.*busy or unavailable|.*valid Grid license"
     r"|system not yet initialized|system has unsupported display driver|unknown error)"
 )
-# Likewise kPeerFailure and kContextLosses.
+# These two patterns match the messages of kPeerFailure and kContextLosses in the same file.
 PEER_FAILURE = re.compile(r"CUDA error: Invalid access of peer GPU memory")
 CONTEXT_LOSS = re.compile(
     r"CUDA error: (an illegal (memory access|instruction)|unspecified launch failure|the launch "
@@ -28,9 +28,9 @@ CONTEXT_LOSS = re.compile(
 OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + "/"
 
 notes: list[str] = []
-# for the start-up summary; see Workload::recipe() in trainer/run/workload.h
+# These entries appear in the start-up summary; see Workload::recipe() in trainer/run/workload.h.
 recipe: dict[str, str] = {}
-# the results of the checks before step 1, which `lockstep check` prints
+# These are the results of the checks before step 1, which `lockstep check` prints.
 findings: list[dict[str, str]] = []
 
 
@@ -40,13 +40,15 @@ def note(text: str) -> None:
 
 
 def warn(text: str) -> None:
-    """For what probably makes the result differ from that of the user's own loop."""
+    """Logs a warning, for something that probably makes the result differ from the user's own
+    loop."""
     note("warning: " + text)
 
 
 @functools.cache
 def warn_at_once(text: str) -> None:
-    """During training, when the log takes no more notes. Each process prints a text once."""
+    """Prints a warning during training, when the log takes no more notes. Each process prints a
+    text once."""
     print(f"warning: {text}", file=sys.stderr)
 
 
@@ -66,6 +68,7 @@ def chosen(text: str) -> str:
 
 
 def listing(names: Iterable[str]) -> str:
+    """Returns the first four names in quotes, and the number of the others."""
     quoted = [f"'{name}'" for name in names]
     return ", ".join(quoted[:4]) + (f" and {len(quoted) - 4} more" if len(quoted) > 4 else "")
 
@@ -75,8 +78,9 @@ def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> L
 
 
 def with_traceback(error: BaseException, status: int, context: str = "") -> LockstepError:
-    """Keeps the traceback from the first frame outside this package."""
-    from . import exhaustion  # it needs PyTorch, unlike the freezing of code on a login node
+    """Converts an exception to a LockstepError, with a hint and status for known GPU and resource
+    errors. The message keeps the traceback from the first frame outside this package."""
+    from . import exhaustion  # imported late, because a login node may lack PyTorch
 
     frames = error.__traceback__
     while frames and frames.tb_next and frames.tb_frame.f_code.co_filename.startswith(OWN_FILES):

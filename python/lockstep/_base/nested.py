@@ -11,7 +11,7 @@ import torch
 
 
 def map_leaves(function: Callable[[Any], Any], value: Any) -> Any:
-    """Copies the containers, keeping their types."""
+    """Applies `function` to each leaf, and returns copies of the containers with the same types."""
     if isinstance(value, MutableMapping):
         mapping = copy.copy(value)
         for key, item in value.items():
@@ -43,13 +43,13 @@ def tensors_in(value: Any) -> list[torch.Tensor]:
 
 
 def cloned(batch: Any) -> Any:
-    """The file's functions may modify a batch."""
+    """Returns a batch with copies of all tensors, because the file's functions may modify them."""
     return map_leaves(lambda leaf: leaf.clone() if isinstance(leaf, torch.Tensor) else leaf, batch)
 
 
 def moved(value: Any, device: torch.device | str | None = None, copy: bool = True) -> Any:
-    """With detached tensors, on `device` or where they are. Without `copy`, they may share memory
-    with `value`."""
+    """Returns the value with detached tensors, on `device` if given. Without `copy`, they may share
+    memory with the originals."""
 
     def move(leaf: Any) -> Any:
         return (
@@ -62,13 +62,13 @@ def moved(value: Any, device: torch.device | str | None = None, copy: bool = Tru
 
 
 def on_one_device(first: torch.Tensor, second: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-    """The GPU, if either is there."""
+    """Returns both tensors on the same device, which is the GPU if either is there."""
     device = second.device if first.is_cpu else first.device
     return first.to(device), second.to(device)
 
 
 def same(first: torch.Tensor | None, second: torch.Tensor | None) -> bool:
-    """Equality in which NaN equals NaN."""
+    """Returns whether two tensors are equal, with NaN equal to NaN."""
     if first is None or second is None or first.shape != second.shape:
         return first is second
     first, second = on_one_device(first.to_dense(), second.to_dense())

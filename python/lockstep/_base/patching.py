@@ -10,7 +10,7 @@ _MISSING = object()
 
 @contextlib.contextmanager
 def replaced(owner: object, name: str, value: object) -> Iterator[None]:
-    """Affects all threads. An attribute that `owner` only inherited is inherited again
+    """Sets an attribute inside the block, for all threads. An inherited one is inherited again
     afterwards."""
     before = vars(owner).get(name, _MISSING)
     setattr(owner, name, value)

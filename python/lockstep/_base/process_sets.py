@@ -13,7 +13,7 @@ from .job import current, job, rank, size
 from .library import ArgumentError
 
 T = TypeVar("T")
-# not per job, so that a set from before shutdown() is not found afterwards
+# IDs are not reused by a later job, so a set from before shutdown() is not found afterwards.
 _ids = itertools.count(1)
 _NOT_ADDED = -1
 _ALONE = -2  # the key of the group that has only this rank
@@ -107,7 +107,8 @@ def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
     if added.process_set_id is not None:
         return added
     running.require_subgroups()
-    worker = running.process == 0  # it imports the script again, but does not communicate
+    # A spawned worker imports the script again, but does not communicate.
+    worker = running.process == 0
     if added.mpi_comm is not None:
         added._ranks = (
             sorted(added.mpi_comm.allgather(rank())) if added.mpi_comm and not worker else []
@@ -147,6 +148,7 @@ def remove_process_set(process_set: ProcessSet) -> bool:
 
 
 def group_of(process_set: ProcessSet | None) -> Group:
+    """Returns the group for a `process_set` argument. None stands for the whole job."""
     if process_set is not None and not hasattr(process_set, "process_set_id"):
         raise ArgumentError(
             f"{process_set!r} is not a ProcessSet", "pass the result of add_process_set()"
@@ -155,7 +157,8 @@ def group_of(process_set: ProcessSet | None) -> Group:
 
 
 def optimizer_group(process_set: ProcessSet | None) -> Group:
-    """As in Horovod, the optimizer of a rank outside the set works alone."""
+    """Returns the group of a DistributedOptimizer. As in Horovod, a rank outside the set works
+    alone."""
     running = job()
     if (
         not isinstance(process_set, ProcessSet)

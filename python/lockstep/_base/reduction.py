@@ -43,6 +43,7 @@ def is_integer(tensor: torch.Tensor) -> bool:
 
 
 def chosen_op(average: bool | None, op: ReduceOp | None) -> ReduceOp:
+    """Returns the op that Horovod's arguments `average` and `op` select."""
     if average is not None and (op is not None or not isinstance(average, int)):
         raise ArgumentError(
             "average must be a bool, and cannot be combined with op", "pass only op=..."
@@ -53,6 +54,7 @@ def chosen_op(average: bool | None, op: ReduceOp | None) -> ReduceOp:
 
 
 def _truncated(values: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+    """Converts a result to an integer type, and warns if that changes it."""
     result = values.to(torch.int64).to(dtype)
     if (result != values).any():
         warnings.warn(
@@ -70,7 +72,7 @@ class Reduction:
     op: ReduceOp
     prescale: float = 1.0
     postscale: float = 1.0
-    # to int64 for a sum and float64 for an average; otherwise they keep their type
+    # If this is set, integers become int64 for a sum and float64 for an average.
     widens_integers: bool = False
     compressed: bool = False  # 16-bit floats are sent as they are, not as fp32
 
@@ -109,14 +111,15 @@ class Reduction:
         return torch.promote_types(tensor.dtype, torch.float32)
 
     def before(self, data: torch.Tensor) -> None:
-        """In place, on a copy in the working type."""
+        """Applies the prescale factor in place. `data` is a copy in the working type."""
         if self.prescale != 1 and is_integer(data):
             data.copy_(_truncated(data.double() * self.prescale, data.dtype))
         elif self.prescale != 1:
             data.mul_(self.prescale)
 
     def after(self, total: torch.Tensor, ranks: int, dtype: torch.dtype) -> torch.Tensor:
-        """The result for an input of type `dtype`. It may overwrite `total`."""
+        """Returns the result for an input of type `dtype`, from the reduced `total`, which it may
+        overwrite."""
         integer = is_integer(total)
         if self.op is Average:
             total = (total.double() if integer else total).div_(ranks)

@@ -49,7 +49,7 @@ class Find(NamedTuple):
     late: bool
 
     def route(self) -> list[Find]:
-        """From the root to this find."""
+        """Returns the finds from the root to this one."""
         route = [self]
         while parent := route[-1].parent:
             route.append(parent)
@@ -57,11 +57,11 @@ class Find(NamedTuple):
 
     @property
     def path(self) -> str:
-        """Such as "dataset.transforms.0.rng"."""
+        """The names along the route, such as "dataset.transforms.0.rng"."""
         return ".".join(each.name for each in self.route() if each.name or each.parent)
 
     def get(self) -> Any:
-        """What is in its place now, or None. Adds no entry to a defaultdict."""
+        """Returns the current value in this place, or None. It adds no entry to a defaultdict."""
         with contextlib.suppress(LookupError, AttributeError, ValueError):
             if _is_slot(self.key):
                 return self.key.__get__(self.holder)
@@ -101,7 +101,7 @@ def _entries(container: Any) -> Iterator[Reference]:
 
 
 def _holds_samples(container: Any) -> bool:
-    """Whether its first entry is plain data, such as (path, label)."""
+    """Returns whether the container's first entry is plain data, such as (path, label)."""
     first = next(_entries(container))[1]
     fields = (
         [each[1] for each in itertools.islice(_entries(first), LONG)]
@@ -136,6 +136,7 @@ def _class_members(kind: type) -> Iterator[Reference]:
 
 
 def _fixed(value: Any, *names: str) -> list[Reference]:
+    """Returns references to attributes that cannot be replaced."""
     return [(name, getattr(value, name, None), None, None) for name in names]
 
 
@@ -191,7 +192,7 @@ class Search:
                 if size and not with_entries:
                     postponed.append((find, size))
                 elif size and find.late and base is list:
-                    # thousands of short lists of samples would end the search
+                    # Thousands of short lists of samples would use up MOST_OBJECTS.
                     with_entries = not _holds_samples(find.value)
                 if not (self.libraries and issubclass(type(find.value), kinds)):
                     yield from visit(self._references(find.value, with_entries), find, find.late)
@@ -201,7 +202,7 @@ class Search:
         )
         yield from descend()
         remaining = MOST_LATE_ENTRIES
-        for find, size in postponed:  # it grows meanwhile
+        for find, size in postponed:  # the list grows during the loop
             if not _holds_samples(find.value):
                 count = size if size <= remaining else min(LONG, remaining)
                 remaining -= count
@@ -212,8 +213,8 @@ class Search:
                     yield from descend()
 
     def numbers(self, roots: Mapping[str, Any], skip: Iterable[Any] = ()) -> list[Find]:
-        """The ints and floats that can be replaced, with distinct paths, grouped by the member of a
-        root above them."""
+        """Returns the ints and floats that can be replaced. They have distinct paths, and are
+        grouped by the member of a root that leads to them."""
         by_path: dict[str, Find] = {}
         places = set()
         nested = 0
@@ -240,7 +241,7 @@ class Search:
         )
 
     def _is_users(self, module: Any) -> bool:
-        """`module` is a module or its name."""
+        """Returns whether a module, or the module of that name, is the user's code."""
         module = sys.modules.get(module) if type(module) is str else module
         return is_users_code(getattr(module, "__dict__", {}).get("__file__") or "", self.home)
 
@@ -283,6 +284,8 @@ class Search:
             yield from ((name, child, None, None) for name, child in own_modules(value).items())
 
     def _used_by(self, function: types.FunctionType) -> Iterator[Reference]:
+        """Yields a function's closure, defaults and attributes, and the globals that its code
+        names."""
         code = function.__code__
         for name, cell in zip(code.co_freevars, function.__closure__ or ()):
             with contextlib.suppress(ValueError):  # not assigned yet

@@ -30,8 +30,8 @@ class StopFile:
         self.requested = 0
 
     def _read(self) -> tuple[int, bytes] | None:
-        """The modification time and the first line. Opening the file revalidates the cache of
-        NFS."""
+        """Returns the file's modification time and first line, or None. Opening it revalidates the
+        NFS cache."""
         try:
             with open(self.path, "rb") as file:
                 return os.fstat(file.fileno()).st_mtime_ns, file.readline(16).strip()
@@ -39,7 +39,7 @@ class StopFile:
             return None
 
     def poll(self) -> int:
-        """The signal that the request stands for, or 0."""
+        """Returns the signal that the request stands for, or 0 if the file has not changed."""
         if self.path and not self.requested and time.monotonic() >= self.next_poll:
             self.next_poll = time.monotonic() + POLL_EVERY_S
             now = self._read()
@@ -49,14 +49,14 @@ class StopFile:
         return self.requested
 
 
-supervisor: Callable[[], bool] | None = None  # under `lockstep run`
-on_saved: Callable[[Path], None] | None = None  # on rank 0 of `lockstep run`
+supervisor: Callable[[], bool] | None = None  # `lockstep run` sets this to implement should_stop()
+on_saved: Callable[[Path], None] | None = None  # `lockstep run` sets this on rank 0
 _received: list[int] | None = None
 _stop_file: StopFile | None = None
 
 
 def _listen() -> list[int]:
-    """The script's own handlers still run."""
+    """Returns a list to which each stop signal is appended. The script's own handlers still run."""
     received: list[int] = []
     previous = {number: signal.getsignal(number) for number in SIGNALS}
 
@@ -71,7 +71,7 @@ def _listen() -> list[int]:
 
 
 def _is_requested(rank: int) -> bool:
-    """Whether this rank has a request. The first call starts listening."""
+    """Returns whether this rank has received a stop request. The first call starts listening."""
     global _received, _stop_file
     if _received is None or _stop_file is None:
         _received = _listen()

@@ -24,8 +24,11 @@ class SwallowedBug(BaseException):
 
 
 def raise_if_own_bug(error: Exception, *expected: type[Exception]) -> None:
-    """For an `except Exception` block that continues. Functions written in C have no frame, so list
-    their errors."""
+    """Under LOCKSTEP_TEST_STRICT, raises SwallowedBug if this package has raised the error.
+
+    Call it in an `except Exception` block that continues. Functions written in C have no frame, so
+    their errors must be among the `expected` types.
+    """
     if os.environ.get(STRICT) and not isinstance(error, (LockstepError, *expected)):
         frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
         if frame.f_code.co_filename.startswith(OWN_FILES):
@@ -36,7 +39,7 @@ def raise_if_own_bug(error: Exception, *expected: type[Exception]) -> None:
 
 @contextlib.contextmanager
 def swallowed(*expected: type[Exception]) -> Iterator[None]:
-    """Use it in place of contextlib.suppress(Exception)."""
+    """Like contextlib.suppress(Exception), but calls raise_if_own_bug()."""
     try:
         yield
     except Exception as error:

@@ -34,14 +34,14 @@ flatten_dense_tensors: Callable[[Tensors], torch.Tensor] = torch._C._nn.flatten_
 unflatten_dense_tensors: Callable[[torch.Tensor, Tensors], Tensors] = (
     torch._C._nn.unflatten_dense_tensors
 )
-# counts in-place operations
+# A tensor's version counts its in-place operations.
 version_of: Callable[[torch.Tensor], int] = operator.attrgetter("_version")
 # Unlike no_grad(), this skips the tracking of views, which takes most of the time of flattening
 # small tensors.
 without_autograd: Scope = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
 without_autocast: Scope = torch._C._DisableAutocast
 VF: Any = torch._VF  # the kernels that torch.nn.functional calls, such as dropout
-# bypasses watch_cudnn_benchmark()
+# This function bypasses watch_cudnn_benchmark().
 set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
 
 
@@ -56,29 +56,28 @@ def clear_cublas_workspaces() -> None:
 
 
 def overload_packet(overload: object) -> object:
-    """For example aten.mm for aten.mm.default. None for other callables."""
+    """Returns aten.mm for aten.mm.default, for example, and None for other callables."""
     return getattr(overload, "_overloadpacket", None)
 
 
 def node_name(node: object) -> str:
-    """The operation of an autograd node, such as "Mean" for MeanBackward0."""
+    """Returns the operation of an autograd node, such as "Mean" for MeanBackward0."""
     return type(node).__name__.partition("Backward")[0]
 
 
 def saved_field(node: object, name: str) -> Any:
-    """What an autograd node has saved for backward, such as "reduction". None if it has no such
-    field."""
+    """Returns what an autograd node has saved for backward, such as "reduction", or None."""
     return getattr(node, "_saved_" + name, None)
 
 
 def creation_order(node: Any) -> int:
-    """Of a node of autograd's graph, among those of its thread."""
+    """Returns the position of an autograd node among those that its thread has created."""
     return int(node._sequence_nr())
 
 
 def after_backward(callback: Callable[[], None]) -> None:
-    """During a backward pass. Runs `callback` after all its nodes, and before the callbacks that
-    are queued later."""
+    """During a backward pass, queues `callback` to run after all nodes and before later
+    callbacks."""
     torch.autograd.Variable._execution_engine.queue_callback(callback)
 
 
@@ -101,8 +100,8 @@ def is_persistent(module: nn.Module, buffer: str) -> bool:
 
 
 def keywords_of_hooked_call() -> Mapping[str, Any]:
-    """For a global forward pre-hook, which gets only the positional arguments of the module's
-    call."""
+    """Returns the keyword arguments of the module call that has invoked a global forward pre-hook.
+    The hook itself gets only the positional ones."""
     return sys._getframe(2).f_locals.get("kwargs") or {}
 
 
@@ -111,7 +110,7 @@ def check_input_dim(layer: nn.SyncBatchNorm, x: torch.Tensor) -> None:
 
 
 def has_step_hooks(optimizer: torch.optim.Optimizer) -> bool:
-    """Its own, before or after the step, or those for all optimizers. A wrapper may lack the
+    """Returns whether step() has any hooks, its own or global ones. A wrapper may lack the
     attributes."""
     module = sys.modules["torch.optim.optimizer"]
     own = any(getattr(optimizer, f"_optimizer_step_{when}_hooks", None) for when in ("pre", "post"))
@@ -151,19 +150,19 @@ def watch_grad_scaler(optimizer_class: type, before_check: Callable[[Any, Tensor
     setattr(optimizer_class, name, property(read))
 
 
-# of a GradScaler, on its device
+# This returns the scale of a GradScaler, as a tensor on its device.
 grad_scale: Callable[[Any], "torch.Tensor | None"] = operator.attrgetter("_scale")
 
 
 # DataLoader
 
 LoaderIterator = torch.utils.data.dataloader._BaseDataLoaderIter
-NEXT_INDICES = "_next_index"  # its method that reads the sampler
+NEXT_INDICES = "_next_index"  # the iterator's method that reads the sampler
 
 
 def batch_epoch(iterator: Any) -> int | None:
-    """A number that changes when the iterator starts again. None unless the DataLoader forms the
-    batches itself."""
+    """Returns a number that changes when the iterator starts again, or None unless the DataLoader
+    forms the batches itself."""
     return id(iterator._sampler_iter) if iterator._auto_collation else None
 
 
@@ -173,26 +172,27 @@ def sampler_of(iterator: Any) -> object:
 
 
 def delivers_in_order(iterator: Any) -> bool:
-    """Whether batches arrive in the order of their indices, unlike with
-    DataLoader(in_order=False)."""
+    """Returns whether batches arrive in the order of their indices, unlike with in_order=False."""
     return getattr(iterator, "_in_order", True)
 
 
 def loader_of(source: Any) -> tuple[int, int]:
-    """A number that identifies a DataLoader, and its workers. `source` is the loader or one of its
-    iterators."""
+    """Returns a number that identifies a DataLoader, and its number of workers. `source` is the
+    loader or one of its iterators."""
     workers = source._num_workers if isinstance(source, LoaderIterator) else source.num_workers
     return id(source._index_sampler), workers
 
 
 def awaited_batch(frame: FrameType) -> tuple[int, int] | None:
-    """Identifies the batch, if this is the call in which a DataLoader waits for its workers."""
+    """Returns an ID of the batch if a DataLoader waits for its workers in this frame, or else
+    None."""
     iterator = frame.f_locals.get("self") if frame.f_code.co_name == "_try_get_data" else None
     return (id(iterator), iterator._num_yielded) if isinstance(iterator, LoaderIterator) else None
 
 
 def worker_processes(frame: FrameType) -> list[BaseProcess]:
-    """Those of a DataLoader's iterator, if this is a call of one of its methods."""
+    """Returns the workers of a DataLoader's iterator, if the frame belongs to one of its
+    methods."""
     iterator = (
         frame.f_locals.get("self")
         if frame.f_globals.get("__name__") == LoaderIterator.__module__
@@ -207,7 +207,7 @@ COMPILED_PREFIX = "_orig_mod."  # what the wrapper adds to the names of paramete
 
 
 def original_module(module: nn.Module) -> nn.Module:
-    """Without the wrapper of torch.compile."""
+    """Returns the module without the wrapper of torch.compile."""
     return getattr(module, "_orig_mod", module)
 
 
@@ -218,15 +218,15 @@ def uncompiled(function: F) -> F:
 
 
 def skip_own_frame(function: F) -> F:
-    """Dynamo, which must have been imported, will not start a graph in this function. It may still
+    """Keeps Dynamo, which must be imported, from starting a graph in this function. It may still
     inline it."""
     sys.modules["torch._dynamo.eval_frame"].skip_code(function.__code__)
     return function
 
 
 def keep_step_hooks_when_compiling() -> None:
-    """Before PyTorch 2.3, the first torch.compile() stops the optimizers of torch.optim from
-    calling step hooks."""
+    """Keeps the step hooks of torch.optim, which the first torch.compile() removes before PyTorch
+    2.3."""
     if torch.__version__ >= "2.3":
         return
     from torch._dynamo.eval_frame import TorchPatcher
@@ -260,19 +260,19 @@ is_compiling: Callable[[], bool] = (
 
 
 def compiles_backward() -> bool:
-    """Whether compiled autograd would trace the hooks of a backward pass."""
+    """Returns whether compiled autograd would trace the hooks of a backward pass."""
     return getattr(
         sys.modules.get("torch._dynamo.compiled_autograd"), "compiled_autograd_enabled", False
     )
 
 
 def dynamo_wrapper_class() -> Any:
-    """The class of torch.compile(module). None until Dynamo has been imported."""
+    """Returns the class of torch.compile(module), or None until Dynamo has been imported."""
     return getattr(sys.modules.get("torch._dynamo"), "OptimizedModule", None)
 
 
 def compiled_wrapper_class() -> Any:
-    """The class of torch.compile(module). None until a graph has been compiled."""
+    """Returns the class of torch.compile(module), or None until a graph has been compiled."""
     dynamo = sys.modules.get("torch._dynamo")
     return (
         dynamo.OptimizedModule
@@ -282,8 +282,8 @@ def compiled_wrapper_class() -> Any:
 
 
 def before_compiling(callback: Callable[[], None]) -> None:
-    """Dynamo calls it before it traces a frame, if Dynamo has been imported and PyTorch is 2.3 or
-    newer."""
+    """Makes Dynamo call `callback` before it traces a frame. This needs PyTorch 2.3 or newer, and
+    does nothing unless Dynamo has been imported."""
     if register := getattr(sys.modules.get("torch._dynamo"), "on_compile_start", None):
         register(lambda *_: callback())
 
@@ -301,10 +301,10 @@ def allow_recompiles(more: int) -> None:
 
 # torch.distributed
 
-STORE_FACTORY = "_create_c10d_store"  # of the module torch.distributed.rendezvous
-# of torch.distributed; DistributedDataParallel calls it before forward
+STORE_FACTORY = "_create_c10d_store"  # a function of torch.distributed.rendezvous
+# DistributedDataParallel calls this function of torch.distributed before forward.
 BROADCAST_BUFFERS = "_broadcast_coalesced"
-# likewise; it passes a hook that DDP has checked to its reducer
+# This function of torch.distributed passes a hook that DDP has checked to its reducer.
 REGISTER_COMM_HOOK = "_register_comm_hook"
 
 
@@ -321,22 +321,24 @@ def group_device_types(group: Any) -> list[str]:
 
 
 def group_names() -> dict[Any, str]:
-    """All process groups of this rank, with names that are equal on all members."""
+    """Returns all process groups of this rank, with names that are equal on all members."""
     return dict(dist.distributed_c10d._world.pg_names)
 
 
 def group_ranks(group: Any) -> list[int]:
-    """Raises KeyError if the group has been destroyed."""
+    """Returns the global ranks of a group. Raises KeyError if the group has been destroyed."""
     return list(dist.distributed_c10d._world.pg_group_ranks[group])
 
 
 def collective_count(group: Any) -> int:
-    """Raises RuntimeError if the group's backend does not count."""
+    """Returns how many collectives the group has begun. Raises RuntimeError if it does not count
+    them."""
     return int(group._get_sequence_number_for_group())
 
 
 def _nccl_backends() -> list[Any]:
-    """Any thread may call it, also while a group is being destroyed."""
+    """Returns the NCCL backends of all groups. Any thread may call it, even while one is
+    destroyed."""
     backends = []
     for group in group_names() if torch.cuda.is_initialized() else ():
         with contextlib.suppress(RuntimeError):  # the group serves no GPUs
@@ -345,7 +347,7 @@ def _nccl_backends() -> list[Any]:
 
 
 def nccl_timeouts() -> set[float]:
-    """In seconds, of all process groups."""
+    """Returns the timeouts of all NCCL process groups, in seconds."""
     return {
         each.options._timeout.total_seconds()
         for each in _nccl_backends()
@@ -354,7 +356,7 @@ def nccl_timeouts() -> set[float]:
 
 
 def nccl_has_failed() -> bool:
-    """Whether the watchdog of some process group has seen an error or a timeout."""
+    """Returns whether the watchdog of any process group has seen an error or a timeout."""
     return any(
         each.get_error().name != "SUCCESS"
         for each in _nccl_backends()
@@ -363,8 +365,8 @@ def nccl_has_failed() -> bool:
 
 
 def nccl_trace() -> bytes | None:
-    """The contents of NCCL's flight recorder, if there is one. The backend of PyTorch 2.16 has its
-    own."""
+    """Returns the contents of NCCL's flight recorder, or None. The backend "nccl2" has a separate
+    one."""
     names = {each.name() for each in _nccl_backends()}
     if "nccl2" in names:
         return bytes(_c10d("_dump_fr_trace")(backend="nccl2"))
@@ -386,8 +388,8 @@ class Backend(_c10d("Backend") or object):  # type: ignore[misc]
 
 
 def gloo_creator() -> Callable[[Any, Any], Any] | None:
-    """The function that creates a Gloo backend. None if this PyTorch does not accept a Backend in
-    its place."""
+    """Returns the function that creates a Gloo backend, or None if this PyTorch does not accept a
+    Python Backend in its place."""
     registry: Any = dist.Backend
     if not hasattr(registry, "_ensure_backend_registered") or not hasattr(
         Backend, "all_gather_single_coalesced"
@@ -402,8 +404,7 @@ def gloo_creator() -> Callable[[Any, Any], Any] | None:
 
 
 def ddp_comm_hooks(model: nn.Module) -> list[Any]:
-    """The list from which DistributedDataParallel registers its communication hooks again in a
-    copy."""
+    """Returns the list from which a copy of a DDP model registers its communication hooks again."""
     return getattr(model, "_comm_hooks", [])
 
 
@@ -432,7 +433,8 @@ def fsdp_ranks(module: nn.Module) -> list[int]:
 
 
 def fsdp_parameter_groups(layer: Any) -> list[tuple[Any, list[Any]]]:
-    """Pairs of the process group of the replicas, or None, and FSDP's records of the parameters."""
+    """For each parameter group of an FSDP2 layer, returns the process group of its replicas, or
+    None, and FSDP's records of its parameters."""
     groups = layer._get_fsdp_state()._fsdp_param_groups
     return [
         (getattr(each.mesh_info, "replicate_process_group", None), each.fsdp_params)
@@ -440,7 +442,7 @@ def fsdp_parameter_groups(layer: Any) -> list[tuple[Any, list[Any]]]:
     ]
 
 
-# the current DTensor of such a record
+# This returns the current DTensor of one of FSDP's parameter records.
 fsdp_parameter: Callable[[Any], Any] = operator.attrgetter("sharded_param")
 
 

@@ -15,7 +15,7 @@ import sysconfig
 from collections.abc import Callable
 from typing import Any
 
-# a login node need not have it
+# The path is empty if PyTorch is not installed, as may be the case on a login node.
 _TORCH = getattr(importlib.util.find_spec("torch"), "origin", None) or ""
 LIBRARIES = (
     sysconfig.get_path("stdlib"),
@@ -26,13 +26,14 @@ SITE_DIRECTORIES = ("site-packages", "dist-packages")
 
 
 def is_below(path: str, directory: str) -> bool:
+    """Returns whether the path is inside the directory, by their text alone."""
     return path.startswith(os.path.join(directory, ""))
 
 
 @functools.cache
 def is_installed(directory: str, home: str) -> bool:
-    """Whether it belongs to Python, to an environment or to `pip install --target`. Both paths are
-    absolute."""
+    """Returns whether a directory belongs to Python, to an environment or to
+    `pip install --target`. Both paths must be absolute."""
     if directory in LIBRARIES:
         return True
     if is_below(os.path.join(home, ""), directory):
@@ -45,14 +46,14 @@ def is_installed(directory: str, home: str) -> bool:
 
 
 def is_users_code(file: str, home: str) -> bool:
-    """Code without a file, such as "<frozen os>", is not the user's."""
+    """Returns whether a file is the user's. Code without a file, such as "<frozen os>", is not."""
     if not file or file.startswith("<"):
         return False
     return not is_installed(os.path.dirname(os.path.abspath(file)), os.path.abspath(home))
 
 
 def call_with_leading(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Passes as many of the arguments as the function accepts by position."""
+    """Calls the function with as many of the first arguments as it accepts by position."""
     kinds = [each.kind for each in inspect.signature(function).parameters.values()]
     rest = inspect.Parameter.VAR_POSITIONAL
     return function(*arguments[: None if rest in kinds else sum(each < rest for each in kinds)])

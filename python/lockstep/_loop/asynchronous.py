@@ -39,7 +39,7 @@ class _Handle:
 
     requests: Requests
     request: Request
-    stream: torch.cuda.Stream | None  # that was current at the call
+    stream: torch.cuda.Stream | None  # the stream that was current at the call
     polled: bool = False
 
 
@@ -55,7 +55,7 @@ def _start(
     tensors: Tensors,
     work: Callable[..., Any],
 ) -> int:
-    """`work` gets copies of the tensors as its arguments."""
+    """Queues work(*copies) with copies of the tensors, and returns a new handle."""
     requests = group_of(process_set).requests
     copies = []
     for each in tensors:

@@ -18,8 +18,9 @@ from .._base.torch_private import uncompiled
 
 
 def as_initialised(tensor: torch.Tensor, root_rank: int) -> torch.Tensor:
-    """An explicit broadcast supersedes that of DistributedOptimizer, so the root sends the weights
-    that it had."""
+    """Returns the tensor to broadcast. On the root, that is its value from before
+    DistributedOptimizer replaced it with rank 0's, because an explicit broadcast takes
+    precedence."""
     describe(tensor)
     for each in job().overwritten:
         if not tensor.is_sparse and each.is_stored_in(tensor):
@@ -91,7 +92,7 @@ def broadcast_parameters(
 
 
 def copy_optimizer_state(optimizer: torch.optim.Optimizer, root: int, group: Group) -> None:
-    """`root` is a rank of the group."""
+    """Collective. Loads the optimizer state of `root`, a rank of the group, on all other ranks."""
     is_root = group.visible_place().rank == root
     file = io.BytesIO()
     if is_root:

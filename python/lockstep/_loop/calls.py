@@ -116,7 +116,7 @@ def reducescatter(
 def row_counts(
     tensor: torch.Tensor, splits: torch.Tensor | Sequence[int] | None, ranks: int
 ) -> list[int]:
-    """How many rows an all-to-all sends to each rank."""
+    """Returns how many rows an all-to-all sends to each rank, and raises if `splits` is invalid."""
     what = f"alltoall of {describe(tensor)} on {ranks} ranks"
     if tensor.ndim == 0 or (splits is None and len(tensor) % ranks):
         raise ArgumentError(
@@ -140,6 +140,7 @@ def row_counts(
 def _exchange(
     tensor: torch.Tensor, sent: list[int], received: list[int], group: Group
 ) -> torch.Tensor:
+    """Runs a differentiable all-to-all with so many rows to and from each rank."""
     return differentiable(
         tensor,
         lambda x: exchange_rows(x, sent, received, group, "alltoall").to(x.device),
@@ -222,7 +223,7 @@ def grouped_allreduce(
         flat = torch.cat([results[index].reshape(-1) for index in indices])
         total = reduce_with_gradient(flat, reduction, group, compression)
         for index, part in zip(indices, total.split([results[index].numel() for index in indices])):
-            # autograd forbids writes to the views of split()
+            # The result is a copy, because autograd forbids writes to the views of split().
             results[index] = part.view(results[index].shape).clone()
     return results
 

@@ -45,11 +45,12 @@ def init(
 def _given_deadline_s(settings: Mapping[str, object]) -> float:
     try:
         return float(str(settings.get("run.deadline_s", 0)))
-    except ValueError:  # reported when the settings are checked
+    except ValueError:  # the check of the settings reports an invalid value
         return 0
 
 
 def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
+    """Creates the job of this process, unless it has one."""
     if (running := current()) is not None:
         if (comm is not None or settings) and running.context and running.active:
             raise LockstepError(
@@ -61,8 +62,8 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
             "comm is not an mpi4py communicator",
             "for a subset of ranks, use MPI.COMM_WORLD.Split()",
         )
+    # PyTorch is loaded before the library, so that it gets its own NCCL, cuDNN and OpenMP.
     with contextlib.suppress(ModuleNotFoundError):
-        # first, so that PyTorch gets its own NCCL, cuDNN and OpenMP
         importlib.import_module("torch")
     chosen = {**default_settings, **(settings or {})}
     context = c_void_p()
@@ -80,7 +81,8 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
 
         batch_norm.install()
     _install_exit_handlers(started)
-    if started.place.local_size < started.place.size:  # now, because cross_rank() is not collective
+    # The places are gathered here, because cross_rank() needs them and is not collective.
+    if started.place.local_size < started.place.size:
         started.places = started.allgather_object(started.place)
 
 
@@ -102,6 +104,8 @@ def _exit(status: object = None, /) -> NoReturn:
 
 
 def _install_exit_handlers(owner: Job) -> None:
+    """Aborts all ranks if this one ends with an exception or a nonzero status, and otherwise shuts
+    down."""
     previous = sys.excepthook
 
     def abort(reason: object, status: int) -> None:

@@ -18,7 +18,7 @@ from .replicas import Replicas
 
 
 def _component(kind: str, text: str | None) -> dict[str, object]:
-    """The settings for a text such as "powersgd:rank=2"."""
+    """Returns the settings for a text such as "powersgd:rank=2", with keys below `kind`."""
     if text is None:
         return {}
     if not isinstance(text, str) and hasattr(text, "compress"):
@@ -78,7 +78,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             {"__init__": _initialised},
         )
         self: Any = optimizer
-        # an error leaves the optimizer unchanged
+        # The class changes only after __init__(), so that an error leaves the optimizer unchanged.
         cls.__init__(self, optimizer, *arguments, **options)
         optimizer.__class__ = extended
         if "step" in vars(optimizer):  # an LR scheduler's wrapper, which calls the original class
@@ -161,6 +161,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         return self._run_step(super().step, *arguments, **options)
 
     def _run_step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Averages the gradients, or makes the closure do so, and calls the original `step`."""
         if not self._skips_synchronize:
             if arguments and callable(arguments[0]):
                 arguments = (self._distribute(arguments[0]), *arguments[1:])
@@ -176,6 +177,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._reducer.averaged = None
 
     def _distribute(self, closure: Callable[[], Any]) -> Callable[[], Any]:
+        """Returns a closure that also averages the gradients and the loss."""
         # PyTorch's optimizers call the closure first. Others, such as SAM, also use the gradients
         # from before.
         foreign = not super().step.__module__.startswith("torch.optim.")
@@ -199,8 +201,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
         super().zero_grad(*arguments, **options)
 
     def _before_inf_check(self, flags: list[torch.Tensor]) -> None:
-        """GradScaler must find the same on all ranks. An earlier unscale_() may have checked only
-        local gradients."""
+        """Averages the gradients and combines the Inf flags, so that GradScaler finds the same on
+        all ranks. An earlier unscale_() may have checked only local gradients."""
         if not self._skips_synchronize:
             self._reducer.synchronize("GradScaler.step()")
             for found in flags:

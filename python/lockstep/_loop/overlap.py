@@ -21,7 +21,8 @@ from .._base.exchange import Exchange
 from .._base.torch_private import version_of
 
 HISTORY = 8  # steps; covers the usual five critic updates per generator update
-# steps without overlap after an edit, which limits repeated all-reduces to 1 % of the steps
+# Overlap pauses for this many steps after an edit, so at most 1 % of the steps repeat an
+# all-reduce.
 PAUSE = 100
 INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
 
@@ -30,13 +31,13 @@ class Sent(NamedTuple):
     """A bucket that is in flight, and what it was packed from."""
 
     bucket: Bucket
-    passes: list[int | None]  # of each gradient; None if it was missing
+    passes: list[int | None]  # the accumulations of each gradient; None if it was missing
     copy: torch.Tensor  # from PyTorch's allocator, so it can reuse the memory of activations
 
 
 def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Tensor:
-    """In the layout of the bucket. Unlike a comparison of floats, this finds NaN equal to
-    itself."""
+    """Returns the XOR of the sent bucket and the current gradients. Unlike a comparison of floats,
+    it finds NaN equal to itself."""
     now = sent.bucket.pack([gradients.get(name) for name in sent.bucket.names])
     integer = INTEGERS[sent.copy.itemsize]
     if (now.dtype, now.shape) != (sent.copy.dtype, sent.copy.shape):
@@ -45,8 +46,8 @@ def _changed_bits(sent: Sent, gradients: Mapping[str, torch.Tensor]) -> torch.Te
 
 
 def _edited(sent: list[Sent], gradients: Mapping[str, torch.Tensor]) -> list[str]:
-    """The gradients that differ from what was sent. Unless one does, this waits for a GPU only
-    once."""
+    """Returns the names of the gradients that differ from what was sent. If none does, it waits for
+    a GPU only once."""
     if not sent:
         return []
     # On the CPU, the maximum of the bytes is about twice as fast as any().
@@ -67,7 +68,8 @@ class Overlap:
 
     def __init__(self) -> None:
         self.passes: dict[str, int] = {}  # accumulations since the last all-reduce
-        # after the last accumulation, in the order of backward
+        # This has each gradient's id() and version after its last accumulation, in the order of
+        # backward.
         self.versions: dict[str, tuple[int, int]] = {}
         self.history: deque[dict[str, int]] = deque(maxlen=HISTORY)
         self.expected: dict[str, int] = {}  # the most passes of any step in the history
@@ -76,7 +78,7 @@ class Overlap:
 
     def forget_sent(self) -> None:
         self.sent: list[Sent] = []  # the first buckets
-        # gradients of the next bucket that have not had their expected passes
+        # These gradients of the next bucket have not had their expected passes yet.
         self.awaited: set[str] = set()
         self.rate = 0.0
 
@@ -94,8 +96,8 @@ class Overlap:
         self.forget_sent()
 
     def accumulated(self, name: str, gradient: torch.Tensor) -> bool:
-        """Returns whether it is time to call send(). This runs for every gradient, so it must be
-        cheap."""
+        """Counts an accumulation, and returns whether it is time to call send(). It runs for every
+        gradient, so it must be cheap."""
         passes = self.passes[name] = self.passes.get(name, 0) + 1
         if passes > 1:
             del self.versions[name]
@@ -129,14 +131,14 @@ class Overlap:
             ]
             copy = bucket.pack(gradients)
             if copy.shape != bucket.flat.shape:
-                # a parameter was resized, so step() will rebuild the buckets
+                # A parameter was resized, so step() will rebuild the buckets.
                 return
             exchange.send(index, copy, self.rate)
             self.sent.append(Sent(bucket, self.count_passes(bucket, gradients), copy))
 
     def is_stale(self, gradients: Mapping[str, torch.Tensor], rate: float) -> bool:
-        """Whether anything that was sent is out of date. On a GPU, this waits for backward if
-        anything was sent."""
+        """Returns whether a sent bucket is out of date. On a GPU, it waits for backward if any was
+        sent."""
         edited = [
             name
             for name, each in gradients.items()

@@ -10,6 +10,7 @@ from .._base.library import LockstepError, library
 
 
 def _places() -> list[Place]:
+    """Returns the places of all ranks, without communication."""
     running = job()
     place = running.visible_place()
     if place.local_size == place.size:

@@ -75,8 +75,8 @@ class Reducer:
         self.parameters: dict[str, torch.Tensor] = {}
         self.trainable = array("i")  # a flag for each parameter
         self.hooks: dict[str, Any] = {}
-        self.sparse: set[str] = set()  # have had a sparse gradient
-        # weak references to the results, until step() uses them
+        self.sparse: set[str] = set()  # the parameters that have had a sparse gradient
+        # These are weak references to the averaged gradients, until step() uses them.
         self.averaged: dict[str, Any] | None = None
         self.layout = 0  # the result of find_parameters() that the buckets were built for
         self.earlier_bytes = self.reductions = 0
@@ -122,6 +122,8 @@ class Reducer:
         return zlib.crc32(repr(layout).encode())
 
     def rate(self) -> float:
+        """Returns the largest learning rate, which error feedback needs, or 1 without
+        compression."""
         if self.exchange is None or not self.exchange.compresses:
             return 1.0
         rates = [group.get("lr") for group in self.optimizer.param_groups]
@@ -134,7 +136,8 @@ class Reducer:
             self.overlap.send(self.exchange, self.parameters)
 
     def synchronize(self, caller: str) -> None:
-        """Collective. Sends nothing if no rank has new gradients."""
+        """Collective. Reduces all gradients, unless no rank has new ones. `caller` is for
+        messages."""
         layout = self.find_parameters()
         rate = self.rate()
         tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
@@ -167,21 +170,22 @@ class Reducer:
         return reduce_with_gradient(tensor, self.reduction, self.group)
 
     def sparse_result(self, parameter: torch.Tensor) -> torch.Tensor:
+        """Collective. Returns the reduced gradient of a parameter whose gradient is sparse."""
         if not self.sparse_as_dense:
             return reduce_sparse(parameter.grad, self.op, self.group).to(parameter.device)
         dense = torch.zeros_like(parameter)
         if parameter.grad is not None:
             mine = parameter.grad.coalesce()
-            # PyTorch's to_dense() drops a single value with stride 0
+            # This avoids to_dense(), which drops a single value with stride 0.
             dense[tuple(mine.indices())] = mine.values()
-        # by rows, like the gradient of an embedding
+        # The result is sparse by rows, like the gradient of an embedding.
         return self.allreduce(dense).to_sparse(min(dense.ndim, 1))
 
     def survey(
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
     ) -> tuple[bool, bool, set[str], set[str], set[str]]:
-        """Whether any rank has new or stale gradients, and which parameters are dense, sparse or
-        trainable on any."""
+        """Collective. Returns whether any rank has new gradients, whether any has sent stale ones,
+        and the parameters that are dense, sparse and trainable on any rank."""
         old = self.averaged
         names = list(self.parameters)
         flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
@@ -193,7 +197,7 @@ class Reducer:
             old is None
             or any(name not in old or old[name]() is not each for name, each in gradients.items())
         )
-        # last, so that a GPU is still busy during the rest
+        # This check comes last, because it waits for the GPU, which is busy during the work above.
         flags.append(self.overlap.is_stale(gradients, rate))
         self.group.allreduce_counts(flags, tag)
         dense, sparse, trainable = (
@@ -207,6 +211,7 @@ class Reducer:
         self.overlap.forget_sent()
 
     def bucketable(self, names: list[str]) -> list[str]:
+        """Returns the parameters that fit into fp32 buckets on one device, preferably the GPU."""
         doubles = torch.float64, torch.complex128
         names = [
             name
@@ -216,8 +221,8 @@ class Reducer:
         return [name for name in names if self.parameters[name].is_cuda] or names
 
     def update_buckets(self, layout: int, wanted: set[str]) -> None:
-        """Buckets follow the order of rank 0's backward pass, and only change when the parameters
-        do."""
+        """Collective. Rebuilds the buckets in the order of rank 0's backward pass if the parameters
+        have changed."""
         if layout == self.layout and wanted <= self.bucketed:
             return
         present = self.exchange.views if self.exchange is not None else {}
@@ -259,7 +264,8 @@ class Reducer:
                 self.exchange.load_state_dict(state)
 
     def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
-        """Adds to `mine` the gradients that only other ranks have."""
+        """Collective. Reduces the `used` gradients in place, and adds to `mine` those that only
+        other ranks have."""
         for name in [name for name in used if name not in mine or mine[name].is_sparse]:
             dense = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
             mine[name] = self.parameters[name].grad = dense

@@ -31,8 +31,10 @@ OPT_OUT = "If the replicas differ on purpose, pass check_replicas=False to Distr
 
 
 def _checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
-    """Sums of the bits, which are exact on any device. The strided one reveals permutations. Waits
-    for a GPU once."""
+    """Returns two sums of each tensor's bits, which are exact on any device.
+
+    The second sum is strided, which reveals permutations. It waits for a GPU once.
+    """
     sums = []
     for tensor in tensors:
         real = (
@@ -52,7 +54,7 @@ def _all_equal(group: Group, value: object, tag: str) -> bool:
 
 
 def _differing(group: Group, mine: Mapping[str, object]) -> dict[str, list[Any]]:
-    """Collective. The values of all ranks for each key in which they differ."""
+    """Collective. Returns the values of all ranks for each key in which they differ."""
     if _all_equal(group, mine, "the comparison of the replicas"):
         return {}
     everyone = group.allgather_object(mine)
@@ -63,7 +65,8 @@ def _differing(group: Group, mine: Mapping[str, object]) -> dict[str, list[Any]]
 def _differing_weights(
     group: Group, parameters: Mapping[str, torch.Tensor]
 ) -> dict[str, torch.Tensor]:
-    """Collective. Leaves out those that do not have the same shape and type on all ranks."""
+    """Collective. Returns the parameters whose bits differ between ranks, if their shape and type
+    do not."""
     plain = {name: each for name, each in parameters.items() if is_comparable(each)}
     sums = _checksums(plain.values())
     mine = {
@@ -79,8 +82,8 @@ def _differing_weights(
 
 
 def _distances(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str, float]:
-    """Collective. The largest relative distance of a rank from rank 0, for those where rounding
-    cannot explain it."""
+    """Collective. Returns the largest relative distance from rank 0 of each parameter for which
+    rounding cannot explain it."""
     if not parameters:
         return {}
     mine = []
@@ -94,8 +97,8 @@ def _distances(group: Group, parameters: Mapping[str, torch.Tensor]) -> dict[str
 
 
 def _as_numbers(value: object) -> object:
-    """None for hyperparameters that may differ between equal replicas, such as devices and
-    functions."""
+    """Returns a hyperparameter as plain numbers, or None if it may differ between equal replicas,
+    like a device or a function."""
     if isinstance(value, (tuple, list)):
         return tuple(map(_as_numbers, value))
     if isinstance(value, torch.Tensor) and value.numel() == 1:
@@ -119,7 +122,7 @@ class Overwritten:
         )
 
     def own_value(self, tensor: torch.Tensor) -> torch.Tensor:
-        """What `tensor` would hold if it had not been overwritten."""
+        """Returns what `tensor` would hold if it had not been overwritten."""
         return (
             self.own if self.own is not None and _checksums([tensor]) == self.checksum else tensor
         )
@@ -160,7 +163,8 @@ class Replicas:
             warnings.warn(f"{text}{within}. {OPT_OUT}", stacklevel=1)
 
     def record_step(self, local: bool) -> None:
-        """Runs at every step, so it must not wait for a GPU."""
+        """Counts a step and hashes its learning rates. It runs at every step, so it must not wait
+        for a GPU."""
         if self.enabled:
             self.steps += 1
             self.local |= local
@@ -170,7 +174,8 @@ class Replicas:
             )
 
     def check(self) -> None:
-        """Collective, before an update."""
+        """Collective, before an update. Compares the replicas if that is due, and warns if they
+        differ."""
         parameters = self.reducer.parameters
         if not self.enabled or (
             self.reducer.reductions < self.due and parameters.keys() <= self.known
@@ -181,7 +186,7 @@ class Replicas:
         if first:
             self._report_overwritten()
         if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
-            # local steps under skip_synchronize() separate the replicas on purpose
+            # Local steps under skip_synchronize() separate the replicas on purpose.
             self.enabled = False
             return
         with torch.inference_mode(False), torch.no_grad():
@@ -210,7 +215,8 @@ class Replicas:
         self.overwritten = []
 
     def _adopt_new(self, names: list[str]) -> None:
-        """These were loaded, materialised or added after the optimizer had been created."""
+        """Copies rank 0's values of parameters that were loaded, materialised or added after the
+        optimizer was created."""
         for name in names:
             data = self.reducer.parameters[name].data
             data.copy_(broadcast_from(data, 0, self.group))
@@ -228,7 +234,8 @@ class Replicas:
         return not _all_equal(self.group, sums, "the comparison of optimizer state")
 
     def _adopt_state(self) -> None:
-        """Typically, only rank 0 has loaded a checkpoint."""
+        """Copies rank 0's optimizer state if it has any. Typically, only rank 0 has loaded a
+        checkpoint."""
         if self.group.gather_integers(
             len(self.reducer.optimizer.state), "the comparison of optimizer state"
         )[0]:
@@ -240,7 +247,8 @@ class Replicas:
             )
 
     def _cause(self, distances: Mapping[str, float]) -> str:
-        """Collective. Empty if the replicas are equal, and will stay so."""
+        """Collective. Returns the likely cause of a drift, or an empty string if the replicas are
+        equal and will stay so."""
         optimizer = self.reducer.optimizer
         settings: dict[str, object] = {
             (

@@ -13,7 +13,7 @@ from .data.datasets import collate
 from .metrics.builtin import ends_with_sigmoid, target_of
 from .runner import Runner
 
-SAMPLES = 64  # whose targets show whether a sample has one class or several
+SAMPLES = 64  # the samples whose targets decide between one class and several
 
 
 class Activation(NamedTuple):
@@ -29,7 +29,10 @@ class Activation(NamedTuple):
 
 
 def some_targets(runner: Runner) -> torch.Tensor | None:
-    """Preferably of the training split, since those of a test split may be hidden."""
+    """Returns the targets of some samples, or None if they cannot be read.
+
+    It prefers the training split, because the labels of a test split may be hidden.
+    """
     if runner.loader is not None:
         datasets = runner.loader.datasets
         with swallowed(), runner.script.setting_up():
@@ -39,7 +42,7 @@ def some_targets(runner: Runner) -> torch.Tensor | None:
 
 
 def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
-    """Also returns the evidence."""
+    """Infers the activation from the targets. Returns it with the reason, for the log."""
     targets = some_targets(runner)
     if targets is None:
         if runner.objective.own and runner.script.task.target == tuple(row.shape):
@@ -55,8 +58,7 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
             return Activation(""), "the targets are real numbers"
         if bool(((known.sum(1) - 1).abs() < 1e-3).all()):
             return Activation("softmax"), "the targets add up to 1"
-        # Lockstep's default loss for such targets would have been mse, unless the run names
-        # another.
+        # With such targets Lockstep's default loss is mse, so only another loss implies logits.
         own_loss = runner.objective.own or len(runner.script.task.target) != row.ndim
         if own_loss and bool(((known == 0) | (known == 1)).all()):
             return Activation("sigmoid"), "a sample can have several classes"
@@ -81,7 +83,10 @@ def applied_by_model(
 def activation_for(
     runner: Runner, row: torch.Tensor, again: Callable[[], torch.Tensor]
 ) -> Activation:
-    """`row` is the output for the first sample, and `again` computes that of its batch."""
+    """Returns the activation for the predictions, and logs it unless it is the obvious one.
+
+    `row` is the output for the first sample. `again` computes the output for its batch once more.
+    """
     loss = runner.objective.options["name"]
     if runner.script.defines("predict"):
         return Activation("")

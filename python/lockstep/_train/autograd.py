@@ -25,7 +25,7 @@ REARRANGEMENTS = ("ToCopy", "View", "Reshape", "Squeeze", "Unsqueeze", "Clone", 
 
 
 def hook_gradient(parameter: nn.Parameter, hook: Callable[[nn.Parameter], None]) -> RemovableHandle:
-    """Also for a parameter that is frozen at the moment."""
+    """Registers a hook that runs after the gradient is accumulated, even on a frozen parameter."""
     before = parameter.requires_grad
     handle: RemovableHandle = parameter.requires_grad_().register_post_accumulate_grad_hook(hook)
     parameter.requires_grad_(before)
@@ -46,8 +46,10 @@ def on_gradients(
 def nodes_of(
     loss: torch.Tensor, descends: Callable[[Any], bool] = lambda node: True
 ) -> Iterator[Any]:
-    """Depth first and from left to right, so that a term that is added to the loss later comes
-    last."""
+    """Yields the nodes of the loss's autograd graph, depth first and from left to right.
+
+    A term that was added to the loss later therefore comes later.
+    """
     pending: list[Any] = [loss.grad_fn]
     seen = {None}
     while pending:
@@ -62,12 +64,13 @@ class Denominator(NamedTuple):
     """What one term of a loss was divided by."""
 
     value: Any  # a number, or a tensor that has not been read yet
-    # class weights or an ignore_index of the user's make it depend on the labels
+    # Class weights or a custom ignore_index make the value depend on the labels.
     by_labels: bool = False
 
 
 def denominators(loss: torch.Tensor) -> dict[str, Denominator]:
-    """The keys identify the terms in other passes of the same code."""
+    """Returns the denominator of each term, by a key that is equal in all passes of the same
+    code."""
     found: dict[str, Denominator] = {}
     times: collections.Counter[str] = collections.Counter()
     for node in nodes_of(loss, descends=has_scalar_inputs):
@@ -79,8 +82,7 @@ def denominators(loss: torch.Tensor) -> dict[str, Denominator]:
 
 
 def has_scalar_inputs(node: Any) -> bool:
-    """For a node with a scalar result. False for a reduction, unless it only combines the terms of
-    the loss."""
+    """Returns whether a node with a scalar result only combines or rearranges terms of the loss."""
     name = node_name(node)
     if name in ("Sum", "Mean") and node_name(node.next_functions[0][0]).startswith("Stack"):
         return True
@@ -92,6 +94,7 @@ def has_scalar_inputs(node: Any) -> bool:
 
 
 def denominator_of(name: str, node: Any) -> Denominator | None:
+    """Returns what a division or a mean reduction has divided by, or None for other nodes."""
     if name == "Div" and len(node.next_functions) == 2 and node.next_functions[1][0] is None:
         divisor = saved_field(node, "other")
         return Denominator(divisor) if math.prod(getattr(divisor, "shape", ())) == 1 else None
@@ -100,7 +103,7 @@ def denominator_of(name: str, node: Any) -> Denominator | None:
     if saved_field(node, "reduction") != MEAN:
         return None
     if name.startswith("NllLoss"):
-        # some versions return it unsigned
+        # Some versions of PyTorch return ignore_index as an unsigned number.
         default_index = saved_field(node, "ignore_index") % 2**64 == -100 % 2**64
         by_labels = saved_field(node, "weight") is not None or not default_index
         return Denominator(saved_field(node, "total_weight"), by_labels)

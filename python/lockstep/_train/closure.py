@@ -1,5 +1,5 @@
-"""The closure of optimizers such as L-BFGS and SAM: the loss and the gradients of the global batch,
-computed again."""
+"""The closure for optimizers such as L-BFGS and SAM. It computes the loss and the gradients of the
+global batch again."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ from .state.optimizer_objects import is_foreign
 
 
 def needs_closure(optimizer: Any) -> bool | None:
-    """None if only a call can tell: SAM is commonly declared as step(closure=None), and raises
-    without one."""
+    """Returns whether step() requires a closure, or None if only a call can show it.
+
+    SAM, for example, is commonly declared as step(closure=None), but raises without a closure.
+    """
     parameters = inspect.signature(type(optimizer).step).parameters
     closure = parameters.get("closure")
     if closure and closure.default is closure.empty:
@@ -31,8 +33,11 @@ def needs_closure(optimizer: Any) -> bool | None:
 def steps_without_closure(
     optimizer: Any, parameters: list[nn.Parameter], attach: Callable[[], object]
 ) -> bool:
-    """Tries it. After a failure for lack of a closure, restores the weights, and the gradients with
-    `attach`."""
+    """Calls step() without a closure, and returns whether that has worked.
+
+    If it fails for lack of a closure, this restores the weights and calls `attach`, which restores
+    the gradients.
+    """
     weights = {each: each.detach().to("cpu", copy=True) for each in parameters}
     try:
         optimizer.step()
@@ -56,7 +61,7 @@ def reevaluate(replica: Replica, flat: torch.Tensor, views: list[torch.Tensor]) 
     The clipped gradients replace those in `flat`, whose parts are `views`. Changes of buffers are
     discarded.
     """
-    totals = flat.new_zeros(2)  # of the weighted losses and of the weights
+    totals = flat.new_zeros(2)  # the sums of the weighted losses and of the weights
     flat.zero_()
     with replica.collectives.active():
         for batch, position in replica.kept or ():

@@ -26,11 +26,12 @@ COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter
 class Mode(enum.Enum):
     """Which ranks the user's code can communicate with at the moment."""
 
-    # ranks run independently, as in dataset(): rank() works, but collectives do not
+    # The ranks run independently, as in dataset(). rank() works, but collectives do not.
     APART = enum.auto()
-    ALONE = enum.auto()  # as rank 0 of 1, because ranks evaluate different numbers of microbatches
+    # Each rank is rank 0 of 1, because ranks evaluate different numbers of microbatches.
+    ALONE = enum.auto()
     TOGETHER = enum.auto()  # all ranks run the same code, as in model()
-    TRAINING = enum.auto()  # likewise, in a training pass
+    TRAINING = enum.auto()  # all ranks run the same training pass
 
 
 class PeerError(LockstepError):
@@ -38,6 +39,7 @@ class PeerError(LockstepError):
 
 
 def read_place() -> Place:
+    """Returns the rank and size that the library reports, or the defaults for a single rank."""
     values = [c_int(0) for _ in Place._fields]
     library().lockstep_private_place(*map(byref, values))
     place = Place(*(each.value for each in values))
@@ -54,7 +56,7 @@ class CommandJob(Job):
         self.before_collective: Callable[[bytes], None] = lambda tag: None  # in a training pass
         self.consulted = False  # the user's code has read the place
         self.in_step = False  # every training callback ends with barrier() or report()
-        # once it is set, this rank no longer communicates
+        # After a failure, this rank no longer communicates.
         self.failure: LockstepError | None = None
         self.own_error: LockstepError | None = None
 
@@ -81,7 +83,7 @@ class CommandJob(Job):
 
     @property
     def defers(self) -> bool:
-        # a pass must not leave work for a later one, in which the ranks may not run together
+        # A pass must not leave work for a later pass, in which the ranks may not run together.
         return False
 
     def require_subgroups(self) -> None:
@@ -92,6 +94,7 @@ class CommandJob(Job):
         raise LockstepError("process sets are not available under `lockstep train`", hint)
 
     def call(self, function: str, *arguments: Any) -> None:
+        """Runs a collective of the library as the current mode permits."""
         if function not in (*COLLECTIVES, "comm_stream"):
             hint = "use the plain optimizer: the command averages the gradients itself"
             raise LockstepError("DistributedOptimizer is only for your own training loop", hint)
@@ -111,6 +114,8 @@ class CommandJob(Job):
             self._communicate(function, *arguments)
 
     def _communicate(self, function: str, *arguments: object) -> None:
+        """Connects if necessary and runs the collective. Remembers an error that ends
+        communication."""
         self.require_active()
         if self.failure:
             raise self.failure
@@ -130,12 +135,13 @@ class CommandJob(Job):
             raise self.failure or error from None
 
     def _cause_of(self, mismatch: LockstepError) -> LockstepError:
-        """Collective, because all ranks see a mismatch."""
+        """Collective. Returns the error of the rank that has caused a mismatch, which all ranks
+        see."""
         with self.running(Mode.TOGETHER):
             errors = self.allgather_object(self.own_error)
         for rank, error in enumerate(errors):
             if error is not None:
-                # this rank's node is not at fault
+                # The other rank's node is faulty, so this node must not be reported as unfit.
                 status = COMMUNICATION if error.status == UNFIT else error.status
                 return PeerError(f"on rank {rank}: {error.message}", error.hint, status)
         hint = (
@@ -151,15 +157,18 @@ class CommandJob(Job):
             self._communicate("barrier", where.encode())
 
     def report(self, error: LockstepError) -> None:
-        """Takes the place of this rank's next collective or barrier()."""
+        """Passes this rank's error to the other ranks, in place of its next collective or
+        barrier()."""
         self.own_error = LockstepError(error.message, error.hint, error.status)
         with contextlib.suppress(LockstepError):
             self._communicate("barrier", b"an error")
         self.failure = self.failure or error
 
     def disconnect(self) -> None:
-        """Does not wait for other ranks. After a communication error the job is aborted, so nothing
-        is freed."""
+        """Closes the connection without waiting for the other ranks.
+
+        After a communication error it frees nothing, because the job is aborted.
+        """
         broken = (
             self.failure
             and self.failure.status == COMMUNICATION

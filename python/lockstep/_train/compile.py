@@ -23,8 +23,8 @@ def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) ->
     runs the blocks separately.
     """
     blocks = list(dict.fromkeys(repeated_blocks(model))) or [model]
-    # After a graph break inside a block, the rest of it is cached under the code that all blocks
-    # share. in training and evaluation, with a static and a dynamic shape
+    # After a graph break, the rest of a block is cached under the code that all blocks share. Each
+    # block may need four entries: training and evaluation, with static and dynamic shapes.
     allow_recompiles(4 * len(blocks))
     entries: dict[str, Callable[..., Any]] = {}
     for block in blocks:
@@ -37,8 +37,11 @@ def compile_model(model: nn.Module, loss: Callable[..., Any], separate: bool) ->
 
 
 def new_entry_point(name: str) -> Callable[..., Any]:
-    """Dynamo caches by code object. Equal blocks share one and compile once; others would get
-    dynamic shapes."""
+    """Returns a function with a new code object, which calls its first argument.
+
+    Dynamo caches by code object. Equal blocks share an entry point and compile once. Different
+    blocks must not share one, or they would be compiled with dynamic shapes.
+    """
 
     def call(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         return forward(*args, **kwargs)
@@ -47,5 +50,5 @@ def new_entry_point(name: str) -> Callable[..., Any]:
 
 
 def opaque(function: Callable[..., Any]) -> Any:
-    """An outer torch.compile ends its graph at the result, instead of inlining `function`."""
+    """Wraps `function` so that an outer torch.compile breaks its graph instead of inlining it."""
     return torch.compiler.disable(lambda *args, **kwargs: function(*args, **kwargs))

@@ -15,6 +15,7 @@ OWN_LOSS = "define loss(model, batch), which returns a mean, or a sum and a coun
 
 
 def is_distribution(target: torch.Tensor) -> bool:
+    """Returns whether the targets are probabilities that add up to 1 along axis 1."""
     if target.ndim < 2 or target.shape[1] < 2:
         return False
     return bool((target >= 0).all() and ((target.sum(1) - 1).abs() < 1e-3).all())
@@ -38,8 +39,8 @@ class DefaultLoss:
         self.rows: Any = None
 
     def choose(self, target: torch.Tensor) -> None:
-        """For real-valued targets of shape (samples, several values), from all over the training
-        split."""
+        """Selects the loss for real-valued targets with several values per sample. `target` has
+        samples from all over the training split."""
         if ((target == 0) | (target == 1)).all() and not is_distribution(target):
             note(
                 "the targets are several labels of 0 or 1 per sample: using the loss "
@@ -61,7 +62,8 @@ class DefaultLoss:
             self.options["name"] = "mse"
 
     def count_labels(self, target: torch.Tensor) -> float | None:
-        """Also checks the targets. None: the loss is a mean over the samples."""
+        """Checks the targets, and returns the denominator of the loss, or None if that is the
+        number of samples."""
         name = self.options["name"]
         guessed = self.soft_labels and not self.options["named"] and target.is_floating_point()
         if guessed and not is_distribution(target):
@@ -92,7 +94,7 @@ class DefaultLoss:
         return float(self._label_weights(target, self.class_weights).sum())
 
     def _label_weights(self, labels: torch.Tensor, weights: torch.Tensor | None) -> torch.Tensor:
-        """What each class label adds to the denominator of the loss."""
+        """Returns what each class label adds to the denominator of the loss."""
         counted: torch.Tensor = labels.long() != self.options["ignore_index"]
         if weights is None:
             return counted
@@ -100,6 +102,8 @@ class DefaultLoss:
         return weights[labels.long().clamp(0, len(weights) - 1)] * counted
 
     def mean(self, output: torch.Tensor, target: torch.Tensor, training: bool) -> torch.Tensor:
+        """Returns the mean loss. In evaluation, it also keeps the output and the unreduced
+        losses."""
         if output.is_complex() or target.is_complex():
             raise LockstepError(
                 "the default loss does not support complex outputs or targets", OWN_LOSS
@@ -125,13 +129,14 @@ class DefaultLoss:
             if weighted
             else counted.sum()
         )
-        # avoids 0 / 0 without waiting for the device
+        # This avoids 0 / 0. An `if` would wait for the device.
         mean: torch.Tensor = rows.sum() / (total + (total == 0))
         return mean
 
     def _cross_entropy(
         self, output: torch.Tensor, target: torch.Tensor, smoothing: float
     ) -> tuple[Any, Any]:
+        """Returns the unreduced losses, and a mask of those that count."""
         options: dict[str, Any] = {"reduction": "none", "label_smoothing": smoothing}
         if target.is_floating_point():
             rows = F.cross_entropy(output, target.float(), self._weight(output), **options)
@@ -163,6 +168,7 @@ class DefaultLoss:
         return rows, target.long() != ignored
 
     def _weight(self, output: torch.Tensor) -> torch.Tensor | None:
+        """Returns the class weights on the device of the output, or None if there are none."""
         if self.device_weights is not None:
             if len(self.device_weights) != output.shape[1]:
                 message = (
@@ -176,7 +182,10 @@ class DefaultLoss:
         return self.device_weights
 
     def _regression(self, output: torch.Tensor, target: torch.Tensor) -> tuple[Any, Any]:
-        """Each sample's mean over its values. The HDF5 loader marks missing values with NaN."""
+        """Returns each sample's mean error, and a mask of the samples that count.
+
+        The HDF5 loader marks missing values with NaN.
+        """
         if output.squeeze().shape != target.squeeze().shape:
             raise self._mismatch(output, target)
         output, target = output.reshape(len(target), -1), target.reshape(len(target), -1)

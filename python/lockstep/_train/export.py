@@ -21,7 +21,8 @@ from .state.weights import is_description
 
 
 def tensors_of(model: nn.Module) -> dict[str, torch.Tensor]:
-    """Safetensors and HDF5 store only dense tensors that share no memory."""
+    """Returns the state dict as dense tensors that share no memory, as safetensors and HDF5
+    require."""
     state = {plain_name(name): value for name, value in model.state_dict().items()}
     if described := [name for name, value in state.items() if is_description(name, value)]:
         note(
@@ -52,7 +53,7 @@ def as_floats(model: nn.Module) -> dict[str, torch.Tensor]:
 
 
 def write(script: Script, model: nn.Module, path: Path, kind: str, facts: dict[str, str]) -> int:
-    """Returns the number of tensors."""
+    """Exports the model in the format `kind`, and returns the number of tensors."""
     is_empty_directory = kind != "torch" and path.is_dir() and not any(path.iterdir())
     if kind != "safetensors" and path.exists() and not is_empty_directory:
         hint = "choose another path, or remove it"
@@ -79,6 +80,7 @@ def write_pickle(model: nn.Module, path: Path) -> int:
 
 
 def loads_safely(value: Any) -> bool:
+    """Returns whether torch.load() accepts the value with weights_only=True."""
     file = io.BytesIO()
     with swallowed():
         torch.save(value, file)
@@ -98,6 +100,7 @@ def write_safetensors(model: nn.Module, path: Path, facts: dict[str, str]) -> in
 
 
 def write_directory(script: Script, model: Any, path: Path, kind: str) -> int:
+    """Calls save_pretrained() of a transformers or peft model. Returns the number of tensors."""
     adapters = hasattr(model, "peft_config")
     if not hasattr(model, "save_pretrained") or (kind == "peft" and not adapters):
         raise LockstepError(
@@ -119,8 +122,10 @@ def write_directory(script: Script, model: Any, path: Path, kind: str) -> int:
 
 
 def require_standard_layers(model: Any) -> None:
-    """from_pretrained() would silently initialise the layers that hand-written adapters have
-    replaced."""
+    """Raises if the file has added layers to a transformers model, as hand-written adapters do.
+
+    from_pretrained() would silently initialise the layers that they have replaced.
+    """
     if not type(model).__module__.startswith("transformers."):
         return
     with torch.device("meta"):

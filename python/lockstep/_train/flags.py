@@ -16,8 +16,10 @@ _user_set_benchmark = False
 
 
 def watch_benchmark() -> None:
-    """Call it before the user's code runs: cudnn.benchmark is False by default too, so its value
-    shows no choice."""
+    """Notices when the user's code sets cudnn.benchmark. Call it before that code runs.
+
+    The value alone would not show it, because False is also the default.
+    """
 
     def setter(value: bool) -> None:
         global _user_set_benchmark
@@ -28,8 +30,7 @@ def watch_benchmark() -> None:
 
 
 def apply_precision(precision: str) -> None:
-    """For a precision that the config names. The others use autocast, which is independent of these
-    flags."""
+    """Sets the TF32 flags for f32 or tf32. Other precisions use autocast, which ignores them."""
     if precision in ("f32", "tf32"):
         torch.set_float32_matmul_precision("high" if precision == "tf32" else "highest")
         torch.backends.cudnn.allow_tf32 = precision == "tf32"
@@ -46,6 +47,7 @@ class Tuning:
             set_cudnn_benchmark(tune)
 
     def observe(self, batch: Any) -> None:
+        """Turns off cudnn.benchmark once the batches have had too many shapes."""
         if not self.active or _user_set_benchmark:
             return
         self.shapes.add(

@@ -57,7 +57,8 @@ class Frontend:
         self.failure: LockstepError | None = None
         self.opened = ""
         self.sampling = Sampling()
-        # in the evaluations by which `lockstep check` judges an export
+        # The outputs are recorded only in the evaluations with which `lockstep check` tests an
+        # export.
         self.outputs: Outputs | None = None
         self.replies: dict[int, bytes] = {}  # per thread, because other threads save checkpoints
 
@@ -75,8 +76,10 @@ class Frontend:
         run_copy: bool,
         data: dict[str, Any],
     ) -> None:
-        """Runs before MPI starts. Its errors are raised by later requests, when ranks can agree on
-        them."""
+        """Imports the file and prepares its data, before MPI starts.
+
+        Later requests raise its errors, when the ranks can agree on them.
+        """
         if purpose == "check" and file == self.opened:
             return
         self.opened = file
@@ -110,6 +113,10 @@ class Frontend:
         self.data.set_plan(self.plan)
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
+        """Creates the file's optimizer if it is used, and the runner of Lightning's hooks.
+
+        Returns the optimizer's properties, or None if one of Lockstep's optimizers trains.
+        """
         assert self.plan and isinstance(self.runner, Replica)
         if optimizers.is_selected(self.script, named, self.plan.saved_optimizer):
             self.optimizer = own_optimizer.OwnOptimizer(self.runner, **settings)
@@ -121,12 +128,16 @@ class Frontend:
         return None
 
     def acts_between_epochs(self) -> bool:
+        """Returns whether a hook of a LightningModule runs at the start or the end of an epoch."""
         return self.script.hooks.has(*EPOCH)
 
     def discarded_gradients(self) -> bool:
+        """Returns whether a hook has dropped the gradients of the last step that had NaN or Inf."""
         return bool(self.optimizer and self.optimizer.discarded)
 
     def finish(self, step: int, values: list[tuple[str, float | None]]) -> None:
+        """Calls Lightning's hooks for the end of training. `values` are the last evaluation's
+        results."""
         if self.hooks:
             self.hooks.finish(step, values)
 
@@ -134,6 +145,7 @@ class Frontend:
         optimizers.apply_evaluation_mode(self.script, self.runner.model, address, size)
 
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
+        """Passes the results of an evaluation to the hooks and to the schedulers."""
         if self.hooks:
             self.hooks.evaluated(step, values)
         if self.optimizer:  # JSON has null in place of NaN
@@ -159,6 +171,8 @@ class Frontend:
             )
 
     def keep_copy(self, run: str) -> None:
+        """Stores the code, the results of the trial passes and the findings in the run
+        directory."""
         assert isinstance(self.runner, Replica)
         self.script.keep_copy(run)
         self.runner.preparation.trials.save(run)
@@ -190,7 +204,7 @@ class Frontend:
     def export(self, path: str, kind: str, facts: dict[str, str]) -> int | list[dict[str, Any]]:
         if kind != "hdf5":
             return export.write(self.script, self.runner.model, Path(path), kind, facts)
-        # the library reads them after this call
+        # The tensors must stay alive, because the library reads them after this call.
         self.exported = export.as_floats(self.runner.model).items()
         return [
             {"name": name, "shape": list(each.shape), "address": each.data_ptr()}
@@ -198,6 +212,7 @@ class Frontend:
         ]
 
     def _call(self, method: bytes, arguments: bytes, reply: Any) -> None:
+        """Runs a request whose arguments are JSON, and points `reply` at its result as JSON."""
         if self.failure and method not in (b"open", b"pack_code"):
             raise self.failure
         # Rank 0 calls metrics() again for the whole split.
@@ -222,6 +237,8 @@ class Frontend:
             self.outputs = Outputs(self.runner.model)
 
     def _on_pass(self, method: str) -> Any:
+        """Returns a C callback that calls this method of the runner, on the trainer's stream."""
+
         def callback(_: int, call: Any) -> None:
             if self.plan:
                 self.script.task.step = call.contents.step
@@ -238,7 +255,10 @@ class Frontend:
         return abi.OnPass(with_status(callback))
 
     def _on_batch(self, method: Callable[..., None]) -> Any:
-        """Errors are ignored here: they recur when the model takes the batch."""
+        """Returns a C callback that calls this method of the loader.
+
+        The trainer ignores its errors, which recur when the model takes the batch.
+        """
         return abi.OnBatch(
             with_status(lambda _, batch: method(self.loader, request_of(batch.contents)))
         )
@@ -261,9 +281,10 @@ class Frontend:
 
 
 def run_command(arguments: list[str]) -> int:
-    """`arguments` start with the path of the executable."""
+    """Runs the `lockstep` command and returns its exit code. `arguments` start with the
+    executable."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # an aborted job does not flush Python's buffers
+        # An aborted job does not flush Python's buffers.
         sys.stdout.reconfigure(line_buffering=True)
     argv = (ctypes.c_char_p * (len(arguments) + 1))(*map(os.fsencode, arguments))
     frontend, recorder = Frontend(), Recorder.if_requested()

@@ -58,7 +58,8 @@ class Gradients:
             for i, each in enumerate(parameters)
         }
         self.groups = {i: [i] for i in self.hooks}  # what each hook moves
-        self.order: list[int] | None = []  # of the last pass; None once the hooks are merged
+        # This is the order of the gradients in the last pass. It is None once the hooks are merged.
+        self.order: list[int] | None = []
         self.on_side_streams: set[int] = set()
 
     def run(self, loss: torch.Tensor | None, scale: torch.Tensor, backward: Backward) -> None:
@@ -87,8 +88,10 @@ class Gradients:
             )
 
     def merge_hooks(self, bucket_ends: Sequence[int]) -> None:
-        """Call it after a pass. A gradient that came twice, never or on another stream keeps its
-        own hook."""
+        """After a pass, keeps only the hook of the last gradient in each bucket.
+
+        A gradient that came twice, never or on another stream keeps its own hook.
+        """
         if not self.order or not bucket_ends:
             return
         times = collections.Counter(self.order)
@@ -103,6 +106,7 @@ class Gradients:
         self.order = None
 
     def _hook(self, i: int, _: nn.Parameter) -> None:
+        """Moves the gradients of this hook, and reports how many leading gradients are final."""
         if (backward := self.current) is None:
             raise backward_in_loss()
         if self.order is not None:
@@ -126,6 +130,7 @@ class Gradients:
                 backward.ready(backward.reported)
 
     def _move(self, indices: Iterable[int], backward: Backward) -> None:
+        """Copies or adds these gradients to the trainer's array, and frees them."""
         copies: list[tuple[torch.Tensor, torch.Tensor]] = []
         sums: list[tuple[torch.Tensor, torch.Tensor]] = []
         for i in indices:
@@ -140,7 +145,8 @@ class Gradients:
                 )
             target = backward.targets[i]
             adds = backward.accumulate or backward.used[i]
-            if gradient.is_sparse or gradient.is_complex():  # not for the fused kernels
+            # The fused kernels do not support sparse or complex gradients.
+            if gradient.is_sparse or gradient.is_complex():
                 (target if adds else target.zero_()).add_(gradient)
             else:
                 (sums if adds else copies).append((target, gradient))

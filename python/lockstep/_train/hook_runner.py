@@ -37,12 +37,15 @@ from .state.weights import FINAL_CHANGES
 
 
 def is_guarded(step: int) -> bool:
+    """Returns whether the guards run in this step, which they do in step 0 and at powers of two."""
     return step & (step - 1) == 0
 
 
 class HookRunner:
-    """Create it after the optimizer. Without one of the file, the hooks around its step cannot be
-    called."""
+    """Calls and guards the hooks. Create it after the optimizer.
+
+    The hooks around the optimizer's step are called only if the file has its own optimizer.
+    """
 
     def __init__(self, replica: Replica, optimizer: OwnOptimizer | None) -> None:
         assert replica.plan
@@ -63,17 +66,21 @@ class HookRunner:
                 "on_validation_epoch_end() sees the whole split as one batch, so a mean over "
                 "batches may differ from the Trainer's"
             )
-        self.guarded: dict[str, int] = {}  # the last step in which each hook was
-        # whether the ranks agreed on the loss before any hook had run
+        self.guarded: dict[str, int] = {}  # the last step in which each hook was guarded
+        # True if the ranks agreed on the loss before any hook had run; None until that is tested.
         self.compares: bool | None = None
-        self.training_metrics = contextlib.ExitStack()  # restores them after an evaluation
+        # Closing this restores the torchmetrics objects of training after an evaluation.
+        self.training_metrics = contextlib.ExitStack()
         self.reported = -1
         replica.before_step, replica.before_evaluation = self.before_step, self._before_evaluation
         if hooks.closed:
             hooks.guard = self._guard
 
     def _watch_logged_values(self) -> None:
-        """This costs a small all-reduce per step."""
+        """Averages the logged values over all ranks if a hook may read them.
+
+        This costs a small all-reduce per step.
+        """
         at_batch_end = self.hooks.called.get("on_train_batch_end", ())
         with_loss = self.hooks.has("optimizer_step") or any(
             reads_argument(each, 0) for each in at_batch_end
@@ -89,6 +96,8 @@ class HookRunner:
 
     @contextlib.contextmanager
     def _guard(self, name: str) -> Iterator[None]:
+        """Raises if the hook `name` changes, inside the block, something that Lockstep cannot
+        follow."""
         step, hooks = self.script.task.step, self.hooks
         due = name in VALIDATION or (
             is_guarded(step) and name in (*PASS, *UPDATE, "before the gradients")
@@ -116,7 +125,10 @@ class HookRunner:
             )
 
     def before_step(self, call: abi.Pass) -> None:
-        """Collective in the steps in which the ranks are compared."""
+        """Calls the hooks between epochs, and raises if hooks have made the ranks differ.
+
+        It is collective in the steps in which the ranks are compared.
+        """
         hooks, step = self.hooks, call.step
         if not hooks.has(*PASS, *UPDATE, *EPOCH):
             return
@@ -130,7 +142,7 @@ class HookRunner:
                 self._between_epochs(call)
         except BaseException:
             if compares:
-                self._gather(None)
+                self._gather(None)  # the other ranks wait for this rank in the comparison
             raise
         if compares and not self._ranks_agree(call):
             names = calls(list(filter(hooks.has, (*UPDATE, "on_train_epoch_end"))))
@@ -154,16 +166,22 @@ class HookRunner:
         return bool(self.compares) and step > 0 and (between_epochs or is_guarded(step))
 
     def _gather(self, value: tuple[float, str] | None) -> list[tuple[float, str]]:
+        """Collective. Returns the values of all ranks, without those that are None."""
         with self.replica.collectives.between_passes():
             return [each for each in self.replica.collectives.job.allgather_object(value) if each]
 
     def _ranks_agree(self, call: abi.Pass) -> bool:
+        """Collective. Returns whether all ranks have the same test loss and optimizer settings."""
         self.replica.state.load(call.buffers)
         (loss, signature), *others = self._gather((self.check.loss(), self.trainer.signature()))
         return not any(self.check.differ(loss, each[0]) or signature != each[1] for each in others)
 
     def _between_epochs(self, call: abi.Pass) -> None:
-        """The end of an epoch waits until here, because Lightning calls it after validation."""
+        """Calls on_train_epoch_end() and on_train_epoch_start() before the first step of an epoch.
+
+        The end of the previous epoch is delayed until here, because Lightning calls it after
+        validation.
+        """
         replica, loader, step = self.replica, self.replica.loader, call.step
         hook = " or ".join(name + "()" for name in EPOCH if self.hooks.has(name))
         data = (
@@ -191,6 +209,7 @@ class HookRunner:
             warn_at_once(f"{problem}: if it changes their number, turn off train.reproducible")
 
     def _call_after(self, step: int, name: str, *arguments: str) -> None:
+        """Calls a hook that follows `step` completed steps, with the same seed on all ranks."""
         if not self.hooks.has(name):
             return
         self.replica.reseed(name, step)
@@ -203,19 +222,23 @@ class HookRunner:
         except Exception as error:
             if self.replica.trained_passes or isinstance(error, LockstepError):
                 raise
-            # Checkpoints do not hold the outputs that the steps have collected for it.
+            # Right after a resume, the hook lacks the outputs that the steps have collected for it,
+            # because checkpoints do not hold them.
             warn_at_once(
                 f"{name}() is incomplete for the epoch before the resume, because it raised "
                 f"{error!r}"
             )
 
     def _before_evaluation(self) -> None:
-        """An evaluation resets all torchmetrics objects, also those that a hook has yet to read."""
+        """Saves the model's torchmetrics objects, because an evaluation resets them before the
+        hooks at the end of the epoch can read them."""
         if self.hooks.has(*END):
             self.training_metrics.close()
             self.training_metrics = keeping_metrics(self.replica.model)
 
     def evaluated(self, step: int, values: list[tuple[str, float | None]]) -> None:
+        """Stores the results of an evaluation, and lets the validation hooks print them on rank
+        0."""
         self.script.logged.evaluation = {
             name: math.nan if value is None else value for name, value in values
         }
@@ -232,8 +255,11 @@ class HookRunner:
         self.reported = step
 
     def finish(self, step: int, values: list[tuple[str, float | None]]) -> None:
-        """Collective. The last checkpoint is already written, so what the hooks change is stored
-        separately."""
+        """Collective. Calls the hooks at the end of training.
+
+        The last checkpoint is already written, so the tensors that they change go to a separate
+        file.
+        """
         self.evaluated(step, values)
         replica, model = self.replica, self.replica.model
         if not self.hooks.has(*END):
@@ -266,6 +292,8 @@ class HookRunner:
                     torch.save({"step": step, "tensors": changed}, partial)
 
     def _checksums(self) -> dict[str, object]:
+        """Returns a checksum of each tensor of the model, only on the rank that writes the run's
+        files."""
         state = self.replica.model.state_dict() if self.script.keeper else {}
         return {
             name: checksum(each) for name, each in state.items() if isinstance(each, torch.Tensor)

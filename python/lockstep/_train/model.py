@@ -23,12 +23,12 @@ OWN_LOOP = "your own loop (docs/guides/own-loop.md)"
 
 
 def plain_name(name: str) -> str:
-    """Without the wrappers of torch.compile."""
+    """Returns a parameter's name without the prefixes that torch.compile adds."""
     return name.replace(COMPILED_PREFIX, "")
 
 
 def stored_name(name: str) -> str:
-    """As in a checkpoint, where a slash would start an HDF5 group."""
+    """Returns the name in a checkpoint. It escapes slashes, which would start an HDF5 group."""
     return plain_name(name).replace("/", "%2F")
 
 
@@ -62,6 +62,7 @@ def select_device(gpu: int, threads: int, reproducible: bool) -> torch.device:
 
 
 def build(script: Script) -> nn.Module:
+    """Calls the file's model(), adopts the methods of a LightningModule, and checks the tensors."""
     model, script.prebuilt = script.prebuilt, None
     model = script.call_with_task("model") if model is None else model
     if not isinstance(model, nn.Module):
@@ -81,8 +82,11 @@ def build(script: Script) -> nn.Module:
 
 
 def frozen_in_evaluation(module: nn.Module, prefix: str = "") -> Iterator[tuple[str, nn.Module]]:
-    """Such as a teacher. A trainable submodule is in evaluation mode only because from_pretrained()
-    left it so."""
+    """Yields the frozen submodules that are in evaluation mode, such as a teacher, with their
+    paths.
+
+    A trainable submodule does not count, because from_pretrained() leaves it in that mode too.
+    """
     for name, child in module.named_children():
         if child.training:
             yield from frozen_in_evaluation(child, f"{prefix}{name}.")
@@ -139,7 +143,7 @@ def reject_unsupported(model: nn.Module) -> None:
 
 
 def repeated_blocks(module: nn.Module) -> Iterator[nn.Module]:
-    """The outermost composite members of ModuleList and Sequential containers."""
+    """Yields the outermost composite members of ModuleList and Sequential containers."""
     containers = (nn.ModuleList, nn.Sequential, nn.ModuleDict)
     for child in module.children():
         composite = (
@@ -155,6 +159,7 @@ def repeated_blocks(module: nn.Module) -> Iterator[nn.Module]:
 
 
 def recompute_blocks(model: nn.Module) -> None:
+    """Applies activation checkpointing to the model's blocks."""
     covered: set[nn.Module] = set()
     for module in model.modules():  # models of transformers must also turn off their cache
         if module not in covered and getattr(module, "supports_gradient_checkpointing", False):
@@ -178,8 +183,8 @@ def recompute_blocks(model: nn.Module) -> None:
 
 
 def hidden_matrices(model: nn.Module, ordered: list[nn.Parameter]) -> set[nn.Parameter]:
-    """The weights for Muon: not embeddings, nor the first and last layer. `ordered` is in backward
-    order."""
+    """Returns the weights for Muon: all matrices except embeddings and the first and last layer.
+    `ordered` has the parameters in backward order."""
     embeddings = {
         each.weight for each in model.modules() if isinstance(each, (nn.Embedding, nn.EmbeddingBag))
     }

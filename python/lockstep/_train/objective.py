@@ -25,7 +25,8 @@ class Loss(NamedTuple):
     """The loss of a microbatch, with its weight among the microbatches of a step."""
 
     mean: torch.Tensor
-    # a number, or a tensor that has not been read yet; None: the mean is over the samples
+    # The count is a number or a tensor that has not been read yet. None means a mean over the
+    # samples.
     labels: Any = None
 
 
@@ -33,10 +34,12 @@ class Reading(NamedTuple):
     """How the value of a loss becomes a mean, and what weight that has among the microbatches of a
     step."""
 
-    # "count", which loss() returns; "rows", for a sum over the samples; empty: it is a mean
+    # The divisor is "count" if loss() returns one, "rows" for a sum over samples, and empty for a
+    # mean.
     divisor: str = ""
     weight: str = "samples"  # or "count"; "labels", counted on the host; or a key of denominators()
-    # for "rows" the global batch size; for a denominator, its usual value per sample
+    # For the divisor "rows", this is the global batch size. For a weight from denominators(), it is
+    # the usual value per sample.
     scale: float = 1
 
     @property
@@ -55,8 +58,8 @@ def is_pair(batch: Any) -> bool:
 
 
 def is_detector(module: torch.nn.Module) -> bool:
-    """Detectors of torchvision and their stages return losses in training mode, and otherwise
-    boxes."""
+    """Returns whether the module is a torchvision detector or one of its stages. These return
+    losses only in training mode."""
     names = ("GeneralizedRCNN", "RegionProposalNetwork", "RoIHeads", "RetinaNet", "FCOS", "SSD")
     return any(
         each.__module__.startswith("torchvision.") and each.__name__ in names
@@ -72,6 +75,7 @@ def main_output(output: Any) -> Any:
 
 
 def apply(model: torch.nn.Module, inputs: Any) -> torch.Tensor:
+    """Calls the model and returns its main output, which must be a tensor."""
     output = main_output(model(**inputs) if isinstance(inputs, Mapping) else model(inputs))
     if not isinstance(output, torch.Tensor):
         hint = OWN_LOSS + "; for `lockstep predict`, define predict(model, batch)"
@@ -88,6 +92,7 @@ def scalar(value: Any, what: str) -> float:
 
 
 def checked(result: Any) -> tuple[torch.Tensor, Any]:
+    """Returns the result of loss() as a scalar tensor and its count, which may be None."""
     value, count = (
         result if isinstance(result, (tuple, list)) and len(result) == 2 else (result, None)
     )
@@ -125,8 +130,9 @@ def divided(total: torch.Tensor, count: Any) -> torch.Tensor:
 
 @contextlib.contextmanager
 def thawed(model: torch.nn.Module) -> Iterator[None]:
-    """The loss of a frozen average of the weights would have no graph. A much larger frozen part is
-    a base model."""
+    """Lets the frozen parameters require gradients inside the block, so that the loss of a frozen
+    average of the weights has a graph. A much larger frozen part is a base model, and stays
+    frozen."""
     parameters = [each for each in model.parameters() if each.is_floating_point()]
     frozen = [each for each in parameters if not each.requires_grad]
     if 3 * sum(each.numel() for each in frozen) > 2 * sum(each.numel() for each in parameters):
@@ -155,13 +161,13 @@ class Objective:
         self.default = DefaultLoss(self.options, settings.hdf5)
         self.builtin_metrics = bool(settings.hdf5) and not self.own
         self.function = script.task.given_to(script.module.loss, 2) if self.own else None
-        self.may_skip = self.own and foresee(script).skips  # by returning None
-        # whether it is not one of Lockstep's losses; known after the first pass
+        self.may_skip = self.own and foresee(script).skips  # the loss may return None
+        # The split check may correct any loss but Lockstep's own. The first pass shows which it is.
         self.correctable = self.own
-        # where the split check has found the declared one to be wrong
+        # This is set if the split check has found that the declared reading is wrong.
         self.reading: Reading | None = None
-        self.step_samples = 0  # in the global batch, if a batch sampler decides that
-        # in training mode for the loss, unlike their layers
+        self.step_samples = 0  # the size of the global batch, if a batch sampler decides it
+        # These modules must be in training mode to return a loss, even during evaluation.
         self.detectors: list[torch.nn.Module] = []
         self.shifts_labels = any(
             type(each).__name__.endswith(("ForCausalLM", "LMHeadModel"))
@@ -173,7 +179,7 @@ class Objective:
             self.restore(choices)
 
     def choices(self) -> dict[str, Any]:
-        """What the data and the split check have decided."""
+        """Returns what the data and the split check have decided about the loss, for restore()."""
         return {
             "name": self.options["name"],
             "soft_labels": self.default.soft_labels,
@@ -205,7 +211,7 @@ class Objective:
         return self.name if named else chosen(self.name)
 
     def evaluate_loss(self, batch: Any, training: bool) -> tuple[torch.Tensor, Any]:
-        """The value as the loss returns it, and the count that it returns, if any."""
+        """Returns the value as the loss has computed it, and the count that it returns, if any."""
         if self.function:
             result = self.function(self.model, batch)
             if result is None and not self.may_skip:
@@ -234,8 +240,10 @@ class Objective:
         return checked(mean)[0], None
 
     def loss(self, batch: Any, training: bool) -> Loss:
-        """Does not wait for the device. The labels of a default loss are counted by inspect()
-        instead."""
+        """Returns the mean loss and its count, without waiting for the device.
+
+        The labels of a default loss are counted by inspect() instead.
+        """
         rows = max(rows_of(batch), 1) if self.reading else 0
         with thawed(self.model) if self.needs_graph and not training else contextlib.nullcontext():
             value, count = self.evaluate_loss(batch, training)
@@ -246,7 +254,7 @@ class Objective:
             global_batch = (training and self.step_samples) or reading.scale
             return Loss(value.float() * (global_batch / rows))
         if reading.needs_graph:
-            # absent if this batch took another branch
+            # The term is absent if this batch has taken another branch of the loss.
             denominator = denominators(value).get(reading.weight)
             return Loss(value, reading.scale * rows if denominator is None else denominator.value)
         if reading.divisor == "count" and count is not None:

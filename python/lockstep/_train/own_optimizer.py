@@ -40,7 +40,8 @@ from .state.variables import on_own_device
 
 
 def is_fused_adam(optimizer: Any) -> bool:
-    """These kernels scale the gradients and skip the step themselves, as they do for GradScaler."""
+    """Returns whether the optimizer's kernels can scale the gradients and skip a step
+    themselves."""
     if type(optimizer) not in (torch.optim.Adam, torch.optim.AdamW) or has_step_pre_hooks(
         optimizer
     ):
@@ -60,8 +61,8 @@ class OwnOptimizer:
     def __init__(
         self, replica: Replica, peak: float, sets_peak: bool, best: str, periodic: bool, ema: bool
     ) -> None:
-        """`peak`, `best`, `ema`: rate.peak, eval.best, train.ema. `periodic`: there are evaluations
-        during training."""
+        """`peak`, `best` and `ema` are the settings rate.peak, eval.best and train.ema. `periodic`
+        means that there are evaluations during training."""
         self.replica, self.parameters = replica, replica.parameters
         self.on_gpu = replica.device.type == "cuda"
         script = replica.script
@@ -74,26 +75,28 @@ class OwnOptimizer:
         )
         first = self.schedule.groups[0]
         own_peak = first.get("max_lr", first.get("initial_lr", first.get("lr")))
-        # The config's schedule, divided by this, multiplies the learning rates of the file. Both
-        # are f32.
+        # The file's learning rates are multiplied by the config's schedule, divided by this f32
+        # value.
         self.unit = ctypes.c_float(float(own_peak or 1) if sets_peak else peak).value
         self.factor = 1.0
         self.stream: int | None = None  # of the last step
         self.hooked = script.hooks.has(*UPDATE)
         shows_gradients = script.hooks.has(*GRADIENT, "optimizer_step")
         self.fused = all(map(is_fused_adam, self.optimizers)) and not shows_gradients
-        # whether hooks have dropped the gradients of the last step that had NaN or Inf
+        # Hooks may drop the gradients of a step that has NaN or Inf. This says whether they last
+        # did.
         self.discarded = False
         self.foreign = any(map(is_foreign, self.optimizers))
         self.sparse = self._sparse_parameters()
-        self.used = [False] * len(self.parameters.trainable)  # in any step so far
+        self.used = [False] * len(self.parameters.trainable)  # True after a first gradient
         self.evaluation: tuple[int, dict[str, float]] | None = None
-        # another thread may save a checkpoint while the next step begins
+        # Another thread may save a checkpoint while the next step begins.
         self.lock = threading.Lock()
         self.closures = list(map(needs_closure, self.optimizers))
         self._check()
         self._use_modes(ema)
-        # what to save until the step is done; a resume repeats the hook
+        # Until a step is done, checkpoints save the state from before its hooks, which a resume
+        # repeats.
         self.before_hook: dict[str, Any] | None = None
         self.initial_groups = [len(each.param_groups) for each in self.optimizers]
         self.objects = OptimizerObjects(self.optimizers, replica.model)
@@ -179,8 +182,8 @@ class OwnOptimizer:
         self._keep_batches()
 
     def _reject_local_gradients(self) -> None:
-        """Opacus, for example, computes the update from per-sample gradients, which only one
-        microbatch has."""
+        """Raises if the optimizer may read per-sample gradients of only one microbatch, as in
+        Opacus."""
         assert self.replica.plan
         own = [each for each in self.optimizers if is_foreign(each)]
         if own and self.replica.pass_attributes and self.replica.plan.microbatches > 1:
@@ -201,13 +204,15 @@ class OwnOptimizer:
                 each.zero_grad()
 
     def _keep_batches(self) -> None:
+        """Makes the replica keep each step's microbatches as long as a closure may need them."""
         if not any(each is not False for each in self.closures):
             self.replica.kept = None
         elif self.replica.kept is None:
             self.replica.kept = []
 
     def _use_modes(self, ema: bool) -> None:
-        """With train.ema, the average of the training weights is evaluated instead."""
+        """Evaluates with the weights of a schedule-free optimizer's eval(), unless train.ema is
+        set."""
         self.with_modes = list(filter(has_modes, self.optimizers))
         for each in self.with_modes:
             each.train()
@@ -221,7 +226,8 @@ class OwnOptimizer:
             self.replica.evaluation_weights = functools.lru_cache(1)(self._evaluation_weights)
 
     def _evaluation_weights(self, _step: int) -> torch.Tensor:
-        """A copy, because train() would restore the training weights only up to rounding."""
+        """Applies eval() to a copy of the weights, because train() undoes it only up to
+        rounding."""
         scratch = self.parameters.scratch()
         with self.lock:
             with self.parameters.masters(scratch.data_ptr()):
@@ -242,14 +248,15 @@ class OwnOptimizer:
                 self.schedule.advance(step, self.evaluation)
 
     def begin_step(self, step: int, scheduled: float) -> float:
-        """Returns the learning rate of the first parameter group."""
+        """Advances the schedulers, and returns the learning rate of the first parameter group."""
         self.advance(step)
         self.factor = scheduled / self.unit
         rate = self.optimizers[0].param_groups[0].get("lr")
         return self.factor * (1.0 if rate is None else float(rate))
 
     def _advance_on_gpu(self, step: int) -> None:
-        """A scheduler may write to a tensor on the GPU, which the previous step has yet to read."""
+        """Advances on the last step's stream, because that step may still read a scheduler's
+        tensors."""
         with self.replica.on_stream(self.stream):
             self.schedule.advance(step, self.evaluation)
             values = (value for group in self.schedule.groups for value in group.values())
@@ -271,8 +278,8 @@ class OwnOptimizer:
         once_used: bool,
         stream: int,
     ) -> None:
-        """The arguments are addresses of device memory. Only fused Adam needs none of them on the
-        host."""
+        """Updates the weights. Most arguments are addresses of device memory, and only fused Adam
+        steps without reading any of them on the host."""
         replica, self.stream = self.replica, stream
         with replica.on_stream(stream):
             if replica.script.logged.watched:
@@ -320,29 +327,30 @@ class OwnOptimizer:
             if self.hooked:
                 with self.replica.collectives.in_hooks():
                     Update(self.replica.script.hooks, attach, step).run()
-            elif attach():  # or the loss has skipped the batch
+            elif attach():  # without gradients, the loss has skipped the batch
                 step()
         finally:
             for parameter in self.parameters.trainable:
                 parameter.grad = None
 
     def _show_nonfinite(self, gradients: int) -> None:
-        """A hook that sets such gradients to None asks for the step to be skipped."""
+        """Shows gradients with NaN or Inf to the hooks, which may set them to None to skip the
+        step."""
         hooks, trainable = self.replica.script.hooks, self.parameters.trainable
         self.discarded = False
         if hooks.has(*GRADIENT):
             views = self.parameters.trainable_array(gradients)[1]
             self._attach([each.clone() for each in views], [True] * len(views))
+            # If a hook raises, the trainer reports the NaN or Inf that has caused it.
             with swallowed(), self.replica.collectives.job.running(Mode.ALONE):
-                # the trainer reports the cause
                 call_gradient_hooks(hooks, self.optimizers[0])
                 self.discarded = all(each.grad is None for each in trainable)
             for parameter in trainable:
                 parameter.grad = None
 
     def _keeping_changes(self) -> contextlib.AbstractContextManager[None]:
-        """Code other than PyTorch's may change the state of the module, as when it averages the
-        weights."""
+        """Returns a context that keeps what a hook or a third-party optimizer changes in the
+        buffers."""
         replica = self.replica
         if self.foreign or self.hooked or any(map(has_step_hooks, self.optimizers)):
             return replica.state.editing(replica.settings.delayed)
@@ -362,8 +370,8 @@ class OwnOptimizer:
             optimizer.step(closure)
 
     def _attach(self, views: list[torch.Tensor], flags: list[bool]) -> bool:
-        """Optimizers of other libraries get copies: they may keep a gradient, which the next one
-        would overwrite."""
+        """Sets .grad of the flagged parameters, and returns whether there are any. Third-party
+        optimizers get copies, because they may keep a gradient after the step."""
         for parameter, view, flag in zip(self.parameters.trainable, views, flags):
             if flag and self.sparse and parameter in self.sparse:
                 parameter.grad = view.to_sparse(1)
@@ -372,8 +380,8 @@ class OwnOptimizer:
         return any(flags)
 
     def _usage(self, address: int, once_used: bool) -> list[bool]:
-        """Which parameters have a gradient on any rank. If this rank has used all, the GPU need not
-        be asked."""
+        """Returns which parameters have a gradient on any rank. If possible, it avoids reading the
+        GPU."""
         if self.replica.used_all and not self.replica.settings.delayed:
             self.used = [True] * len(self.used)
             return self.used
@@ -384,8 +392,8 @@ class OwnOptimizer:
 
     @contextlib.contextmanager
     def _scaled_rates(self) -> Iterator[None]:
-        """Schedulers compute each learning rate from the previous one, so the factor must not
-        remain in it."""
+        """Scales the learning rates only inside the block, because schedulers build on the last
+        rate."""
         groups = []
         if self.factor != 1:
             groups = [each for each in self.schedule.groups if each.get("lr") is not None]
@@ -418,7 +426,8 @@ class OwnOptimizer:
             self.before_hook = self._state()
 
     def save(self) -> dict[str, int]:
-        """The bytes stay valid until free_saved()."""
+        """Serialises the state, and returns its address and size. They are valid until
+        free_saved()."""
         self.saved = io.BytesIO()
         with self.lock:
             torch.save(self.before_hook or self._state(), self.saved)

@@ -53,7 +53,7 @@ class Parameters:
         trained: set[nn.Parameter],
         fired: list[nn.Parameter],
     ) -> None:
-        """`trained` are those that have room for a gradient, even if they are frozen for a
+        """`trained` are the parameters that get room for a gradient, even if they are frozen for a
         while."""
         times = collections.Counter(fired)
         last = {parameter: i for i, parameter in enumerate(fired)}
@@ -110,7 +110,8 @@ class Parameters:
         )
 
     def _views(self, addresses: Any, parameters: list[nn.Parameter]) -> list[torch.Tensor]:
-        """The trainer alternates between a few arrays."""
+        """Returns views of one of the trainer's arrays. They are cached, since it uses only a
+        few."""
         if len(self.arrays.get(addresses[0], ())) != len(parameters):
             self.arrays[addresses[0]] = [
                 self._view(addresses[i], each) for i, each in enumerate(parameters)
@@ -118,15 +119,18 @@ class Parameters:
         return self.arrays[addresses[0]]
 
     def initialise(self, call: abi.Pass) -> None:
+        """Copies the initial weights into the trainer's array."""
         for view, parameter in zip(self._views(call.parameters, self.all), self.all):
             view.copy_(parameter)
         self.load(call)
-        # in bytes
+        # These are the offsets of the trainable parameters in the trainer's arrays, in bytes.
         self.offsets = [call.parameters[i] - call.parameters[0] for i in range(len(self.trainable))]
 
     def load(self, call: abi.Pass, weights: Callable[[int], torch.Tensor] | None = None) -> None:
-        """`weights` gives the array that replaces the trainable parameters after a number of
-        steps."""
+        """Points the parameters at the trainer's values for this pass, or copies these into them.
+
+        If `weights` is given, weights(step) returns an array that replaces the trainable values.
+        """
         addresses = call.parameters
         self.loaded = addresses[0]
         if weights:
@@ -144,8 +148,10 @@ class Parameters:
             for_all(foreach_copy_, ((self.all[i], values[i]) for i in self.copied))
 
     def check_bound(self) -> None:
-        """Forward may give a parameter new memory, as `.to(memory_format=...)` or
-        `p.data = p.data.clamp(...)` do."""
+        """Finds parameters to which forward has given new memory, and copies them from then on.
+
+        `.to(memory_format=...)` and `p.data = p.data.clamp(...)` do that.
+        """
         addresses = [each.data_ptr() for each in self.all]
         if addresses == self.addresses:
             return
@@ -160,7 +166,8 @@ class Parameters:
         return self._views(call.gradients, self.trainable)
 
     def trainable_array(self, address: int) -> tuple[torch.Tensor, list[torch.Tensor]]:
-        """An array that is laid out like the trainable parameters, whole and per parameter."""
+        """Returns the array at `address` as a flat tensor, and as one view per trainable
+        parameter."""
         if address not in self.flat_arrays:
             views = [
                 self._view(address + offset, each)
@@ -171,7 +178,8 @@ class Parameters:
         return self.flat_arrays[address]
 
     def scratch(self) -> torch.Tensor:
-        """A copy of the master values of the last pass. Every call returns the same memory."""
+        """Returns a copy of the master values of the last pass. Every call returns the same
+        memory."""
         masters = self.trainable_array(self.loaded)[0]
         if self._scratch is None:
             self._scratch = torch.empty_like(masters)
@@ -195,13 +203,13 @@ class Parameters:
             self.all[i].data = data
 
     def detach(self) -> None:
-        """Gives each parameter a copy of its master value, which later changes then leave as it
-        is."""
+        """Gives each parameter a copy of its master value, so that later edits leave the master
+        intact."""
         for parameter, value in zip(self.all, self.values):
             parameter.data = value.to(parameter.dtype, copy=True)
 
     def release(self) -> None:
-        """The trainer has freed its arrays, so nothing may point into them."""
+        """Empties the parameters, because they point into arrays that the trainer has freed."""
         if self.values:
             for parameter in self.all:
                 parameter.data = parameter.new_empty(0)

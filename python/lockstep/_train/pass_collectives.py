@@ -38,8 +38,11 @@ def _trains(settings: Settings, plan: Plan | None) -> bool:
 
 @contextlib.contextmanager
 def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
-    """Around the describe() callback, which builds the model and runs the trial passes. Collective
-    in training."""
+    """Lets the ranks communicate during describe(), which builds the model and runs the trial
+    passes.
+
+    It is collective in training.
+    """
     job = _command()
     if not _trains(settings, plan):
         job.mode = Mode.ALONE  # also afterwards, for predictions
@@ -74,8 +77,10 @@ def describing(settings: Settings, plan: Plan | None) -> Iterator[None]:
 
 @contextlib.contextmanager
 def callback(call: abi.Pass) -> Iterator[None]:
-    """Around every later callback. Only code within PassCollectives.active() sees the other
-    ranks."""
+    """Wraps each callback after describe(), and reports its error to the other ranks.
+
+    Only code within PassCollectives.active() can communicate.
+    """
     job = _command()
     training = call.mode != abi.EVALUATE
     try:
@@ -83,7 +88,7 @@ def callback(call: abi.Pass) -> Iterator[None]:
             yield
         if training and job.in_step:
             if not 0 <= call.count[0] < math.inf:
-                # the trainer would notice this too late for the other ranks
+                # The trainer would notice an invalid count too late to release the other ranks.
                 hint = "return the number of labels, which is 0 or more"
                 raise LockstepError(f"the loss has the count {call.count[0]}", hint)
             job.barrier("the end of the forward or backward pass")
@@ -98,12 +103,13 @@ def callback(call: abi.Pass) -> Iterator[None]:
 
 
 def alone() -> contextlib.AbstractContextManager[None]:
-    """Around a request that calls the user's code on only some ranks."""
+    """Returns a context for a request that calls the user's code on only some ranks."""
     return _command().running(Mode.ALONE)
 
 
 def _obstacle(settings: Settings, plan: Plan) -> tuple[str, str] | None:
-    """Why the ranks do not run their passes together, and the remedy."""
+    """Returns why the ranks do not run their passes together, with the remedy, or None if they
+    do."""
     if settings.local_steps or settings.delayed:
         return f"sync.name is '{settings.rule}'", "set sync.name to bulk"
     if settings.balanced:
@@ -134,7 +140,7 @@ class PassCollectives:
         self, model: nn.Module, settings: Settings, plan: Plan | None, global_batch: int
     ) -> None:
         self.global_batch = global_batch
-        # whether a training pass has called a collective, other than for SyncBatchNorm
+        # This becomes True once a training pass calls a collective, other than for SyncBatchNorm.
         self.used = False
         self.settings = settings
         self.plan = plan if _trains(settings, plan) else None
@@ -142,13 +148,17 @@ class PassCollectives:
         self.job.mode = Mode.ALONE
         self.job.before_collective = self.expect_use
         if self.plan and any(isinstance(each, nn.SyncBatchNorm) for each in model.modules()):
+            # An obstacle is not an error yet, because the layers may stay in evaluation mode.
             if not _obstacle(settings, self.plan):
-                # otherwise the layers may still be in evaluation mode
                 self._keep_in_step()
 
     def expect_use(self, tag: bytes = b"") -> None:
-        """Precedes each collective of a training pass. A restart that skips the trial passes calls
-        it itself."""
+        """Raises unless the ranks can communicate in a training pass, and logs what a collective
+        covers.
+
+        It runs before each such collective. A restart that skips the trial passes calls it
+        directly.
+        """
         for_norm = tag == TAG.encode()
         plan = self.plan
         if plan is None or self.used:
@@ -177,6 +187,7 @@ class PassCollectives:
             )
 
     def _keep_in_step(self) -> None:
+        """Makes every training callback end with a barrier from here on."""
         if self.job.place.size > 1 and not self.job.in_step:
             self.job.in_step = True
             # NCCL allows this communicator to run during the all-reduce of the gradients only with
@@ -184,21 +195,23 @@ class PassCollectives:
             os.environ.setdefault("NCCL_LAUNCH_ORDER_IMPLICIT", "1")
 
     def active(self) -> contextlib.AbstractContextManager[None]:
-        """Around the forward or the backward half of a training pass, which all ranks run
-        together."""
+        """Returns the context for the forward or backward half of a training pass, which all ranks
+        run."""
         return self.job.running(Mode.TRAINING if self.plan else Mode.ALONE)
 
     def between_passes(self) -> contextlib.AbstractContextManager[None]:
-        """Around collectives that every rank calls once, however many microbatches it has."""
+        """Returns the context for collectives that every rank calls once, whatever its
+        microbatches."""
         return self.job.running(Mode.TOGETHER)
 
     def in_hooks(self) -> contextlib.AbstractContextManager[None]:
-        """Around the hooks that follow a step. They may communicate if all ranks take each step
-        together."""
+        """Returns the context for the hooks after a step. They can communicate only under sync.name
+        bulk."""
         return self.job.running(Mode.TOGETHER if self.settings.rule == "bulk" else Mode.ALONE)
 
     def without_labels(self, loss: torch.Tensor) -> torch.Tensor:
-        """What to differentiate for a microbatch whose loss does not count, and may be NaN.
+        """Returns the tensor to differentiate for a microbatch whose loss does not count and may be
+        NaN.
 
         The losses of other ranks may depend on this rank's activations, so it has to take part in
         the backward pass.
@@ -211,6 +224,6 @@ class PassCollectives:
             return loss * 0
 
     def release(self) -> None:
-        """Called once, after the last pass or after an error."""
+        """Closes the connection. It is called once, after the last pass or after an error."""
         self.job.in_step = False
         self.job.disconnect()

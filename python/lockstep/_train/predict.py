@@ -64,6 +64,7 @@ class Predictor:
         return self._datasets
 
     def _open(self, name: str) -> Iterator[Input]:
+        """Yields the inputs that a name stands for: a directory, a split or a file."""
         if os.path.isdir(name):
             for file in self._files_in(name):
                 yield from self._open(file)
@@ -103,7 +104,7 @@ class Predictor:
                     yield str(path)
 
     def _is_image(self, name: str) -> bool:
-        """Whether the evaluation split, a torchvision ImageFolder or the like, can read the
+        """Returns whether the evaluation split, such as a torchvision ImageFolder, can read the
         file."""
         dataset = whole(self.datasets().splits[False])
         return hasattr(dataset, "loader") and name.lower().endswith(
@@ -124,6 +125,8 @@ class Predictor:
             raise as_error(error, DATA, f"reading '{source.name}' raised ") from None
 
     def _predict(self) -> Iterator[tuple[str, int, Any]]:
+        """Yields the input's name, the sample's number or -1, and the prediction for each
+        sample."""
         position = 0
         pending = ((each, i) for each in self.inputs for i in range(each.size))
         while origins := list(itertools.islice(pending, self.runner.microbatch)):

@@ -43,6 +43,8 @@ class FlopCounter(TorchDispatchMode):
 def measure(
     model: nn.Module, stored: dict[nn.Parameter, str], forward: Callable[[], torch.Tensor]
 ) -> dict[str, Any]:
+    """Runs one training pass, and returns its FLOPs, its memory, and when each gradient is
+    ready."""
     saved: dict[int, int] = {}
     completed: dict[nn.Parameter, int] = {}
 

@@ -67,16 +67,17 @@ class Replica(Runner):
     mean: torch.Tensor | None = None  # the loss of the pass in progress
     passes = trained_passes = 0
     used_all = False  # whether the last backward pass reached every trainable parameter
-    # this step's microbatches, for an optimizer that repeats them
+    # The step's microbatches and their positions are kept for an optimizer that repeats them.
     kept: list[tuple[Batch, int]] | None = None
     kept_step = 0
-    # after so many steps, if the optimizer has its own
+    # If the optimizer has other weights for evaluation, this returns them for a given step.
     evaluation_weights: Callable[[int], torch.Tensor] | None = None
-    # tensors that a trial pass has left on parameters, such as per-sample gradients
+    # These attributes hold tensors that a trial pass has left on parameters, such as per-sample
+    # gradients.
     pass_attributes: list[str] = []
     switches: Switches | None = None
     begun = -1  # the last step before which the file's hooks have run
-    # calls a LightningModule's hooks
+    # HookRunner replaces this to call the hooks of a LightningModule.
     before_step: Callable[[abi.Pass], None] = staticmethod(lambda _: None)
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
@@ -172,9 +173,11 @@ class Replica(Runner):
             self.compute_loss = compiled
 
     def _prepare_batch_norm(self) -> None:
+        """Gives microbatches a minimum size if the model has batch norm, and logs what its
+        statistics cover."""
         layers = {each for each in self.model.modules() if isinstance(each, BATCH_NORMS)}
         if self.loader and layers:
-            self.loader.least_samples = 2  # they reject a single value per channel
+            self.loader.least_samples = 2  # batch norm rejects a single value per channel
         layers.difference_update(*(each.modules() for each in self.always_evaluating.values()))
         plan = self.plan
         if layers and plan and plan.microbatches > 1:
@@ -192,8 +195,8 @@ class Replica(Runner):
     def _select_parameters(
         self, task: abi.Task
     ) -> tuple[dict[nn.Parameter, str], set[nn.Parameter]]:
-        """Those in checkpoints, and those that may get gradients. A resumed run can unfreeze the
-        former."""
+        """Returns the parameters that checkpoints store, with their names, and those that may get
+        gradients. A resumed run can unfreeze any stored parameter."""
         stored, trained = {}, set()
         for name, each in self.model.named_parameters():
             reserved = (
@@ -220,6 +223,7 @@ class Replica(Runner):
         return stored, trained
 
     def _declare(self, spec: abi.Spec) -> None:
+        """Fills in the parameters and buffers that the trainer must allocate."""
         parameters = self.parameters.declarations()
         if self.constants:
             parameters.append(
@@ -256,12 +260,14 @@ class Replica(Runner):
             self.switches.apply_modes()
 
     def eager_loss(self, batch: Batch, position: int) -> Loss:
+        """Seeds the generators for this position, and returns the training loss with its graph."""
         self.seed(training=True, position=position)
         with self.computing(gradients=True):
             loss = self.compute_loss(batch.data)
             return batch.counted(Loss(loss.mean.float(), loss.labels))
 
     def _reject_unfrozen(self) -> None:
+        """Raises if a parameter without room for a gradient has become trainable."""
         trained = set(self.parameters.trainable)
         named = self.model.named_parameters()
         if added := [
@@ -279,11 +285,12 @@ class Replica(Runner):
             raise LockstepError(message, hint)
 
     def _check_constants(self) -> None:
+        """Raises or warns if something that checkpoints leave out has changed."""
         self.unsaved.check_all()
         if self.copies:
             self.copies.check()
         elif self.plan and self.plan.rank == 0:
-            # the first pass, when the weights are loaded and the optimizer exists
+            # This is the first pass, so the weights are loaded and the optimizer exists.
             self.copies = Copies(self.script, self.model)
         self._reject_unfrozen()
         unsaved = self.unsaved_flags
@@ -342,7 +349,8 @@ class Replica(Runner):
         return self.objective.own or self.objective.needs_graph
 
     def _count(self, call: abi.Pass) -> None:
-        """Leaves the batch in the loader for the pass that follows."""
+        """Reports the number of labels in a microbatch, which stays in the loader for the next
+        pass."""
         request = call.batch.contents
         data = None if self.loader is None else self.loader.peek(request_of(request))
         size = None if self.loader is None else self.loader.size(request_of(request))
@@ -355,6 +363,8 @@ class Replica(Runner):
             call.count[0] = count
 
     def _train(self, call: abi.Pass) -> None:
+        """Runs the forward half of a training pass, and reports its loss and buffers to the
+        trainer."""
         batch = self.batch(call.batch.contents)
         position = call.batch.contents.position
         self.trained_passes += 1
@@ -387,8 +397,11 @@ class Replica(Runner):
 
     @functools.cached_property
     def has_rnn_dropout(self) -> bool:
-        """cuDNN would initialise its dropout state again after each reseeding, and wait for the GPU
-        to do so."""
+        """Whether cuDNN applies dropout in a recurrent layer, so that the GPU should not be
+        reseeded.
+
+        After each reseeding, cuDNN would initialise its dropout state again and wait for the GPU.
+        """
         dropout = any(
             isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules()
         )

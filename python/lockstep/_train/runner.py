@@ -53,7 +53,7 @@ class Batch(NamedTuple):
     labels: float | None  # of a default loss, counted on the host
 
     def counted(self, loss: Loss) -> Loss:
-        """With the number of labels on the host. Waits for the device if loss() has computed it
+        """Returns the loss with its count as a number. It waits for the device if the count is
         there."""
         known = loss.labels is None or self.labels == 0  # filler samples do not count
         labels = self.labels if known else scalar(loss.labels, "the count that loss() returned")
@@ -126,8 +126,8 @@ class Runner:
 
     @property
     def global_batch(self) -> int:
-        """In training. With a batch sampler, the batch settings only give the number of
-        microbatches."""
+        """The samples per training step. With a batch sampler, this is the size of its usual
+        batch."""
         of_sampler = self.loader.global_batch() if self.loader else 0
         return (
             of_sampler
@@ -137,12 +137,15 @@ class Runner:
 
     @property
     def evaluation_microbatch(self) -> int:
+        """The samples per evaluation pass: the batch size of a Lightning loader, or else the
+        microbatch."""
         sets = self.evaluation.sets()
         of_set = sets[self.script.task.evaluation_set]["microbatch"] if sets else 0
         return of_set or self.microbatch
 
     def _call_start_hooks(self) -> None:
-        """Before the trained weights are loaded, so that every start repeats the first one."""
+        """Calls Lightning's start hooks. They run before the trained weights are loaded, so that
+        every start repeats the first one."""
         hooks, loader = self.script.hooks, self.loader
         self.model.to(self.device)
         training = {
@@ -168,8 +171,11 @@ class Runner:
         }
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
-        """Runs no pass if it is given an earlier evaluation_plan() of the same file, data and
-        settings."""
+        """Returns the model's metrics and output shape for the trainer.
+
+        It runs a trial evaluation, unless `known` is an earlier evaluation_plan() of the same file,
+        data and settings.
+        """
         if known is not None:
             self.metrics = known["metrics"]
             self.counts = known["counts"]
@@ -194,7 +200,7 @@ class Runner:
         return spec
 
     def evaluation_plan(self) -> dict[str, Any]:
-        """What describe() has just learned from its passes, as JSON."""
+        """Returns what describe() has just learned from its passes, as JSON."""
         return {
             "metrics": list(self.metrics),
             "counts": self.counts,
@@ -206,7 +212,8 @@ class Runner:
         }
 
     def result_names(self) -> list[str] | None:
-        """Of an evaluation. None if the trial pass may not have shown all."""
+        """Returns the names of an evaluation's results, or None if the trial pass may not have
+        shown all."""
         plan = self.evaluation
         several = self.loader and len(self.loader.datasets.sets) > 1
         doubtful = any(each["level"] == "skipped" and "raised" in each["text"] for each in findings)
@@ -216,7 +223,8 @@ class Runner:
         return list(dict.fromkeys(["loss", *self.metrics, *plan.names]))
 
     def _output_shape(self) -> list[int]:
-        """Only if the trainer reads the output, or counts the labels of HDF5 data."""
+        """Returns the output's shape if the trainer reads it or counts HDF5 labels, or else an
+        empty list."""
         hdf5 = self.settings.hdf5
         if not hdf5 or not (self.predicts or self.objective.builtin_metrics):
             return []
@@ -232,8 +240,8 @@ class Runner:
         return shape
 
     def _trial_evaluation(self, task: abi.Task) -> None:
-        """Even here, the loss of a physics-informed network needs autograd, and that of a detector
-        training mode."""
+        """Evaluates one microbatch to learn the metrics. After an error it tries again with
+        autograd, for a physics-informed network, or in training mode, for a detector."""
 
         def attempt() -> Example:
             self.evaluation.begin()
@@ -261,8 +269,10 @@ class Runner:
 
     @functools.cached_property
     def spread_example(self) -> Example | None:
-        """The evaluation split may be sorted by class, and have other fields or labels than the
-        training split."""
+        """A microbatch from all over the evaluation split, or None if it cannot be formed.
+
+        That split may be sorted by class, and have other fields or labels than the training split.
+        """
         if self.loader is None:
             return None
 
@@ -271,8 +281,8 @@ class Runner:
                 return collate(self.script, [copy.deepcopy(samples[row]) for row in rows])
 
         with swallowed():
-            # only neighbours may have one shape. Real errors recur when the trainer reads the
-            # samples.
+            # Collating fails if only neighbouring samples have the same shape. A real error recurs
+            # when the trainer reads the samples.
             samples = self.loader.datasets.spread(False, self.evaluation_microbatch)
             batch = copy.deepcopy(collated(range(len(samples))))
             size = len(self.loader.datasets.splits[False])
@@ -280,6 +290,7 @@ class Runner:
         return None
 
     def _first_example(self, task: abi.Task) -> tuple[Batch, int]:
+        """Returns the first evaluation microbatch and its number of samples."""
         if self.loader is None:
             batch = self.example(task, 0)
             return batch, task.examples[0].contents.size if task.example_count else self.microbatch
@@ -319,7 +330,7 @@ class Runner:
 
     def seed(self, training: bool, position: int) -> None:
         if not training:
-            # or training would repeat its random numbers after each evaluation
+            # Otherwise training would repeat its random numbers after each evaluation.
             self.keeps_gpu_seed = False
         self.reseed("model", training, position)
 
@@ -332,7 +343,8 @@ class Runner:
 
     @contextlib.contextmanager
     def computing(self, gradients: bool) -> Iterator[None]:
-        """Autocast is entered anew for each pass, because it caches the weights."""
+        """Sets the gradient mode and autocast for one pass. Autocast caches weights, so it must not
+        last longer."""
         dtype = AUTOCAST.get(self.precision)
         autocast = torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext()
         with torch.set_grad_enabled(gradients), autocast:
@@ -351,7 +363,8 @@ class Runner:
                 yield
             finally:
                 if self.uploader is not None and self.loader is None:
-                    # waits only for the copy from the HDF5 loader, which began before the pass
+                    # This waits only for the copy from the HDF5 loader, which began before the
+                    # pass.
                     self.uploader.finish()
 
     def scalar_at(self, address: int) -> torch.Tensor:
@@ -363,8 +376,8 @@ class Runner:
         self.empty_cache()
 
     def empty_cache(self) -> None:
-        """Neither the trainer nor PyTorch on the trainer's stream can reuse the blocks of the
-        default stream."""
+        """Frees PyTorch's cached GPU memory, which neither the trainer nor its stream could
+        reuse."""
         if self.uploader is not None:
             torch.cuda.synchronize()
             clear_cublas_workspaces()
@@ -377,8 +390,10 @@ class Runner:
             yield
 
     def infer(self, function: Callable[[Any], Any], batch: Any, position: int) -> Any:
-        """Uses autograd once the model has asked for it, as a potential does that returns
-        forces."""
+        """Returns function(batch) for a prediction.
+
+        It uses autograd once the model has needed it, as a potential that returns forces does.
+        """
         if not self.evaluates_gradients:
             try:
                 self.seed(training=False, position=position)
@@ -412,8 +427,10 @@ class Runner:
             call.metrics[2 * i], call.metrics[2 * i + 1] = sums.get(name, (0, 0))
 
     def report_loss(self, loss: Loss, call: abi.Pass) -> torch.Tensor:
-        """Returns the tensor to differentiate. The mean over no labels may be NaN, and is
-        replaced."""
+        """Passes the loss and its count to the trainer, and returns the tensor to differentiate.
+
+        The mean over no labels may be NaN, and is replaced by 0.
+        """
         if loss.labels is not None:
             if not self.counts:
                 raise LockstepError(
@@ -428,6 +445,7 @@ class Runner:
         raise LockstepError("this model was loaded for inference")
 
     def read(self, output_address: int | None, losses_address: int | None) -> None:
+        """Copies the last output and the unreduced losses to the addresses that are given."""
         if losses_address:
             abi.tensor_at(losses_address, self.objective.default.rows.shape).copy_(
                 self.objective.default.rows
@@ -436,7 +454,7 @@ class Runner:
             output = self.objective.default.output.detach()
             target = abi.tensor_at(output_address, self.output_shape)[: len(output)]
             if self.script.task.classes and output.ndim == target.ndim:
-                # a padded vocabulary has more logits
+                # A padded vocabulary has more logits than classes.
                 output = output.split(target.shape[self.class_axis], self.class_axis)[0]
             if output.squeeze().shape != target.squeeze().shape:
                 shapes = f"shape {list(output.shape)}, but the dataset needs {list(target.shape)}"

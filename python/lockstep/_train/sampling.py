@@ -15,7 +15,7 @@ from . import own_optimizer
 from .data.loader import Loader
 from .replica import Replica
 
-# as Activity in trainer/bottleneck/activity.h
+# These are the values of Activity in trainer/bottleneck/activity.h.
 DATA, FORWARD, BACKWARD, OPTIMIZER, EVALUATION = 0, 1, 2, 3, 6
 CALLBACKS = {
     Loader.wait.__code__: DATA,
@@ -26,7 +26,8 @@ WARM_UP_STEPS = 2  # as kWarmUpSteps in trainer/run/observers/diagnosis_observer
 
 
 class Sampling:
-    """The frontend calls before_pass() and stop(), and the trainer asks for report()."""
+    """Samples the stacks during training. The frontend calls before_pass() and stop(), and the
+    trainer calls report()."""
 
     def __init__(self) -> None:
         self.sampler = lines.LineSampler(self._receive)
@@ -34,11 +35,13 @@ class Sampling:
             maxlen=lines.MOST_SAMPLES
         )
         self.settings: list[str] = []
-        # the last one with a backward pass, and their number in this launch
+        # These are the last step with a backward pass, and the number of such steps in this launch.
         self.step, self.steps = -1, 0
         self.evaluating = False
 
     def before_pass(self, replica: Replica, method: str, call: abi.Pass) -> None:
+        """Counts steps, starts the sampler after the warm-up, and reads the costly settings in
+        steps 1, 2, 4, 8, ..."""
         self.evaluating = call.mode == abi.EVALUATE
         if method != "backward" or call.step == self.step:
             return
@@ -50,6 +53,7 @@ class Sampling:
                 self.settings = costly_settings(replica.mean)
 
     def report(self) -> dict[str, object]:
+        """Returns the samples since the last call, and the costly settings."""
         return lines.report(
             [self.samples.popleft() for _ in range(len(self.samples))], self.settings
         )
@@ -58,6 +62,8 @@ class Sampling:
         self.sampler.stop()
 
     def _receive(self, sample: lines.Sample, stack: lines.Stack) -> None:
+        """Stores a sample with the activity of the outermost callback in its stack, if there is
+        one."""
         for code, _ in reversed(stack):
             activity = (
                 OPTIMIZER if code.co_filename == own_optimizer.__file__ else CALLBACKS.get(code)

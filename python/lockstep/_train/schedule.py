@@ -19,7 +19,7 @@ from .task import UNCOUNTED, Task
 
 FORMS = "return an optimizer, or an optimizer and a scheduler"
 COUNTS = ("samples", "tokens", "elements")
-# Includes kFallingWords of trainer/metric/criterion.cpp.
+# These metrics are better when lower. They include kFallingWords of trainer/metric/criterion.cpp.
 FALLING = re.compile(
     r"loss|error|perplexity|mse|mae|(?<![a-z])(ppl|nll|err|wer|cer|fid|kid|lpips|s?mape|ece)(?![a-z])"
 )
@@ -28,7 +28,7 @@ IMPLEMENTATION = ("fused", "foreach", "capturable")
 
 
 def direction_of(criterion: str) -> str:
-    """Of a value of eval.best, or the name of a metric."""
+    """Returns "min" or "max" for a value of eval.best, or for the name of a metric."""
     name, _, direction = criterion.partition("=")
     return direction or ("min" if FALLING.search(name.lower()) else "max")
 
@@ -38,8 +38,8 @@ def is_scheduler(value: Any) -> bool:
 
 
 def state_of(scheduler: Any) -> dict[str, Any]:
-    """Without bound methods and wrapped schedulers, through which a copy would include the
-    model."""
+    """Returns a scheduler's state without callables and optimizers, which would make a copy of the
+    state include the model. Wrapped schedulers are replaced by their states."""
     state = scheduler.state_dict() if hasattr(scheduler, "state_dict") else vars(scheduler)
     own = {
         key: value
@@ -67,8 +67,8 @@ class Scheduler:
     frequency: int = 1
     monitor: str = ""
     counts_batches: bool = False  # as in Lightning, `frequency` counts the steps within an epoch
-    logged: Logged | None = None  # has the value that it monitors, if training_step() logs that
-    # Lightning's lr_scheduler_step(), after so many steps
+    logged: Logged | None = None  # has the monitored value, if training_step() logs it
+    # This calls Lightning's lr_scheduler_step(), given the completed steps and the metric.
     hook: Callable[[int, float | None], None] | None = None
 
     def __post_init__(self) -> None:
@@ -92,8 +92,8 @@ class Scheduler:
         return self.interval == "epoch"
 
     def check_epochs(self, task: Task) -> None:
-        """A stream without a length may have no epoch boundary that the run reaches, or that
-        Lockstep can find."""
+        """Raises or warns if the scheduler counts epochs, but a stream has no known epoch
+        boundary."""
         remedy = "count in steps" if self.is_timm else 'set its "interval" to "step"'
         needs_evaluation = self.follows_evaluations and not self.is_timm
         if needs_evaluation:
@@ -109,7 +109,7 @@ class Scheduler:
             )
 
     def is_due(self, step: int, task: Task) -> bool:
-        """`step` is the number of completed steps."""
+        """Returns whether the scheduler steps after `step` completed steps."""
         if self.per_epoch:
             return step % (self.frequency * task.steps_per_epoch) == 0
         if self.frequency > 1 and self.counts_batches:
@@ -117,8 +117,8 @@ class Scheduler:
         return step % self.frequency == 0
 
     def advance(self, step: int, task: Task) -> None:
-        """Call it once before each step but the first."""
-        if self.is_timm:  # these ignore the unit that they do not use
+        """Steps the scheduler if it is due. Call it once before each step but the first."""
+        if self.is_timm:  # timm's schedulers ignore the unit that they do not use
             if self.per_epoch and step % task.steps_per_epoch == 0:
                 self.scheduler.step(step // task.steps_per_epoch)
             self.scheduler.step_update(step)
@@ -129,12 +129,15 @@ class Scheduler:
                 self._step(step, value)
 
     def _step(self, step: int, *metric: float) -> None:
+        """Calls the scheduler's step(), or the hook that replaces it."""
         if self.hook:
             self.hook(step, metric[0] if metric else None)
         else:
             self.scheduler.step(*metric)
 
     def metric_among(self, names: Collection[str]) -> str:
+        """Returns which of an evaluation's results a plateau scheduler monitors. Raises if it is
+        missing."""
         rising = (name for name in names if direction_of(name) == "max" and name not in COUNTS)
         name = self.monitor or ("loss" if self.mode == "min" else next(rising, ""))
         if name not in names:
@@ -149,6 +152,8 @@ class Scheduler:
         return name
 
     def observe(self, step: int, task: Task, values: dict[str, float]) -> None:
+        """Passes an evaluation's result to a plateau scheduler, or keeps it for the end of the
+        epoch."""
         value = values[self.metric_among(values)]
         if self.is_timm:
             self.scheduler.step(step // task.steps_per_epoch, value)
@@ -158,8 +163,8 @@ class Scheduler:
             self._step(step, value)
 
     def end_epoch(self, step: int, task: Task) -> None:
-        """As in Lightning, a plateau scheduler with the interval "epoch" sees the last evaluation
-        of the epoch."""
+        """Steps a plateau scheduler with the interval "epoch" on the epoch's last evaluation, as
+        Lightning does."""
         if self.pending is not None and self.is_due(step, task):
             self._step(step, self.pending)
             self.pending = None
@@ -179,8 +184,8 @@ def configured(scheduler: Any, options: Mapping[str, Any], interval: str) -> Sch
 
 
 def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
-    """Sorts what optimizer() has returned, in any of the forms of Lightning's
-    configure_optimizers()."""
+    """Returns the optimizers and schedulers in the result of optimizer(), which may have any form
+    that Lightning's configure_optimizers() accepts. `interval` is the schedulers' default."""
     optimizers: list[Any] = []
     schedulers: list[Scheduler] = []
 
@@ -255,10 +260,15 @@ class Schedule:
         self.keep_implementation(self.groups)
 
     def keep_implementation(self, groups: list[dict[str, Any]]) -> None:
+        """Resets the IMPLEMENTATION entries of these groups to the values that the file has set."""
         for group, initial in zip(groups, self.initial["groups"]):
             group.update({key: initial[key] for key in IMPLEMENTATION if key in initial})
 
     def advance(self, step: int, evaluation: tuple[int, dict[str, float]] | None) -> None:
+        """Steps the schedulers until `step` steps are complete, and passes them a new evaluation.
+
+        If a step that was prepared ahead has not run, this first returns to the state before it.
+        """
         if step < self.step and self.previous:
             self.restore(self.previous)
         if self.runs_ahead and self.schedulers and step > self.step:

@@ -30,14 +30,14 @@ class HostBuffers:
         self.cooling: collections.deque[tuple[torch.cuda.Event, torch.Tensor]] = collections.deque()
 
     def lease(self, size: int) -> ctypes.Array[ctypes.c_char]:
-        """At least `size` bytes, which are reused once nothing refers to the result."""
+        """Returns at least `size` bytes, which are reused once nothing refers to the result."""
         capacity = max(SMALLEST_BUFFER, 1 << (size - 1).bit_length())
         free = self.free.setdefault(capacity, collections.deque())
         try:
             block = free.pop()
         except IndexError:
             if self.pinned:
-                # otherwise this thread would create a context on GPU 0
+                # Otherwise this thread would create a CUDA context on GPU 0.
                 torch.cuda.set_device(self.device)
             block = torch.empty(capacity, dtype=torch.uint8, device=CPU, pin_memory=self.pinned)
         memory = (ctypes.c_char * capacity).from_address(block.data_ptr())
@@ -45,11 +45,11 @@ class HostBuffers:
         return memory
 
     def recycle(self, stream: torch.cuda.Stream) -> None:
-        """A copy from a pinned buffer, ours or the user's, may still be queued when its last tensor
-        is gone.
+        """Makes released pinned buffers available once `stream` has run all that was enqueued
+        before.
 
-        So the buffer is reused only after `stream` has run all that was enqueued before its
-        release.
+        A copy from a buffer, Lockstep's or the user's, may still be queued when its last tensor is
+        gone.
         """
         while self.cooling and self.cooling[0][0].query():
             block = self.cooling.popleft()[1]
@@ -77,7 +77,7 @@ class Uploader:
         self.copied: torch.cuda.Event | None = None
 
     def upload(self, batch: Any) -> Any:
-        """The result is for the current stream."""
+        """Returns the batch on the GPU, ready for kernels on the current stream."""
         compute = torch.cuda.current_stream(self.device)
         others = []
 

@@ -65,8 +65,8 @@ class Task:
     evaluation_batch: int = 0
     """The index of the current microbatch in the validation set that is being evaluated."""
     epoch_steps: int = 0  # steps_per_epoch as far as it is known
-    # For a stream without a length, which is counted only if the recipe depends on epochs. None: it
-    # is too long.
+    # This counts the steps per epoch of a stream without a length, and returns None if it is too
+    # long. It is called only if the recipe depends on epochs.
     count_epoch: Callable[[], int | None] | None = None
     epoch_unknown: bool = False
     stream_end_unseen: bool = False
@@ -98,7 +98,8 @@ class Task:
         return -(-self.steps // (self.steps_per_epoch or 1))
 
     def given_to(self, function: Callable[..., Any], arguments: int) -> Callable[..., Any]:
-        """Passes the task to a function that has a parameter `task` after so many others."""
+        """Returns the function, with this task bound if a parameter `task` follows the first
+        `arguments`."""
         try:
             rest = list(inspect.signature(function).parameters)[arguments:]
         except ValueError:  # a built-in function
@@ -119,10 +120,11 @@ class Plan:
     count: int
     rank: int
     ranks: int
-    # the kind of optimizer state in the checkpoint that is resumed; empty: none
+    # This is the kind of optimizer state in the resumed checkpoint, or empty in a new run.
     saved_optimizer: str
 
     @property
     def real_ranks(self) -> int:
-        """For messages. A trial of `lockstep check` stands for several ranks in one process."""
+        """The number of ranks for messages. A trial of `lockstep check` stands for several in one
+        process."""
         return int(os.environ.get("LOCKSTEP_CHECK_RANKS", self.ranks))

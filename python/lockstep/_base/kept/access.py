@@ -17,7 +17,8 @@ ACCESS_LIST = "system.posix_acl_access"
 
 
 def common_readers(*readers: int) -> int:
-    """Returns readers that are among all the given ones."""
+    """Returns the readers that all the given ones include. For two different groups, that is
+    OWNER."""
     restricted = set(readers) - {EVERYONE}
     if len(restricted) > 1:
         return OWNER

@@ -24,7 +24,7 @@ from .access import EVERYONE, OWNER, common_readers, create, readers_of
 
 DIRECTORY = "torch-code"  # in the run directory
 SUBMITTED = "LOCKSTEP_SUBMITTED_CODE"  # kCodeVariable in slurm/job.h
-# of the modules that are kept; far more than a project has, but less than a large library
+# The kept modules are limited to far more than a project has, but less than a large library.
 LIMIT_BYTES = 8 << 20
 PACKED_LIMIT_BYTES = 2 << 20  # half of Slurm's default max_script_size
 
@@ -33,11 +33,11 @@ PACKED_LIMIT_BYTES = 2 << 20  # half of Slurm's default max_script_size
 class Source:
     """One version of a Python file."""
 
-    name: str  # of the module
+    name: str  # the name of the module
     sha256: str
     content: bytes | None  # None: too large to keep
     copy: str = ""  # the file in a run directory that has the content
-    readers: int = EVERYONE  # of the original; see access.py
+    readers: int = EVERYONE  # the readers of the original file; see access.py
 
     @classmethod
     def of(cls, name: str, content: bytes, readers: int = EVERYONE) -> Source:
@@ -57,8 +57,10 @@ class Snapshot:
         return common_readers(*(each.readers for each in self.modules.values()))
 
     def moved_to(self, home: str) -> Snapshot:
-        """For a project that was moved, or is mounted elsewhere. Files outside it may have
-        stayed."""
+        """Returns the snapshot for a project that was moved to `home`, or is mounted there.
+
+        A file outside the project keeps its old path if it exists only there.
+        """
 
         def moved(path: str) -> str:
             new = os.path.normpath(os.path.join(home, os.path.relpath(path, self.home)))
@@ -69,8 +71,12 @@ class Snapshot:
         return Snapshot(home, {moved(path): source for path, source in self.modules.items()})
 
     def limited(self, limit_bytes: int, optional: Collection[str] = ()) -> Snapshot:
-        """Keeps only the hashes of the files over the limit: the optional ones, those outside
-        `home`, the largest."""
+        """Returns a snapshot with at most `limit_bytes` of content. Other files keep only their
+        hash.
+
+        Files that are `optional` are dropped first, then those outside `home`, and then the
+        largest.
+        """
         modules = dict(self.modules)
         sizes = {path: len(source.content or "") for path, source in modules.items()}
         for path in sorted(
@@ -84,7 +90,7 @@ class Snapshot:
         return Snapshot(self.home, modules)
 
     def as_json(self) -> dict[str, Any]:
-        """Latin-1 maps bytes to characters one to one."""
+        """Returns the snapshot as JSON. Contents are decoded as Latin-1, which keeps every byte."""
         modules = {
             path: [
                 each.name,
@@ -107,7 +113,8 @@ class Snapshot:
         return cls(entry["home"], modules)
 
     def left_out(self, holder: str, limit_bytes: int) -> str:
-        """A sentence on the files without content; empty if there are none."""
+        """Returns a sentence that lists the files without content, or an empty string if there are
+        none. `holder` is its subject, such as "the job"."""
         paths = [path for path, source in self.modules.items() if source.content is None]
         if not paths:
             return ""
@@ -118,6 +125,7 @@ class Snapshot:
         )
 
     def _copy_of(self, path: str, run: str) -> Path:
+        """Returns the path of a module's copy in the run directory."""
         parts = Path(os.path.relpath(path, self.home)).parts
         return Path(run, DIRECTORY, *("__" if part == ".." else part for part in parts))
 
@@ -136,6 +144,8 @@ class Snapshot:
 
     @classmethod
     def restore(cls, record: dict[str, Any], run: str) -> Snapshot:
+        """Reads the snapshot that store() has written. A missing copy leaves only the file's
+        hash."""
         snapshot = cls(record["home"])
         for path, entry in record["modules"].items():
             copy = snapshot._copy_of(path, os.path.abspath(run))
@@ -154,7 +164,7 @@ class Submission:
     setting: str  # model.torch.file; on a compute node its absolute path may be another
     source: bytes
     snapshot: Snapshot
-    readers: int  # of the model file
+    readers: int  # the readers of the model file
 
     def as_json(self, snapshot: Snapshot) -> dict[str, Any]:
         source = self.source.decode("latin-1")
@@ -162,11 +172,12 @@ class Submission:
 
 
 def encode(content: dict[str, Any]) -> str:
-    """Lines of Base64, for a batch script."""
+    """Returns compressed JSON as lines of Base64, for a batch script."""
     return base64.encodebytes(zlib.compress(json.dumps(content).encode(), 9)).decode()
 
 
 def read_encoded(file: str, hint: str) -> dict[str, Any]:
+    """Reads a file with the result of encode(). `hint` is for the error if that fails."""
     try:
         return dict(json.loads(zlib.decompress(base64.b64decode(Path(file).read_bytes()))))
     except (OSError, ValueError, zlib.error) as error:
@@ -174,13 +185,17 @@ def read_encoded(file: str, hint: str) -> dict[str, Any]:
 
 
 def submitted_entry(key: str) -> dict[str, Any] | None:
-    """None outside a job of `lockstep slurm`, and for a key that was not submitted."""
+    """Returns the submitted code under this key, or None if there is none or this is not a job of
+    `lockstep slurm`."""
     hint = f"submit the job again, or unset {SUBMITTED} to use the current files"
     return read_encoded(file, hint).get(key) if (file := os.environ.get(SUBMITTED)) else None
 
 
 def pack(models: list[Submission]) -> dict[str, Any]:
-    """The reply for submitted_code() in tools/jobs/submission.cpp."""
+    """Returns the encoded code and any warnings, for submitted_code() in C++.
+
+    It halves the limit on the modules until the code fits into a batch script.
+    """
     limit_bytes = LIMIT_BYTES
     while True:
         snapshots = [each.snapshot.limited(limit_bytes) for each in models]
@@ -199,6 +214,7 @@ def pack(models: list[Submission]) -> dict[str, Any]:
 
 
 def submitted(setting: str) -> Submission | None:
+    """Returns the job's submitted version of the model file `setting`, or None if there is none."""
     entry = submitted_entry(setting)
     if not entry:
         return None
@@ -218,7 +234,7 @@ def write_file(path: Path, content: bytes, readers: int, syncs: bool = True) -> 
 
 
 def keep_version(copy: Path, content: bytes, readers: int, syncs: bool = True) -> None:
-    """Earlier versions stay as NAME.py.1 and so on."""
+    """Writes `content` to `copy`. An earlier, different version is kept as NAME.py.1 and so on."""
     if copy.exists():
         earlier, earlier_readers = copy.read_bytes(), readers_of(copy)
         restricted = common_readers(readers, earlier_readers)

@@ -17,13 +17,14 @@ STATEMENT = re.compile(
     r"(\((?:#.*|[^)#])*\)|[ \t](?:\\\r?\n|[^\n#;])+)",
     re.M,
 )
-# The constant start of the name, and what follows it: a closing quote and a comma or parenthesis if
-# that is all.
+# This matches import_module() and __import__(). Group 1 is the constant start of the name, and
+# group 2 matches only if that is the whole name.
 DYNAMIC = re.compile(r"""\b(?:import_module|__import__)\(\s*(?:f?["']([\w.]*)(["']\s*[,)])?)?""")
 LITERAL = re.compile(r"""["']([^"'\n]+)["']""")
 
 
 def absolute_name(name: str, package: str) -> str:
+    """Resolves a module name with leading dots relative to `package`."""
     relative = name.lstrip(".")
     if relative == name:
         return name
@@ -32,8 +33,10 @@ def absolute_name(name: str, package: str) -> str:
 
 
 def imported_names(text: str, package: str) -> Iterator[str]:
-    """A name that ends in * stands for all modules that start with it. Some names are those of
-    attributes."""
+    """Yields the names that the source may import. Some are attributes instead of modules.
+
+    A name that ends in * stands for all modules that start with it.
+    """
     for origin, listed in STATEMENT.findall(text):
         parent = absolute_name(origin, package)
         for item in re.sub(r"#.*|[()\\]", " ", listed).split(","):
@@ -47,8 +50,10 @@ def imported_names(text: str, package: str) -> Iterator[str]:
 
 
 def modules_below(directories: list[str], parent: str) -> Iterator[str]:
-    """The modules of a package, or of entries of sys.path if `parent` is empty, and those of their
-    packages."""
+    """Yields the names of all modules in these directories and their subpackages.
+
+    `parent` is the package of the directories, or empty for entries of sys.path.
+    """
     for directory in directories:
         for module in pkgutil.iter_modules([directory]):
             name = f"{parent}.{module.name}" if parent else module.name
@@ -58,8 +63,10 @@ def modules_below(directories: list[str], parent: str) -> Iterator[str]:
 
 
 def named_paths(text: str, mark: str, bases: list[str]) -> Iterator[str]:
-    """Guesses the paths that the lines with `mark` build: their last string literals, relative to
-    one of `bases`."""
+    """Yields the existing paths that the lines containing `mark` probably build.
+
+    It joins as many of a line's last string literals as possible, relative to one of `bases`.
+    """
     if mark not in text:
         return
     for literals in (LITERAL.findall(line) for line in text.splitlines() if mark in line):

@@ -30,21 +30,26 @@ from .imports import imported_names, modules_below, named_paths
 
 SCAN_LIMIT_BYTES = 4 * LIMIT_BYTES  # the rest of a larger tree is recorded when it is imported
 
-# Chooses the version of a file, given its path and its current content, if any. None: the current
-# one.
+# A Choice gets a file's path and its current content, if any. It returns the version to import, or
+# None for the current one.
 Choice = Callable[[str, "Source | None"], "Source | None"]
 
 
 def show_in_tracebacks(file: str, content: bytes) -> None:
-    """Without a modification time, linecache never replaces an entry."""
+    """Makes tracebacks show `content` for this file, even after the file changes.
+
+    The entry has no modification time, so linecache never replaces it.
+    """
     with contextlib.suppress(SyntaxError, UnicodeError):  # compile() reports these
         lines = [line + "\n" for line in decode_source(content).removesuffix("\n").split("\n")]
         linecache.cache[file] = (len(content), None, lines, file)
 
 
 def read_source(name: str, path: str) -> Source | None:
-    """The file as it is on the disk. In a script's job, open() would return the submitted
-    version."""
+    """Returns the file as it is on the disk, or None if it cannot be read.
+
+    It avoids open(), which returns the submitted version in the job of a script.
+    """
     try:
         with io.FileIO(path) as file:
             return Source.of(name, file.readall(), readers_of(path))
@@ -59,8 +64,8 @@ class LocalModules:
     def __init__(
         self, file: str, directory: str, kept: dict[str, Source], choose: Choice, prefers_kept: bool
     ) -> None:
-        """`kept` supplies missing files. With `prefers_kept`, it does so even if another module has
-        their name."""
+        """`kept` has stored versions by path, which replace missing files. With `prefers_kept`,
+        they do so even if another module has the same name."""
         self.file, self.home = file, os.path.dirname(file)
         self.directory = directory
         self.choose = choose
@@ -68,12 +73,12 @@ class LocalModules:
         self.kept_paths = {
             source.name: path for path, source in kept.items() if source.content is not None
         }
-        # by package
+        # This maps each package above a kept module to the name of one such module.
         self.members = {
             name[:at]: name for name in self.kept_paths for at, c in enumerate(name) if c == "."
         }
         self.used: dict[str, Source] = {}  # by absolute path, without the model's file
-        self.imported: list[str] = []  # the names of those that this process has imported
+        self.imported: list[str] = []  # the local modules that this process has imported
         self.roots = [self.home]  # entries of sys.path with local modules
         self.on_import: Callable[[str, bool], None] = lambda path, is_new: None
         self.search_path = list(sys.path)
@@ -87,7 +92,8 @@ class LocalModules:
         sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
 
     def uninstall(self) -> None:
-        """Lets another model file have other modules of the same names."""
+        """Removes the finder and its modules, so that another model file can use the same module
+        names."""
         self.patch.close()
         sys.meta_path.remove(self)
         sys.path[:] = self.search_path
@@ -98,6 +104,7 @@ class LocalModules:
         return Snapshot(self.home, dict(self.used))
 
     def _absolute(self, path: str) -> str:
+        """Returns the normalised absolute path, relative to the run's working directory."""
         path = os.path.join(self.directory, path)
         normal = os.path.normpath(path)
         # After a symbolic link, ".." leads to the parent of the link's target.
@@ -105,6 +112,8 @@ class LocalModules:
         return os.path.realpath(path) if leaves_link else normal
 
     def _use(self, name: str, path: str) -> Source | None:
+        """Returns the version of a local file to use, which is chosen and recorded at the first
+        call."""
         if path not in self.used and path != self.file:
             current = read_source(name, path)
             if not (source := self.choose(path, current) or current):
@@ -116,8 +125,11 @@ class LocalModules:
         return self.used.get(path)
 
     def _is_local(self, name: str, path: str) -> bool:
-        """For a file that is being imported. Libraries import generated code from caches and
-        temporary directories."""
+        """Returns whether a file that is being imported is the user's.
+
+        Not being installed does not suffice, because libraries import generated code from caches
+        and temporary directories.
+        """
         if path in self.used or path in self.kept:
             return True
         if is_installed(os.path.dirname(path), self.home):
@@ -130,6 +142,8 @@ class LocalModules:
         return importer == self.file or importer in self.used or root_of(name, path) in self.roots
 
     def _code_of(self, loader: SourceFileLoader, name: str) -> types.CodeType | None:
+        """Replaces SourceFileLoader.get_code(). For a local module, it compiles the chosen
+        version."""
         file = os.fspath(loader.path)
         path = self._absolute(file)
         is_new = path not in self.used
@@ -152,15 +166,18 @@ class LocalModules:
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: Any = None
     ) -> ModuleSpec | None:
-        """Only kept modules, and the namespace packages above them, need another finder than
-        Python's."""
+        """Finds kept modules and the namespace packages above them, and leaves all others to
+        Python."""
         if name in self.kept_paths or name in self.members:
             return self._or_kept(name, self._find_elsewhere(name, path))
         return None
 
     def _or_kept(self, name: str, found: ModuleSpec | None) -> ModuleSpec | None:
-        """A module in another entry of sys.path wins as long as the kept one exists: the search
-        order has chosen it."""
+        """Returns the spec of the kept module of this name if that is to be used, or else `found`.
+
+        A module in another entry of sys.path wins as long as the kept file still exists, because
+        the search order has then chosen it.
+        """
         if file := self.kept_paths.get(name):
             if found and found.origin:
                 elsewhere = root_of(name, self._absolute(found.origin)) != root_of(name, file)
@@ -175,14 +192,15 @@ class LocalModules:
         return found
 
     def _find_elsewhere(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+        """Returns the spec that the other finders of sys.meta_path give, or None."""
         finders = (
             each for each in sys.meta_path if each is not self and hasattr(each, "find_spec")
         )
         return next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
 
     def scan(self, source: bytes) -> None:
-        """Records what the model's file, which has this `source`, and the local modules may import
-        later."""
+        """Records the local modules that the model file, whose text is `source`, may import later,
+        directly or indirectly."""
         scanned: set[str] = set()
         packages: dict[str, list[str]] = {}
         pending = [self.file]
@@ -197,6 +215,8 @@ class LocalModules:
             pending = [path for path in self.used if path not in scanned]
 
     def _scan_file(self, path: str, module: Source, packages: dict[str, list[str]]) -> None:
+        """Records the modules that one file may import, and the directories that it adds to
+        sys.path."""
         text = (module.content or b"").decode(errors="replace")
         directory = os.path.dirname(path)
         bases = [
@@ -219,8 +239,11 @@ class LocalModules:
     def _matching(
         self, pattern: str, package: str, directory: str, packages: dict[str, list[str]]
     ) -> Iterator[str]:
-        """A name that is computed entirely is taken to be that of a module next to the importing
-        one, or below it."""
+        """Yields the module names that match a result of imported_names().
+
+        A name that is entirely computed ("*") matches the modules next to the importing file, and
+        below.
+        """
         if not pattern.endswith("*"):
             yield pattern
         elif pattern == "*":
@@ -231,8 +254,11 @@ class LocalModules:
             yield from (name for name in names if name.startswith(pattern[:-1]))
 
     def _resolve(self, name: str, packages: dict[str, list[str]]) -> list[str]:
-        """Records a local module and its parents without importing them. Returns its __path__, if
-        it is local."""
+        """Records a local module and its parents without importing them. Returns its local
+        `__path__`.
+
+        `packages` caches the results by name.
+        """
         if name in packages:
             return packages[name]
         parent, _, child = name.rpartition(".")
@@ -252,17 +278,19 @@ class LocalModules:
         return packages[name]
 
     def _find_unimported(self, name: str, search: list[str] | None) -> ModuleSpec | None:
+        """Returns the spec of a module without importing its parents. `search` is its parent's
+        `__path__`."""
         # Under its own name, a nested namespace package would need its parent to be imported.
         spec = PathFinder.find_spec(name.rpartition(".")[2], search) if search else None
         if search is None:
-            with swallowed():  # the import itself will report it
+            with swallowed():  # the real import will report any error
                 spec = self._find_elsewhere(name, None) or PathFinder.find_spec(name, self.roots)
         return self._or_kept(name, spec)
 
 
 def root_of(name: str, path: str) -> str:
-    """The directory in which the module's top-level package is stored; empty if its name does not
-    match its path."""
+    """Returns the directory that holds the module's top-level package, or an empty string if its
+    name does not match its path."""
     stem = path.removesuffix(".py").removesuffix("/__init__")
     relative = "/" + name.replace(".", "/")
     return (stem.removesuffix(relative) or "/") if name and stem.endswith(relative) else ""

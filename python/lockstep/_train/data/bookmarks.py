@@ -33,8 +33,11 @@ class Bookmarks:
         self.due_at = time.monotonic() + self.interval_s
 
     def block(self, number: int, size: int, wraps: bool, wanted: range, run: str) -> list[Any]:
-        """As Cursor.block(). The state lacks the samples with which `wraps` would complete an
-        epoch."""
+        """Returns the same as Cursor.block(), and uses and saves bookmarks in the run directory.
+
+        With `wraps` there are no bookmarks, because the state lacks the samples that complete an
+        epoch.
+        """
         cursor = self.cursor
         directory = Path(run, "streams", f"{self.name}-{size}")
         if not run or wraps:
@@ -51,13 +54,15 @@ class Bookmarks:
         return items
 
     def _state(self) -> bytes | None:
+        """Returns the pickled state of the stream, or None if it has none. Schedules the next
+        bookmark."""
         cursor = self.cursor
         self.interval_s = min(2 * self.interval_s, LONGEST_INTERVAL_S)
         self.due_at = time.monotonic() + self.interval_s
         if hasattr(cursor.iterable, "load_state_dict"):
             random = cursor.random.states, cursor.random.entropy.drawn
+            # If the state cannot be pickled, a resume replays the stream from its beginning.
             with swallowed(pickle.PicklingError, TypeError, AttributeError):
-                # replay needs no state
                 return pickle.dumps(
                     (cursor.iterable.state_dict(), cursor.epoch, cursor.offset, random)
                 )
@@ -90,7 +95,10 @@ def numbers_in(directory: Path) -> list[int]:
 
 
 def save(directory: Path, number: int, content: bytes) -> None:
-    """The last checkpoint may be of any age, so the files are thinned out, the older ones most."""
+    """Writes a bookmark, and removes one if there are too many.
+
+    The last checkpoint may be of any age, so old bookmarks are thinned out instead of dropped.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     with replacing(directory / str(number)) as partial:
         partial.write_bytes(content)

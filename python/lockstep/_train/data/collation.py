@@ -22,8 +22,8 @@ SEEDS = 6  # mixup is often applied with a probability, and may pair a sample wi
 
 
 def file_collate(script: Script, split: str, training: bool) -> Any:
-    """collate() with its parameters `training` and `split`, as far as it has them. None: the file
-    has none."""
+    """Returns the file's collate() with `training` and `split` bound if it has these parameters, or
+    None if the file defines no collate()."""
     if not script.defines("collate"):
         return None
     function = script.module.collate
@@ -39,6 +39,7 @@ def file_collate(script: Script, split: str, training: bool) -> Any:
 
 
 def collate_with(function: Any, samples: list[Any]) -> Any:
+    """Makes a batch with `function`, or with default_collate if that is None."""
     try:
         return (function or default_collate)(samples)
     except Exception as error:
@@ -53,8 +54,11 @@ def collate_with(function: Any, samples: list[Any]) -> Any:
 
 
 def mixes(function: Any, samples: list[Any]) -> bool:
-    """Whether the first of 2 x OTHERS + 1 samples has another row in other company. Sorting and
-    padding are fine."""
+    """Returns whether `function` mixes samples, as mixup does. Sorting and padding do not count.
+
+    It collates the first of 2 x OTHERS + 1 samples with two groups of others, and compares the
+    rows.
+    """
 
     def floats(company: list[Any], seed: int) -> list[torch.Tensor]:
         seed_host(seed)
@@ -81,8 +85,7 @@ def mixes(function: Any, samples: list[Any]) -> bool:
 
 
 def unmixed(function: Any, samples: list[Any]) -> Any:
-    """The batch in which each sample has been mixed only with itself. It gets a pair, as mixup
-    often requires."""
+    """Returns a batch in which `function` has mixed each sample only with a copy of itself."""
     pairs = [function([each, copy.deepcopy(each)]) for each in samples]
     columns = zip(*map(tensors_in, pairs))
 
@@ -90,14 +93,16 @@ def unmixed(function: Any, samples: list[Any]) -> Any:
         parts = next(columns) if isinstance(leaf, torch.Tensor) else ()
         if parts and leaf.shape[:1] == (2,):
             return torch.cat([each[:1] for each in parts])
-        return leaf  # such as the share of the other sample, which no longer matters
+        return leaf  # for example the mixing ratio, which no longer matters
 
     return map_leaves(joined, pairs[0])
 
 
 def only_blends(function: Any, samples: list[Any]) -> bool:
-    """Whether mixing keeps the sum and the range of the rows, as mixup and CutMix do. Normalising
-    them does not."""
+    """Returns whether `function` keeps the sum and the range of the rows, as mixup and CutMix do.
+
+    A function that normalises the batch does not, and must keep seeing whole batches.
+    """
 
     def observe(make: Any, seed: int) -> tuple[str, list[torch.Tensor]]:
         seed_host(seed)

@@ -23,7 +23,8 @@ from .generators import MOST_GENERATORS, RandomStates, preserving, state_of
 
 
 def set_epoch(iterable: Any, epoch: int) -> None:
-    """BatchSampler and ChainDataset do not pass it on."""
+    """Calls set_epoch() of an iterable and of its members, which BatchSampler and ChainDataset do
+    not do themselves."""
     if callable(method := getattr(iterable, "set_epoch", None)):
         method(epoch)
     attributes = getattr(iterable, "__dict__", {})
@@ -57,6 +58,7 @@ class Origin:
         return [each.value for each in finds if not each.late or len(finds) <= MOST_GENERATORS]
 
     def again(self, seed: int) -> tuple[Any, RandomStates]:
+        """Returns a new iterable like the first one, with the states of its generators."""
         with preserving(self.shared, self.initial):
             iterable = self.create()
             return iterable, self.states_for(iterable, seed)
@@ -81,7 +83,7 @@ class Cursor:
 
     def _reset(self) -> None:
         self.iterator: Iterator[Any] | None = None
-        # read by peek(), and not yet taken
+        # These items were read by peek(), and have not been taken yet.
         self.ahead: collections.deque[Any] = collections.deque()
         self.epoch = self.offset = 0  # of the next item
         self.blocks = 0  # how many have been read
@@ -89,14 +91,17 @@ class Cursor:
         self.failure: LockstepError | None = None
 
     def rewind(self) -> None:
-        """Iterating may have changed the iterable in any way, so it is replaced."""
+        """Moves to the beginning. It discards the iterable, which iterating may have changed."""
         self.iterable = None
         self._reset()
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[None]:
-        """An error recurs, because a generator that has raised one would seem to have reached its
-        end."""
+        """Activates the iterable's random states for the block, and remembers any error.
+
+        Later reads raise the error again, because a generator that has raised would seem to have
+        ended.
+        """
         if self.failure:
             raise self.failure
         try:
@@ -111,7 +116,7 @@ class Cursor:
             raise self.failure from None
 
     def begin(self, epoch: int) -> None:
-        """Call it, like items(), inside reading()."""
+        """Starts an epoch. Like items(), it must be called inside reading()."""
         seed = derive(self.seed, epoch)
         seed_host(seed)
         self.random.entropy.restart(seed)
@@ -125,7 +130,8 @@ class Cursor:
         return iter(self.iterable)
 
     def _pull(self, count: int) -> Iterator[Any]:
-        """Never calls an iterator again that has ended, because some would start over."""
+        """Yields up to `count` new items. It drops an ended iterator, because some would start
+        over."""
         assert self.iterator is not None
         for item in itertools.islice(self.iterator, count):
             count -= 1
@@ -134,7 +140,7 @@ class Cursor:
             self.iterator = iter(())
 
     def items(self, count: int) -> Iterator[Any]:
-        """Fewer at the end of the epoch."""
+        """Yields the next `count` items, or fewer at the end of the epoch."""
         buffered = min(count, len(self.ahead))
         for item in itertools.chain(
             (self.ahead.popleft() for _ in range(buffered)), self._pull(count - buffered)
@@ -146,7 +152,7 @@ class Cursor:
         collections.deque(self.items(count), maxlen=0)
 
     def peek(self, count: int) -> list[Any]:
-        """The first items of the first epoch, which the caller must not modify."""
+        """Returns the first items of the first epoch. The caller must not modify them."""
         if self.epoch or self.offset:
             self.rewind()
         if count > len(self.ahead):
@@ -157,8 +163,10 @@ class Cursor:
         return list(itertools.islice(self.ahead, count))
 
     def block(self, number: int, size: int, wraps: bool, wanted: range) -> list[Any]:
-        """Its items at the offsets `wanted`. The others are discarded at once, because they may
-        fill much memory."""
+        """Returns the items of block `number` at the offsets `wanted`.
+
+        The other items are discarded at once, because they may fill much memory.
+        """
         failed_here = self.failure and number == self.blocks - 1
         if number < self.blocks and not failed_here:
             self.rewind()
@@ -168,8 +176,10 @@ class Cursor:
             return self._next_block(size, wraps, wanted)
 
     def _next_block(self, size: int, wraps: bool, wanted: range) -> list[Any]:
-        """The last items of an epoch are dropped or, with `wraps`, completed with its first
-        ones."""
+        """Reads the next block, in a new epoch if necessary, and returns its `wanted` items.
+
+        The last items of an epoch are dropped or, with `wraps`, completed with its first ones.
+        """
         self.blocks += 1
         for renewed in False, False, True:
             start = self.offset
@@ -182,7 +192,7 @@ class Cursor:
                 return kept + [copy.deepcopy(item) for offset, item in missing if offset in wanted]
             if renewed or (count and start == 0):
                 break
-            if self.offset == 0:  # it wraps an iterator that the previous epoch has used up
+            if self.offset == 0:  # the iterable wraps an iterator that is used up
                 self.iterable = self.origin.create()
             self.begin(self.epoch + 1 if self.offset else self.epoch)
         hint = "lower the batch size, or set data.tail to wrap" if count else self.hint_if_empty

@@ -18,8 +18,7 @@ def is_datamodule(value: Any) -> bool:
 
 
 def _has_own_loader(script: Script) -> bool:
-    """Whether the file has a class of LightningModule with a train_dataloader(), as
-    Trainer.fit(model) expects."""
+    """Returns whether the file has a module class that defines train_dataloader()."""
     classes = [
         each
         for each in vars(script.module).values()
@@ -29,16 +28,19 @@ def _has_own_loader(script: Script) -> bool:
 
 
 def define_dataset(script: Script, has_files: bool) -> None:
-    """A variable or function `datamodule` stands in for dataset(). Without that and HDF5 files, the
-    model may."""
+    """Gives a file without dataset() one that returns its data module.
+
+    The data module is the variable or function `datamodule`. If there is none, and no HDF5 files
+    (`has_files`) or stream() either, it is a model that has train_dataloader().
+    """
     given: Any = getattr(script.module, "datamodule", None)
     has_data = has_files or script.defines("stream")
     is_given = callable(given) or is_datamodule(given)
     if script.defines("dataset") or not (is_given or (not has_data and _has_own_loader(script))):
         return
 
-    # The search for generators follows this closure. It must find the module, but the script leads
-    # to every object.
+    # The search for random number generators follows the closure of dataset(). It must find the
+    # data module, but not the script, which leads to every object. A weak proxy hides it.
     hidden: Any = weakref.proxy(script)
     module = None
 
@@ -64,6 +66,7 @@ def define_dataset(script: Script, has_files: bool) -> None:
 
 
 def set_up(script: Script, module: Any) -> None:
+    """Calls the data module's prepare_data() and setup(), and stores it in the script."""
     if script.prepares_data and overrides(module, "prepare_data"):
         module.prepare_data()
     if overrides(module, "setup"):
@@ -72,8 +75,11 @@ def set_up(script: Script, module: Any) -> None:
 
 
 def loader_of(script: Script, module: Any, split: str, guessed: bool) -> Any:
-    """As Trainer.fit() does, a run validates on val_dataloader(), unless eval.split names
-    another."""
+    """Returns the data module's loader for a split, or None if it has none.
+
+    If the config does not name the split (`guessed`), "test" gives None. The run then validates on
+    val_dataloader(), as Trainer.fit() does.
+    """
     if script.datamodule is None:
         set_up(script, module)
     module = script.datamodule

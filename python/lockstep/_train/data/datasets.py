@@ -25,15 +25,15 @@ from .samples import arrays_in, class_names, content_digest, count_classes, dige
 from .split import Split, evenly, whole
 from .streams import Lanes, StreamRequest, defines_stream, stream_grid
 
-# samples. An evaluation stream without a length that has more counts as endless.
+# An evaluation stream without a length counts as endless if it has more samples than this.
 LONGEST_STREAM = 100_000
-ENDLESS_SAMPLES = 1024  # how many of such a stream are evaluated by default
+ENDLESS_SAMPLES = 1024  # how many samples of an endless stream are evaluated by default
 
 used_splits: weakref.WeakKeyDictionary[Script, dict[bool, Split]] = weakref.WeakKeyDictionary()
 
 
 class Request(NamedTuple):
-    """Determines a microbatch completely."""
+    """Everything that determines the samples of a microbatch."""
 
     training: bool
     position: int
@@ -44,13 +44,13 @@ class Request(NamedTuple):
 
 @dataclass(frozen=True)
 class DataSettings:
-    """As trainer/external/torch_data.cpp sends them."""
+    """The settings for the data, as trainer/external/torch_data.cpp sends them."""
 
     workers: int
     ranks: int  # according to the launcher, which may know only a lower bound
     train_split: str
     eval_split: str  # empty: not set
-    eval_samples: int  # that eval.microbatches allows; 0: all
+    eval_samples: int  # the samples that eval.microbatches allows; 0: all
     batch: int  # batch.global or batch.per_rank
     balanced: bool
     wraps: bool  # data.tail
@@ -60,8 +60,8 @@ class DataSettings:
 
 
 class Datasets:
-    """The training split at key True, and the evaluation split at key False. Streams look like
-    map-style datasets."""
+    """The open splits. In its dicts, the key True is the training split, and False is the
+    evaluation split. Streams look like map-style datasets."""
 
     def __init__(
         self, script: Script, settings: DataSettings, needs_training: bool, recorded: dict[str, Any]
@@ -76,10 +76,10 @@ class Datasets:
         self.grid: tuple[int, ...] = tuple(recorded.get("grid") or (1, 1))
         self.opened: dict[str, Split | LockstepError | None] = {}
         self.used: dict[bool, Split] = {}
-        self.sets: list[Split] = []  # for evaluation; used[False] is the current one
+        self.sets: list[Split] = []  # the evaluation sets; used[False] is the current one
         self.order: Order | None = None  # only in the rank, not in its workers
         self.lanes: Lanes | None = None
-        # whether a sample is the same each time that it is read at one position
+        # A dataset is repeatable if reading the same position gives the same sample each time.
         self.repeatable = True
 
     @property
@@ -87,6 +87,7 @@ class Datasets:
         return {training: split.dataset for training, split in self.used.items()}
 
     def _create(self, name: str, training: bool, guessed: bool = False) -> Split | None:
+        """Calls dataset() or stream() for a split. Returns None if the file has no such split."""
         calls: list[tuple[Any, ...]] = [("dataset", name)] if self.script.defines("dataset") else []
         if self.sharded and training:
             calls = [("stream", name, 0, self.grid[0] * self.grid[1])]
@@ -104,11 +105,12 @@ class Datasets:
         return None
 
     def open(self, name: str) -> Any:
-        """A new instance of any split, or None."""
+        """Returns a new dataset for any split, or None if the file has no such split."""
         split = self._create(name, training=False)
         return None if split is None else split.dataset
 
     def _candidate(self, name: str) -> Split | None:
+        """Opens a possible evaluation split once. Later calls give the same result or error."""
         if name not in self.opened:
             try:
                 self.opened[name] = self._create(
@@ -121,7 +123,10 @@ class Datasets:
         return result
 
     def _open_training(self) -> None:
-        """A trained model does not need it, but opening it may set globals such as a vocabulary."""
+        """Opens the training split once.
+
+        A trained model does not need it, but opening it may set globals such as a vocabulary.
+        """
         if "" in self.opened:
             return
         self.opened[""] = None
@@ -136,6 +141,8 @@ class Datasets:
                 split.dataset.size = split.dataset.length or ENDLESS_SAMPLES
 
     def _known_choice(self) -> Choice | None:
+        """Returns the evaluation split that the config or the run's record names, or None if it has
+        to be guessed."""
         if name := self.settings.eval_split:
             return Choice("" if name == "none" else name)
         if not self.recorded.get("guessed"):
@@ -166,7 +173,8 @@ class Datasets:
             self._candidate(choice.name)
 
     def examine(self) -> dict[str, Any]:
-        """Returns the facts, and follows them. Call it after open_likely()."""
+        """On rank 0, chooses and inspects the splits, and returns the facts. Call it after
+        open_likely()."""
         old_run = bool(self.script.record and not self.recorded)
         choice = self._known_choice() or choose(self._candidate, self.used.get(True), old_run)
         facts: dict[str, Any] = {
@@ -195,8 +203,10 @@ class Datasets:
         return facts
 
     def _measure_stream(self, choice: Choice) -> dict[str, Any]:
-        """How many samples of an evaluation stream are used. Counting reads them, so a restart
-        reuses the result."""
+        """Returns how many samples of an evaluation stream are used, and whether it is cut off.
+
+        Counting reads the samples, so a restart reuses the recorded result.
+        """
         split = self.used[False]
         wanted = self.settings.eval_samples
         if self.settings.eval_split == "none":
@@ -256,6 +266,7 @@ class Datasets:
         self.script.evaluation_sets = dict(zip(split.sets or [""], sizes))
 
     def _cursor_for(self, index: int) -> Cursor:
+        """Opens the training stream with this index, and returns its cursor."""
         first = self.used[True]
         try:
             split = (
@@ -276,12 +287,14 @@ class Datasets:
         return cursor
 
     def fill_task(self) -> str:
-        """Reads samples. Returns a digest of the start of a sampler or stream, which must be equal
-        on all ranks."""
+        """Reads a few samples, and stores their shapes and classes in the task.
+
+        Returns a digest of the start of the sampler or stream, which must be equal on all ranks.
+        """
         task = self.script.task
         split = self.used[True]
         if self.script.record.get("classes") != 0:
-            # model() of a run that began without them must not change
+            # A run that began without classes continues without them, or model() could change.
             task.class_names = class_names(whole(split.dataset))
             task.classes = count_classes(whole(split.dataset))
         self.order = split.open_order(self.settings.wraps)
@@ -305,8 +318,10 @@ class Datasets:
         return content_digest(samples) if split.streamed else ""
 
     def check_classes(self) -> None:
-        """ImageFolder numbers the directories that it finds, so a missing one shifts all later
-        labels."""
+        """Raises if a split numbers its classes differently from the training data.
+
+        ImageFolder numbers the directories that it finds, so a missing one shifts all later labels.
+        """
         expected = self.script.record.get("class_names") or self.script.task.class_names
         for split in self.used.values():
             names = class_names(whole(split.dataset))
@@ -320,8 +335,7 @@ class Datasets:
                 )
 
     def spread(self, training: bool, count: int) -> list[Any]:
-        """Samples from all over the split for a trial pass, the same on all ranks. There may be
-        fewer than `count`.
+        """Returns up to `count` samples from all over the split, the same on all ranks.
 
         A sampler restricts them to those that it draws first. A stream gives its first samples.
         """
@@ -334,6 +348,7 @@ class Datasets:
         )
 
     def select_set(self, number: int) -> None:
+        """Makes one of several evaluation sets the current one."""
         split = self.used[False] = self.sets[number]
         self.script.task.evaluation_set = number
         if split.streamed and split.dataset.size is None:
@@ -341,6 +356,8 @@ class Datasets:
                 split.dataset.size = split.dataset.count(LONGEST_STREAM)
 
     def collate_satisfies(self, test: Callable[[Any, list[Any]], bool], training: bool) -> bool:
+        """Returns test(collate, samples) for some samples of a split, or False without
+        collate()."""
         function = self.used[training].collate
         if function is None or not self.script.defines("collate"):
             return False
@@ -353,6 +370,7 @@ class Datasets:
         return False
 
     def read(self, request: Request | StreamRequest) -> Any:
+        """Reads and collates the samples of a microbatch."""
         if isinstance(request, StreamRequest):
             assert self.lanes
             samples = self.lanes.samples(request)
@@ -368,6 +386,7 @@ class Datasets:
 
 
 def collate(script: Script, samples: list[Any], training: bool = False) -> Any:
+    """Makes a batch as the training or the evaluation split does, even if no split is open."""
     split = used_splits.get(script, {}).get(training)
     return collate_with(
         split.collate if split else file_collate(script, "predict", training), samples

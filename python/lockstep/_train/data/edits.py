@@ -1,5 +1,5 @@
-"""What the hooks of a LightningModule change in the datasets, as for a curriculum or growing
-images.
+"""Tracks the *edits* that the hooks of a LightningModule make to the datasets, as for a curriculum
+or for growing images.
 
 The hook runs in the rank. Its changes to the attributes of the datasets are repeated in the
 workers, and kept in the run directory for a resume, which does not run the hooks of earlier epochs
@@ -28,24 +28,26 @@ from .samples import content_digest
 from .split import evenly
 
 DIRECTORY = "data-edits"  # in the run directory
-DEEPEST = 6  # objects around an attribute
+DEEPEST = 6  # edits are noticed in attributes that are nested at most this deeply
 LONGEST_CONTAINER = 64  # a longer one holds samples, and only its replacement is noticed
-COMPARED_ITEMS = 4096  # of a long list or an array
+COMPARED_ITEMS = 4096  # how many items of a long list or an array are compared
 WITNESSES = 4  # samples that are read before and after the hook
 PLAIN = (type(None), bool, int, float, complex, str, bytes)
 
-Place = tuple[Any, ...]  # the number of a dataset, then keys
+Place = tuple[Any, ...]  # the index of a dataset, then the keys that lead to an attribute
 
 
 class Edits(NamedTuple):
-    """By their places and in their order: whether the value was changed in place, and its pickle.
+    """New values for attributes of the datasets. A worker receives this object as a request.
 
-    It is also a request to a worker.
+    `values` has, for each place in the order of the edits, whether the value was changed in place,
+    and its pickle.
     """
 
     values: dict[Place, tuple[bool, bytes]]
 
     def apply(self, datasets: Datasets) -> None:
+        """Writes the values into the datasets of this process."""
         for (*parents, key), (in_place, pickled) in self.values.items():
             holder: Any = _roots(datasets)
             for parent in parents:
@@ -53,7 +55,7 @@ class Edits(NamedTuple):
             members, value = _members(holder), pickle.loads(pickled)
             if not in_place:
                 members[key] = value
-            elif isinstance(value, dict):  # others may refer to it
+            elif isinstance(value, dict):  # other objects may refer to the same dict
                 members[key].clear()
                 members[key].update(value)
             else:
@@ -65,25 +67,28 @@ class Change:
     """What one call of the hook has done."""
 
     edits: Edits = field(default_factory=lambda: Edits({}))
-    assigned: list[Any] = field(default_factory=list)  # objects that can be changed later
-    obstacle: str = ""  # why the edits do not reproduce all of it
+    assigned: list[Any] = field(default_factory=list)  # the assigned objects that are mutable
+    obstacle: str = ""  # why the edits do not reproduce the whole change
 
 
 def _roots(datasets: Datasets) -> list[Any]:
+    """Returns the training dataset, followed by the evaluation datasets."""
     return [split.dataset for split in (datasets.used[True], *datasets.sets)]
 
 
 def _members(value: Any) -> Any:
-    """The mapping or list in which it keeps its parts, or None."""
+    """Returns the dict or sequence that holds the members of a value, or None if the value is not
+    searched for edits."""
     if isinstance(value, (dict, list, tuple)):
         return value if len(value) <= LONGEST_CONTAINER else None
-    # a dataset may refer to it
+    # A dataset may refer to the model or the trainer, whose changes are not edits of the data.
     is_model = hasattr(value, "training_step") or hasattr(value, "optimizers")
     is_opaque = isinstance(value, (type, torch.Tensor)) or type(value).__module__ == "builtins"
     return None if is_model or is_opaque else getattr(value, "__dict__", None)
 
 
 def _places(value: Any, place: Place, seen: set[int]) -> Iterator[tuple[Place, Any]]:
+    """Yields the place and the value of each member below `value`, depth first."""
     members = _members(value)
     if members is None or id(value) in seen or len(place) > DEEPEST:
         return
@@ -95,7 +100,8 @@ def _places(value: Any, place: Place, seen: set[int]) -> Iterator[tuple[Place, A
 
 
 def _version(value: Any) -> Any:
-    """Changes when the value is replaced, or is changed in a way that its members do not show."""
+    """Returns a stamp that changes when the value is replaced, or is changed in a way that the
+    stamps of its members do not show."""
     if isinstance(value, PLAIN):
         return repr(value)
     if isinstance(value, torch.Tensor):
@@ -116,22 +122,24 @@ class EditWatch:
     def __init__(self, datasets: Datasets) -> None:
         self.datasets = datasets
         self.hook = ""  # for messages
-        self.all = Edits({})  # since the start of the run
+        self.all = Edits({})  # all edits since the start of the run
 
     def _digest(self) -> str:
+        """Returns a digest of a few training samples, or an empty string if they are not
+        repeatable."""
         split = self.datasets.used[True]
+        # If a sample cannot be read, the step that needs it reports the error.
         with swallowed(), preserving(global_generators()):
-            # the step that needs such a sample reports it
             if self.datasets.repeatable and not split.streamed:
                 return content_digest(self.datasets.spread(True, WITNESSES))
         return ""
 
     @contextlib.contextmanager
     def watching(self, hook: str) -> Iterator[Change]:
-        """The result is filled when the block ends."""
+        """Yields a Change, which is filled with the edits of the block when the block ends."""
         self.hook = hook
         change, digest, roots = Change(), self._digest(), _roots(self.datasets)
-        # keeps the IDs taken
+        # This dict also keeps the old values alive, so that no new object can reuse their id().
         before = {place: (_version(value), value) for place, value in _places(roots, (), set())}
         yield change
         changed = {
@@ -148,6 +156,10 @@ class EditWatch:
             )
 
     def _add(self, place: Place, value: Any, in_place: bool, change: Change) -> None:
+        """Records one changed attribute in `change` and in the edits of the whole run.
+
+        For a stream it only warns, because a stream is read ahead.
+        """
         split = (self.datasets.used[True], *self.datasets.sets)[place[0]]
         if split.streamed:
             # Lockstep calls set_epoch() of a stream itself, so a hook that sets the epoch is
@@ -175,12 +187,13 @@ class EditWatch:
         self.all.values[place] = in_place, change.edits.values[place][1]
 
     def save(self, run: str, step: int) -> None:
+        """Writes all edits so far to a file for this step in the run directory."""
         Path(run, DIRECTORY).mkdir(exist_ok=True)
         with replacing(Path(run, DIRECTORY, f"{step}.pickle")) as partial:
             partial.write_bytes(pickle.dumps(self.all.values))
 
     def restore(self, run: str, step: int) -> Edits:
-        """As they were after the hooks of the steps before this one."""
+        """Applies and returns the saved edits that the hooks had made before this step."""
         steps = [
             int(each.stem)
             for each in Path(run, DIRECTORY).glob("*.pickle")

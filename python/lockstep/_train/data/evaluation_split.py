@@ -11,7 +11,8 @@ from .samples import arrays_in, digest, label_of, read_same_files, uniform_value
 from .split import Split
 
 NAMES = ("test", "validation", "val", "valid")
-# samples. Real labels are all equal with a probability of at most 2^-32 if no class has a majority.
+# The number of samples that are compared. Real labels are all equal with a probability of at most
+# 2^-32 if no class has a majority.
 COMPARED = 32
 TRAINING_DATA, HIDDEN, SUSPECT = (
     "is the training data",
@@ -26,11 +27,12 @@ class Choice(NamedTuple):
     name: str  # empty: the training split stands in
     flaw: str = ""
     remark: str = ""  # for the log
-    # are opened by every process all the same, because that may extend a vocabulary
+    # Every process also opens these rejected splits, because that may extend a vocabulary.
     passed_over: tuple[str, ...] = ()
 
 
 def is_training_data(split: Split, training: Split) -> bool:
+    """Returns whether a split has the same samples as the training split."""
     if split.streamed != training.streamed:
         return False
     if split.streamed:
@@ -44,7 +46,7 @@ def is_training_data(split: Split, training: Split) -> bool:
         return True
     indices = split.spread(COMPARED // 2)
     inputs = set()
-    for index in indices:  # each with the same seed, so that augmentation does not hide it
+    for index in indices:  # both get the same seed, so augmentation hides nothing
         ours, theirs = (each.inspect([index]) for each in (split, training))
         if not digest(ours) or digest(ours) != digest(theirs):
             return False
@@ -56,7 +58,10 @@ def is_training_data(split: Split, training: Split) -> bool:
 
 
 def label_flaw(split: Split, training: Split) -> str:
-    """Benchmarks hide their test labels behind one value, such as -1, or omit them."""
+    """Returns HIDDEN or SUSPECT if the split seems to lack real labels, or else an empty string.
+
+    Benchmarks hide their test labels behind one value, such as -1, or omit them.
+    """
     indices = split.spread(COMPARED)
     values = (uniform_value(label_of(split.inspect([index])[0])) for index in indices)
     value = next(values)
@@ -75,7 +80,8 @@ def label_flaw(split: Split, training: Split) -> str:
 
 
 def flaw_of(split: Split, training: Split | None) -> str:
-    with contextlib.suppress(LockstepError):  # it recurs when the sample is needed
+    """Returns why a split is unsuitable for evaluation, or an empty string."""
+    with contextlib.suppress(LockstepError):  # the error recurs when the sample is needed
         if training is not None:
             return (
                 TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
@@ -84,7 +90,7 @@ def flaw_of(split: Split, training: Split | None) -> str:
 
 
 def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split | None, str]:
-    """Also returns why that is not the split 'test'."""
+    """Returns the first split of NAMES that exists, and the reason why 'test' was not used."""
     failures: list[LockstepError] = []
     for name in NAMES:
         try:
@@ -101,14 +107,17 @@ def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split |
 
 
 class NoSuchSplit(LockstepError):
-    """An exception with which dataset() typically answers an unknown name."""
+    """An exception that dataset() typically raises for an unknown split."""
 
 
 def choose(
     open_split: Callable[[str], Split | None], training: Split | None, keep_first: bool
 ) -> Choice:
-    """With `keep_first`, flaws are only reported: older runs were evaluated on the first split that
-    opens."""
+    """Returns the first split of NAMES without a flaw, or else the least flawed one.
+
+    With `keep_first`, flaws are only reported, because runs of earlier releases were evaluated on
+    the first split that opens.
+    """
     first, reason = first_that_opens(open_split)
     if first is None:
         return Choice(

@@ -20,7 +20,7 @@ from ..._base.search import Find
 from ..seeds import derive, seed_host
 from .samples import digest
 
-# reseeding more for each sample, or saving them in each step, would take too long
+# Reseeding more generators for each sample, or saving them in each step, would take too long.
 MOST_GENERATORS = 256
 
 
@@ -46,13 +46,13 @@ def set_state(generator: Any, state: Any) -> None:
 
 
 def state_digest(generators: list[Any]) -> str:
-    """Changes when one of them draws a number."""
+    """Returns a hash that changes when one of the generators draws a number."""
     return digest(list(map(state_of, generators)))
 
 
 @contextlib.contextmanager
 def preserving(generators: list[Any], states: list[Any] | None = None) -> Iterator[None]:
-    """Gives them `states`, if any, and restores their current ones afterwards."""
+    """Restores the generators' states after the block. Inside it, they have `states` if given."""
     before = list(map(state_of, generators))
     try:
         for generator, state in zip(generators, states or []):
@@ -64,8 +64,7 @@ def preserving(generators: list[Any], states: list[Any] | None = None) -> Iterat
 
 
 class Entropy:
-    """While it is active, generators that are created without a seed get theirs from it instead of
-    from the system."""
+    """While this is active, generators that are created without a seed get a reproducible one."""
 
     def __init__(self, seed: int) -> None:
         self.restart(seed)
@@ -98,8 +97,7 @@ class Entropy:
 
 
 class RandomStates:
-    """The states that an iterator sees of the global generators and of `owned`, whoever else uses
-    those meanwhile."""
+    """An iterator's private states of the global generators and of the generators `owned`."""
 
     def __init__(self, owned: list[Any], seed: int) -> None:
         self.generators = [*global_generators(), *owned]
@@ -125,7 +123,7 @@ class SampleGenerators:
         self.home = home
         self.enabled = True  # False: only the global ones are reseeded
         self.in_part = ""  # the path of a generator that is reseeded with its part
-        # the path of a generator that is never reseeded, because there are too many
+        # This generator is never reseeded, because there are too many. It is a path, for messages.
         self.left_out = ""
         self.common = self._select(find_generators(home, **roots))
         self.of_part: dict[int, list[Any]] = {}  # by the id of a part that has been read
@@ -134,8 +132,10 @@ class SampleGenerators:
         self._undo: contextlib.ExitStack | None = None
 
     def _select(self, finds: list[Find]) -> list[Any]:
-        """A generator's seed derives from its position in the result, so late finds must come
-        last."""
+        """Returns the generators that are reseeded for every sample.
+
+        A generator's seed derives from its position in the result, so late finds must come last.
+        """
         selected = [each for each in finds if not each.late]
         if len(selected) > MOST_GENERATORS:
             selected = []
@@ -152,7 +152,7 @@ class SampleGenerators:
         return [each.value for each in selected]
 
     def remedy(self) -> str:
-        """For a dataset whose samples are not repeatable."""
+        """Returns advice for a dataset whose samples are not repeatable."""
         if self.left_out:
             return (
                 f"it has more than {MOST_GENERATORS} generators, such as '{self.left_out}': use "
@@ -166,7 +166,7 @@ class SampleGenerators:
         return "use the generators of torch, NumPy or random, and create them in __init__"
 
     def seed(self, seed: int) -> None:
-        """Begins a sample."""
+        """Reseeds the generators for a new sample."""
         seed_host(seed)
         self._seed = seed
         self._reseeded.clear()
@@ -181,8 +181,12 @@ class SampleGenerators:
                 self._reseeded.add(id(generator))
 
     def reading(self) -> contextlib.AbstractContextManager[None]:
-        """Intercepts ConcatDataset rather than computing the part here, because any dataset may
-        wrap it."""
+        """Returns a context in which reading a part of a ConcatDataset reseeds that part's
+        generators.
+
+        It intercepts ConcatDataset.__getitem__, because any other dataset may wrap the
+        ConcatDataset.
+        """
         original: Any = ConcatDataset.__getitem__
 
         def get_item(dataset: ConcatDataset[Any], index: int) -> Any:
@@ -202,7 +206,8 @@ class SampleGenerators:
 
     @contextlib.contextmanager
     def preserved(self) -> Iterator[None]:
-        """Restores those that it reseeds afterwards, even if set_epoch() has changed them first."""
+        """Restores the reseeded generators after the block, even if set_epoch() changes them
+        first."""
         common = self.common if self.enabled else []
         with preserving(common), contextlib.ExitStack() as undo, replaced(self, "_undo", undo):
             yield

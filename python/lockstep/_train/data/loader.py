@@ -20,7 +20,7 @@ from .samplers import Order, share
 from .streams import StreamRequest
 from .workers import Worker
 
-# between the positions, and so the seeds, of a batch sampler's consecutive batches
+# Consecutive batches of a batch sampler are this many positions apart, so their seeds differ.
 BATCH_STRIDE = 2**32
 
 
@@ -42,9 +42,9 @@ class Loader:
         self.results: dict[Request, Future[Any]] = {}
         self.microbatches = 1  # per step, over all ranks
         self.own_microbatches = 1  # the most that this rank runs in a step
-        self.run = ""  # its directory
+        self.run = ""  # the run directory
         self.edits = EditWatch(datasets)
-        self.least_samples = 1  # in a microbatch of a batch sampler's partial batch
+        self.least_samples = 1  # the minimum per microbatch when a partial batch is divided
         self.started = False  # earlier training requests are for trial passes
 
     def start(self) -> None:
@@ -60,7 +60,10 @@ class Loader:
     def following_edits(
         self, hook: str, step: int, model: nn.Module, saves: bool
     ) -> Iterator[None]:
-        """Around a hook that may change the datasets before this step."""
+        """Repeats in the workers what a hook inside the block changes in the datasets.
+
+        With `saves`, the changes are also stored in the run directory under `step`.
+        """
         with self.edits.watching(hook) as change:
             yield
         if change.obstacle:
@@ -90,25 +93,28 @@ class Loader:
         warn(f"{problem}: {remedy}")
 
     def adopt(self, edits: Edits) -> None:
-        """Passes them to the workers, and forgets what has been read ahead without them."""
+        """Passes edits of the datasets to the workers, and discards what was read ahead without
+        them."""
         if edits.values:
             self._forget_results()
             for pending in [worker.submit(edits, self.buffers) for worker in self.workers]:
                 pending.result()
 
     def _forget_results(self) -> None:
-        """Except those of a stream, which cannot be read again."""
+        """Discards the prefetched microbatches, except those of a stream, which cannot be read
+        again."""
         used = self.datasets.used
         for key in [each for each in self.results if not used[each.training].streamed]:
             self.results.pop(key).cancel()
 
     def select_set(self, number: int) -> None:
+        """Switches to another evaluation set, and discards the microbatches of the previous one."""
         for key in [each for each in self.results if not each.training]:
             self.results.pop(key).cancel()
         self.datasets.select_set(number)
 
     def _resolve(self, request: Request) -> tuple[Request | StreamRequest, int | None]:
-        """What to read for it, and the result of size()."""
+        """Returns the request that selects the actual samples, and the result of size() for it."""
         order = self.datasets.order
         size = len(request.indices)
         if not request.training:
@@ -151,15 +157,17 @@ class Loader:
         return resolved, None
 
     def _worker_for(self, request: Request | StreamRequest) -> Worker | None:
-        """A stream stays with one worker, which would otherwise have to read the samples of the
-        others too."""
+        """Returns the worker that reads a request, or None if this process reads it.
+
+        A stream stays with one worker, because each reader has to read all its earlier samples.
+        """
         if not self.workers:
             return None
         if isinstance(request, StreamRequest):
             turn = request.position // request.global_batch % self.datasets.grid[1]
             return self.workers[turn % len(self.workers)]
         if self.datasets.used[request.training].streamed:
-            # this process has the first training samples
+            # This process has already read the first training samples, for the trial passes.
             return None if request.training else self.workers[-1]
         return next(self.turns)
 
@@ -181,18 +189,18 @@ class Loader:
         self._result(request).exception()
 
     def peek(self, request: Request) -> Any:
-        """The object that take() will return. The caller must not modify it."""
+        """Returns the batch that take() will return. The caller must not modify it."""
         return self._result(request).result()
 
     def take(self, request: Request) -> Any:
-        """Never returns the same object twice, because loss() may modify it."""
+        """Removes and returns a microbatch. No object is returned twice, because loss() may modify
+        it."""
         result = self._result(request)
         del self.results[request]
         return result.result()
 
     def size(self, request: Request) -> int | None:
-        """The number of samples in a microbatch that has been read, if that is not always what the
-        trainer asks for.
+        """Returns the number of samples in a microbatch of a batch sampler, or else None.
 
         0 means that it holds only filler samples, which must not count.
         """
@@ -200,8 +208,8 @@ class Loader:
         return self._resolve(request)[1] if order and order.batched else None
 
     def global_batch(self, step: int | None = None) -> int:
-        """The samples of a batch sampler's batch, by default of a usual one. 0 without a batch
-        sampler."""
+        """Returns the size of the batch sampler's batch in `step`, by default its usual size.
+        Returns 0 if there is no batch sampler."""
         if not (order := self.datasets.order):
             return 0
         return (
@@ -209,10 +217,11 @@ class Loader:
         )
 
     def _result(self, request: Request) -> Future[Any]:
+        """Returns the future of a microbatch, and reads it at once unless a worker does."""
         self.prefetch(request)
         if request not in self.results:
-            # Not on another thread: the dataset and the model share the global random number
-            # generators.
+            # This must not use another thread, because the dataset and the model share the global
+            # random number generators.
             result = self.results[request] = Future()
             script = self.datasets.script
             try:

@@ -25,7 +25,7 @@ from ..seeds import derive
 from .cursor import Cursor, Origin, length_of, set_epoch
 from .generators import Entropy
 
-# of the first epoch: trial passes take their samples from them, and ranks compare them
+# Trial passes take their samples from this many items of the first epoch, and ranks compare them.
 TRIAL_ITEMS = 1024
 STATELESS = (
     data.SequentialSampler,
@@ -54,7 +54,7 @@ def one_replica() -> contextlib.AbstractContextManager[None]:
 
 @contextlib.contextmanager
 def creating_data(script: Script, *call: Any) -> Iterator[None]:
-    """Around a call of the file that creates data, so that the result is the same in every
+    """Seeds a call of the file that creates data, so that its result is the same in every
     process."""
     keys = (each for each in call if isinstance(each, (str, int)))
     with one_replica(), Entropy(derive(script.task.seed, *keys)).active(), script.setting_up():
@@ -67,7 +67,10 @@ def call_hook(script: Script, name: str, *arguments: Any) -> Any:
 
 
 def defines_sampler(script: Script) -> bool:
-    """The name is also common for a function that draws from a generative model."""
+    """Returns whether the file's sampler() orders a dataset, and warns if it has other parameters.
+
+    The name is also common for a function that draws from a generative model.
+    """
     if not script.defines("sampler") or isinstance(script.module.sampler, torch.nn.Module):
         return False
     parameters = list(inspect.signature(script.module.sampler).parameters.values())
@@ -106,6 +109,7 @@ class Renewed:
 
 
 def file_sampler(script: Script, dataset: Any) -> Any:
+    """Calls the file's sampler(), and returns an iterable that can be read in every epoch."""
     function = script.module.sampler
     second = [*inspect.signature(function).parameters.values()][1:2]
     if second and second[0].name == "epoch":
@@ -127,7 +131,7 @@ def file_sampler(script: Script, dataset: Any) -> Any:
 
 
 def as_index(item: Any) -> Any:
-    """A dataset may have other keys than integers."""
+    """Converts an index to an int. Other keys, which a dataset may have too, stay as they are."""
     try:
         return operator.index(item)
     except TypeError:
@@ -135,8 +139,7 @@ def as_index(item: Any) -> Any:
 
 
 def is_stateless(sampler: Any) -> bool:
-    """Whether all epochs are known to have the same length, and to be independent of earlier
-    ones."""
+    """Returns whether all epochs are known to have the same length and to be independent."""
     if type(sampler) is data.BatchSampler:
         return is_stateless(sampler.sampler)
     known = type(sampler) in (*STATELESS, data.DistributedSampler, list, tuple, range, torch.Tensor)
@@ -165,13 +168,13 @@ class Order:
             counted = len(self.cursor.peek(limit))
             self.length = counted if counted < limit else None
         sizes = [len(each) for each in self.first] if self.batched else [0]
-        # not only in a partial last batch
+        # A smaller last batch alone does not count as variation.
         self.varies = len(set(sizes[:-1])) > 1 or sizes[-1] > sizes[0]
-        # the size of a batch sampler's batches
+        # This is the usual size of a batch sampler's batches, and 0 for other samplers.
         self.usual = round(sum(sizes) / len(sizes)) if self.varies else sizes[0]
-        # of those batches, by step, until the trainer has counted them
+        # The size of each step's batch is kept until the trainer has counted its samples.
         self.sizes: dict[int, int] = {}
-        # by step, because prefetching runs ahead
+        # The epoch and the indices are kept for several steps, because prefetching runs ahead.
         self.recent: dict[int, tuple[int, list[Any]]] = {}
 
     def first_indices(self) -> list[Any]:
@@ -180,7 +183,7 @@ class Order:
         )
 
     def first_batch(self, step: int) -> list[Any]:
-        """For a trial pass with a batch sampler."""
+        """Returns the indices of one of a batch sampler's first batches, for a trial pass."""
         return list(map(as_index, self.first[step % len(self.first)]))
 
     def batch(self, step: int, global_batch: int) -> tuple[int, list[Any]]:
@@ -203,6 +206,8 @@ class Order:
         self.recent = {each: batch for each, batch in self.recent.items() if each >= step}
 
     def _skip_epochs(self, step: int, size: int) -> None:
+        """Moves a stateless sampler to the start of the step's epoch, without replaying earlier
+        ones."""
         if not (self.stateless and self.length):
             return
         steps = max(-(-self.length // size) if self.wraps else self.length // size, 1)
@@ -213,5 +218,5 @@ class Order:
 
 
 def share(samples: int, microbatch: int, microbatches: int) -> range:
-    """The offsets of a microbatch in a batch of any size. The first one is never empty."""
+    """Returns the offsets of a microbatch in a batch of any size. The first one is never empty."""
     return range(*(-(-each * samples // microbatches) for each in (microbatch, microbatch + 1)))

@@ -24,7 +24,7 @@ LABEL_KEYS = ("label", "labels", "target", "targets", "y", "cls")
 
 
 def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
-    """Tensors and numeric NumPy arrays."""
+    """Returns the tensors in the samples, including numeric NumPy arrays as float32 tensors."""
 
     def convert(leaf: Any) -> Any:
         numeric = (
@@ -37,7 +37,8 @@ def arrays_in(samples: list[Any]) -> list[torch.Tensor]:
 
 
 def digest(value: Any) -> str:
-    """Equal for equal contents, in any process. Empty if the value cannot be pickled."""
+    """Returns a hash of the contents that is the same in every process, or an empty string if the
+    value cannot be pickled."""
 
     class Pickler(pickle.Pickler):
         """Replaces each tensor with a hash of its elements."""
@@ -50,7 +51,7 @@ def digest(value: Any) -> str:
             return f"{item.dtype} {list(item.shape)} {hashlib.sha256(content).hexdigest()}"
 
     pickler = Pickler(file := io.BytesIO(), 4)
-    pickler.fast = True  # or the result would depend on which objects are identical
+    pickler.fast = True  # otherwise the hash would depend on which objects are identical
     with swallowed(pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError):
         pickler.dump(value)
         return hashlib.sha256(file.getbuffer()).hexdigest()[:16]
@@ -58,12 +59,15 @@ def digest(value: Any) -> str:
 
 
 def content_digest(samples: list[Any]) -> str:
-    """If there are arrays, it ignores the rest, such as the path of a local copy."""
+    """Returns a hash of the samples' arrays, or of the whole samples if they have none.
+
+    Other fields, such as the path of a local copy, may differ between processes.
+    """
     return digest(arrays_in(samples) or samples)
 
 
 def label_of(sample: Any) -> Any:
-    """None if it has none."""
+    """Returns the label of a sample, or None if it has none."""
     if isinstance(sample, Mapping):
         return next((sample[key] for key in LABEL_KEYS if key in sample), None)
     return (
@@ -74,8 +78,10 @@ def label_of(sample: Any) -> Any:
 
 
 def uniform_value(label: Any) -> str | None:
-    """The value that all its elements have, as text in which NaN equals NaN. None if they
-    differ."""
+    """Returns the value that all elements of a label have, or None if they differ.
+
+    The value is text, so that NaN equals NaN.
+    """
     if label is None or isinstance(label, str):
         return f"'{label}'" if label else "missing"
     with swallowed(TypeError, ValueError, RuntimeError):  # not numbers
@@ -119,7 +125,7 @@ def list_same_files(dataset: Any, ours: dict[str, Any], theirs: dict[str, Any]) 
 
 
 def class_names(dataset: Any) -> list[str]:
-    """From `classes`, or from the only ClassLabel of a Hugging Face dataset."""
+    """Returns the names in `classes`, or in the only ClassLabel of a Hugging Face dataset."""
     names = getattr(dataset, "classes", None)
     features = getattr(dataset, "features", None) if names is None else None
     if isinstance(features, Mapping):
@@ -134,7 +140,7 @@ def class_names(dataset: Any) -> list[str]:
 
 
 def count_classes(dataset: Any) -> int:
-    """From the names of the classes, or from labels that cost nothing to read."""
+    """Returns the number of classes if it is known without reading samples, or else 0."""
     if isinstance(dataset, Subset):
         return count_classes(dataset.dataset)
     if names := class_names(dataset):
@@ -162,7 +168,10 @@ def count_classes(dataset: Any) -> int:
 
 
 def count_stored_labels(dataset: Any, name: str) -> int:
-    """They count only if they include 0, because otherwise __getitem__ probably renumbers them."""
+    """Returns the number of classes that the labels in the attribute `name` imply, or 0.
+
+    They must include the label 0, because otherwise __getitem__ probably renumbers them.
+    """
     labels: Any = getattr(dataset, "__dict__", {}).get(name)
     values = labels.tolist() if getattr(labels, "ndim", 0) == 1 else labels
     if isinstance(values, (list, tuple)) and all(

@@ -30,7 +30,8 @@ class Data:
     """The file's data in one rank. It opens the splits, and owns the loader and the workers."""
 
     def __init__(self, script: Script, purpose: str, **settings: Any) -> None:
-        """Runs before MPI starts. Several ranks open the data later, in turns."""
+        """Forks the workers before MPI starts. A single rank also opens the data; several ranks do
+        so later, in turns."""
         self.script = script
         self.purpose = purpose
         self.settings = DataSettings(**settings)
@@ -88,8 +89,10 @@ class Data:
             self._supervisor = Supervisor(self.datasets, self.settings.workers or 1)
 
     def open(self, facts: dict[str, Any] | None, ranks: int, workers: bool) -> dict[str, Any]:
-        """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0
-        has no `facts`."""
+        """Opens the data in this process and, with `workers`, in the workers. Returns the facts.
+
+        Rank 0 passes no `facts`, and finds them itself. Whatever is already open stays so.
+        """
         supervisor = (
             self._supervisor
             if workers and self._supervisor and not self._supervisor.started
@@ -137,6 +140,7 @@ class Data:
             warn(f"resume is not exact: {difference}; unless you have changed it, {cause}")
 
     def _report(self) -> None:
+        """Logs which evaluation split is used, and what is unusual about the data."""
         title = self.datasets.used[False].title
         recipe["split"] = chosen(title) if self.facts["guessed"] else title
         if self.settings.eval_split == "none":
@@ -186,7 +190,7 @@ class Data:
 
     @property
     def loader(self) -> Loader | None:
-        """None if the file has no data, or if a trained model predicts without it."""
+        """The loader, or None if the file has no data or a trained model predicts without it."""
         if self._pending:  # a command in which one rank inspects the data needs no workers
             self.close()
             self.open(None, self.settings.ranks, workers=False)
@@ -221,7 +225,7 @@ class Data:
         return min(workers, self.datasets.grid[1] if training else 1)
 
     def samples_in(self, step: int) -> int:
-        """Of a finished step, whose batch a batch sampler has formed."""
+        """Returns the size of the batch that the batch sampler has formed for a finished step."""
         assert self.datasets.order
         return self.datasets.order.sizes.pop(step, 0)
 
@@ -229,14 +233,14 @@ class Data:
         return len(self.datasets.used[False].dataset)
 
     def _count_epoch(self, batch: int) -> int | None:
-        """The steps after which a stream without a length starts again. Reads at most one batch
-        beyond the run."""
+        """Returns the steps after which a stream without a length starts again, or None if it is
+        too long to count. It reads at most one batch more than the run needs."""
         datasets = self.datasets
         lanes, turns = datasets.grid
         block = -(-batch // lanes)
         needed = -(-self.settings.steps // turns) * block
         limit = min(needed or LONGEST_STREAM, LONGEST_STREAM)
-        # a last partial batch makes no further step
+        # Unless it is completed, a last partial batch adds no step.
         dropped = 0 if self.settings.wraps else block - 1
         with preserving(global_generators()), self.script.setting_up():
             length: int = (
@@ -248,7 +252,8 @@ class Data:
         return max(-(-length // block) if self.settings.wraps else length // block, 1) * turns
 
     def _epoch_length(self) -> int | None:
-        """In samples, or in batches of a batch sampler. None: unknown."""
+        """Returns the samples in an epoch, or the batches of a batch sampler. None means
+        unknown."""
         datasets = self.datasets
         if datasets.order:
             return datasets.order.length
@@ -257,8 +262,12 @@ class Data:
         return len(datasets.splits[True])
 
     def _whole_batches_of(self) -> int:
-        """If the training split stands in, its partial batch is left out as in training: loss() may
-        not accept it."""
+        """Returns the batch size to which the evaluation is rounded down, or 0 to evaluate all
+        samples.
+
+        If the training split is evaluated, its partial batch is dropped as in training, because
+        loss() may not accept it.
+        """
         order = self.datasets.order
         if Choice(*self.facts["choice"]).name or self.settings.wraps:
             return 0
@@ -333,7 +342,8 @@ class Data:
         return self.settings.steps
 
     def set_plan(self, plan: Plan) -> None:
-        """Called in training, after split() and before the first microbatch is read."""
+        """Tells the loader how a step is divided. It is called before the first microbatch is
+        read."""
         if self._loader:
             self._loader.microbatches = plan.microbatches
             self._loader.own_microbatches = (
@@ -341,7 +351,7 @@ class Data:
             )
 
     def seek(self, step: int) -> None:
-        """Training continues at this step."""
+        """Prepares the data for training from this step on, and logs how a resume reaches it."""
         assert self._loader
         datasets = self.datasets
         resumes = step > 0 and not self._loader.started
@@ -362,7 +372,7 @@ class Data:
             note(f"resuming the sampler at step {step} by replaying it from its beginning")
 
     def start(self, run: str, rank: int) -> None:
-        """Called on all ranks once the run directory exists."""
+        """Records the facts in the run directory. All ranks call it once that directory exists."""
         if self._loader:
             self._loader.run = str(Path(run).absolute())
             if rank == 0:

@@ -26,14 +26,16 @@ from .streams import Stream, is_stream, seed_web_dataset
 
 
 def whole(dataset: Any) -> Any:
+    """Returns the dataset inside any Subset and Stream wrappers."""
     return whole(dataset.dataset) if isinstance(dataset, (data.Subset, Stream)) else dataset
 
 
 def reads_batches(dataset: Any) -> bool:
-    """Whether it has __getitems__, and that does not bypass the __getitem__ of a subclass."""
+    """Returns whether the dataset has a __getitems__ that bypasses no __getitem__ of a subclass."""
     for kind in type(dataset).__mro__:
         if "__getitems__" in vars(kind):
-            # That of Subset only loops over the samples unless its dataset has one too.
+            # Subset.__getitems__ only loops over the samples, unless its dataset has the method
+            # too.
             return (
                 reads_batches(dataset.dataset)
                 if kind is data.Subset
@@ -45,8 +47,11 @@ def reads_batches(dataset: Any) -> bool:
 
 
 def sets_in(result: Any) -> dict[str, Any]:
-    """By name, if it is a list or a dict of datasets rather than of samples. Hugging Face's have
-    `column_names`."""
+    """Returns the datasets by name if `result` is a list or dict of datasets, or else an empty
+    dict.
+
+    Hugging Face datasets are recognised by their attribute `column_names`.
+    """
     if type(result) is dict and all(isinstance(name, str) for name in result):
         return result
     if type(result) not in (list, tuple) or not result:
@@ -59,7 +64,7 @@ def sets_in(result: Any) -> dict[str, Any]:
 
 
 def evenly(size: int, count: int) -> list[int]:
-    """Up to `count` indices from the first to the last."""
+    """Returns up to `count` evenly spaced indices from 0 to `size` - 1."""
     count = min(count, size)
     return [i * (size - 1) // max(count - 1, 1) for i in range(count)]
 
@@ -76,15 +81,17 @@ class Split:
         self.script = script
         self.call = call
         self.training, self.guessed = training, guessed
-        # what the function has returned, if that is several evaluation sets
+        # These are the evaluation sets by name, if the function has returned several.
         self.sets: dict[str, Any] = {}
-        self.member = 0  # which of them this is
+        self.member = 0  # the index of this split in `sets`
         self.unmixes = False  # whether collate() must be kept from mixing its samples
         self.name = call[1]
         self.title = f"{call[0]}('{self.name}')"
         self._open(self._create)
 
     def _open(self, create: Callable[[], Any]) -> None:
+        """Calls `create` for the dataset, checks its type, and finds its random number
+        generators."""
         script, call = self.script, self.call
         self.loader: Any = None  # the DataLoader that the function has returned
         origin = Origin(self._create, getattr(script.module, call[0]), script.path.parent)
@@ -110,13 +117,14 @@ class Split:
             self._select_as_loader()
         self.generators = SampleGenerators(
             script.path.parent,
-            # Cursor keeps the generators of a stream
+            # The cursor of a stream manages its generators.
             dataset=None if self.streamed else self.dataset,
             collate_fn=self.collate,
             collate=getattr(script.module, "collate", None),
         )
 
     def _create(self) -> Any:
+        """Calls the file's function, and returns the dataset inside its result."""
         dataset = call_hook(self.script, *self.call)
         if is_datamodule(dataset):
             with creating_data(self.script, *self.call):
@@ -134,7 +142,7 @@ class Split:
         return self._unwrapped(dataset)
 
     def members(self) -> list[Split]:
-        """The evaluation sets, of which this is the first."""
+        """Returns one Split per evaluation set. The first one is this object."""
         members = [self]
         for number, dataset in list(enumerate(self.sets.values()))[1:]:
             members.append(member := copy.copy(self))
@@ -143,6 +151,8 @@ class Split:
         return members
 
     def _unwrapped(self, dataset: Any) -> Any:
+        """Returns the dataset of a DataLoader, which it stores in `loader`, or any other
+        dataset."""
         if isinstance(dataset, data.DataLoader):
             if dataset.batch_sampler is None:
                 message = (
@@ -159,7 +169,10 @@ class Split:
         return dataset
 
     def _select_as_loader(self) -> None:
-        """A SubsetRandomSampler often holds out the evaluation samples."""
+        """Restricts the dataset to the samples that its DataLoader draws.
+
+        A SubsetRandomSampler is a common way to hold out the evaluation samples.
+        """
         batches = self.loader.batch_sampler
         everything = data.SequentialSampler, data.RandomSampler, data.DistributedSampler
         if type(batches) is not data.BatchSampler or type(batches.sampler) not in everything:
@@ -173,15 +186,18 @@ class Split:
 
     @property
     def collate(self) -> Any:
-        """The function of the DataLoader, or else of the file. None: default_collate."""
+        """The DataLoader's collate function, or else the file's. None stands for
+        default_collate."""
         if self.loader is not None and self.loader.collate_fn is not data.default_collate:
             return self.loader.collate_fn
         function = file_collate(self.script, self.name, self.training)
         return functools.partial(unmixed, function) if self.unmixes else function
 
     def twin(self, own_reader: bool) -> Split:
-        """The same samples as an evaluation split. Trial passes alone need no reader of their
-        own."""
+        """Returns an evaluation split with the same samples.
+
+        Without `own_reader`, it shares the cursor of a stream, which suffices for trial passes.
+        """
         other = copy.copy(self)
         other.training = False
         if self.streamed:
@@ -193,7 +209,8 @@ class Split:
         return other
 
     def open_order(self, wraps: bool) -> Order | None:
-        """From sampler(), or else from the DataLoader. None: the trainer chooses the indices."""
+        """Returns the order of sampler() or of the DataLoader, or None if the trainer chooses
+        it."""
         script = self.script
         if defines_sampler(script):
             if self.streamed:
@@ -229,8 +246,11 @@ class Split:
         epoch: int,
         collated: bool = False,
     ) -> Any:
-        """A list of samples. As with DataLoader, __getitems__ may return anything if that will be
-        `collated`."""
+        """Returns a list of samples, which are seeded by their position.
+
+        If the result will be `collated`, it may be anything that __getitems__ returns, as with
+        DataLoader.
+        """
         dataset = self.dataset
         run_seed = self.script.task.seed
         if self.streamed:
@@ -274,14 +294,14 @@ class Split:
             return list(self.fetch(indices, training, position=0, epoch=0))
 
     def spread(self, count: int) -> list[int]:
-        """Indices from all over the split, or the first ones of a stream."""
+        """Returns indices from all over the split, or the first ones of a stream."""
         if not self.streamed:
             return evenly(len(self.dataset), count)
         with self.script.setting_up():
             return list(range(len(self.dataset.cursor.peek(count))))
 
     def derives_seeds(self) -> bool:
-        """Whether samples depend on a generator without advancing it, as with
+        """Returns whether samples depend on a generator without advancing it, as they do with
         `initial_seed() + index`."""
         if self.streamed or not (self.generators.common or self.generators.in_part):
             return False

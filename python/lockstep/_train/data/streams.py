@@ -25,7 +25,7 @@ from .cursor import Cursor, length_of
 
 
 class StreamRequest(NamedTuple):
-    """Determines a microbatch of the training streams."""
+    """Everything that determines a microbatch of the training streams."""
 
     position: int
     size: int
@@ -40,14 +40,16 @@ def is_stream(dataset: Any) -> bool:
 
 
 def defines_stream(script: Script) -> bool:
-    """Other functions may have that name too."""
+    """Returns whether the file has stream(split, index, count), and not just a function of that
+    name."""
     if not inspect.isfunction(function := getattr(script.module, "stream", None)):
         return False
     return list(inspect.signature(function).parameters)[1:3] == ["index", "count"]
 
 
 def stream_grid(script: Script, ranks: int, workers: int) -> tuple[int, int]:
-    """The lanes and turns of a new run."""
+    """Returns the lanes and turns of a new run, from the file's `streams` if it has that
+    variable."""
     given = getattr(script.module, "streams", (ranks, max(workers, 1)))
     grid = given if isinstance(given, tuple) else (given, 1)
     if len(grid) != 2 or not all(isinstance(each, int) and each > 0 for each in grid):
@@ -62,8 +64,8 @@ def stream_grid(script: Script, ranks: int, workers: int) -> tuple[int, int]:
 
 
 def seed_web_dataset(dataset: Any, seed: int) -> None:
-    """By default, WebDataset seeds its shuffling and resampling with the process ID and the
-    time."""
+    """Seeds the shuffling and resampling of a WebDataset, which by default use the process ID and
+    the time."""
     stages = getattr(dataset, "__dict__", {}).get("pipeline")
     if not isinstance(stages, list):
         return
@@ -99,13 +101,16 @@ class Stream:
         return self.samples([index], peek=False)[0]
 
     def count(self, limit: int) -> int:
+        """Reads the stream from its beginning, and returns its number of samples, at most
+        `limit`."""
         self.cursor.peek(1)
         with self.cursor.reading():
             self.cursor.skip(limit)
         return self.cursor.offset
 
     def samples(self, indices: Sequence[int], peek: bool) -> list[Any]:
-        """With `peek`, indices beyond the end start over."""
+        """Returns the samples at these indices. With `peek`, it copies them from the buffered start
+        of the stream, and indices beyond the end wrap around."""
         if peek:
             head = self.cursor.peek(max(indices) + 1)
             return [copy.deepcopy(head[index % len(head)]) for index in indices]
@@ -137,10 +142,11 @@ class Lanes:
     wraps: bool
     key: str  # changes with everything that defines the streams
     readers: dict[int, Bookmarks] = field(default_factory=dict)
-    # per lane: step, offsets, samples
+    # For each lane, these are the step, the offsets and the samples that were read last.
     current: dict[int, tuple[int, range, list[Any]]] = field(default_factory=dict)
 
     def samples(self, request: StreamRequest) -> list[Any]:
+        """Returns the samples of a microbatch, which may come from several lanes."""
         step, start = divmod(request.position, request.global_batch)
         samples = []
         first, last = (

@@ -38,18 +38,18 @@ from .streams import StreamRequest
 
 PR_SET_PDEATHSIG = 1
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-# asks the supervisor to end. No launcher sends it, and by default it ends a process.
+# This signal asks the supervisor to end. No launcher sends it, and by default it ends a process.
 END = signal.SIGVTALRM
 WORKER_HINT = (
     "if it ran out of memory, lower model.torch.workers; set that to 0 to debug the dataset"
 )
-ALIGNMENT = 64  # that of PyTorch's allocator: kernels round differently on other addresses
+ALIGNMENT = 64  # as in PyTorch's allocator, because alignment affects the rounding of kernels
 WORD = 8  # bytes that hold a size or an offset
 
 
 def is_packed(item: Any) -> bool:
-    """Whether it is a tensor whose elements fill a range of memory, in any order of axes, such as
-    channels_last."""
+    """Returns whether the item is a tensor whose elements fill a range of memory, in any order of
+    axes."""
     if (
         not is_plain(item)
         or item.numel() == 0
@@ -100,7 +100,7 @@ class Unpickler(pickle.Unpickler):
 
 
 def read_result(descriptor: int, size: int, buffers: HostBuffers) -> Any:
-    """The tensors of the result are views of one buffer."""
+    """Loads what write_result() has written. Its tensors are views of one leased buffer."""
     memory = buffers.lease(size)
     data = memoryview(memory)[:size]
     done = 0
@@ -115,17 +115,18 @@ class Worker:
 
     def __init__(self) -> None:
         self.channel, self.theirs = socket.socketpair()
-        # conda's Python lacks os.memfd_create
+        # This calls the C library, because conda's Python lacks os.memfd_create.
         self.file = ctypes.CDLL(None).memfd_create(b"microbatch", 0)
         self.ending = ""
         self.hint = WORKER_HINT
-        # starts with the first request, after the fork
+        # The thread starts at the first request, which is after the fork.
         self.thread = ThreadPoolExecutor(1, "microbatches")
 
     def submit(self, request: Request | StreamRequest | Edits, buffers: HostBuffers) -> Future[Any]:
         return self.thread.submit(self._fetch, request, buffers)
 
     def _fetch(self, request: Request | StreamRequest | Edits, buffers: HostBuffers) -> Any:
+        """Sends a request to the worker, and returns its result. Raises if the worker has ended."""
         reply = b""
         if not self.ending:
             with contextlib.suppress(ConnectionError):
@@ -143,6 +144,8 @@ class Worker:
         return value
 
     def _note_end(self, reply: int) -> None:
+        """Records how the worker has ended, and a hint if it was killed. `reply` is 0 if
+        unknown."""
         self.ending = ending_of(-1 - reply) if reply else "has ended"
         if reply and os.waitstatus_to_exitcode(-1 - reply) == -signal.SIGKILL:
             process = int.from_bytes(self.channel.recv(WORD, socket.MSG_WAITALL), "little")
@@ -155,6 +158,7 @@ class Worker:
         self.theirs.sendall(number.to_bytes(WORD, "little", signed=True))
 
     def serve(self, datasets: Datasets) -> None:
+        """Answers requests in the worker process until it is killed."""
         requests = self.theirs.makefile("rb")
         file = open(self.file, "wb")
         while True:
@@ -175,8 +179,8 @@ class Supervisor:
     """The process that forks the workers, and the rank's handle to it."""
 
     def __init__(self, datasets: Datasets, count: int) -> None:
-        """Fork it before reading a sample, or the workers would share the handles that a dataset
-        opens lazily."""
+        """Forks the supervisor. Call it before reading a sample, or the workers would share the
+        handles that a dataset opens lazily."""
         self.workers = [Worker() for _ in range(count)]
         self.started = False
         self.channel, theirs = socket.socketpair()
@@ -204,6 +208,7 @@ class Supervisor:
             raise failure
 
     def _supervise(self, datasets: Datasets, channel: socket.socket) -> None:
+        """In the supervisor process, opens the splits, forks the workers and reports their ends."""
         os.chdir(datasets.script.directory)
         try:
             datasets.follow(pickle.load(channel.makefile("rb")))
@@ -228,7 +233,7 @@ class Supervisor:
 
     def close(self) -> None:
         for worker in self.workers:
-            # children of the worker may still hold the other end
+            # Closing would not suffice, because children of the worker may hold the other end.
             worker.channel.shutdown(socket.SHUT_RDWR)
             worker.thread.shutdown(cancel_futures=True)
         if process := self.process:
@@ -244,7 +249,7 @@ def ending_of(status: int) -> str:
 
 
 def file_offsets() -> dict[int, int]:
-    """Of the regular files that are open for reading, by descriptor."""
+    """Returns the offsets of the regular files that are open for reading, by descriptor."""
     return {
         descriptor: os.lseek(descriptor, 0, os.SEEK_CUR)
         for descriptor in map(int, os.listdir("/proc/self/fd"))
@@ -254,8 +259,11 @@ def file_offsets() -> dict[int, int]:
 
 
 def reopen_files(offsets: dict[int, int]) -> None:
-    """Forked processes share file offsets, so a dataset that seeks in an open file would read wrong
-    samples."""
+    """Gives this process its own offsets in these files.
+
+    Forked processes share offsets, so a dataset that seeks in an open file would read wrong
+    samples.
+    """
     for descriptor, offset in offsets.items():
         with (
             contextlib.suppress(OSError),
@@ -266,6 +274,8 @@ def reopen_files(offsets: dict[int, int]) -> None:
 
 
 def fork(work: Callable[[], None]) -> int:
+    """Runs `work` in a child that ignores stop signals and dies with its parent. Returns its
+    PID."""
     parent = os.getpid()
     offsets = file_offsets()
     sys.stdout.flush()

@@ -35,11 +35,14 @@ def inputs_of(batch: Any) -> Any:
 
 
 def ends_with_sigmoid(output: torch.Tensor, compute: Callable[[], torch.Tensor]) -> bool:
-    """Logits may be between 0 and 1 by chance, so it then computes `output` again and reads its
-    autograd graph."""
+    """Returns whether the model's last operation is a sigmoid.
+
+    Logits may be between 0 and 1 by chance, so in that case `compute` repeats the forward pass, and
+    its autograd graph decides.
+    """
     if not bool(((output >= 0) & (output <= 1)).all()):
         return False
-    torch.clear_autocast_cache()  # it holds weights without a graph
+    torch.clear_autocast_cache()  # the cached weights have no graph
     with torch.enable_grad():
         node = compute().grad_fn
     reshapes = (
@@ -60,8 +63,10 @@ def ends_with_sigmoid(output: torch.Tensor, compute: Callable[[], torch.Tensor])
 
 
 def default_accuracy(output: Any, batch: Any, objective: Objective, classes: int) -> Sums:
-    """Only for a classifier. Under the user's loss, an output of another width than `classes` may
-    be an embedding."""
+    """Returns the accuracy if the model is a classifier, or else nothing.
+
+    Under the user's loss, an output whose width is not `classes` may be an embedding.
+    """
     target = None
     if is_pair(batch):
         target = batch[1]
@@ -94,7 +99,8 @@ class BuiltinMetric:
         self.name = name
         self.objective = objective
         self.ignored = objective.options["ignore_index"]
-        # What trainer/metric/metric.h calls Judged, and whether the model returns probabilities.
+        # `targets` is what trainer/metric/metric.h calls Judged. `probabilities` says whether the
+        # model returns probabilities instead of logits.
         self.targets: dict[str, Any] = {
             "classes": 0,
             "shape": [],
@@ -105,12 +111,12 @@ class BuiltinMetric:
         self.tensors: dict[str, torch.Tensor] = {}
 
     def arrays(self) -> dict[str, Any]:
-        """Valid until the next pass."""
+        """Returns the addresses and shapes of the tensors, which are valid until the next pass."""
         shapes = {f"{name}_shape": list(each.shape) for name, each in self.tensors.items()}
         return {**shapes, **{name: each.data_ptr() for name, each in self.tensors.items()}}
 
     def add(self, batch: Any, outputs: list[Any], loss: Loss, samples: int) -> None:
-        """`outputs` are those of the model during the loss."""
+        """Converts one microbatch. `outputs` are what the model has returned during the loss."""
         model = self.objective.model
         output = outputs[0] if len(outputs) == 1 and isinstance(outputs[0], torch.Tensor) else None
         if self.name == "perplexity":
@@ -156,8 +162,11 @@ class BuiltinMetric:
     def _token_losses(
         self, batch: Any, output: Any, loss: Loss, samples: int
     ) -> tuple[float, float]:
-        """The file's loss may have other terms than the cross-entropy. It is used if the labels may
-        need shifting."""
+        """Returns the sum of the tokens' cross-entropy, and their number.
+
+        It prefers the logits, because the file's loss may have other terms. It uses that loss if
+        the labels may need shifting.
+        """
         if is_pair(batch) and output is not None and not batch[1].is_floating_point():
             logits, labels = output.detach().float(), batch[1].long()
             if logits.shape[:-1] == labels.shape:
@@ -174,7 +183,7 @@ class BuiltinMetric:
     def _labels(
         self, output: torch.Tensor, target: torch.Tensor
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Logits [N, K, ...] and valid labels [N, ...]."""
+        """Returns logits of shape [N, K, ...] and valid labels of shape [N, ...]."""
         if target.shape == output.shape:  # one-hot or soft labels
             target = target.argmax(1)
         elif target.ndim == output.ndim > 1 and target.shape[1] == 1:
@@ -182,7 +191,7 @@ class BuiltinMetric:
         if output.ndim == 3 and output.shape[:2] == target.shape:
             output = output.transpose(1, 2)
         elif output.ndim == 4 and target.ndim == 3 and output.shape[2:] != target.shape[1:]:
-            # as the losses of transformers do
+            # The losses of transformers also scale the logits to the size of the labels.
             output = F.interpolate(output, target.shape[1:], mode="bilinear")
         self._require(
             output.ndim > 1 and output.shape[:1] + output.shape[2:] == target.shape, output, target
@@ -203,6 +212,8 @@ class BuiltinMetric:
     def _classes(
         self, output: torch.Tensor, target: torch.Tensor, binary: bool
     ) -> tuple[torch.Tensor, torch.Tensor]:
+        """Returns logits and labels for a metric with one class per sample. With `binary`, the
+        output and the target have the same shape."""
         if binary and (
             output.ndim < 2 or output.shape[1] == 1 or (self.name == "iou" and output.ndim == 3)
         ):
@@ -223,7 +234,8 @@ class BuiltinMetric:
     def _tags(
         self, output: torch.Tensor, target: torch.Tensor, binary: bool
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Classes that exclude each other are evaluated as one against the rest."""
+        """Returns logits and 0/1 targets per class. Exclusive classes become one against the
+        rest."""
         if binary:
             shape = (len(target), 1) if target.ndim == 1 else target.shape
             known = target.float().masked_fill(target == self.ignored, torch.nan)

@@ -82,7 +82,7 @@ class First:
     recording: Recording | None
 
     def as_example(self) -> Example:
-        """For HDF5 data, whose batches are pairs."""
+        """Returns this microbatch as an Example. It is for HDF5 data, whose batches are pairs."""
         return Example(
             self.batch,
             self.rows,
@@ -107,7 +107,7 @@ class Metrics:
         self.objects = MetricObjects(self.script, self.model, runner.device)
         self.objects.discover()
         self.check = MeanCheck(runner.device, runner.precision in ("bf16", "f16"), self._generators)
-        # of the values of metrics(), as far as the trial pass has shown them
+        # These are the names of the values of metrics(), as far as the trial pass has shown them.
         self.names: list[str] = []
         self.evaluations = 0
         self._clear()
@@ -117,7 +117,7 @@ class Metrics:
         self.packed = io.BytesIO()
         self.first: First | None = None
         self.functions: dict[str, Any] = {}
-        # and whether they came with arguments
+        # Each returned torchmetrics object is stored with whether it came with arguments.
         self.returned_objects: dict[str, tuple[Any, bool]] = {}
         if self.own:
             self.objects.clear()
@@ -129,8 +129,10 @@ class Metrics:
         return [each.value for each in finds]
 
     def sets(self) -> list[dict[str, Any]]:
-        """EvaluationSet of trainer/metric/model_metrics.h. Only Lightning's results may depend on
-        the batch size."""
+        """Returns the evaluation sets, as EvaluationSet in trainer/metric/model_metrics.h.
+
+        They have a batch size only for a LightningModule, whose results may depend on it.
+        """
         sets = self.script.evaluation_sets
         logs = hasattr(getattr(self.script.module, "metrics", None), "stands_for")
         if len(sets) <= 1 and not logs:
@@ -145,6 +147,7 @@ class Metrics:
         ]
 
     def plan(self) -> dict[str, Any]:
+        """Returns what the trial pass has found out about the metrics, as JSON for follow()."""
         return {
             "names": self.names,
             "verdict": asdict(self.check.verdict),
@@ -154,6 +157,7 @@ class Metrics:
         }
 
     def follow(self, plan: dict[str, Any]) -> None:
+        """Restores the result of plan(), in place of a trial pass."""
         self.names = plan["names"]
         self.check.verdict = Verdict(**copy.deepcopy(plan["verdict"]))
         self.check.rounds_coarsely = plan["rounds_coarsely"]
@@ -163,8 +167,8 @@ class Metrics:
             finding(**each)
 
     def evaluate(self, batch: Any, rows: int, trial: bool = False) -> tuple[Loss, Sums]:
-        """Takes a runner.Batch. Returns the loss and the default accuracy. All other metrics go
-        into the share."""
+        """Evaluates a runner.Batch, and returns its loss and default accuracy. All other metrics
+        are added to the share."""
         self.model.eval()  # the file's functions may have called train()
         for detector in self.objective.detectors:
             detector.training = True
@@ -194,13 +198,16 @@ class Metrics:
         return loss, {}
 
     def _call(self, batch: Any, rows: int, usage: Usage) -> Returned:
+        """Calls the file's metrics() in evaluation mode, and parses its result."""
         self.model.eval()
+        # The caller may have enabled autograd only for the count of the loss.
         with torch.set_grad_enabled(self.runner.evaluates_gradients):
-            # the loss may need a graph for its count
             values = self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch)
         return Returned.parse(values, rows, usage)
 
     def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> Sums:
+        """Calls metrics() on a microbatch and adds its values to the share. Returns its means as
+        sums."""
         records = trial or (self.check.keeps_columns and not self.share.obstacle)
         recording = Recording(self.model, batch, rows, with_inputs=trial) if records else None
         usage = Usage()
@@ -236,7 +243,8 @@ class Metrics:
             self.objects.add(name, metric, tuple(arguments), usage)
 
     def _rerun(self, batch: Any, rows: int, usage: Usage, seed: int = 0) -> Returned:
-        """Leaves the share as it is."""
+        """Calls metrics() again, without changing the share or the totals of torchmetrics
+        objects."""
         with self.runner.evaluating(seed), self.objects.frozen(usage):
             return self._call(batch, rows, usage)
 
@@ -244,7 +252,8 @@ class Metrics:
         return lambda batch, rows, seed: self._rerun(batch, rows, usage, seed).sums
 
     def finish_trial(self, example: Example) -> None:
-        """Call it after evaluate(), with the same microbatch."""
+        """Tests which metrics are means, and learns their names. Call it after evaluate(), with the
+        same microbatch."""
         first = self.first
         if first and first.recording:
             of_loss = self.share.of_loss.values()
@@ -266,6 +275,7 @@ class Metrics:
         self._clear()
 
     def _trial_names(self, first: First) -> list[str]:
+        """Returns the names of the values that are computed once on the whole split."""
         names = [
             name
             for key, value in first.returned.readings.items()
@@ -276,7 +286,7 @@ class Metrics:
                 names += self._whole_value(name)
             except LockstepError:
                 raise
-            except Exception as error:  # it may need more samples, as an AUC needs both classes
+            except Exception as error:  # the metric may need more samples, as an AUC does
                 raise_if_own_bug(error, TypeError, ValueError, RuntimeError)
                 names.append(name)
                 text = (
@@ -288,6 +298,7 @@ class Metrics:
         return names
 
     def _whole_value(self, name: str) -> dict[str, float]:
+        """Computes a returned function or torchmetrics object on all collected microbatches."""
         if name in self.returned_objects:
             return named_numbers(name, self.objects.compute(name, *self.returned_objects[name]))
         arguments = joined_arguments(name, self.share.arguments.pop(name))
@@ -296,8 +307,10 @@ class Metrics:
         )
 
     def _from_readings(self, first: First, usage: Usage) -> dict[str, float]:
-        """The values that the file derives from compute(), which are those that change with the
-        readings."""
+        """Returns the values that the file derives from compute() of a torchmetrics object.
+
+        They are recognised because they change when compute() gives another result.
+        """
 
         def values(usage: Usage) -> dict[str, float]:
             returned = self._rerun(cloned(first.batch), first.rows, usage)
@@ -316,6 +329,8 @@ class Metrics:
         return {name: x for name, x in final.items() if name not in unchanged}
 
     def _corrected(self, first: First, usage: Usage) -> dict[str, float]:
+        """Returns the values on the whole split of the metrics that are not means, where
+        possible."""
         share = self.share
         verdict = self.check.verdict
         values = {}
@@ -357,6 +372,7 @@ class Metrics:
                 self._check_with_model(example, usage, obstacle)
 
     def _check_with_model(self, example: Example, usage: Usage, obstacle: str) -> None:
+        """Repeats the test for means with the trained model, on the samples of `example`."""
         batch = self.runner.upload(copy.deepcopy(example.batch))
         recording = Recording(self.model, batch, example.rows, with_inputs=True)
         generators = [*global_generators(), *self._generators()]
@@ -371,6 +387,8 @@ class Metrics:
     # The requests of torch_metrics.cpp, in their order.
 
     def begin(self) -> dict[str, Any] | None:
+        """Starts an evaluation. Returns what the trainer must know of its metrics, or None if there
+        are none."""
         self.runner.before_evaluation()
         self._clear()
         self.script.task.evaluation_batch = 0
@@ -386,8 +404,10 @@ class Metrics:
         return self.share.kept_bytes
 
     def pack(self, kept_bytes: float, sends: bool) -> dict[str, int]:
-        """`kept_bytes` is the sum over all ranks, so that the limit does not depend on their
-        number."""
+        """Pickles the share if this rank `sends` it, and returns the address and size of the bytes.
+
+        `kept_bytes` is the sum over all ranks, so that the limit does not depend on their number.
+        """
         self.share.limit_columns(kept_bytes)
         if not sends or self.first is None:
             return {"address": 0, "size": 0}
@@ -397,12 +417,14 @@ class Metrics:
         return {"address": ctypes.addressof(ctypes.c_char.from_buffer(memory)), "size": len(memory)}
 
     def receive(self, address: int, size: int) -> None:
-        """From another rank of this job."""
+        """Adds the pickled share of another rank of this job."""
         share = pickle.loads((ctypes.c_char * size).from_address(address))
         self.share.extend(share)
         self.objects.received.append(share.totals)
 
     def finish(self) -> dict[str, Any]:
+        """On rank 0, computes the metrics of the whole split. Values are returned as the bits of a
+        double."""
         known = len(notes)
         self.script.task.evaluation_batch = 0
         values = dict.fromkeys(self.runner.metrics, math.nan)
@@ -430,6 +452,7 @@ class Metrics:
         }
 
     def end(self, verdict: dict[str, Any]) -> None:
+        """Adopts the verdict of rank 0, and discards the data of this evaluation."""
         self.check.verdict = Verdict(**verdict)
         self.evaluations += 1
         self._clear()

@@ -34,14 +34,14 @@ from .recording import (
 from .share import NO_REPLAY, TOO_LARGE, Share, Verdict
 from .values import Sums, add_sums, concatenated, mean_of, reproduced
 
-# bytes. A column with smaller rows is kept without testing whether metrics() needs it.
+# A column with at most this many bytes per row is kept without testing whether metrics() needs it.
 SMALL_ROW = 256
 LARGEST_TEMPORARY = 1 << 31  # bytes; an AUC from all pairs of samples grows quadratically
 SEEDS = (1, 2, 3)  # a count or a bfloat16 number with noise may be the same for one other seed
 REMEDY = "return (function, tensor, ...), (sum, count) or a torchmetrics object"
 
-# Calls metrics() on a batch with so many rows and a seed. torchmetrics objects give constant
-# readings.
+# A Run calls metrics() with a batch, its number of rows and a seed. Meanwhile, torchmetrics objects
+# give constant results.
 Run = Callable[[Any, int, int], Sums]
 
 
@@ -50,7 +50,7 @@ class Example(NamedTuple):
 
     batch: Any
     rows: int
-    # makes a batch of some of its rows, if that is possible
+    # This function makes a batch of some of the rows. It is None if that is impossible.
     collated: Callable[[list[int]], Any] | None
     split_size: int  # 0: unknown
 
@@ -70,8 +70,11 @@ def magnitude(sums: Sums, name: str) -> float:
 
 
 def unequal_parts(rows: int) -> list[list[int]]:
-    """The first is reversed, which reveals a metrics() that sorts the batch before it calls the
-    model."""
+    """Divides the rows into two parts of different sizes.
+
+    The first part is reversed, which reveals a metrics() that sorts the batch before it calls the
+    model.
+    """
     cut = max(rows // 3, 1)
     return [list(reversed(range(cut))), list(range(cut, rows))]
 
@@ -82,17 +85,21 @@ class MeanCheck:
 
     device: torch.device
     rounds_coarsely: bool  # some values have 16 bits
-    generators: Callable[[], list[Any]]  # those that the file owns
+    generators: Callable[[], list[Any]]  # returns the file's random number generators
     verdict: Verdict = field(default_factory=Verdict)
 
     @property
     def keeps_columns(self) -> bool:
+        """Whether evaluations must keep columns, because a replay may confirm or correct a
+        metric."""
         verdict = self.verdict
         return not verdict.obstacle and any(
             name in verdict.replayable for name in verdict.unconfirmed + verdict.whole
         )
 
     def _differ(self, first: float, second: float, scale: float = 0, slack: float = 0) -> bool:
+        """Returns whether two values differ by more than rounding at the magnitude `scale`, plus
+        `slack`."""
         if not (math.isfinite(first) and math.isfinite(second)):
             return str(first) != str(second)
         tolerance = 2**-6 if self.rounds_coarsely else 1e-4
@@ -108,7 +115,10 @@ class MeanCheck:
     def _compare(
         self, whole: Sums, part: Callable[[list[int]], Sums], rows: int, slack: float = 0
     ) -> Differences:
-        """Also warns of metrics that accumulate, and leaves them alone from then on."""
+        """Returns the metrics whose value in `whole` differs from their average over two parts.
+
+        It also warns of metrics that depend on earlier calls, and stops testing them.
+        """
         generators = self.generators()
         states = state_digest(generators)
         head, tail = unequal_parts(rows)
@@ -118,7 +128,7 @@ class MeanCheck:
             for key in first
             if key in again and self._differ(mean_of(first[key]), mean_of(again[key]))
         ]
-        if states == state_digest(generators):  # otherwise they may be random
+        if states == state_digest(generators):  # otherwise the metrics may just be random
             for name in unsteady:
                 values = (
                     f"{mean_of(first[name]):.5g} and then {mean_of(again[name]):.5g} for the same "
@@ -140,13 +150,16 @@ class MeanCheck:
         return differences
 
     def give_up(self, names: Iterable[str]) -> None:
+        """Stops testing and correcting these metrics."""
         names = set(names)
         for each in self.verdict.replayable, self.verdict.unconfirmed, self.verdict.whole:
             each[:] = [name for name in each if name not in names]
 
     def _test_replays(self, run: Run, recording: Recording, sums: Sums) -> Differences:
-        """Sets which metrics a replay reproduces. With another seed, those with noise are not among
-        them."""
+        """Records which metrics a replay reproduces, and returns those of them that are not means.
+
+        The replays use other seeds, so metrics with noise are not reproduced.
+        """
         verdict = self.verdict
         columns = recording.columns()
         self.rounds_coarsely |= any(
@@ -171,12 +184,14 @@ class MeanCheck:
         except CannotReplay:
             verdict.replayable = []
         except Exception as error:
-            # for example an AUC of one class, which the whole split does not have
+            # A part may be too small for a metric, such as an AUC of one class, unlike the whole
+            # split.
             raise_if_own_bug(error)
         return {}
 
     def _needed(self, run: Run, recording: Recording, sums: Sums) -> Columns:
-        """Without the large columns, such as images, that only the model reads."""
+        """Returns the columns to keep: all except large ones, such as images, that only the model
+        reads."""
         needed = recording.columns(self.verdict.paths)
         rows = list(range(recording.rows))
         for path, column in list(needed.items()):
@@ -195,7 +210,7 @@ class MeanCheck:
         return needed
 
     def _is_padded(self, needed: Columns, example: Example, model: torch.nn.Module) -> bool:
-        """Whether the shape of a column depends on the samples in the batch."""
+        """Returns whether the shape of a column depends on the samples in the batch."""
         if (
             not example.collated
             or example.rows < 2
@@ -215,7 +230,8 @@ class MeanCheck:
     def before_training(
         self, run: Run, recording: Recording, sums: Sums, example: Example, microbatch: int
     ) -> None:
-        """`recording` and `sums` are those of the example."""
+        """Tests the metrics on the example, and reports the results. `recording` and `sums` are
+        from the call of metrics() on that example."""
         verdict = self.verdict = Verdict(unconfirmed=list(sums))
         if not sums:
             return
@@ -250,6 +266,8 @@ class MeanCheck:
                 )
 
     def _try_last_batch(self, run: Run, recording: Recording, rows: int) -> None:
+        """Warns if metrics() fails on a batch of `rows` samples, the size of the split's last
+        batch."""
         try:
             if 0 < rows < recording.rows:
                 self._replay(run, recording, selected(recording.columns(), list(range(rows))), rows)
@@ -270,6 +288,7 @@ class MeanCheck:
     def _report(
         self, name: str, difference: Difference, obstacle: str, where: str = "on one microbatch"
     ) -> None:
+        """Records that a metric is not a mean, and logs whether Lockstep can correct it."""
         self.verdict.unconfirmed.remove(name)
         self.verdict.whole.append(name)
         values = (
@@ -289,8 +308,11 @@ class MeanCheck:
             )
 
     def _require_memory(self, replay: Callable[[int], Sums], rows: int) -> None:
-        """Extrapolates the largest tensor from two parts, because the system kills a process that
-        needs too much."""
+        """Raises ValueError if metrics() would need too much memory for all `rows`.
+
+        It extrapolates the largest tensor from two parts, because the system would kill the
+        process.
+        """
         if rows > 1024:
             sizes = []
             for part in rows // 16, rows // 8:
@@ -301,6 +323,7 @@ class MeanCheck:
                 raise ValueError("metrics() needs too much memory for the whole split")
 
     def _on_whole_split(self, run: Run, first: Recording, kept: list[tuple[int, Columns]]) -> Sums:
+        """Replays metrics() once on the concatenated columns of all microbatches."""
         rows = sum(count for count, _ in kept)
         columns = {
             path: concatenated([each[path] for _, each in kept]) for path in self.verdict.needed
@@ -322,11 +345,11 @@ class MeanCheck:
     def correct(
         self, run: Run, first: Recording, first_sums: Sums, share: Share
     ) -> dict[str, float]:
-        """The values for the whole split of metrics that are no means. Raises ValueError if that is
-        impossible."""
+        """Returns the values on the whole split of the metrics that are not means. Raises
+        ValueError if they cannot be computed."""
         verdict = self.verdict
         whole = self._on_whole_split(run, first, share.columns)
-        with swallowed(CannotReplay):  # noise or state that an untrained model has hidden
+        with swallowed(CannotReplay):  # an untrained model may have hidden noise or state
             rows, columns = share.columns[0]
             again = [
                 self._replay(run, first, moved(columns, self.device), rows, seed) for seed in SEEDS

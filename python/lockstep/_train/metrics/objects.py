@@ -44,8 +44,8 @@ def is_metric_object(value: Any) -> bool:
 
 
 def reject_history(name: str, metric: nn.Module) -> None:
-    """The value of these wrappers depends on the sequence of their calls, which differs between
-    ranks."""
+    """Raises if the metric has a wrapper whose value depends on the sequence of its calls, which
+    differs between ranks."""
     wrappers = sys.modules["torchmetrics"].wrappers
     kinds = tuple(
         getattr(wrappers, each) for each in ("Running", "MinMaxMetric") if hasattr(wrappers, each)
@@ -76,21 +76,25 @@ def state_of(leaf: Any) -> State:
 
 
 def set_state(leaf: Any, state: State) -> None:
-    """Copies it, because update() works in place."""
+    """Gives the leaf a copy of the state, because update() works in place."""
     for name, value in state.items():
         setattr(leaf, name, list(value) if isinstance(value, list) else value.clone())
     leaf._computed = None
 
 
 def fold_for(leaf: Any, name: str) -> Callable[[Any, Any, Any], Any] | None:
+    """Returns the function that combines two values of this state variable, or None if none is
+    exact."""
     if isinstance(leaf._defaults[name], list):
         return lambda first, second, _: operator.iadd(first, second)
     return FOLDS.get(getattr(leaf._reductions[name], "__name__", ""))
 
 
 def can_fold(leaf: Any, state: State) -> bool:
-    """Running means and states without a reduction cannot be combined exactly. Constants need not
-    be."""
+    """Returns whether each variable of the state can be combined exactly, or has its default value.
+
+    Running means and variables without a reduction cannot be combined.
+    """
     return all(
         isinstance(value, list) == isinstance(leaf._defaults[name], list)
         and (fold_for(leaf, name) or same(value, leaf._defaults[name]))
@@ -99,7 +103,7 @@ def can_fold(leaf: Any, state: State) -> bool:
 
 
 def folded(leaf: Any, first: State, second: State) -> State:
-    """Extends the lists of `first` in place."""
+    """Returns the combination of two states. It extends the lists of `first` in place."""
     folds = {name: fold for name in first if (fold := fold_for(leaf, name))}
     return {
         **first,
@@ -115,7 +119,7 @@ class Total:
     """All updates of one leaf in this rank's evaluation."""
 
     state: State | None = None
-    # the arguments of those whose state cannot be folded
+    # These are the arguments of the updates whose state cannot be folded.
     updates: list[Any] = field(default_factory=list)
 
     def add(self, leaf: Any, state: State) -> None:
@@ -127,14 +131,14 @@ class Usage:
     """What one evaluation of a microbatch did with the leaves, by their keys."""
 
     readings: dict[str, Any] = field(default_factory=dict)
-    # updated after a reading, so it serves for several values
+    # These leaves were updated after a reading, so the file uses each for several values.
     reused: set[str] = field(default_factory=set)
     returned: set[str] = field(default_factory=set)
-    # earlier readings, whose form is used if compute() fails
+    # If compute() fails, it returns NaN in the form of these earlier readings.
     placeholders: dict[str, Any] | None = None
 
     def shifted(self) -> Usage:
-        """With other readings, which reveal the values that depend on them."""
+        """Returns a copy with other readings, which reveal the values that depend on them."""
 
         def shift(leaf: Any) -> Any:
             if not torch.is_tensor(leaf):
@@ -154,7 +158,7 @@ class Tap:
 
     leaf: Any
     key: str
-    total: Callable[[], Total]  # creates it at the first update
+    total: Callable[[], Total]  # returns the leaf's total, and creates it at the first update
     usage: Usage
 
     def __post_init__(self) -> None:
@@ -164,6 +168,7 @@ class Tap:
         self.in_forward = self.counted = False
 
     def update(self, *args: Any, **kwargs: Any) -> None:
+        """Updates the leaf, and adds the same update to its total."""
         if self.in_forward and self.counted:  # forward() may update twice
             self.own_update(*args, **kwargs)
             return
@@ -209,12 +214,13 @@ class MetricObjects:
         self.search = Search(str(script.path.parent))
         self.roots = {"model": model, "file": script.module}
         self.device = device
-        self.leaves: dict[str, Any] = {}  # those that the file can reach
+        self.leaves: dict[str, Any] = {}  # the leaves that the file can reach, by their paths
         self.totals: dict[str, Total] = {}
         self.received: list[dict[str, Total]] = []  # the totals of the other ranks
 
     def discover(self) -> bool:
-        """Returns whether there are new leaves."""
+        """Searches the file and the model for torchmetrics objects. Returns whether there are new
+        leaves."""
         if not (library := sys.modules.get("torchmetrics")):
             return False
         known = set(map(id, self.leaves.values()))
@@ -226,6 +232,7 @@ class MetricObjects:
         return len(self.leaves) > len(known)
 
     def _prepare(self, metric: Any) -> None:
+        """Gives each member of a collection its own state, and moves a metric to the device."""
         if vars(metric).get("_enable_compute_groups"):
             # A collection shares the state of members that agree after its first update, which
             # differs between ranks.
@@ -257,6 +264,8 @@ class MetricObjects:
     def tapped(
         self, usage: Usage, prefix: str = "", leaves: dict[str, Any] | None = None
     ) -> Iterator[None]:
+        """Inside the block, adds the leaves' updates to their totals, and records their use in
+        `usage`."""
         with contextlib.ExitStack() as stack:
             for key, leaf in (self.leaves if leaves is None else leaves).items():
                 tap = Tap(
@@ -271,7 +280,8 @@ class MetricObjects:
 
     @contextlib.contextmanager
     def frozen(self, usage: Usage) -> Iterator[None]:
-        """Leaves give the readings of `usage`, whatever their input. Reused ones work as usual."""
+        """Inside the block, leaves return the readings of `usage`, whatever their input. Reused
+        leaves work as usual."""
         self.reset()
         with contextlib.ExitStack() as stack:
             for key in (usage.readings.keys() | usage.returned) - usage.reused:
@@ -283,14 +293,16 @@ class MetricObjects:
             yield
 
     def keys_of(self, name: str, metric: nn.Module, own_totals: bool) -> dict[str, Any]:
-        """The leaves of a returned object by the keys of their totals."""
+        """Returns the leaves of an object that metrics() has returned, by the keys of their
+        totals."""
         known = {} if own_totals else {id(leaf): key for key, leaf in self.leaves.items()}
         return {
             known.get(id(leaf), f"{name}:{path}"): leaf for path, leaf in leaves_of(metric).items()
         }
 
     def add(self, name: str, metric: Any, arguments: tuple[Any, ...], usage: Usage) -> None:
-        """For an object that metrics() has returned, alone or with the arguments of an update."""
+        """Accumulates an object that metrics() has returned, alone or with the arguments of an
+        update."""
         reject_history(name, metric)
         leaves = self.keys_of(name, metric, own_totals=bool(arguments))
         if arguments:
@@ -333,13 +345,14 @@ class MetricObjects:
             leaf._update_count = len(totals)
 
     def compute(self, name: str, metric: Any, own_totals: bool) -> Any:
+        """Returns the value of a returned object on the whole split."""
         self.load_totals(self.keys_of(name, metric, own_totals))
         for each in filter(is_metric_object, metric.modules()):
             each._computed = None
         return metric.compute()
 
     def final(self, usage: Usage) -> Usage:
-        """With the readings of the whole split."""
+        """Returns a copy of `usage` with the readings of the whole split."""
         leaves = {key: self.leaves[key] for key in usage.readings.keys() - usage.reused}
         self.load_totals(leaves)
         return Usage(

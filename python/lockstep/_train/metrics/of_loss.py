@@ -26,7 +26,7 @@ class OfLoss:
 
     total: float = 0
     weight: float = 0
-    # each metric with a function that has given it in all microbatches
+    # These pairs of a metric and a key of FUNCTIONS have matched in all microbatches.
     fitting: set[tuple[str, str]] | None = None
 
     def add(self, loss: Loss, sums: Sums, rows: int) -> None:

@@ -27,8 +27,8 @@ from ..._base.patching import replaced
 from .objects import is_metric_object
 
 Columns = dict[str, Any]
-MOST_CALLS = 64  # more are the steps of a decoder, which depend on each other
-MOST_BYTES = 1 << 29  # of the outputs of one microbatch, and of the columns of a split
+MOST_CALLS = 64  # more calls are probably the steps of a decoder, which depend on each other
+MOST_BYTES = 1 << 29  # the limit for one microbatch's outputs, and for a split's columns
 INPUTS = "/inputs/"
 
 
@@ -61,7 +61,8 @@ def has_rows(value: Any, rows: int) -> bool:
 
 
 def is_column(value: Any, rows: int) -> bool:
-    """A batch of two samples may also be a list of two columns."""
+    """Returns whether a value has one row per sample. A list of `rows` columns, such as an input
+    and a target in a batch of two, does not count."""
 
     def holds_columns(item: Any) -> bool:
         return (
@@ -108,8 +109,11 @@ def without_data(value: Any) -> Any:
 
 
 def unusable(leaf: Any) -> Any:
-    """A scalar, such as the loss of a transformers model, becomes NaN, which spares the metrics
-    that do not use it."""
+    """Returns a stand-in without data for a value that is not a column.
+
+    A scalar, such as the loss of a transformers model, becomes NaN. That spares the metrics that do
+    not use it.
+    """
     if isinstance(leaf, torch.Tensor):
         return (
             torch.tensor(math.nan)
@@ -132,8 +136,8 @@ def selected(columns: Columns, rows: list[int]) -> Columns:
 def intercepted(
     model: nn.Module, answer: Callable[[str, Any, Callable[[], Any]], Any]
 ) -> Iterator[None]:
-    """Outermost calls go to answer(name, inputs, run). Layers without parameters, such as losses,
-    just run."""
+    """Routes the outermost calls of the model's modules to answer(name, inputs, run). Layers
+    without parameters, such as losses, run as usual."""
     names = {id(module): name for name, module in model.named_modules()}
     own_call = nn.Module.__call__
 
@@ -174,6 +178,8 @@ class Recording:
         self.complete = True
 
     def recording(self) -> contextlib.AbstractContextManager[None]:
+        """Returns a context in which the calls of the model are added to this recording."""
+
         def answer(name: str, inputs: Any, run: Callable[[], Any]) -> Any:
             number = len(self.calls)
             self.complete &= number < MOST_CALLS
@@ -189,7 +195,7 @@ class Recording:
         return intercepted(self.model, answer)
 
     def columns(self, paths: Collection[str] | None = None) -> Columns:
-        """Those of `paths` that are columns here too. By default, everything that looks like
+        """Returns those of `paths` that are columns here, or by default everything that looks like
         one."""
         found = {}
 
@@ -212,8 +218,8 @@ class Recording:
         self.tree = self.rebuilt(paths, {}, self.rows)
 
     def rebuilt(self, paths: Collection[str], columns: Columns, rows: int) -> Any:
-        """The tree with other columns. Those of `paths` that are not given keep only their
-        shape."""
+        """Returns the tree with other columns. Columns in `paths` that are not given keep only
+        their shape."""
 
         def replace(path: str, value: Any) -> Any:
             if path in columns:
@@ -228,8 +234,12 @@ class Recording:
 
     @contextlib.contextmanager
     def replaying(self, paths: Collection[str], columns: Columns, rows: int) -> Iterator[Any]:
-        """Yields the batch. If `columns` has inputs, the model must get these again, or its outputs
-        would not apply."""
+        """Yields a batch of the given columns, and answers the model's calls with their recorded
+        outputs.
+
+        If `columns` has inputs, the model must get the same ones again, or this raises
+        CannotReplay.
+        """
         tree = self.rebuilt(paths, columns, rows)
         number = 0
 

@@ -21,13 +21,13 @@ NO_REPLAY = "metrics() cannot run on the recorded outputs of the model"
 class Verdict:
     """What is known of the metrics. It is the same on all ranks, and travels as JSON."""
 
-    calls: list[str] = field(default_factory=list)  # of the model, by metrics()
-    paths: list[str] = field(default_factory=list)  # of all columns of the batch and the outputs
-    needed: list[str] = field(default_factory=list)  # those whose values metrics() reads
+    calls: list[str] = field(default_factory=list)  # the modules that metrics() calls
+    paths: list[str] = field(default_factory=list)  # all columns of the batch and the outputs
+    needed: list[str] = field(default_factory=list)  # the columns that metrics() reads
     replayable: list[str] = field(default_factory=list)  # metrics that a replay reproduces
-    # metrics that have looked like means so far
+    # These metrics have looked like means so far.
     unconfirmed: list[str] = field(default_factory=list)
-    whole: list[str] = field(default_factory=list)  # metrics that are no means
+    whole: list[str] = field(default_factory=list)  # metrics that are not means
     obstacle: str = ""  # why columns cannot be kept
 
 
@@ -40,11 +40,11 @@ class Share:
     sums: Sums = field(default_factory=dict)
     first_sums: Sums = field(default_factory=dict)
     varied: set[str] = field(default_factory=set)  # means that differ between microbatches
-    # of each function, per microbatch
+    # These are the arguments of each returned function, per microbatch.
     arguments: dict[str, list[list[Any]]] = field(default_factory=dict)
     per_batch: dict[str, list[PerBatch]] = field(default_factory=dict)
     totals: dict[str, Total] = field(default_factory=dict)
-    # per microbatch, with the number of rows
+    # Each entry has the number of rows of a microbatch, and its columns.
     columns: list[tuple[int, Columns]] = field(default_factory=list)
     of_loss: OfLoss = field(default_factory=OfLoss)
     kept_bytes: int = 0
@@ -72,7 +72,7 @@ class Share:
         self.obstacle = self.obstacle or other.obstacle
 
     def keep_columns(self, recording: Recording, verdict: Verdict) -> None:
-        """Moves those that metrics() needs out of the recording."""
+        """Moves the columns that metrics() needs from the recording to this share."""
         columns = recording.columns(verdict.needed)
         self.kept_bytes += bytes_in(columns)
         if (

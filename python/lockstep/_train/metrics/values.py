@@ -16,7 +16,7 @@ from ..objective import scalar
 from .objects import Usage, is_metric_object
 
 Sums = dict[str, tuple[float, float]]  # a sum and a count per metric
-# of one array; a larger one is a curve or a matrix, which does not belong in a log
+# An array with more numbers is a curve or a matrix, which does not belong in a log.
 MOST_NUMBERS = 1000
 FORMS = (
     "return {name: mean}, {name: (sum, count)}, {name: (function, tensor, ...)} or torchmetrics "
@@ -35,7 +35,7 @@ def add_sums(total: Sums, sums: Sums) -> None:
 
 
 def reproduced(sums: Sums, *replays: Sums) -> list[str]:
-    """The metrics that have the same value in all replays."""
+    """Returns the metrics that have the same value in all replays."""
 
     def is_same(first: float, second: float) -> bool:
         return math.isclose(first, second, rel_tol=1e-5, abs_tol=1e-7) or (
@@ -50,19 +50,21 @@ def reproduced(sums: Sums, *replays: Sums) -> list[str]:
 
 
 def joined(name: str, key: Any) -> str:
-    """{"map": {"map": 1, "map_50": 2}} gives "map" and "map/map_50"."""
+    """Returns the name of a nested value. {"map": {"map": 1, "map_50": 2}} gives "map" and
+    "map/map_50"."""
     return f"{name}/{key}" if name and key != name else str(key)
 
 
 class PerBatch(NamedTuple):
-    """A value that is reduced over the batches as it is, as by Lightning's log()."""
+    """One batch's value of a metric that is reduced over batches, as by Lightning's log()."""
 
     value: float
     reduction: str  # mean, sum, max or min
-    weight: float | None  # in a mean; None: the number of samples
+    weight: float | None  # the batch's weight in a mean; None: its number of samples
 
 
 def reduced(values: list[PerBatch]) -> float:
+    """Combines the values of all batches with their reduction. A mean is weighted."""
     numbers = [each.value for each in values]
     if (reduction := values[0].reduction) != "mean":
         return float(getattr(torch.tensor(numbers, dtype=torch.float64), reduction)())
@@ -83,10 +85,10 @@ class Returned:
     """The result of one call of metrics()."""
 
     sums: Sums = field(default_factory=dict)
-    # each followed by its arguments
+    # In `functions` and `objects`, each tuple has the callable and then its arguments.
     functions: dict[str, tuple[Any, ...]] = field(default_factory=dict)
-    objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # likewise
-    # arrays that a torchmetrics object has computed
+    objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)
+    # These values, often arrays, are results of a torchmetrics object.
     readings: dict[str, Any] = field(default_factory=dict)
     per_batch: dict[str, PerBatch] = field(default_factory=dict)
 
@@ -106,6 +108,8 @@ class Returned:
         return returned
 
     def _add(self, name: str, value: Any, samples: int, readings: set[int]) -> None:
+        """Sorts one returned value into its field. `readings` has the id() of each tensor that a
+        torchmetrics object has computed."""
         what = f"the metric '{name}'"
         is_sequence = isinstance(value, (tuple, list)) and len(value) > 0
         if is_metric_object(value):
@@ -126,8 +130,10 @@ class Returned:
 
 
 def numbers_in(name: str, value: Any) -> Iterator[tuple[str, float]]:
-    """Entries of dicts and arrays get their key or index after a slash. Text and long arrays are
-    left out."""
+    """Yields the numbers in a value with their names, and leaves out text and long arrays.
+
+    An entry of a dict or an array gets its key or index after a slash.
+    """
     if isinstance(value, numbers.Real) or math.prod(getattr(value, "shape", (0,))) == 1:
         yield name, scalar(value, f"the metric '{name}'")
     elif isinstance(value, Mapping) or hasattr(value, "_asdict"):
@@ -149,8 +155,10 @@ def named_numbers(name: str, value: Any) -> dict[str, float]:
 
 
 def kept(arguments: tuple[Any, ...]) -> list[Any]:
-    """A copy on the host. 16-bit tensors become float32, since NumPy has no bfloat16 and their sums
-    are inexact."""
+    """Returns a copy of the arguments on the host.
+
+    16-bit tensors become float32, because NumPy has no bfloat16 and their sums are inexact.
+    """
 
     def convert(leaf: Any) -> Any:
         if type(leaf).__module__ == "numpy":
@@ -211,7 +219,7 @@ def joined_arguments(name: str, microbatches: list[list[Any]]) -> list[Any]:
 
 
 def call_function(function: Any, arguments: list[Any], device: torch.device) -> Any:
-    """The tensors are on the CPU, unless the function combines them with tensors on the GPU."""
+    """Calls a metric's function with CPU tensors, and again on `device` if it needs them there."""
     try:
         return function(*arguments)
     except RuntimeError as error:

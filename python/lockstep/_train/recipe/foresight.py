@@ -35,9 +35,9 @@ class Foresight(NamedTuple):
     """What the code may do after step 0."""
 
     freezes: bool = False  # it sets requires_grad of parameters
-    unfreezes: bool = False  # to something other than False
+    unfreezes: bool = False  # it may set requires_grad to something other than False
     skips: bool = False  # the loss returns None
-    # a hook or an optimizer may change the module, as to average its weights
+    # A hook or an optimizer may change the module, for example to average its weights.
     acts_between_passes: bool = False
 
 
@@ -62,7 +62,7 @@ def functions_in(node: ast.AST) -> list[ast.FunctionDef]:
 def step_functions(
     functions: list[ast.FunctionDef], methods: list[ast.FunctionDef]
 ) -> list[ast.FunctionDef]:
-    """Those that a step may call. A call is matched by name alone."""
+    """Returns the functions that a training step may call. Calls are matched by name alone."""
     by_name = collections.defaultdict(list)
     for each in functions:
         by_name[each.name].append(each)
@@ -79,8 +79,8 @@ def step_functions(
 
 
 def flags_set_in(function: ast.FunctionDef) -> Iterator[bool]:
-    """For each change of a parameter's requires_grad, whether it may be to True. Inputs do not
-    count."""
+    """Yields, for each change of a parameter's requires_grad, whether the new value may be True.
+    Changes of inputs do not count."""
     iterates = any(map(ITERATORS.fullmatch, names_in(function)))
     for node in ast.walk(function):
         if isinstance(node, ast.Assign):
@@ -138,9 +138,10 @@ def methods_among(nodes: list[ast.AST]) -> list[ast.FunctionDef]:
 
 @functools.lru_cache(1)
 def foresee(script: Script) -> Foresight:
+    """Parses the file and its local modules, and returns what they may do after step 0."""
     tree = ast.parse(script.source)
     for module in script.local_modules()[1:]:
-        with swallowed():  # it may have no source
+        with swallowed():  # the module may have no source
             tree.body += ast.parse(inspect.getsource(module)).body
     nodes = list(ast.walk(tree))
     functions = [each for each in nodes if isinstance(each, ast.FunctionDef)]

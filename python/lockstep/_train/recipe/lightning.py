@@ -24,8 +24,8 @@ from .script import Script
 from .trials import Trials
 from .unused_hooks import names_used_in
 
-# Lightning's own callbacks that change neither the weights nor the metrics, and whose work Lockstep
-# does itself.
+# These callbacks of Lightning change neither the weights nor the metrics, and Lockstep does their
+# work itself.
 REPORTING_CALLBACKS = (
     "Checkpoint",
     "ProgressBar",
@@ -36,7 +36,8 @@ REPORTING_CALLBACKS = (
 
 
 def adopt(script: Script, module: nn.Module) -> None:
-    """Adds loss(), metrics() and optimizer() to the user's file, and fills script.hooks."""
+    """If the module is a LightningModule, adds loss(), metrics() and optimizer() to the user's
+    file, fills script.hooks, and calls the setup hooks."""
     model: Any = original_module(module)
     hooks = script.hooks = known.Hooks()
     if overrides(model, "training_step") or overrides(model, "configure_optimizers"):
@@ -54,10 +55,12 @@ def adopt(script: Script, module: nn.Module) -> None:
 
 
 def _stands_for(script: Script, name: str) -> bool:
+    """Returns whether the file's function `name` is a wrapper of a LightningModule's method."""
     return hasattr(getattr(script.module, name, None), "stands_for")
 
 
 def _define_functions(script: Script, adapter: Adapter) -> None:
+    """Adds wrappers of the module's methods to the file, for each function that the file lacks."""
     model, trainer = adapter.model, adapter.trainer
 
     def loss(_: nn.Module, batch: Any) -> Any:
@@ -93,7 +96,10 @@ def _define_functions(script: Script, adapter: Adapter) -> None:
 
 
 def _callbacks(script: Script, model: Any) -> list[Any]:
-    """Those of configure_callbacks() whose hooks are treated like the module's."""
+    """Returns the user's own callbacks from configure_callbacks(), whose hooks Lockstep calls.
+
+    Lightning's reporting callbacks are skipped with a note, and its other callbacks are rejected.
+    """
     if not (script.hooks.closed and overrides(model, "configure_callbacks")):
         return []
     with script.setting_up():
@@ -155,8 +161,10 @@ def _register_overrides(script: Script, model: Any, called: set[str], ignored: s
 
 
 def _set_up(script: Script, model: Any) -> None:
-    """Collective in training. A module that is its own data module has been prepared with the
-    data."""
+    """Calls prepare_data() once per node, and then the other setup hooks. Collective in training.
+
+    A module that is its own data module has already been prepared and set up with the data.
+    """
     hooks = script.hooks
     if script.datamodule is model:
         for name in "prepare_data", "setup":

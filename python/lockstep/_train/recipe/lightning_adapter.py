@@ -28,7 +28,7 @@ from .script import Script
 
 
 class Adapter:
-    """loss() and validate() replace the functions of a model file."""
+    """Wraps a LightningModule. Its loss() and validate() replace the functions of a model file."""
 
     def __init__(self, script: Script, model: Any) -> None:
         self.script, self.model, self.hooks = script, model, script.hooks
@@ -38,9 +38,9 @@ class Adapter:
         self.validating = False  # evaluation also calls training_step(), for the loss
         steps = [name for name in ("training_step", "validation_step") if overrides(model, name)]
         self.reading_index = {name for name in steps if reads_argument(getattr(model, name), 1)}
-        # the outputs and the batch of the last training pass
+        # These are the outputs and the batch of the last training pass, for on_train_batch_end().
         self.last: tuple[Any, Any] = None, None
-        # the hyperparameters at the start of this step
+        # These are a step, and the hyperparameters that the parameter groups had at its start.
         self.groups: tuple[int, list[dict[str, Any]]] = -1, []
         self.reports = False  # whether a hook of validation needs the results of the whole split
         self.report_batch: Any = None
@@ -64,8 +64,8 @@ class Adapter:
         batch_size: int | None = None,
         **_: Any,
     ) -> None:
-        """Has Lightning's signature. Only the results of a validation epoch are reported; a
-        scheduler may see the others."""
+        """Replaces LightningModule.log(). Only the values of a validation epoch are reported, but a
+        scheduler or a hook may read those of training."""
         if self.model.training:
             if getattr(reduce_fx, "__name__", reduce_fx) == "mean":
                 self.script.logged.log(name, value, on_step, on_epoch)
@@ -86,8 +86,11 @@ class Adapter:
             self.script.logged.log_in_validation(names)
 
     def _of_batch(self, name: str, value: Any, reduce_fx: Any, batch_size: int | None) -> Any:
-        """If nothing defines the batches, a mean is left to metrics/mean_check.py, as in any other
-        file."""
+        """Wraps a value of validation_step() so that it is reduced over batches as in Lightning.
+
+        If nothing defines the batches, a mean is returned as it is, and metrics/mean_check.py tests
+        it like the metrics of any other file.
+        """
         reduction = str(getattr(reduce_fx, "__name__", reduce_fx)).lower().replace("avg", "mean")
         if reduction not in ("mean", "sum", "max", "min"):
             raise LockstepError(
@@ -109,6 +112,7 @@ class Adapter:
     def clip_gradients(
         self, optimizer: Any, gradient_clip_val: Any = None, gradient_clip_algorithm: Any = None
     ) -> None:
+        """Replaces LightningModule.clip_gradients()."""
         algorithm = str(getattr(gradient_clip_algorithm, "value", gradient_clip_algorithm))
         by_value = algorithm.lower() == "value"
         if gradient_clip_val and gradient_clip_val > 0:
@@ -119,19 +123,26 @@ class Adapter:
     def all_gather(
         self, data: torch.Tensor, group: Any = None, sync_grads: bool = False
     ) -> torch.Tensor:
+        """Replaces LightningModule.all_gather(). As in Lightning, a single rank gets no extra
+        axis."""
         gathered = gather_with_gradient(data[None] if sync_grads else data[None].detach(), job())
         return gathered if size() > 1 else gathered[0]
 
     def batch_index(self, needed: bool) -> int:
-        """Of a training step. Unless it is needed, a stream without a length is not counted."""
+        """Returns the batch_idx of the current training step.
+
+        A stream without a length is counted only if the exact index is `needed`.
+        """
         task = self.script.task
         return task.step % ((task.steps_per_epoch if needed else task.epoch_steps) or 1)
 
     def step(self, name: str, *arguments: Any) -> Any:
+        """Calls the module's method `name` with as many of the arguments as it accepts."""
         return call_with_leading(getattr(self.model, name), *arguments)
 
     def transferred(self, batch: Any) -> Any:
-        """The batch is on the device already."""
+        """Returns the batch after Lightning's transfer hooks. It is already on the device before
+        them."""
         index = 0 if self.model.training else self.script.task.evaluation_set
         for name in filter(self.hooks.has, TRANSFER):
             takes_device = name == "transfer_batch_to_device"
@@ -141,7 +152,8 @@ class Adapter:
         return batch
 
     def keeping_lists(self) -> contextlib.ExitStack[Any]:
-        """Restores the lists in which the steps collect their outputs for a hook."""
+        """Returns a context that restores the module's list attributes, in which its steps collect
+        their outputs for a hook."""
         stack = contextlib.ExitStack()
         for each in vars(self.model).values():
             if type(each) is list:
@@ -149,8 +161,11 @@ class Adapter:
         return stack
 
     def loss(self, batch: Any) -> Any:
-        """Validation batches may have another structure, such as one view per image instead of
-        two."""
+        """Returns the loss of training_step(), also in evaluation.
+
+        That may fail on a validation batch, for example with one view per image instead of two. The
+        result is then the loss that validation_step() logs.
+        """
         if self.model.training:
             return self._train(self.transferred(batch))
         own = cloned(batch) if self.hooks.has(*TRANSFER) else batch
@@ -167,6 +182,8 @@ class Adapter:
             return torch.as_tensor(first.value if isinstance(first, PerBatch) else first)
 
     def _train(self, batch: Any) -> Any:
+        """Calls training_step() with its hooks, and returns the loss, or None for a skipped
+        batch."""
         hooks = self.hooks
         if hooks.has("on_train_batch_start"):
             self._start_batch(batch)
@@ -182,8 +199,11 @@ class Adapter:
         return loss
 
     def _start_batch(self, batch: Any) -> None:
-        """Every microbatch starts from the hyperparameters of the step's beginning, as it does from
-        its buffers."""
+        """Calls on_train_batch_start() for one microbatch.
+
+        It first restores the hyperparameters of the step's beginning, so that a hook that changes
+        them has its effect once per step.
+        """
         groups = [group for each in self.trainer.optimizers for group in each.param_groups]
         if self.groups[0] != self.script.task.step or self.hooks.rehearsing:
             step = -1 if self.hooks.rehearsing else self.script.task.step
@@ -196,19 +216,23 @@ class Adapter:
             )
 
     def step_loss(self) -> torch.Tensor | None:
-        """Of the global batch, if the ranks step together."""
+        """Returns the loss of the current step. It covers the global batch if the ranks step
+        together."""
         value = self.script.logged.current(LOSS)
         return None if value is None else torch.as_tensor(value)
 
     def last_pass(self) -> tuple[Any, Any]:
-        """The first two arguments of on_train_batch_end()."""
+        """Returns and forgets the first two arguments of on_train_batch_end(): outputs and
+        batch."""
         (outputs, batch), self.last = self.last, (None, None)
         others = outputs if isinstance(outputs, Mapping) else {}
         return {} if outputs is None else {**others, "loss": self.step_loss()}, batch
 
     def validate(self, batch: Any) -> dict[str, Any]:
-        """Treats the batch as a whole validation epoch. metrics/evaluation.py finds out which
-        values are means."""
+        """Runs one batch as a whole validation epoch, and returns the logged values.
+
+        metrics/evaluation.py finds out which of them are means.
+        """
         may_report = self.hooks.has("on_validation_epoch_end", "on_validation_end")
         if may_report and self.report_batch is None:
             self.report_batch = cloned(batch)
@@ -220,6 +244,8 @@ class Adapter:
             self._validate_safely(cloned(self.report_batch), reporting=True)
 
     def _validate_safely(self, batch: Any, reporting: bool) -> dict[str, Any]:
+        """Like _validate(), but returns the logged values and restores the module's lists after an
+        error."""
         self.validating = True
         try:
             with self.keeping_lists() as on_error:  # the hook that clears them may not have run
@@ -230,6 +256,11 @@ class Adapter:
             self.validating = self.in_validation_step = False
 
     def _validate(self, batch: Any, reporting: bool) -> None:
+        """Calls the hooks of a validation epoch and validation_step() for one batch.
+
+        With `reporting`, the batch is a repetition after the evaluation. Each hook may print either
+        then or during the evaluation, but not both.
+        """
         hooks, task = self.hooks, self.script.task
         self.logged = {}
         with contextlib.nullcontext() if reporting else hooks.silenced():
@@ -251,12 +282,16 @@ class Adapter:
             self.in_validation_step = False
         if hooks.has("on_validation_epoch_end"):
             self._end_validation_epoch(reporting)
-        if reporting or hooks.has("on_validation_start"):  # which it may undo
+        if reporting or hooks.has("on_validation_start"):  # the end may undo the start
             with contextlib.nullcontext() if reporting else hooks.silenced():
                 hooks.call("on_validation_end")
 
     def _end_validation_epoch(self, reporting: bool) -> None:
-        """If the hook reads callback_metrics, what it prints is right only after the evaluation."""
+        """Calls on_validation_epoch_end(), and passes on what it prints at the right time.
+
+        If the hook reads callback_metrics, its output is right only after the evaluation
+        (`reporting`).
+        """
         read_before = self.trainer.read_metrics
         self.trainer.set(read_metrics=False)
         with contextlib.redirect_stdout(io.StringIO()) as printed:
@@ -267,8 +302,12 @@ class Adapter:
         self.trainer.set(read_metrics=read_before or self.trainer.read_metrics)
 
     def _call_epoch_hook(self, name: str) -> None:
-        """A torchmetrics object that only such a hook updates is meant to span epochs, as the best
-        accuracy so far."""
+        """Calls a hook of the validation epoch, and warns if only that hook updates a torchmetrics
+        object.
+
+        Such an object is meant to span epochs, as for the best accuracy so far, but Lockstep resets
+        it.
+        """
         if not self.hooks.has(name):
             return
         objects = {
@@ -289,4 +328,5 @@ class Adapter:
 
 
 def loss_of(outputs: Any) -> Any:
+    """Returns the loss in the result of a step, which is a tensor, a dict or None."""
     return outputs.get("loss") if isinstance(outputs, Mapping) else outputs

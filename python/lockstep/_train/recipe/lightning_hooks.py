@@ -22,7 +22,7 @@ from ..._base.swallowed import swallowed
 
 PACKAGES = ("lightning", "pytorch_lightning", "lightning_fabric")
 
-# By the place from which they are called. docs/reference/lightning.md lists them.
+# The hooks are grouped by where Lockstep calls them. docs/reference/lightning.md lists them.
 SET_UP = ("prepare_data", "setup", "configure_sharded_model", "configure_model")
 START = ("on_fit_start", "on_train_start")
 TRANSFER = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
@@ -45,12 +45,12 @@ VALIDATION = (
     "on_validation_epoch_end",
     "on_validation_end",
 )
-# only a torch.optim optimizer has a place for these
+# These hooks are called only with a torch.optim optimizer, not with Lockstep's own.
 WITH_OPTIMIZER = (*UPDATE, "lr_scheduler_step")
 CALLED = (*SET_UP, *START, *TRANSFER, *PASS, *WITH_OPTIMIZER, *EPOCH, *END, *VALIDATION)
 CHECKPOINTING = ("on_save_checkpoint", "on_load_checkpoint", "state_dict", "load_state_dict")
-# A run that was started with release 0.5 or earlier continues with these, so that its checkpoints
-# still fit.
+# A run of release 0.5 or earlier continues with only these hooks, so that its checkpoints still
+# fit.
 CALLED_EARLIER = (
     "setup",
     "configure_model",
@@ -59,8 +59,8 @@ CALLED_EARLIER = (
     "on_validation_epoch_start",
     "on_validation_epoch_end",
 )
-# Hooks that Trainer.fit() does not call, the parts of the recipe, and methods that only the user's
-# code calls.
+# These methods are not treated as hooks: those that Trainer.fit() does not call, the steps and
+# other parts of the recipe, and those that only the user's code calls.
 OTHER_METHODS = re.compile(
     r"_.*|(.*_)?(test|predict)_.*|on_exception|(training|validation)_step"
     r"|configure_(optimizers|callbacks)|(train|val)_dataloader|log|log_dict|print|all_gather"
@@ -70,23 +70,26 @@ OTHER_METHODS = re.compile(
 
 
 def is_lightnings(kind: type) -> bool:
+    """Returns whether one of Lightning's packages defines the class."""
     return kind.__module__.partition(".")[0] in PACKAGES
 
 
 def class_overrides(kind: type, name: str) -> bool:
-    """Whether the user's classes define the method, rather than Lightning's or PyTorch's."""
+    """Returns whether one of the user's classes defines the method, and not Lightning or
+    PyTorch."""
     owner = next((each for each in kind.__mro__ if name in vars(each)), nn.Module)
     library = is_lightnings(owner) or owner.__module__.partition(".")[0] == "torch"
     return not library and callable(getattr(kind, name))
 
 
 def overrides(owner: object, name: str) -> bool:
+    """Returns whether the user has defined this method, in the object's class or on the object."""
     assigned = getattr(owner, "__dict__", {}).get(name)
     return class_overrides(type(owner), name) or inspect.isroutine(assigned)
 
 
 def overridden_hooks(owner: object) -> list[str]:
-    """Of a module, a data module or a callback."""
+    """Returns the names of the hooks that a module, a data module or a callback overrides."""
     classes = filter(is_lightnings, type(owner).__mro__)
     methods = {
         name for each in classes for name, value in vars(each).items() if inspect.isfunction(value)
@@ -98,7 +101,7 @@ def overridden_hooks(owner: object) -> list[str]:
 
 
 def syntax_of(method: Any) -> list[ast.AST] | None:
-    """All nodes of a method's definition, or None if it has no source."""
+    """Returns all syntax nodes of a method's definition, or None if it has no source."""
     with swallowed():
         source = inspect.getsource(getattr(method, "func", method))
         # Dedenting would fail for a string with less indentation than the method.
@@ -109,9 +112,9 @@ def syntax_of(method: Any) -> list[ast.AST] | None:
 
 
 def reads_argument(method: Any, position: int) -> bool:
-    """True if in doubt. The answer may only save work."""
+    """Returns whether a method may use its argument at `position`. In doubt, it returns True."""
     if hasattr(method, "__wrapped__"):
-        # the signature and the source would be those without the decorator
+        # inspect would show the function without its decorator, which may use the argument.
         return True
     parameters = list(inspect.signature(method).parameters.values())
     variadic = [each for each in parameters[:position] if each.kind is each.VAR_POSITIONAL]
@@ -130,19 +133,24 @@ class Hooks:
 
     def __init__(self) -> None:
         self.adapter: Any = None
-        self.called: dict[str, list[Callable[..., Any]]] = {}  # the module's method is the last
-        self.uncalled: list[tuple[Any, str]] = []  # with the objects that define them
-        # whether what is not supported is rejected; an older run only gets a warning
+        # Each list has the callbacks' methods, and then the module's.
+        self.called: dict[str, list[Callable[..., Any]]] = {}
+        self.uncalled: list[tuple[Any, str]] = []  # unsupported hooks, as (owner, name)
+        # If this is True, unsupported hooks are errors. A run of an earlier release only gets a
+        # warning.
         self.closed = False
-        self.rehearsing = False  # the calls are no part of the run, so what they print is discarded
+        # True for calls that are not part of the run; their output is discarded.
+        self.rehearsing = False
         self.guard: Callable[[str], contextlib.AbstractContextManager[None]] = lambda _: (
             contextlib.nullcontext()
         )
 
     def has(self, *names: str) -> bool:
+        """Returns whether any of these hooks is overridden and will be called."""
         return any(name in self.called for name in names)
 
     def call(self, name: str, *arguments: Any, **options: Any) -> Any:
+        """Calls the hook of each callback and of the module, and returns the last result."""
         result = None
         if name in self.called:
             with self.guard(name), self.silenced() if self.rehearsing else contextlib.nullcontext():
@@ -152,6 +160,8 @@ class Hooks:
 
     @contextlib.contextmanager
     def silenced(self) -> Iterator[None]:
+        """Marks the hook calls inside the block as not part of the run, and discards their
+        output."""
         before, self.rehearsing = self.rehearsing, True
         try:
             with contextlib.redirect_stdout(io.StringIO()):
@@ -160,4 +170,6 @@ class Hooks:
             self.rehearsing = before
 
     def rejection(self, problem: str) -> LockstepError:
+        """Returns an error whose hint is a script that trains the module with Lightning's
+        Trainer."""
         return LockstepError(problem, self.adapter.trainer.remedy())

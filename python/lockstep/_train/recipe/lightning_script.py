@@ -13,10 +13,11 @@ from .lightning_hooks import is_lightnings
 from .script import Script
 
 KEEP_TRAINER = "keep Lightning's Trainer and use `lockstep run`"
-CHECKPOINTS = "fit-checkpoints"  # a common name could hold those of another run
+CHECKPOINTS = "fit-checkpoints"  # a common name could already hold another run's checkpoints
 
 
 def _source_of(value: Any) -> str:
+    """Returns Python source for a value, with dicts whose keys are readable as attributes."""
     if isinstance(value, dict):
         items = ", ".join(f"{key!r}: {_source_of(each)}" for key, each in value.items())
         return "AttributeDict({" + items + "})"
@@ -24,12 +25,13 @@ def _source_of(value: Any) -> str:
 
 
 def _call(script: Script, name: str, *arguments: str) -> str:
+    """Returns the source of a call of the file's function, with `task` if the function takes it."""
     task = ["task"] if script.takes_task(name, len(arguments)) else []
     return f"net.{name}({', '.join([*arguments, *task])})"
 
 
 def _data(script: Script, model: Any) -> list[str]:
-    """The arguments of fit() that follow the model."""
+    """Returns the source of the arguments of Trainer.fit() that follow the model."""
     given = getattr(script.module, "datamodule", None)
     if script.datamodule is not None and given is None and type(script.datamodule) is type(model):
         return []
@@ -51,7 +53,7 @@ def _data(script: Script, model: Any) -> list[str]:
 
 
 def _saver(package: str) -> str:
-    """Since release 2.5.3, Lightning can save when it is stopped."""
+    """Returns the source of a ModelCheckpoint. From Lightning 2.5.3 on, it also saves at a stop."""
     name = "lightning.pytorch.callbacks" if package == "lightning" else f"{package}.callbacks"
     kind = getattr(sys.modules.get(name), "ModelCheckpoint", None)
     at_stop = kind is None or "save_on_exception" in inspect.signature(kind).parameters
@@ -60,7 +62,8 @@ def _saver(package: str) -> str:
 
 
 def run_with_trainer(script: Script, model: Any) -> str:
-    """The hint of an error."""
+    """Returns the hint for an unsupported feature: a complete script, and the command that starts
+    it."""
     classes = filter(is_lightnings, type(model).__mro__)
     package = next((each.__module__.partition(".")[0] for each in classes), "lightning")
     task, data = script.task, _data(script, model)

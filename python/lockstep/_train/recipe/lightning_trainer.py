@@ -55,8 +55,8 @@ class Placeholder(dict[str, Any]):
 
 
 class CallbackMetrics(dict[str, torch.Tensor]):
-    """A value that does not exist yet is NaN, because by default Lockstep evaluates only at the end
-    of a run."""
+    """Replaces trainer.callback_metrics. A value that does not exist yet is NaN, because by default
+    Lockstep evaluates only at the end of a run."""
 
     def __init__(self, trainer: Trainer) -> None:
         super().__init__(
@@ -84,7 +84,8 @@ class CallbackMetrics(dict[str, torch.Tensor]):
 
 
 class LoaderView:
-    """The parts of a DataLoader whose changes Lockstep can follow."""
+    """Replaces trainer.train_dataloader. It offers only the parts whose changes Lockstep can
+    follow."""
 
     def __init__(self, trainer: Trainer, loader: Any) -> None:
         vars(self).update(
@@ -101,7 +102,7 @@ class LoaderView:
 
 
 class Trainer:
-    """docs/reference/lightning.md lists its attributes."""
+    """Replaces Lightning's Trainer. docs/reference/lightning.md lists its attributes."""
 
     logger = checkpoint_callback = Ignored()
     progress_bar_callback = gradient_clip_val = gradient_clip_algorithm = None
@@ -110,17 +111,19 @@ class Trainer:
     accumulate_grad_batches = 1  # a step of Lockstep is always an optimizer step
     limit_train_batches = limit_val_batches = 1.0
 
-    # Lockstep's own, which it sets with set().
+    # The following attributes are Lockstep's own. It assigns them with set().
     script: Script
     model: nn.Module
     placeholder: Placeholder
     optimizers: list[Any]
     lr_scheduler_configs: list[Any]
     callbacks: list[Any]
-    progress: SimpleNamespace | None = None  # replaces the task's, in a hook that follows the step
+    # This replaces the task's step and epoch inside a hook that follows the step.
+    progress: SimpleNamespace | None = None
     one_device = False
     read_metrics = False
-    stand_in: float | None = None  # for every logged value, to test whether a result depends on one
+    # If this is set, it replaces every logged value, to test whether a result depends on one.
+    stand_in: float | None = None
 
     def __init__(self, script: Script, model: nn.Module) -> None:
         early = Placeholder()
@@ -134,6 +137,8 @@ class Trainer:
         self.set(placeholder=early, optimizers=[early], lr_scheduler_configs=[early])
 
     def set(self, **values: Any) -> None:
+        """Assigns attributes for Lockstep. Ordinary assignments, which the module makes, are
+        rejected."""
         vars(self).update(values)
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -148,7 +153,10 @@ class Trainer:
 
     @contextlib.contextmanager
     def after(self, steps: int, epoch_ended: bool = False) -> Iterator[None]:
-        """Lightning counts a step before the hooks that follow it, and an epoch after them."""
+        """Inside the block, global_step and current_epoch are those of a hook after `steps` steps.
+
+        Lightning counts a step before the hooks that follow it, but an epoch only after them.
+        """
         epoch = max(steps - 1, 0) // (self.script.task.steps_per_epoch or 1)
         if epoch_ended:
             epoch += 1
@@ -159,8 +167,10 @@ class Trainer:
             self.set(progress=None)
 
     def lending(self, owner: Any) -> contextlib.AbstractContextManager[None]:
-        """A data module has no trainer while it creates its loaders, because they are those of one
-        process."""
+        """Returns a context in which a data module has this trainer.
+
+        It has none while it creates its loaders, because they must be those of a single process.
+        """
         return (
             contextlib.nullcontext()
             if isinstance(owner, nn.Module)
@@ -168,8 +178,8 @@ class Trainer:
         )
 
     def signature(self) -> str:
-        """Changes with the hyperparameters of the optimizers, and with the progress of the
-        schedulers."""
+        """Returns a text that changes with the optimizers' hyperparameters and the schedulers'
+        progress."""
         groups = [group for each in self.optimizers for group in each.param_groups]
         values = [{**group, "params": len(group["params"])} for group in groups]
         epochs = [getattr(each.scheduler, "last_epoch", 0) for each in self.lr_scheduler_configs]
@@ -187,6 +197,7 @@ class Trainer:
             )
 
     def _devices(self) -> int:
+        """Returns num_devices: the number of ranks, or 1 while `one_device` is set."""
         if self.one_device and size() > 1:
             note(
                 "configure_optimizers() sees one device, because each batch of train_dataloader() "
@@ -195,6 +206,7 @@ class Trainer:
         return 1 if self.one_device else size()
 
     def _metrics(self) -> CallbackMetrics:
+        """Returns callback_metrics, and records that the module has read them."""
         self.set(read_metrics=True)
         return CallbackMetrics(self)
 
@@ -206,7 +218,7 @@ class Trainer:
         task = self.script.task
         if self.progress or self.model.training:
             return int((self.progress or task).epoch)
-        # validation belongs to the step before it
+        # Validation belongs to the epoch of the step before it.
         return max(task.step - 1, 0) // (task.steps_per_epoch or 1)
 
     def __getattr__(self, name: str) -> Any:

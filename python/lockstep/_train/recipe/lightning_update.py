@@ -16,6 +16,7 @@ from .lightning_hooks import Hooks
 
 
 def call_gradient_hooks(hooks: Hooks, optimizer: Any, after_backward: bool = True) -> None:
+    """Calls the hooks that see the gradients before the optimizer's step, in Lightning's order."""
     if after_backward:
         hooks.call("on_after_backward")
     hooks.call("on_before_optimizer_step", optimizer)
@@ -28,7 +29,8 @@ def call_gradient_hooks(hooks: Hooks, optimizer: Any, after_backward: bool = Tru
 
 
 class Update:
-    """Also replaces the optimizer that optimizer_step() receives."""
+    """Runs one optimizer step with its hooks. It is also the optimizer that optimizer_step()
+    receives."""
 
     def __init__(self, hooks: Hooks, attach: Callable[[], bool], step: Callable[[], None]) -> None:
         """`attach` gives the parameters their gradients, and returns whether there are any."""
@@ -42,6 +44,7 @@ class Update:
         return getattr(self.optimizer, name)
 
     def run(self) -> None:
+        """Calls optimizer_step(), or steps directly, and then the hooks that follow the step."""
         hooks, task = self.hooks, self.adapter.script.task
         place = task.epoch, self.adapter.batch_index(needed=True)
         with self._before_gradients:
@@ -62,6 +65,8 @@ class Update:
                 raise hooks.rejection("optimizer_zero_grad() does not set all gradients to None")
 
     def _closure(self) -> torch.Tensor | None:
+        """Stands in for Lightning's forward and backward pass: attaches the gradients, which are
+        already computed, and returns the loss."""
         if self._has_gradients is not None:
             raise self.hooks.rejection("optimizer_step() calls its closure more than once")
         self.hooks.call("on_before_zero_grad", self.optimizer)
@@ -72,6 +77,7 @@ class Update:
         return self.adapter.step_loss()  # type: ignore[no-any-return]
 
     def step(self, closure: Callable[[], Any] | None = None) -> Any:
+        """Calls the closure and the gradient hooks, and steps unless the batch was skipped."""
         loss = closure() if closure else None
         call_gradient_hooks(self.hooks, self.optimizer, after_backward=False)
         if self._has_gradients:

@@ -12,7 +12,7 @@ import torch
 from ..._base import collectives
 
 EPOCH, STEP, VALIDATION = "epoch", "step", "validation"
-LOSS = ":loss"  # the name of what training_step() returns
+LOSS = ":loss"  # the loss that training_step() returns is logged under this name
 
 
 class Logged:
@@ -20,20 +20,25 @@ class Logged:
     device."""
 
     def __init__(self) -> None:
-        # that were seen: each is the EPOCH's mean, the last STEP's, or from VALIDATION
+        # This maps each logged name to its kind: the EPOCH's mean, the last STEP's value, or
+        # VALIDATION.
         self.names: dict[str, str] = {}
         self.watched: list[str] = []
         self.of_pass: dict[str, Any] = {}
         self.step = -1
-        # this rank's microbatches, with their sizes
+        # These are the values and the sizes of this rank's microbatches in the current step.
         self.of_step: list[tuple[dict[str, Any], int]] = []
-        self.totals: dict[str, tuple[float, float]] = {}  # the sum and the samples
-        self.latest: dict[str, Any] = {}  # of this rank's last microbatch
-        self.evaluation: dict[str, float] = {}  # the newest results
+        # Each watched name has its weighted sum and its number of samples.
+        self.totals: dict[str, tuple[float, float]] = {}
+        self.latest: dict[str, Any] = {}  # the values of this rank's last microbatch
+        self.evaluation: dict[str, float] = {}  # the results of the last evaluation
 
     def log(self, name: str, value: Any, on_step: bool | None, on_epoch: bool | None) -> None:
-        """With both flags, Lightning adds two names, and the plain one holds the epoch's mean at
-        its end."""
+        """Records a scalar that the module logs in training.
+
+        With on_step and on_epoch, Lightning adds NAME_step and NAME_epoch, and the plain name holds
+        the epoch's mean at the end of the epoch.
+        """
         both = bool(on_epoch) and on_step is not False
         names = {name: EPOCH if on_epoch else STEP}
         if both:
@@ -54,23 +59,26 @@ class Logged:
         self.names.update({each: VALIDATION for each in names if each not in self.watched})
 
     def watch(self, name: str, evaluated: Collection[str] | None) -> bool:
-        """Whether training logs this name, unless evaluation reports it."""
+        """Averages a name over all ranks from here on, if training logs it and it is not among the
+        `evaluated` names. Returns whether the name is watched."""
         only_in_training = self.names.get(name) in (EPOCH, STEP) and name not in (evaluated or ())
         if only_in_training and name not in self.watched:
             self.watched.append(name)
         return name in self.watched
 
     def watch_all(self, with_loss: bool) -> None:
+        """Watches all names that training logs, and the loss too if `with_loss` is set."""
         for name in self.names:
             if name != LOSS or with_loss:
                 self.watch(name, None)
 
     def current(self, name: str) -> Any:
-        """Over all ranks if it is watched, and otherwise of this rank's last microbatch."""
+        """Returns the mean over all ranks of a watched name, or else the last microbatch's
+        value."""
         return self.value(name) if name in self.watched else self.latest.get(name)
 
     def results(self) -> dict[str, Any]:
-        """Lightning's callback_metrics."""
+        """Returns the contents of Lightning's callback_metrics."""
         values = {name: self.current(name) for name in self.names if name != LOSS}
         evaluated = {
             name: each for name, each in self.evaluation.items() if name not in ("loss", "samples")
@@ -78,12 +86,14 @@ class Logged:
         return {name: each for name, each in {**values, **evaluated}.items() if each is not None}
 
     def awaits_evaluation(self, name: str) -> bool:
+        """Returns whether validation logs this name, but no evaluation has run yet."""
         return self.names.get(name) == VALIDATION and not self.evaluation
 
     def begin_pass(self) -> None:
         self.of_pass = {}
 
     def end_pass(self, step: int, samples: int) -> None:
+        """Adds the watched values of a microbatch with so many samples to those of its step."""
         if step != self.step:
             self.step, self.of_step = step, []
         if samples:
@@ -91,7 +101,8 @@ class Logged:
         self.of_pass = {}
 
     def end_step(self, device: torch.device, ranks: int, begins_epoch: bool) -> None:
-        """Collective."""
+        """Collective. Sums the watched values of the step over all ranks, and updates their
+        totals."""
         if begins_epoch:
             self.totals = {
                 name: each for name, each in self.totals.items() if self.names[name] != EPOCH
@@ -111,6 +122,8 @@ class Logged:
                 self.totals[name] = before[0] + total, before[1] + samples
 
     def value(self, name: str) -> float | None:
+        """Returns the mean of a watched name over its epoch or its last step, or None if it has
+        none."""
         total, samples = self.totals.get(name, (0.0, 0.0))
         return total / samples if samples else None
 

@@ -22,8 +22,8 @@ SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
 
 
 def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
-    """Whether the file's optimizer trains. `named`: the config selects or configures one of
-    Lockstep's."""
+    """Returns whether the file's optimizer() is used. `named` means that the config selects or
+    configures one of Lockstep's optimizers."""
     function = getattr(script.module, "optimizer", None)
     defined = script.defines("optimizer") and takes_model(function)
     if saved_kind == SAVED_KIND and (named or not defined):
@@ -45,6 +45,8 @@ def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
 
 
 def takes_model(function: Any) -> bool:
+    """Returns whether the function's required parameters are (model) or (model, task), by any first
+    name."""
     required = [
         each.name
         for each in inspect.signature(function).parameters.values()
@@ -54,6 +56,7 @@ def takes_model(function: Any) -> bool:
 
 
 def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Scheduler]]:
+    """Calls the file's optimizer() and scheduler(), and returns the optimizers and schedulers."""
     function = script.module.optimizer
     wants_parameters = next(iter(inspect.signature(function).parameters)) in (
         "params",
@@ -75,20 +78,25 @@ def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Schedul
 
 
 def _step_scheduler(script: Script, scheduler: Any, step: int, metric: float | None) -> None:
+    """Steps a scheduler through the module's lr_scheduler_step(), after `step` completed steps."""
     with script.hooks.adapter.trainer.after(step):
         script.hooks.call("lr_scheduler_step", scheduler, metric)
 
 
 def has_modes(optimizer: Any) -> bool:
-    """Whether its eval() replaces the weights with those to evaluate, and train() changes them
-    back."""
+    """Returns whether the optimizer has eval() and train(), with which a schedule-free one swaps
+    the weights."""
     return callable(getattr(optimizer, "train", None)) and callable(
         getattr(optimizer, "eval", None)
     )
 
 
 def layout_of(optimizers: list[Any], model: nn.Module) -> list[tuple[str, list[list[str]]]]:
-    """A state dict identifies parameters only by their position."""
+    """Returns each optimizer's class and the parameter names of its groups.
+
+    A state dict identifies parameters only by their position, so a resume must have the same
+    layout.
+    """
     names = {each: name for name, each in model.named_parameters()}
     return [
         (
@@ -100,8 +108,11 @@ def layout_of(optimizers: list[Any], model: nn.Module) -> list[tuple[str, list[l
 
 
 def read_state(address: int, size: int, map_location: Any) -> Any:
-    """Optimizers may keep any object in their state. Using a run directory runs the code in it
-    anyway."""
+    """Unpickles the optimizers' state from memory.
+
+    It allows any object, because optimizers may keep one, and using a run directory runs its code
+    anyway.
+    """
     file = io.BytesIO((ctypes.c_char * size).from_address(address))
     return torch.load(file, map_location=map_location, weights_only=False)
 
@@ -126,15 +137,17 @@ def match_layout(optimizers: list[Any], model: nn.Module, saved: Any) -> None:
 def load_states(optimizers: list[Any], objects: OptimizerObjects, saved: Any) -> None:
     for each, state in zip(optimizers, saved["optimizers"]):
         each.load_state_dict(state)
-    for each, numbers in zip(optimizers, saved.get("numbers", ())):  # of release 0.4
+    for each, numbers in zip(optimizers, saved.get("numbers", ())):  # release 0.4 saved "numbers"
         vars(each).update(numbers)
     if "objects" in saved:
         objects.load(saved["objects"])
 
 
 def apply_evaluation_mode(script: Script, model: nn.Module, address: int, size: int) -> None:
-    """`model` has the training weights of a checkpoint, and the arguments locate the state of its
-    optimizers."""
+    """Replaces the model's training weights with those that the optimizer's eval() gives.
+
+    `address` and `size` locate the optimizer state of the same checkpoint.
+    """
     saved = read_state(address, size, "cpu")
     optimizers, _ = call_file(script, model)
     objects = OptimizerObjects(optimizers, model)

@@ -61,11 +61,12 @@ class Script:
         self.submission = None if run_copy else code.submitted(file)
         if os.environ.get(code.SUBMITTED) and not (self.submission or run_copy):
             note(f"'{file}' was not submitted with this job: using the current files")
-        # the process that writes to the run directory, and its path
+        # This is the PID of the process that keeps the code, and the path of the run directory.
         self.keeper: tuple[int, str] | None = None
         self.record: dict[str, Any] = {}
         self.hooks = Hooks()  # of a LightningModule
-        # as Datasets.used: the name, the DataLoader, if streamed
+        # For training (True) and evaluation: the split's name, its DataLoader, and whether it is a
+        # stream.
         self.loaders: dict[bool, tuple[str, Any, bool]] = {}
         self.datamodule: Any = None
         self.prebuilt: Any = None  # the model, if its own train_dataloader() has needed it early
@@ -74,7 +75,7 @@ class Script:
         self.prepares_data = False  # whether this process is the first of its node to open the data
         if run and Path(run, RECORD).exists():
             self._read_record()
-        # arrays that are not in a tuple
+        # This says whether the samples are arrays that are not inside a tuple.
         self.bare_samples: bool = self.record.get("bare_samples", False)
         self.module = self._execute()
         for name, parameters in (
@@ -95,6 +96,8 @@ class Script:
             raise LockstepError(f"'{file}' defines no function model(task)", hint)
 
     def _read_record(self) -> None:
+        """Reads the run's record. If it is about this file, adopts its path and working
+        directory."""
         self.record = json.loads(Path(self.run, RECORD).read_text())
         trained = Path(self.record["file"])
         missing = not self.path.exists()
@@ -112,8 +115,10 @@ class Script:
             self.path, self.directory = trained, self.record["directory"]
 
     def _find_versions(self) -> str:
-        """Sets the trained and the submitted files, the model's among them. Returns the __file__ of
-        the latter."""
+        """Loads the versions of all files with which the run was trained and the job was submitted.
+
+        Returns the `__file__` for the model file.
+        """
         file = str(self.path)
         trained = None
         if self.record:
@@ -133,7 +138,7 @@ class Script:
             self.submitted = self.submission.snapshot.moved_to(home)
             source = Source.of("", self.submission.source, self.submission.readers)
             self.submitted.modules[str(self.path)] = source
-            # What could not be found before the job ran stays as its first start has found it.
+            # A module that was not found at submission keeps the version of the job's first start.
             self.run_copy = self.record.get("submitted") == os.environ[code.SUBMITTED]
         return file
 
@@ -166,6 +171,8 @@ class Script:
         return None
 
     def _imported(self, path: str, is_new: bool) -> None:
+        """Logs the import of a module that has no kept copy, and stores a newly imported one in the
+        run."""
         expected = self.submission or (self.run_copy and "modules" in self.record)
         if expected and path not in self.local.kept:
             note(
@@ -179,7 +186,7 @@ class Script:
                 note(f"cannot keep a copy of '{path}': {error}")
 
     def _execute(self) -> types.ModuleType:
-        """Imports it as Python would a script: its directory is searched first."""
+        """Imports the file as Python would run a script, with its directory first in sys.path."""
         file = self._find_versions()
         current = read_source("", str(self.path))
         source = self._choose(str(self.path), current) or current
@@ -217,8 +224,10 @@ class Script:
     def _refusing_to_train(
         self, module: types.ModuleType
     ) -> contextlib.AbstractContextManager[object]:
-        """Ends the import of a training script at its first step. A model file may fit something
-        while it loads."""
+        """Returns a context that ends the import of a training script at its first optimizer step.
+
+        A model file is not stopped, because it may fit something while it loads.
+        """
 
         def refuse_script(*_: object) -> None:
             model = vars(module).get("model")
@@ -229,24 +238,26 @@ class Script:
         return register_optimizer_step_pre_hook(refuse_script)
 
     def _snapshot(self) -> Snapshot:
-        """Scans again, because the file's functions may have imported more or extended sys.path."""
+        """Returns the local modules. It scans again, because the file's functions may have imported
+        more or extended sys.path."""
         with self._in_directory():  # for relative entries of sys.path
             self.local.scan(self.source)
         return self.local.snapshot()
 
     def local_modules(self) -> list[types.ModuleType]:
-        """The model's file, then those of its local modules that this process has imported."""
+        """Returns the model file, followed by the local modules that this process has imported."""
         names = dict.fromkeys(self.local.imported)
         return [self.module, *(sys.modules[name] for name in names if name in sys.modules)]
 
     def search_roots(self) -> dict[str, types.ModuleType]:
-        """The local modules, by the prefix of their variables' paths. That of the model's file is
-        empty."""
+        """Returns the local modules by the prefix of their variables' paths, which is empty for the
+        model file."""
         return {"" if each is self.module else each.__name__: each for each in self.local_modules()}
 
     @property
     def digest(self) -> str:
-        """Changes with the user's code, including the local modules, but not with its location."""
+        """A hash of the user's code, including the local modules. It does not depend on their
+        location."""
         hashes = sorted(source.name + source.sha256 for source in self._snapshot().modules.values())
         return hashlib.sha256(self.source + "".join(hashes).encode()).hexdigest()
 
@@ -271,11 +282,13 @@ class Script:
             os.chdir(before)
 
     def defines(self, name: str) -> bool:
-        """Imported modules and variables, such as `from sklearn import metrics`, do not count."""
+        """Returns whether the file has a callable of this name, unlike
+        `from sklearn import metrics`."""
         return callable(getattr(self.module, name, None))
 
     def takes_task(self, name: str, arguments: int) -> bool:
-        """Whether the function has one more parameter, which is required or called `task`."""
+        """Returns whether the function has one more parameter, which is required or called
+        `task`."""
         parameters = list(inspect.signature(getattr(self.module, name)).parameters.values())
         extra = parameters[arguments : arguments + 1]
         return any(
@@ -284,6 +297,8 @@ class Script:
         )
 
     def call_with_task(self, name: str, *arguments: Any) -> Any:
+        """Calls a function of the file with seeded generators, and passes the task if it takes
+        one."""
         if self.takes_task(name, len(arguments)):
             arguments += (self.task,)
         with self.setting_up():
@@ -296,11 +311,13 @@ class Script:
         task.classes, task.class_names = record["classes"], record["class_names"]
 
     def keep_copy(self, run: str) -> None:
-        """Also keeps the modules that this process imports from now on."""
+        """Copies the code to the run directory, and also each module that this process imports
+        later."""
         self._store(run, self._snapshot())
         self.keeper = os.getpid(), os.path.abspath(run)
 
     def _store(self, run: str, snapshot: Snapshot) -> None:
+        """Writes the model file, the local modules and the record to the run directory."""
         snapshot = snapshot.limited(code.LIMIT_BYTES)
         if left_out := snapshot.left_out("the run", code.LIMIT_BYTES):
             note(left_out)
@@ -319,7 +336,8 @@ class Script:
 
 
 def pack_code() -> dict[str, Any]:
-    """The files that this process has opened, for a batch script."""
+    """Encodes the model files that this process has opened, with their modules, for a batch
+    script."""
     return code.pack(
         [
             Submission(each.setting, each.source, each.local.snapshot(), each.readers)

@@ -30,19 +30,22 @@ class Trials:
         self.unchecked: bool = self.sections.setdefault("unchecked", bool(script.record))
         # Likewise, a run that was started with fewer of Lightning's hooks continues with those.
         self.closed_hooks: bool = self.sections.setdefault("closed_hooks", not script.record)
-        # The paths of the numbers in the checkpoints, as far as they were recorded. None in a new
-        # run.
+        # These are the paths of the Python numbers that the checkpoints are known to hold. It is
+        # None in a new run.
         self.saved_numbers: list[str] | None = (
             self.sections.get("numbers", []) if script.record else None
         )
 
     def foresight(self) -> Foresight:
-        """As at the start of the run, because it determines what the checkpoints contain."""
+        """Returns the foresight from the start of the run, which determines what checkpoints
+        contain."""
         if not self.script.record:
             self.sections["foresight"] = foresee(self.script)._asdict()
         return Foresight(**self.sections.get("foresight", {}))
 
     def get(self, section: str, *facts: object) -> Any:
+        """Returns a stored section, or None if the code, the arguments or the facts have
+        changed."""
         stored = self.sections.get(section, {})
         return stored["value"] if stored.get("key") == self._key(facts) else None
 
@@ -55,7 +58,7 @@ class Trials:
         ).hexdigest()[:16]
 
     def restore_progress(self, weights: str) -> None:
-        """Outside training, the task has the run's length, and the step of `weights` or else of the
+        """Outside training, gives the task the run's length, and the step of `weights` or of the
         run."""
         task = self.script.task
         task.steps, task.epoch_steps = self.sections.get("length", (0, 0))

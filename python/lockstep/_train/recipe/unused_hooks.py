@@ -20,7 +20,8 @@ HOOKS = {
     "optimizer": "optimizer(model, task)",
     "scheduler": "optimizer(model, task), which may return an optimizer and a scheduler,",
 }
-# What other frameworks call them, without a prefix such as get_ or a suffix such as _fn.
+# These are the hooks' names in other frameworks, without a prefix such as get_ or a suffix such as
+# _fn.
 ALIASES = {
     "dataset": ("dataloader", "data_loader", "train_dataloader", "val_dataloader"),
     "collate": ("collator", "data_collator"),
@@ -35,13 +36,14 @@ AFFIXES = re.compile(r"^(get|make|build|create|configure|compute)_|_(fn|func|fun
 
 
 def hook_meant_by(name: str) -> str:
+    """Returns the hook that a name resembles, or an empty string."""
     words = {alias: hook for hook in HOOKS for alias in (hook, *ALIASES[hook])}
     matches = difflib.get_close_matches(AFFIXES.sub("", name), words, 1, cutoff=0.88)
     return words[matches[0]] if matches else ""
 
 
 def names_used_in(script: Script) -> set[str]:
-    """The variables that are read, and the attributes, with a leading dot."""
+    """Returns the variables and attributes that the file reads. Attributes have a leading dot."""
     nodes = list(ast.walk(ast.parse(script.source)))
     variables = {
         each.id for each in nodes if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)

@@ -32,10 +32,10 @@ SHARE = ":share" + BITS
 class StatePlan:
     """Which variables the trainer stores, and how it combines them over microbatches."""
 
-    # with the momentum of their updates
+    # Each averaged variable is stored with the momentum of its updates.
     averaged: dict[Variable, float] = field(default_factory=dict)
     exact: list[Variable] = field(default_factory=list)
-    # those of `exact` that the trial passes did not change
+    # These are the variables of `exact` that the trial passes did not change.
     idle: list[Variable] = field(default_factory=list)
 
     @property
@@ -54,8 +54,11 @@ def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
 def for_all(
     operation: Callable[..., object], pairs: Iterable[tuple[torch.Tensor, torch.Tensor]]
 ) -> None:
-    """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts
-    are uniform."""
+    """Applies a foreach operation to (target, source) pairs.
+
+    It groups them, because a list gets one fused CUDA kernel only if its types and layouts are
+    uniform.
+    """
     groups: dict[object, list[tuple[torch.Tensor, torch.Tensor]]] = {}
     for target, source in pairs:
         kind = target.dtype, source.dtype, target.stride() == source.stride()
@@ -73,7 +76,7 @@ class State:
         self.device = device
         self.relaxed_rule = relaxed_rule  # sync.name, if it has local steps or delayed updates
         self.arrays: dict[int, torch.Tensor] = {}
-        # replaces the trainer's buffers in the passes of one step
+        # If this is set, it replaces the trainer's buffers in the passes of one step.
         self.staged: torch.Tensor | None = None
 
     def declarations(self) -> list[abi.Parameter]:
@@ -120,6 +123,7 @@ class State:
         return self.arrays[address]
 
     def _gather(self) -> None:
+        """Copies the variables from the model into the scratch arrays."""
         copies = []
         for variable, view in self.views.items():
             value = variable.get()
@@ -131,8 +135,10 @@ class State:
         for_all(foreach_copy_, copies)
 
     def load(self, buffers: Any = None) -> None:
-        """`buffers` may be an exponential moving average, which is meaningless for the exact
-        variables."""
+        """Copies the trainer's state into the model's variables.
+
+        `buffers` may be an exponential moving average, so it supplies only the averaged variables.
+        """
         if not self.variables:
             return
         floats, words = self.own, self.own
@@ -184,6 +190,7 @@ class State:
             self.own.copy_(edited)
 
     def report(self, call: abi.Pass) -> None:
+        """Adds the variables' values after a forward pass to the trainer's statistics."""
         if not self.variables:
             return
         if self.relaxed_rule:

@@ -24,7 +24,8 @@ def name_key(variable: Variable) -> int:
 
 
 def fingerprints(variables: Iterable[Variable]) -> torch.Tensor:
-    """One row each: the name's hash, a signed sum with fixed weights, and the sum of magnitudes."""
+    """Returns one row per variable: the hash of its name, a weighted sum, and the sum of
+    magnitudes."""
     rows = []
     weights = torch.arange(CHUNK, dtype=torch.float64).square_().remainder_(1009).div_(504).sub_(1)
     for variable in variables:
@@ -38,7 +39,7 @@ def fingerprints(variables: Iterable[Variable]) -> torch.Tensor:
         weights = weights.to(tensor.device)
         sums = weights.new_zeros(2)
         for chunk in tensor.reshape(-1).split(CHUNK):
-            # attention masks hold huge numbers
+            # Attention masks hold huge numbers, whose sum would overflow.
             values = chunk.double().nan_to_num().clamp_(-1e18, 1e18)
             sums += torch.stack([values @ weights[: len(values)], values.abs().sum()])
         rows.append([name_key(variable), *sums.tolist()])
@@ -46,7 +47,7 @@ def fingerprints(variables: Iterable[Variable]) -> torch.Tensor:
 
 
 def changed(variables: list[Variable], saved: torch.Tensor) -> list[str]:
-    """The names of the variables that have no matching row in `saved`."""
+    """Returns the names of the variables that have no matching row in `saved`."""
     saved = saved.cpu()
     names = []
     for variable, row in zip(variables, fingerprints(variables)):

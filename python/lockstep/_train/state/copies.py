@@ -18,12 +18,13 @@ REMEDY = (
 
 
 class Copies:
-    """A copy may be created late, so this searches again in ever rarer calls of check()."""
+    """Watches the unregistered copies of the weights. A copy may be created late, so check()
+    searches again."""
 
     def __init__(self, script: Script, model: nn.Module) -> None:
         self.script, self.model = script, model
         self.calls = 0
-        # which may save a copy
+        # A model with get_extra_state() may save the copy itself.
         self.watching = type(model).get_extra_state is nn.Module.get_extra_state
         self.initial = self._search() if self.watching else {}
 
@@ -31,6 +32,8 @@ class Copies:
         return weight_copies(self.script.local.home, self.model, self.script.search_roots())
 
     def check(self) -> None:
+        """In calls 1, 2, 4, 8, ..., searches for copies, and warns once if one is new or has
+        changed."""
         self.calls += 1
         if not self.watching or self.calls & (self.calls - 1):
             return

@@ -17,14 +17,15 @@ from typing import Any
 import torch
 from torch import nn
 
-REFERENCE = "lockstep reference"  # the first of a pair, whose second is a path
-ID_OF = "id of "  # before a path: some optimizers index their state by id(parameter)
+REFERENCE = "lockstep reference"  # a reference is the pair (REFERENCE, path)
+ID_OF = "id of "  # a prefix of paths, since some optimizers index their state by id(parameter)
 SCALARS = (numbers.Number, str, bytes, type(None))
 TABLES = ("state", "param_groups")  # what state_dict() is made of
 Attributes = dict[str, dict[str, Any]]  # by the path of a member
 
 
 def is_foreign(optimizer: Any) -> bool:
+    """Returns whether the optimizer's class is not from torch.optim."""
     return not type(optimizer).__module__.startswith("torch.optim")
 
 
@@ -51,8 +52,10 @@ def leaves_of(value: Any, seen: set[int]) -> Iterator[Any]:
 
 
 def rebuilt(value: Any, replace: Callable[[Any], Any], copies: dict[int, Any]) -> Any:
-    """With replaced leaves. A container that occurs twice is still one, as the param_groups of a
-    wrapper must be."""
+    """Returns a copy of nested containers with replace() applied to each leaf.
+
+    A container that occurs twice is copied once, because a wrapper shares its param_groups.
+    """
     if is_reference(value) or not is_container(value):
         return replace(value)
     if id(value) in copies:
@@ -70,14 +73,15 @@ def rebuilt(value: Any, replace: Callable[[Any], Any], copies: dict[int, Any]) -
 
 
 def text_of(value: Any) -> str | None:
-    """None unless it consists of scalars."""
+    """Returns the repr() of a value that consists of scalars, or else None."""
     return (
         repr(value) if all(isinstance(each, SCALARS) for each in leaves_of(value, set())) else None
     )
 
 
 class OptimizerObjects:
-    """Create it right after the optimizers. What they have not changed since then is not saved."""
+    """Saves and loads what state_dict() omits. Create it right after the optimizers, because
+    scalars that have not changed since then are not saved."""
 
     def __init__(self, optimizers: list[Any], model: nn.Module) -> None:
         self.tensors = dict([*model.named_parameters(), *model.named_buffers()])
@@ -91,7 +95,8 @@ class OptimizerObjects:
         self.platform = str(torch.__version__), next(model.parameters()).device.type
 
     def _find_members(self) -> None:
-        """Anew each time, because an optimizer may replace one, as to restart its warm-up."""
+        """Finds the members anew, because an optimizer may replace one, as to restart its
+        warm-up."""
         self.members: dict[str, Any] = {}
         for number, each in enumerate(self.optimizers):
             self._add(f":{number}", each)
@@ -107,8 +112,8 @@ class OptimizerObjects:
                     self._add(f"{path}.{name}.{number}", each)
 
     def save(self) -> dict[str, Any]:
-        """Shares its tensors with the optimizers, so that a pickle with their state_dict() has them
-        only once."""
+        """Returns the members' attributes. The tensors are not copied, so a pickle that also has
+        the state_dict() stores them once."""
         self._find_members()
         paths = {id(each): path for path, each in (self.tensors | self.members).items()}
         weights = {
@@ -117,7 +122,7 @@ class OptimizerObjects:
 
         def is_data(leaf: Any) -> bool:
             if isinstance(leaf, torch.Tensor) and id(leaf) not in paths:
-                # a view of a weight must remain one
+                # A view of a weight is not saved, because loading would turn it into a copy.
                 return leaf.layout != torch.strided or leaf.data_ptr() not in weights
             return (
                 id(leaf) in paths or isinstance(leaf, SCALARS) or type(leaf).__module__ == "numpy"
@@ -143,8 +148,8 @@ class OptimizerObjects:
         return dict(rebuilt(saved, referred, {}))
 
     def load(self, saved: dict[str, Any]) -> None:
-        """Call it after load_state_dict(), which alone can adapt tensors to another device or
-        PyTorch release."""
+        """Restores the attributes. Call it after load_state_dict(), which alone can adapt tensors
+        to another device or PyTorch release."""
         self._find_members()
         objects = self.tensors | self.members
         objects |= {ID_OF + path: id(each) for path, each in objects.items()}

@@ -16,7 +16,7 @@ from .variables import Counter, Variable
 
 
 def checksum(tensor: torch.Tensor | None) -> object:
-    """Unlike a copy it needs no memory, and unlike a fingerprint it tolerates no rounding."""
+    """Returns a value that changes with any bit of the tensor, without keeping a copy of it."""
     if tensor is None or tensor.numel() == 0:
         return None
     if tensor.layout != torch.strided:
@@ -32,8 +32,8 @@ def checksum(tensor: torch.Tensor | None) -> object:
 
 
 def tensor_stamp(value: object) -> object:
-    """Changes with assignments and in-place operations, other than through .data. Does not read
-    device memory."""
+    """Returns a stamp that changes with assignments and in-place operations, except through .data.
+    It does not read device memory."""
     if isinstance(value, torch.Tensor) and not value.is_inference():
         return id(value), version_of(value)
     return id(value), False
@@ -53,8 +53,8 @@ class Unsaved:
         self._watch_numbers([each for each in variables if isinstance(each, Counter)])
 
     def _watch_numbers(self, numbers: list[Variable]) -> None:
-        """A large model has thousands, such as in_features. These lists are compared without a loop
-        in Python."""
+        """Stores the numbers in lists that can be compared without a Python loop. A large model has
+        thousands, such as in_features."""
         self.numbers = numbers
         self.owners, self.keys = (
             [vars(each.module) for each in numbers],
@@ -63,8 +63,11 @@ class Unsaved:
         self.values = list(map(dict.get, self.owners, self.keys))
 
     def check_written(self) -> None:
-        """Cheap enough for every pass: a variable that is rewritten with the same value is left to
-        check_all()."""
+        """Checks the variables that were written since the last call. It is cheap enough for every
+        pass.
+
+        A tensor that is rewritten with the same value is left to check_all() from then on.
+        """
         written = [each for each, before in self.stamps.items() if stamp(each) != before]
         for variable in written:
             del self.stamps[variable]

@@ -27,8 +27,8 @@ class UserObjects:
     """Searches the user's modules and the model. The paths within the model start with "self"."""
 
     def __init__(self, script: Script, model: nn.Module, saved: list[str] | None) -> None:
-        """`saved`: the numbers in the checkpoints of a resumed run. The trainer cannot load one
-        that they lack."""
+        """`saved` lists the numbers in the checkpoints of a resumed run, which cannot load any
+        others."""
         self.script = script
         self.saved = saved
         self.search = Search(script.local.home)
@@ -41,18 +41,19 @@ class UserObjects:
             for key, value in each.items()
             if is_number(value)
         }
-        # a pass may replace a container, which gives a path another place
+        # Paths are remembered too, because a pass may replace the container at a path.
         self.paths: set[str] = set()
         self.found: list[Global] = []
 
     def is_users(self, layer: nn.Module) -> bool:
+        """Returns whether the layer's class is defined in the model file or in a local module."""
         return any(
             type(layer).__module__ == each.__name__ for each in self.script.search_roots().values()
         )
 
     def new_numbers(self, created: bool = False) -> list[Global]:
-        """Those that no earlier call has found. `created`: by a pass, as the entries of a
-        defaultdict are."""
+        """Returns the numbers that no earlier call has found. `created` means that a pass has
+        created them, like the entries of a defaultdict."""
         files = self.script.search_roots()
         modules = {each.__name__ for each in files.values()}
         count = len(self.found)
@@ -71,8 +72,8 @@ class UserObjects:
         return self.found[count:]
 
     def stamps(self) -> dict[str, object]:
-        """By path, a value that changes with each object. It serves to report what checkpoints
-        leave out."""
+        """Returns, by path, a stamp that changes with each object, to report what checkpoints leave
+        out."""
         registered = [
             own(each) for each in self.layers.values() for own in (own_parameters, own_buffers)
         ]
@@ -89,8 +90,8 @@ class UserObjects:
 
 
 def is_shallow(find: Find, modules: set[str]) -> bool:
-    """Whether Lockstep 0.4 saved it, without listing it: a global, or an entry of a small dict,
-    list or own object."""
+    """Returns whether release 0.4 saved this number without listing it: a global, or an entry of a
+    small dict, list or object of the user."""
     root, *members = find.route()
     if not isinstance(root.value, ModuleType) or len(members) != 2:
         return isinstance(root.value, ModuleType) and len(members) == 1
@@ -103,6 +104,8 @@ def is_shallow(find: Find, modules: set[str]) -> bool:
 
 
 def stamp_of(value: Any) -> object:
+    """Returns a value that changes when the object itself changes, or None if that cannot be
+    seen."""
     kind = type(value)
     if kind in (bool, int, float, itertools.count):
         return repr(value)
@@ -115,6 +118,6 @@ def stamp_of(value: Any) -> object:
     if not issubclass(kind, (dict, list, set, collections.deque)):
         return None
     if kind is collections.deque or LONG < len(value) <= MOST_LATE_ENTRIES:
-        # the search skips their numbers
+        # The search skips the numbers in these containers, so the stamp must cover them.
         return list(map(id, value.values() if isinstance(value, dict) else value))
     return len(value)

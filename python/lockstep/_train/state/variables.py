@@ -63,6 +63,7 @@ class Variable:
             current.data.copy_(value)
 
     def set_words(self, words: torch.Tensor) -> None:
+        """Sets the variable from its bytes, which a checkpoint stores as 16-bit words in f32."""
         self.set(typed_view(words.round().to(torch.int16), self.get()))
 
 
@@ -90,7 +91,7 @@ class Counter(Variable):
 
     def set(self, value: torch.Tensor) -> None:
         number, is_integer = value.tolist()
-        if not math.isnan(number):  # the attribute has stopped being a number
+        if not math.isnan(number):  # NaN means that the attribute is no longer a number
             self.value = int(number) if is_integer else number
 
 
@@ -131,8 +132,8 @@ class Trainability(Variable):
 
 
 class Switches(Variable):
-    """The Boolean attributes of the user's layers, and which layers a hook has left in evaluation
-    mode for training."""
+    """The Boolean attributes of the user's layers, and the mode in which hooks have left each
+    layer."""
 
     in_place = persistent = False
 
@@ -140,7 +141,7 @@ class Switches(Variable):
         super().__init__(GLOBAL + "switches", model, key="")
         self.layers = list(model.modules())[1:]
         attributes = ((vars(each), key) for each in own for key in vars(each))
-        # Those with an underscore are mostly PyTorch's and Lightning's.
+        # Attributes with a leading underscore are mostly PyTorch's and Lightning's.
         self.places = [
             (a, key)
             for a, key in attributes
@@ -149,9 +150,11 @@ class Switches(Variable):
         self.capture_modes()
 
     def capture_modes(self) -> None:
+        """Records which layers are in training mode."""
         self.modes = [each.training for each in self.layers]
 
     def apply_modes(self) -> None:
+        """Restores the recorded mode of each layer, if the model as a whole is in training mode."""
         for layer, mode in zip(self.layers, self.modes) if self.module.training else ():
             layer.training = mode
 
@@ -207,18 +210,20 @@ class ExtraState(Variable):
 
 
 def on_own_device(storage: Any, location: str) -> Any:
-    """What rank 0 had on its GPU belongs on this rank's."""
+    """A map_location for torch.load(), which puts what rank 0 had on its GPU on this rank's GPU."""
     return (
         storage.cuda() if location.startswith("cuda") and torch.cuda.is_initialized() else storage
     )
 
 
 def typed_view(words: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+    """Views the start of 16-bit words as a tensor with the type and shape of `like`."""
     return words.view(torch.uint8)[: like.nbytes].view(like.dtype).view(like.shape)
 
 
 def variables_of(model: nn.Module) -> Iterator[Variable]:
-    """Includes trainable parameters. A tied tensor appears once, under its first name."""
+    """Yields all variables of a model, including trainable parameters. A tied tensor appears once,
+    under its first name."""
     seen: set[Any] = set()
     for path, module in model.named_modules():
         prefix = path + "." if path else ""

@@ -28,14 +28,14 @@ SAME_MODEL = (
 
 
 def is_description(name: str, value: Any) -> bool:
-    """Whether an entry of a state dict is neither a tensor nor extra state, like the arguments of a
-    constructor."""
+    """Returns whether an entry of a state dict is neither a tensor nor extra state, like the
+    arguments of a constructor."""
     return not isinstance(value, torch.Tensor) and not name.endswith(EXTRA_STATE)
 
 
 def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
-    """The entries of nested dicts, with their keys joined by dots. The dicts themselves are entries
-    too."""
+    """Returns the entries of nested dicts, with their keys joined by dots. The dicts themselves are
+    entries too."""
     entries = {}
     for key, value in saved.items():
         name = f"{path}{key}"
@@ -46,8 +46,11 @@ def flattened(saved: dict[Any, Any], path: str = "") -> dict[str, Any]:
 
 
 def read(path: str, prefix: str) -> dict[str, Any]:
-    """Prefers PyTorch's own readers, which keep integers and extra state. The library reads all
-    other formats."""
+    """Returns the entries of a weights file or a checkpoint, by name.
+
+    It prefers PyTorch's own readers, which keep integers and extra state. The library reads all
+    other formats.
+    """
     if os.path.isfile(path) and path.endswith(".safetensors"):
         with swallowed(ImportError):  # the library explains what is wrong with the file
             from safetensors.torch import load_file
@@ -76,8 +79,8 @@ def read(path: str, prefix: str) -> dict[str, Any]:
 
 
 def final_changes(path: Path) -> dict[str, torch.Tensor]:
-    """What Lightning's hooks have changed after the last checkpoint, if the path leads to that
-    one."""
+    """Returns the tensors that Lightning's hooks have changed after a run's last checkpoint, if
+    `path` is that checkpoint or its run directory."""
     for run, checkpoint in (path, path / "checkpoints/latest"), (path.parent.parent, path):
         if (run / FINAL_CHANGES).is_file() and (checkpoint / "manifest.json").is_file():
             saved = torch.load(run / FINAL_CHANGES, map_location="cpu", weights_only=True)
@@ -174,11 +177,11 @@ def unexpected_entries(unused: dict[str, Any], state: dict[str, Any]) -> list[st
 
 
 def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
-    """The ids of tensors that state_dict() adds itself, such as persistent metric states.
-    Checkpoints lack them."""
+    """Returns the id() of each tensor that state_dict() adds itself, such as a persistent metric
+    state. Checkpoints lack these."""
     own = {id(each) for each in (*model.parameters(), *model.buffers())}
     if not {id(each) for each in model.parameters()} <= set(map(id, state.values())):
-        return set()  # the others may stand for parameters
+        return set()  # state_dict() replaces parameters, so the extra tensors may be needed
     return {
         id(value)
         for name, value in state.items()
@@ -187,12 +190,14 @@ def computed_entries(model: nn.Module, state: dict[str, Any]) -> set[int]:
 
 
 def is_optional(name: str, value: Any) -> bool:
+    """Returns whether the weights may lack this entry of the model's state dict."""
     if not isinstance(value, torch.Tensor) or nn.parameter.is_lazy(value):
         return is_description(name, value)
     return name.endswith("num_batches_tracked") or bool(value.numel() == 0)
 
 
 def tolerated(mismatch: str, missing: list[str], model: nn.Module, tensors: int) -> bool:
+    """Returns whether the setting init.mismatch allows these entries to be missing."""
     if mismatch == "new_head":
         layers = [name.rpartition(".")[0] for name, _ in model.named_parameters()]
         return all(name.rpartition(".")[0] in (layers[0], layers[-1]) for name in missing)
@@ -200,6 +205,8 @@ def tolerated(mismatch: str, missing: list[str], model: nn.Module, tensors: int)
 
 
 def without_prefix(saved: dict[str, Any], wanted: set[str], prefix: str) -> dict[str, Any]:
+    """Returns the entries below `prefix`, without it. An empty prefix is replaced by the one under
+    which most `wanted` names are found."""
     if not prefix:
         heads = {
             name[: i + 1]
