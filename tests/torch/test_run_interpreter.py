@@ -1,9 +1,11 @@
 """The choice of the interpreter, and the processes that a check leaves. tests/manual has the usual
 installations."""
 
+import ast
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 from conftest import PROGRAM, launch
 
@@ -20,6 +22,13 @@ alive = os.path.exists(f"/proc/{int(daemon)}"), earlier.poll() is None
 earlier.kill()
 assert alive == (False, True), alive
 """
+
+
+def test_launch_script_has_syntax_that_an_old_python_can_parse():
+    """Otherwise such a Python would print a SyntaxError instead of looking for a newer one."""
+    source = (Path(__file__).parents[2] / "python/lockstep/_launch.py").read_text()
+    ast.parse(source, feature_version=(3, 6))
+    assert "with (" not in source  # newer parsers accept this for any feature_version
 
 
 def test_active_environment_is_used_if_the_python_on_path_lacks_pytorch(tmp_path):
