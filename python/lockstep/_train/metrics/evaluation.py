@@ -344,9 +344,7 @@ class Metrics:
                 obstacle = str(error)
         if obstacle == TOO_LARGE or not verdict.whole:  # later evaluations need not try again
             verdict.obstacle = obstacle
-        if (
-            first.rows != share.rows
-        ):  # a single microbatch is the whole split, and is never averaged
+        if first.rows != share.rows:  # otherwise one microbatch is the whole split
             self._warn_of_uncorrected(values, obstacle)
             self._check_doubtful(first, usage, obstacle)
         return values
