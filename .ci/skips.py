@@ -38,14 +38,15 @@ def skips(lines: list[str]) -> Iterator[str]:
             test = found[1] or found[2]
         if found := SKIPPED_TEST.search(line):
             skipped.add(found[1] or found[2])
-        if (found := REASON.search(line)) or GOOGLE_TEST.search(line):
+        found = REASON.search(line)
+        if found or GOOGLE_TEST.search(line):
             explained.add(test)
             yield f"{test}: {found[1] or found[2] if found else following}"
     yield from (f"{test}: no reason given" for test in sorted(skipped - explained))
 
 
 def expected(stage: str) -> list[str]:
-    """The patterns that apply to this stage on this machine."""
+    """Returns the patterns of the skips that are expected in this stage on this machine."""
     patterns = []
     here = Path(__file__).resolve().parent
     for line in (here / "expected-skips").read_text().splitlines():

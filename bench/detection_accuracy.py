@@ -2,7 +2,8 @@
 """Validation AP of the detector recipes over several seeds, with all labels and with a tenth of
 them.
 
-  bench/detection_accuracy.py --program build/release/lockstep --folder DIR --cyclones DATA --blood-cells DATA
+  bench/detection_accuracy.py --program build/release/lockstep --folder DIR \
+      --cyclones DATA --blood-cells DATA
 
 Each DATA folder has train.h5 and validation.h5. docs/benchmarks/training.md describes the method.
 """
@@ -43,7 +44,7 @@ ROWS = {
 
 
 def average_precision(options: argparse.Namespace, name: str, seed: int) -> float:
-    """At IoU 0.5, of the last weights."""
+    """Trains one row with one seed, and returns the AP of its last weights at IoU 0.5."""
     row, run = ROWS[name], options.folder / f"{name}-{seed}"
     data = getattr(options, row.data)
     settings = [

@@ -124,7 +124,8 @@ class Case:
                 )
 
     def compare(self, mode: str, hosts: int) -> tuple[float, float, float, float]:
-        """The measured step time, and the forecast with its lower and upper bound, in ms."""
+        """Returns the measured step time, and the forecast with its lower and upper bound, in
+        ms."""
         steps = [line["step_ms"] for line in lines_of(self.folder / f"{mode}-{hosts}", "step")][
             WARM_UP:
         ]
@@ -163,7 +164,8 @@ def report(cases: list[Case]) -> None:
     for case, mode, hosts in itertools.product(cases, MODES, HOSTS):
         measured, forecast, low, high = case.compare(mode, hosts)
         errors.append(forecast / measured - 1)
-        inside += low <= measured <= high
+        if low <= measured <= high:
+            inside += 1
         print(
             f"| {case.link[0]} Mbit/s, {case.link[1]} ms | `{case.rule}` | {mode} | {hosts} | "
             f"{measured:.1f} | {forecast:.1f} | {low:.1f} to {high:.1f} | {100 * errors[-1]:+.1f} "

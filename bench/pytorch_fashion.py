@@ -4,7 +4,8 @@ beside `lockstep train`: channels innermost, the whole set in memory, Distribute
 Gloo. What compiling takes is not counted.
 
     OMP_NUM_THREADS=1 torchrun --nproc-per-node 2 bench/pytorch_fashion.py build/data/fashion.h5
-    mpirun -n 2 --bind-to none lockstep train configs/fashion_cnn.yaml --set train.until.accuracy=0.92 --set eval.every_steps=468
+    mpirun -n 2 --bind-to none lockstep train configs/fashion_cnn.yaml \
+        --set train.until.accuracy=0.92 --set eval.every_steps=468
 """
 
 import argparse
@@ -45,7 +46,7 @@ def load(file: str, split: str) -> tuple[torch.Tensor, torch.Tensor]:
 
 
 def accuracy(model: nn.Module, images: torch.Tensor, labels: torch.Tensor) -> float:
-    """Of all ranks' images."""
+    """Collective. Returns the accuracy on all images, of which each rank evaluates a part."""
     rank, ranks = dist.get_rank(), dist.get_world_size()
     model.eval()
     with torch.no_grad():
@@ -69,7 +70,7 @@ def step(
 
 
 def rate(at: int, steps: int) -> float:
-    """Of step `at`: linear warm-up, then half a cosine."""
+    """Returns the learning rate of step `at`: a linear warm-up, then half a cosine."""
     return PEAK * (
         at / WARM_UP
         if at < WARM_UP
@@ -78,7 +79,7 @@ def rate(at: int, steps: int) -> float:
 
 
 def main() -> None:
-    """A training up to the target."""
+    """Trains until the target accuracy is reached."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -38,7 +38,8 @@ TRAINING = (
 
 @functools.lru_cache(maxsize=None)
 def run(program: str, python: str, file: Path, cause: str) -> tuple[float, dict[str, Any]]:
-    """A time that is proportional to that of a step, and the verdict."""
+    """Runs a file with a cause. Returns a time that is proportional to the step time, and the
+    verdict."""
     arguments = ["run", "-n", "2", "--python", python, "--run-dir", "run", str(file), cause]
     if file == NET:
         settings = [
@@ -59,6 +60,8 @@ def run(program: str, python: str, file: Path, cause: str) -> tuple[float, dict[
 
 
 def check(program: str, python: str, cause: str) -> bool:
+    """Prints and returns whether the verdict names the slow line of this cause, and predicts its
+    gain."""
     file = CASES[cause]
     (number,) = [
         at
@@ -78,7 +81,7 @@ def check(program: str, python: str, cause: str) -> bool:
     print(
         f"{cause:12} {verdict['cause']:10} {first['file']}:{first['line']} {first['ms']:.1f} ms: "
         f"predicted {predicted:.1%}, measured {measured:.1%}, load {os.getloadavg()[0]:.1f}",
-        *["FAILED"] * (not passed),
+        *([] if passed else ["FAILED"]),
         flush=True,
     )
     if not passed:

@@ -120,13 +120,13 @@ class Job:
         with contextlib.suppress(ChildProcessError):
             while self._next(60)[1] < resumed:
                 pass
-            # by now the queues of batches and kernels are as in steady state
+            # After one more log line, the queues of batches and kernels are in their steady state.
             first = last = self._next(60)
             while last[1] - first[1] < seconds:
                 last = self._next(60)
             self.step_ms.append(1000 * (last[1] - first[1]) / (last[0] - first[0]))
         self._signal(signal.SIGSTOP)
-        # the GPU finishes the enqueued steps
+        # The GPU must finish the enqueued steps before the next job is timed.
         time.sleep(min(0.5, 0.002 * max(self.step_ms, default=0)))
 
     def end(self) -> None:
@@ -134,7 +134,8 @@ class Job:
         self._signal(signal.SIGKILL)
         self.process.wait()
         for _ in range(100):  # forked workers keep the context open until they have ended too
-            if (freed := before - gpu_mib("used")) != 0 or self.failure:
+            freed = before - gpu_mib("used")
+            if freed != 0 or self.failure:
                 break
             time.sleep(0.1)
         while (more := before - gpu_mib("used")) > freed:
@@ -147,7 +148,7 @@ def command_of(
 ) -> list[str]:
     batch, workers = (2, 1) if options.tiny else (MODELS[model].batch, 4)
     if isinstance(variant, str):
-        words = [model, batch, variant, workers, LOG_EVERY, *["tiny"] * options.tiny]
+        words = [model, batch, variant, workers, LOG_EVERY, *(["tiny"] if options.tiny else [])]
         return [sys.executable, str(HERE / "plain_loop.py"), *map(str, words)]
     settings = [
         f"model.torch.python={sys.executable}",

@@ -13,6 +13,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from typing import Any
 
 Phases = dict[str, dict[str, int]]
 JOBS = {
@@ -29,8 +30,15 @@ COLUMNS = {
 }
 
 
+def rows_of(phase: str, output: str) -> list[dict[str, Any]]:
+    """Returns the measurements that the ranks have printed for a phase, one per rank."""
+    lines = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
+    return [line for line in lines if line["phase"] == phase]
+
+
 def measure(program: str, ranks: int, mpiexec: str, jobs: list[str]) -> Phases:
-    """The maximum of each quantity over all ranks, which are threads if `mpiexec` is empty."""
+    """Runs the jobs, and returns the maximum of each quantity over the ranks, by phase. The ranks
+    are threads if `mpiexec` is empty."""
     phases: Phases = {}
     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
     with tempfile.TemporaryDirectory() as directory:
@@ -46,12 +54,11 @@ def measure(program: str, ranks: int, mpiexec: str, jobs: list[str]) -> Phases:
             done = subprocess.run(
                 command, capture_output=True, text=True, env=environment, check=False
             )
-            lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
+            finishing = ranks if job == "train" else ranks - 1
             for phase in JOBS[job]:
-                rows = [line for line in lines if line["phase"] == phase]
-                if len(rows) != (ranks if job == "train" else ranks - 1) or (
-                    done.returncode and job != "hang"
-                ):
+                rows = rows_of(phase, done.stdout)
+                has_failed = done.returncode != 0 and job != "hang"
+                if len(rows) != finishing or has_failed:
                     sys.exit(
                         f"{' '.join(command)}: {len(rows)} ranks finished '{phase}'\n"
                         f"{done.stderr[-2000:]}"
@@ -78,8 +85,10 @@ def print_table(results: dict[str, Phases]) -> None:
 
 
 def violations(small: Phases, large: Phases) -> list[str]:
-    """From 8 to 64 ranks a logarithm doubles. Each added rank may also cost a few words per
-    collective."""
+    """Returns the quantities that grow too much from 8 ranks (`small`) to 64 (`large`).
+
+    Over that range a logarithm doubles. Each added rank may also cost a few words per collective.
+    """
     added = 64 - 8
     found = []
     for phase, before in small.items():

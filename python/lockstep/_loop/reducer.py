@@ -28,7 +28,8 @@ from .overlap import Overlap
 
 
 def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
-    if (reducer := reference()) is not None and (gradient := parameter.grad) is not None:
+    reducer, gradient = reference(), parameter.grad
+    if reducer is not None and gradient is not None:
         with reducer.lock:  # autograd has one thread per device
             reducer.averaged = None
             if reducer.overlap.accumulated(name, gradient):
@@ -74,8 +75,8 @@ class Reducer:
         self.parameters: dict[str, torch.Tensor] = {}
         self.trainable = array("i")  # a flag for each parameter
         self.hooks: dict[str, Any] = {}
-        self.sparse: set[str] = set()  # have had a sparse gradient
-        # weak references to the results, until step() uses them
+        self.sparse: set[str] = set()  # the parameters that have had a sparse gradient
+        # These are weak references to the averaged gradients, until step() uses them.
         self.averaged: dict[str, Any] | None = None
         self.layout = 0  # the result of find_parameters() that the buckets were built for
         self.earlier_bytes = self.reductions = 0
@@ -91,14 +92,19 @@ class Reducer:
         types."""
         self.group.require_active()
         every = [each for group in self.optimizer.param_groups for each in group["params"]]
-        lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]  # has no shape yet
+        # A lazy parameter has no shape yet.
+        lazy = torch.nn.parameter.UninitializedTensorMixin  # type: ignore[attr-defined]
         description = [
             issubclass(type(p), lazy) or (id(p), p.shape, p.dtype, p.is_cuda, p.requires_grad)
             for p in every
         ]
-        if description == self.described[0]:
-            return self.described[1]
-        listed = {id(each): each for each in every}
+        if description != self.described[0]:
+            self.described = description, self._adopt(every)
+        return self.described[1]
+
+    def _adopt(self, parameters: list[torch.Tensor]) -> int:
+        """Names these parameters and hooks the trainable ones. Returns the hash of their layout."""
+        listed = {id(each): each for each in parameters}
         named = {
             self.names.get(key, f"#{index}"): each
             for index, (key, each) in enumerate(listed.items())
@@ -112,13 +118,12 @@ class Reducer:
             if each.requires_grad and each.is_leaf and name not in self.hooks:
                 hook = functools.partial(_hook, weakref.ref(self), name)
                 self.hooks[name] = each.register_post_accumulate_grad_hook(hook)
-        layout = zlib.crc32(
-            repr([(name, p.shape, p.dtype, p.is_cuda) for name, p in found.items()]).encode()
-        )
-        self.described = description, layout
-        return layout
+        layout = [(name, each.shape, each.dtype, each.is_cuda) for name, each in found.items()]
+        return zlib.crc32(repr(layout).encode())
 
     def rate(self) -> float:
+        """Returns the largest learning rate, which error feedback needs, or 1 without
+        compression."""
         if self.exchange is None or not self.exchange.compresses:
             return 1.0
         rates = [group.get("lr") for group in self.optimizer.param_groups]
@@ -131,7 +136,8 @@ class Reducer:
             self.overlap.send(self.exchange, self.parameters)
 
     def synchronize(self, caller: str) -> None:
-        """Collective. Sends nothing if no rank has new gradients."""
+        """Collective. Reduces all gradients, unless no rank has new ones. `caller` is for
+        messages."""
         layout = self.find_parameters()
         rate = self.rate()
         tag = f"{caller} of optimizer {self.number} with {self.op} and parameters {layout:x}"
@@ -164,21 +170,22 @@ class Reducer:
         return reduce_with_gradient(tensor, self.reduction, self.group)
 
     def sparse_result(self, parameter: torch.Tensor) -> torch.Tensor:
+        """Collective. Returns the reduced gradient of a parameter whose gradient is sparse."""
         if not self.sparse_as_dense:
             return reduce_sparse(parameter.grad, self.op, self.group).to(parameter.device)
         dense = torch.zeros_like(parameter)
         if parameter.grad is not None:
             mine = parameter.grad.coalesce()
-            # PyTorch's to_dense() drops a single value with stride 0
+            # This avoids to_dense(), which drops a single value with stride 0.
             dense[tuple(mine.indices())] = mine.values()
-        # by rows, like the gradient of an embedding
+        # The result is sparse by rows, like the gradient of an embedding.
         return self.allreduce(dense).to_sparse(min(dense.ndim, 1))
 
     def survey(
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
     ) -> tuple[bool, bool, set[str], set[str], set[str]]:
-        """Whether any rank has new or stale gradients, and which parameters are dense, sparse or
-        trainable on any."""
+        """Collective. Returns whether any rank has new gradients, whether any has sent stale ones,
+        and the parameters that are dense, sparse and trainable on any rank."""
         old = self.averaged
         names = list(self.parameters)
         flags = array("i", [1]) * len(names) + array("i", [0]) * len(names) + self.trainable
@@ -190,7 +197,7 @@ class Reducer:
             old is None
             or any(name not in old or old[name]() is not each for name, each in gradients.items())
         )
-        # last, so that a GPU is still busy during the rest
+        # This check comes last, because it waits for the GPU, which is busy during the work above.
         flags.append(self.overlap.is_stale(gradients, rate))
         self.group.allreduce_counts(flags, tag)
         dense, sparse, trainable = (
@@ -204,6 +211,7 @@ class Reducer:
         self.overlap.forget_sent()
 
     def bucketable(self, names: list[str]) -> list[str]:
+        """Returns the parameters that fit into fp32 buckets on one device, preferably the GPU."""
         doubles = torch.float64, torch.complex128
         names = [
             name
@@ -213,8 +221,8 @@ class Reducer:
         return [name for name in names if self.parameters[name].is_cuda] or names
 
     def update_buckets(self, layout: int, wanted: set[str]) -> None:
-        """Buckets follow the order of rank 0's backward pass, and only change when the parameters
-        do."""
+        """Collective. Rebuilds the buckets in the order of rank 0's backward pass if the parameters
+        have changed."""
         if layout == self.layout and wanted <= self.bucketed:
             return
         present = self.exchange.views if self.exchange is not None else {}
@@ -245,11 +253,9 @@ class Reducer:
             self.exchange = Exchange(
                 self, {name: self.parameters[name] for name in order}, self.settings, self.group
             )
-            if (
-                self.exchange.compresses
-                and self.group.place.rank == 0
-                and (detour := self.exchange.host_detour())
-            ):
+            reports = self.exchange.compresses and self.group.place.rank == 0
+            detour = self.exchange.host_detour() if reports else ""
+            if detour:
                 warnings.warn(
                     f"DistributedOptimizer {detour}, because this build has no CUDA support",
                     stacklevel=1,
@@ -258,11 +264,11 @@ class Reducer:
                 self.exchange.load_state_dict(state)
 
     def reduce_dense(self, used: set[str], mine: dict[str, torch.Tensor]) -> None:
-        """Adds to `mine` the gradients that only other ranks have."""
+        """Collective. Reduces the `used` gradients in place, and adds to `mine` those that only
+        other ranks have."""
         for name in [name for name in used if name not in mine or mine[name].is_sparse]:
-            mine[name] = self.parameters[name].grad = torch.zeros_like(self.parameters[name]).add_(
-                mine.get(name, 0)
-            )
+            dense = torch.zeros_like(self.parameters[name]).add_(mine.get(name, 0))
+            mine[name] = self.parameters[name].grad = dense
         gradients = mine if len(mine) == len(used) else {name: mine[name] for name in used}
         if self.exchange is not None:
             rate = self.rate()
@@ -273,11 +279,16 @@ class Reducer:
             self.exchange.finish(
                 gradients, divisor=self.group.place.size if self.op is Average else 1, rate=rate
             )
-        others: dict[object, list[torch.Tensor]] = {}
         unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
-        for name in sorted(unbucketed):
-            others.setdefault((mine[name].dtype, mine[name].device), []).append(mine[name])
-        for group in others.values():
+        if unbucketed:
+            self._reduce_unbucketed([mine[name] for name in sorted(unbucketed)])
+
+    def _reduce_unbucketed(self, gradients: list[torch.Tensor]) -> None:
+        """Collective. Reduces the gradients in place, with one all-reduce per type and device."""
+        groups: dict[object, list[torch.Tensor]] = {}
+        for each in gradients:
+            groups.setdefault((each.dtype, each.device), []).append(each)
+        for group in groups.values():
             total = self.allreduce(torch.cat([each.reshape(-1) for each in group]))
             for gradient, result in zip(group, total.split([each.numel() for each in group])):
                 gradient.copy_(result.view(gradient.shape))

@@ -13,7 +13,7 @@ from .data.datasets import collate
 from .metrics.builtin import ends_with_sigmoid, target_of
 from .runner import Runner
 
-SAMPLES = 64  # whose targets show whether a sample has one class or several
+SAMPLES = 64  # the samples whose targets decide between one class and several
 
 
 class Activation(NamedTuple):
@@ -29,7 +29,10 @@ class Activation(NamedTuple):
 
 
 def some_targets(runner: Runner) -> torch.Tensor | None:
-    """Preferably of the training split, since those of a test split may be hidden."""
+    """Returns the targets of some samples, or None if they cannot be read.
+
+    It prefers the training split, because the labels of a test split may be hidden.
+    """
     if runner.loader is not None:
         datasets = runner.loader.datasets
         with swallowed(), runner.script.setting_up():
@@ -39,7 +42,7 @@ def some_targets(runner: Runner) -> torch.Tensor | None:
 
 
 def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
-    """Also returns the evidence."""
+    """Infers the activation from the targets. Returns it with the reason, for the log."""
     targets = some_targets(runner)
     if targets is None:
         if runner.objective.own and runner.script.task.target == tuple(row.shape):
@@ -55,8 +58,7 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
             return Activation(""), "the targets are real numbers"
         if bool(((known.sum(1) - 1).abs() < 1e-3).all()):
             return Activation("softmax"), "the targets add up to 1"
-        # Lockstep's default loss for such targets would have been mse, unless the run names
-        # another.
+        # With such targets Lockstep's default loss is mse, so only another loss implies logits.
         own_loss = runner.objective.own or len(runner.script.task.target) != row.ndim
         if own_loss and bool(((known == 0) | (known == 1)).all()):
             return Activation("sigmoid"), "a sample can have several classes"
@@ -67,30 +69,38 @@ def from_targets(runner: Runner, row: torch.Tensor) -> tuple[Activation, str]:
     return Activation(""), "the targets are not class labels"
 
 
+def applied_by_model(
+    expected: Activation, row: torch.Tensor, again: Callable[[], torch.Tensor]
+) -> Activation | None:
+    """Returns the activation that the model has applied itself, or None if `row` holds logits."""
+    values = row.double()
+    is_distribution = bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all())
+    if is_distribution and expected.kind == "softmax":
+        return Activation("softmax", in_model=True)
+    return Activation("sigmoid", in_model=True) if ends_with_sigmoid(row, again) else None
+
+
 def activation_for(
     runner: Runner, row: torch.Tensor, again: Callable[[], torch.Tensor]
 ) -> Activation:
-    """`row` is the output for the first sample, and `again` computes that of its batch."""
+    """Returns the activation for the predictions, and logs it unless it is the obvious one.
+
+    `row` is the output for the first sample. `again` computes the output for its batch once more.
+    """
     loss = runner.objective.options["name"]
     if runner.script.defines("predict"):
         return Activation("")
+    classes = runner.script.task.classes
     if loss == "binary_cross_entropy":
         activation, evidence = Activation("sigmoid"), ""
-    elif (classes := runner.script.task.classes) < 2 or row.shape[:1] != (classes,):
+    elif classes < 2 or row.shape[:1] != (classes,):
         return Activation("")
     elif loss != "softmax_cross_entropy":
         activation, evidence = Activation(""), f"the loss is {loss}"
     else:
         activation, evidence = from_targets(runner, row)
     if activation.kind and runner.objective.own:
-        values = row.double()
-        if (
-            bool((values >= 0).all() and ((values.sum(0) - 1).abs() < 1e-5).all())
-            and activation.kind == "softmax"
-        ):
-            activation = Activation("softmax", in_model=True)
-        elif ends_with_sigmoid(row, again):
-            activation = Activation("sigmoid", in_model=True)
+        activation = applied_by_model(activation, row, again) or activation
     if evidence and (runner.objective.own or activation.kind != "softmax"):
         action = (
             f"applying {activation.kind} to the output"

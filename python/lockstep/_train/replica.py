@@ -47,6 +47,13 @@ def holds_tensor(parameter: nn.Parameter, attribute: str) -> bool:
     return any(True for _ in tensors_in(vars(parameter).get(attribute)))
 
 
+def added_tensor_attributes(before: dict[nn.Parameter, set[str]]) -> list[str]:
+    """Returns the names of the attributes with tensors that the parameters have gained. `before`
+    has the names that each parameter had earlier."""
+    added = {key for each, known in before.items() for key in vars(each).keys() - known}
+    return sorted(key for key in added if any(holds_tensor(each, key) for each in before))
+
+
 def trim_heap() -> None:
     """Returns freed memory to the system, because the trainer's large arrays cannot reuse it."""
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
@@ -60,19 +67,22 @@ class Replica(Runner):
     mean: torch.Tensor | None = None  # the loss of the pass in progress
     passes = trained_passes = 0
     used_all = False  # whether the last backward pass reached every trainable parameter
-    # this step's microbatches, for an optimizer that repeats them
+    # The step's microbatches and their positions are kept for an optimizer that repeats them.
     kept: list[tuple[Batch, int]] | None = None
     kept_step = 0
-    # after so many steps, if the optimizer has its own
+    # If the optimizer has other weights for evaluation, this returns them for a given step.
     evaluation_weights: Callable[[int], torch.Tensor] | None = None
-    # tensors that a trial pass has left on parameters, such as per-sample gradients
+    # These attributes hold tensors that a trial pass has left on parameters, such as per-sample
+    # gradients.
     pass_attributes: list[str] = []
     switches: Switches | None = None
     begun = -1  # the last step before which the file's hooks have run
-    # calls a LightningModule's hooks
+    # HookRunner replaces this to call the hooks of a LightningModule.
     before_step: Callable[[abi.Pass], None] = staticmethod(lambda _: None)
 
     def describe(self, task: abi.Task, known: dict[str, Any] | None = None) -> abi.Spec:
+        """Runs the trial passes, and returns the parameters and buffers that the trainer must
+        allocate. Collective. The state of the model is the same afterwards."""
         model, settings = self.model, self.settings
         reject_unsupported(model)
         self._prepare_batch_norm()
@@ -89,6 +99,7 @@ class Replica(Runner):
         stored, trained = self._select_parameters(task)
         if settings.recompute:
             recompute_blocks(model)
+
         self.set_training(True)
         flags = Trainability([each for each in stored if each in trained])
         initial = snapshot([flags])
@@ -96,19 +107,8 @@ class Replica(Runner):
             prepared = self.preparation = Preparation(
                 self, task, trials, stored, self.collectives, self.eager_loss
             )
-        if self.foresight.freezes and not settings.delayed:
-            prepared.plan.exact.append(flags)
-        hooks = self.script.hooks
-        if hooks.closed and hooks.has(*EPOCH, *UPDATE) and not settings.delayed:
-            self.switches = Switches(
-                model, list(filter(prepared.objects.is_users, model.modules()))
-            )
-            prepared.plan.exact.append(self.switches)
+        self.state = self._create_state(prepared, flags)
         self.unsaved_flags = None if flags in prepared.plan.exact else (flags, initial[flags])
-        relaxed = settings.local_steps or settings.delayed
-        self.state = State(
-            prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else ""
-        )
         self.constants = prepared.constants
         initial = snapshot(self.state.variables) | initial
         if settings.plan_only:
@@ -121,29 +121,19 @@ class Replica(Runner):
             spec = super().describe(task, prepared.result.get("evaluation"))
         restore(initial)
         self.hook_check.check_read_metrics()
-        added = {key for each, known in attributes.items() for key in vars(each).keys() - known}
-        found = sorted(key for key in added if any(holds_tensor(each, key) for each in attributes))
-        # a restart may run no trial pass
+
+        # A restart may skip the trial passes, and then uses the results that the run has stored.
+        found = added_tensor_attributes(attributes)
         self.pass_attributes = prepared.result.setdefault("pass_attributes", found)
         self.script.logged.names = prepared.result.setdefault("logged", self.script.logged.names)
         prepared.finish()
         self.unsaved = Unsaved(prepared.unsaved)
         self.copies: Copies | None = None
         spec.counts_labels = self.counts = self.counts or prepared.counts or self.objective.may_skip
-        self.parameters = Parameters(model, stored, trained, prepared.fired)
-        self.gradients = Gradients(
-            self.parameters.trainable, self.parameters.names, self.parameters.early
-        )
-        self.untrained = [
-            each for each in model.parameters() if each.numel() and each not in trained
-        ]
+        self._connect_parameters(stored, trained, prepared.fired)
         self._declare(spec)
         if settings.compile and not settings.plan_only:
-            # Reproducible mode needs the same kernels on any number of ranks.
-            separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
-            compiled = compile_model(model, self.compute_loss, separate)
-            if not self.objective.needs_graph:  # a compiled loss does not show its denominators
-                self.compute_loss = compiled
+            self._compile()
         del initial
         self.empty_cache()  # the trainer allocates its arrays next
         if self.device.type == "cuda" and not settings.plan_only:
@@ -151,15 +141,50 @@ class Replica(Runner):
         trim_heap()
         return spec
 
+    def _create_state(self, prepared: Preparation, flags: Trainability) -> State:
+        """Returns the state that the trainer stores: what the trial passes have changed, and the
+        flags that only later steps or hooks may change."""
+        model, settings, hooks = self.model, self.settings, self.script.hooks
+        if self.foresight.freezes and not settings.delayed:
+            prepared.plan.exact.append(flags)
+        if hooks.closed and hooks.has(*EPOCH, *UPDATE) and not settings.delayed:
+            users_layers = list(filter(prepared.objects.is_users, model.modules()))
+            self.switches = Switches(model, users_layers)
+            prepared.plan.exact.append(self.switches)
+        relaxed = settings.local_steps or settings.delayed
+        return State(prepared.plan, self.device, relaxed_rule=settings.rule if relaxed else "")
+
+    def _connect_parameters(
+        self, stored: dict[nn.Parameter, str], trained: set[nn.Parameter], fired: list[nn.Parameter]
+    ) -> None:
+        """Orders the parameters as their gradients have arrived (`fired`), and hooks them."""
+        parameters = self.parameters = Parameters(self.model, stored, trained, fired)
+        self.gradients = Gradients(parameters.trainable, parameters.names, parameters.early)
+        self.untrained = [
+            each for each in self.model.parameters() if each.numel() and each not in trained
+        ]
+
+    def _compile(self) -> None:
+        settings = self.settings
+        # Reproducible mode needs the same kernels on any number of ranks.
+        separate = (settings.overlap and settings.ranks > 1) or settings.reproducible
+        compiled = compile_model(self.model, self.compute_loss, separate)
+        if not self.objective.needs_graph:  # a compiled loss does not show its denominators
+            self.compute_loss = compiled
+
     def _prepare_batch_norm(self) -> None:
+        """Gives microbatches a minimum size if the model has batch norm, and logs what its
+        statistics cover."""
         layers = {each for each in self.model.modules() if isinstance(each, BATCH_NORMS)}
         if self.loader and layers:
-            self.loader.least_samples = 2  # they reject a single value per channel
+            self.loader.least_samples = 2  # batch norm rejects a single value per channel
         layers.difference_update(*(each.modules() for each in self.always_evaluating.values()))
-        if layers and (plan := self.plan) and plan.microbatches > 1:
+        plan = self.plan
+        if layers and plan and plan.microbatches > 1:
             size = -(-self.global_batch // plan.microbatches)
-            remedies = ["use nn.SyncBatchNorm"] * (plan.real_ranks > 1)
-            remedies += ["raise batch.microbatch"] * (plan.microbatches > plan.real_ranks)
+            remedies = ["use nn.SyncBatchNorm"] if plan.real_ranks > 1 else []
+            if plan.microbatches > plan.real_ranks:
+                remedies.append("raise batch.microbatch")
             text = (
                 f"batch norm sees the {size} samples of a microbatch, not the global batch of "
                 f"{self.global_batch}"
@@ -170,8 +195,8 @@ class Replica(Runner):
     def _select_parameters(
         self, task: abi.Task
     ) -> tuple[dict[nn.Parameter, str], set[nn.Parameter]]:
-        """Those in checkpoints, and those that may get gradients. A resumed run can unfreeze the
-        former."""
+        """Returns the parameters that checkpoints store, with their names, and those that may get
+        gradients. A resumed run can unfreeze any stored parameter."""
         stored, trained = {}, set()
         for name, each in self.model.named_parameters():
             reserved = (
@@ -198,6 +223,7 @@ class Replica(Runner):
         return stored, trained
 
     def _declare(self, spec: abi.Spec) -> None:
+        """Fills in the parameters and buffers that the trainer must allocate."""
         parameters = self.parameters.declarations()
         if self.constants:
             parameters.append(
@@ -234,12 +260,14 @@ class Replica(Runner):
             self.switches.apply_modes()
 
     def eager_loss(self, batch: Batch, position: int) -> Loss:
+        """Seeds the generators for this position, and returns the training loss with its graph."""
         self.seed(training=True, position=position)
         with self.computing(gradients=True):
             loss = self.compute_loss(batch.data)
             return batch.counted(Loss(loss.mean.float(), loss.labels))
 
     def _reject_unfrozen(self) -> None:
+        """Raises if a parameter without room for a gradient has become trainable."""
         trained = set(self.parameters.trainable)
         named = self.model.named_parameters()
         if added := [
@@ -257,22 +285,21 @@ class Replica(Runner):
             raise LockstepError(message, hint)
 
     def _check_constants(self) -> None:
+        """Raises or warns if something that checkpoints leave out has changed."""
         self.unsaved.check_all()
         if self.copies:
             self.copies.check()
         elif self.plan and self.plan.rank == 0:
-            # the first pass, when the weights are loaded and the optimizer exists
+            # This is the first pass, so the weights are loaded and the optimizer exists.
             self.copies = Copies(self.script, self.model)
         self._reject_unfrozen()
-        if self.unsaved_flags and not torch.equal(
-            self.unsaved_flags[0].get(), self.unsaved_flags[1]
-        ):
+        unsaved = self.unsaved_flags
+        if unsaved and not torch.equal(unsaved[0].get(), unsaved[1]):
             self.unsaved_flags = None
             problem = "requires_grad changed in training, but checkpoints leave it out"
             print(f"warning: {problem}; for an exact resume, set it in every step", file=sys.stderr)
-        if not self.constants or not (
-            names := constants.changed(self.constants, self.fingerprints)
-        ):
+        names = constants.changed(self.constants, self.fingerprints) if self.constants else []
+        if not names:
             return
         if self.passes == 0:
             raise other_constants(names, "the checkpoint" if self.script.record else "rank 0")
@@ -322,7 +349,8 @@ class Replica(Runner):
         return self.objective.own or self.objective.needs_graph
 
     def _count(self, call: abi.Pass) -> None:
-        """Leaves the batch in the loader for the pass that follows."""
+        """Reports the number of labels in a microbatch, which stays in the loader for the next
+        pass."""
         request = call.batch.contents
         data = None if self.loader is None else self.loader.peek(request_of(request))
         size = None if self.loader is None else self.loader.size(request_of(request))
@@ -335,6 +363,8 @@ class Replica(Runner):
             call.count[0] = count
 
     def _train(self, call: abi.Pass) -> None:
+        """Runs the forward half of a training pass, and reports its loss and buffers to the
+        trainer."""
         batch = self.batch(call.batch.contents)
         position = call.batch.contents.position
         self.trained_passes += 1
@@ -367,8 +397,11 @@ class Replica(Runner):
 
     @functools.cached_property
     def has_rnn_dropout(self) -> bool:
-        """cuDNN would initialise its dropout state again after each reseeding, and wait for the GPU
-        to do so."""
+        """Whether cuDNN applies dropout in a recurrent layer, so that the GPU should not be
+        reseeded.
+
+        After each reseeding, cuDNN would initialise its dropout state again and wait for the GPU.
+        """
         dropout = any(
             isinstance(each, nn.RNNBase) and each.dropout for each in self.model.modules()
         )

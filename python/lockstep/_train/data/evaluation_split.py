@@ -11,7 +11,8 @@ from .samples import arrays_in, digest, label_of, read_same_files, uniform_value
 from .split import Split
 
 NAMES = ("test", "validation", "val", "valid")
-# samples. Real labels are all equal with a probability of at most 2^-32 if no class has a majority.
+# The number of samples that are compared. Real labels are all equal with a probability of at most
+# 2^-32 if no class has a majority.
 COMPARED = 32
 TRAINING_DATA, HIDDEN, SUSPECT = (
     "is the training data",
@@ -26,17 +27,18 @@ class Choice(NamedTuple):
     name: str  # empty: the training split stands in
     flaw: str = ""
     remark: str = ""  # for the log
-    # are opened by every process all the same, because that may extend a vocabulary
+    # Every process also opens these rejected splits, because that may extend a vocabulary.
     passed_over: tuple[str, ...] = ()
 
 
 def is_training_data(split: Split, training: Split) -> bool:
+    """Returns whether a split has the same samples as the training split."""
     if split.streamed != training.streamed:
         return False
     if split.streamed:
-        if split.dataset.length != training.dataset.length or split.spread(
-            COMPARED
-        ) != training.spread(COMPARED):
+        if split.dataset.length != training.dataset.length:
+            return False
+        if split.spread(COMPARED) != training.spread(COMPARED):
             return False
     elif len(split.dataset) != len(training.dataset):
         return False
@@ -44,7 +46,7 @@ def is_training_data(split: Split, training: Split) -> bool:
         return True
     indices = split.spread(COMPARED // 2)
     inputs = set()
-    for index in indices:  # each with the same seed, so that augmentation does not hide it
+    for index in indices:  # both get the same seed, so augmentation hides nothing
         ours, theirs = (each.inspect([index]) for each in (split, training))
         if not digest(ours) or digest(ours) != digest(theirs):
             return False
@@ -56,10 +58,14 @@ def is_training_data(split: Split, training: Split) -> bool:
 
 
 def label_flaw(split: Split, training: Split) -> str:
-    """Benchmarks hide their test labels behind one value, such as -1, or omit them."""
+    """Returns HIDDEN or SUSPECT if the split seems to lack real labels, or else an empty string.
+
+    Benchmarks hide their test labels behind one value, such as -1, or omit them.
+    """
     indices = split.spread(COMPARED)
     values = (uniform_value(label_of(split.inspect([index])[0])) for index in indices)
-    if (value := next(values)) is None or any(other != value for other in values):
+    value = next(values)
+    if value is None or any(other != value for other in values):
         return ""
     placeholder = value in ("missing", "nan") or value.startswith("-")
     trained = []
@@ -74,7 +80,8 @@ def label_flaw(split: Split, training: Split) -> str:
 
 
 def flaw_of(split: Split, training: Split | None) -> str:
-    with contextlib.suppress(LockstepError):  # it recurs when the sample is needed
+    """Returns why a split is unsuitable for evaluation, or an empty string."""
+    with contextlib.suppress(LockstepError):  # the error recurs when the sample is needed
         if training is not None:
             return (
                 TRAINING_DATA if is_training_data(split, training) else label_flaw(split, training)
@@ -83,14 +90,14 @@ def flaw_of(split: Split, training: Split | None) -> str:
 
 
 def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split | None, str]:
-    """Also returns why that is not the split 'test'."""
+    """Returns the first split of NAMES that exists, and the reason why 'test' was not used."""
     failures: list[LockstepError] = []
     for name in NAMES:
         try:
             if split := open_split(name):
-                return split, failures[0].message.splitlines()[
-                    0
-                ] if failures else "there is no split 'test'"
+                if failures:
+                    return split, failures[0].message.splitlines()[0]
+                return split, "there is no split 'test'"
         except NoSuchSplit as error:
             failures.append(error)
     if failures:
@@ -100,14 +107,17 @@ def first_that_opens(open_split: Callable[[str], Split | None]) -> tuple[Split |
 
 
 class NoSuchSplit(LockstepError):
-    """An exception with which dataset() typically answers an unknown name."""
+    """An exception that dataset() typically raises for an unknown split."""
 
 
 def choose(
     open_split: Callable[[str], Split | None], training: Split | None, keep_first: bool
 ) -> Choice:
-    """With `keep_first`, flaws are only reported: older runs were evaluated on the first split that
-    opens."""
+    """Returns the first split of NAMES without a flaw, or else the least flawed one.
+
+    With `keep_first`, flaws are only reported, because runs of earlier releases were evaluated on
+    the first split that opens.
+    """
     first, reason = first_that_opens(open_split)
     if first is None:
         return Choice(
@@ -128,6 +138,12 @@ def choose(
             remark = f"evaluating on the split '{name}': '{first.name}' {flaws[first.name]}"
             passed_over = tuple(each for each, flaw in flaws.items() if flaw in (HIDDEN, SUSPECT))
             return Choice(name, remark=remark, passed_over=passed_over)
+    return least_flawed(flaws, keep_first)
+
+
+def least_flawed(flaws: dict[str, str], keep_first: bool) -> Choice:
+    """Chooses among splits that all have a flaw. `flaws` has them by name, in the order in which
+    they were opened."""
     remedy = "set eval.split to a held-out split, or to none"
     usable = [
         name
@@ -136,10 +152,10 @@ def choose(
         if keep_first or flaws[name] == flaw
     ]
     if not usable:
-        remark = f"the split '{first.name}' {HIDDEN}, so the training data is evaluated: {remedy}"
+        first = next(iter(flaws))
+        remark = f"the split '{first}' {HIDDEN}, so the training data is evaluated: {remedy}"
         return Choice("", HIDDEN, remark, tuple(flaws))
     name = usable[0]
     passed_over = tuple(each for each, flaw in flaws.items() if flaw != TRAINING_DATA)
-    return Choice(
-        name, flaws[name], f"the evaluation split '{name}' {flaws[name]}: {remedy}", passed_over
-    )
+    remark = f"the evaluation split '{name}' {flaws[name]}: {remedy}"
+    return Choice(name, flaws[name], remark, passed_over)

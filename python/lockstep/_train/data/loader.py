@@ -16,11 +16,11 @@ from ..._base.messages import warn
 from ..staging import HostBuffers
 from .datasets import Datasets, Request
 from .edits import Edits, EditWatch
-from .samplers import share
+from .samplers import Order, share
 from .streams import StreamRequest
 from .workers import Worker
 
-# between the positions, and so the seeds, of a batch sampler's consecutive batches
+# Consecutive batches of a batch sampler are this many positions apart, so their seeds differ.
 BATCH_STRIDE = 2**32
 
 
@@ -42,9 +42,9 @@ class Loader:
         self.results: dict[Request, Future[Any]] = {}
         self.microbatches = 1  # per step, over all ranks
         self.own_microbatches = 1  # the most that this rank runs in a step
-        self.run = ""  # its directory
+        self.run = ""  # the run directory
         self.edits = EditWatch(datasets)
-        self.least_samples = 1  # in a microbatch of a batch sampler's partial batch
+        self.least_samples = 1  # the minimum per microbatch when a partial batch is divided
         self.started = False  # earlier training requests are for trial passes
 
     def start(self) -> None:
@@ -60,29 +60,17 @@ class Loader:
     def following_edits(
         self, hook: str, step: int, model: nn.Module, saves: bool
     ) -> Iterator[None]:
-        """Around a hook that may change the datasets before this step."""
+        """Repeats in the workers what a hook inside the block changes in the datasets.
+
+        With `saves`, the changes are also stored in the run directory under `step`.
+        """
         with self.edits.watching(hook) as change:
             yield
         if change.obstacle:
-            problem, remedy = f"{hook} {change.obstacle}", "assign a plain value to an attribute"
-            if self.workers:
-                problem, remedy = (
-                    f"{problem}, which the workers cannot repeat",
-                    f"{remedy}, or set model.torch.workers=0",
-                )
-                if not self.datasets.script.record:  # an existing run continues as it began
-                    raise LockstepError(problem, remedy)
-            warn(
-                f"{problem}: {remedy}"
-                if self.workers
-                else f"{problem}, so a resume is not exact: {remedy}"
-            )
+            self._report_obstacle(f"{hook} {change.obstacle}")
             self._forget_results()
-        if any(
-            each is own
-            for each in change.assigned
-            for own in (*vars(model).values(), *model.children())
-        ):
+        attributes = (*vars(model).values(), *model.children())
+        if any(each is own for each in change.assigned for own in attributes):
             problem = (
                 f"{hook} gives a dataset an object of the model, but after a resume it has a copy"
             )
@@ -91,39 +79,51 @@ class Loader:
         if change.edits.values and saves and self.run:
             self.edits.save(self.run, step)
 
+    def _report_obstacle(self, problem: str) -> None:
+        """Warns of a change to a dataset that cannot be repeated. Raises instead if a new run has
+        workers, which would miss the change."""
+        remedy = "assign a plain value to an attribute"
+        if not self.workers:
+            warn(f"{problem}, so a resume is not exact: {remedy}")
+            return
+        problem += ", which the workers cannot repeat"
+        remedy += ", or set model.torch.workers=0"
+        if not self.datasets.script.record:  # an existing run continues as it began
+            raise LockstepError(problem, remedy)
+        warn(f"{problem}: {remedy}")
+
     def adopt(self, edits: Edits) -> None:
-        """Passes them to the workers, and forgets what has been read ahead without them."""
+        """Passes edits of the datasets to the workers, and discards what was read ahead without
+        them."""
         if edits.values:
             self._forget_results()
             for pending in [worker.submit(edits, self.buffers) for worker in self.workers]:
                 pending.result()
 
     def _forget_results(self) -> None:
-        """Except those of a stream, which cannot be read again."""
-        for key in [
-            each for each in self.results if not self.datasets.used[each.training].streamed
-        ]:
+        """Discards the prefetched microbatches, except those of a stream, which cannot be read
+        again."""
+        used = self.datasets.used
+        for key in [each for each in self.results if not used[each.training].streamed]:
             self.results.pop(key).cancel()
 
     def select_set(self, number: int) -> None:
+        """Switches to another evaluation set, and discards the microbatches of the previous one."""
         for key in [each for each in self.results if not each.training]:
             self.results.pop(key).cancel()
         self.datasets.select_set(number)
 
     def _resolve(self, request: Request) -> tuple[Request | StreamRequest, int | None]:
-        """What to read for it, and the result of size()."""
+        """Returns the request that selects the actual samples, and the result of size() for it."""
         order = self.datasets.order
         size = len(request.indices)
         if not request.training:
             return request._replace(evaluation_set=self.datasets.script.task.evaluation_set), None
         if not (order or self.datasets.lanes):
             return request, None
-        global_batch = size * self.microbatches
         if order is None and self.started:
-            window = size * self.own_microbatches
-            return StreamRequest(
-                request.position, size, global_batch, window=window, run=self.run
-            ), None
+            global_batch, window = size * self.microbatches, size * self.own_microbatches
+            return StreamRequest(request.position, size, global_batch, window, self.run), None
         if order is None or not (self.started or order.batched):
             first = order.first_indices() if order else range(request.position + size)
             indices = (
@@ -131,26 +131,25 @@ class Loader:
                 for each in range(request.position, request.position + size)
             )
             return request._replace(epoch=0, indices=tuple(indices)), None
+        return self._from_sampler(request, order)
+
+    def _from_sampler(self, request: Request, order: Order) -> tuple[Request, int | None]:
+        """Like _resolve(), for a request that takes its share of the sampler's batch."""
+        size = len(request.indices)
         if self.started:
             step, microbatch = divmod(request.position // size, self.microbatches)
-            epoch, batch = order.batch(step, global_batch)
+            epoch, batch = order.batch(step, size * self.microbatches)
         else:
             step, microbatch = request.position // size, 0
             epoch, batch = 0, order.first_batch(step)
         used = self.microbatches
-        if (
-            order.batched
-            and self.least_samples > 1
-            and len(batch) < self.least_samples * used <= len(order.first[0])
-        ):
+        has_minimum = order.batched and self.least_samples > 1
+        if has_minimum and len(batch) < self.least_samples * used <= len(order.first[0]):
+            # A partial batch fills fewer microbatches, so that each has the minimum size.
             used = max(len(batch) // self.least_samples, 1)
-        offsets = (
-            share(len(batch), microbatch, used)
-            if microbatch < used
-            else range(len(batch), len(batch))
-        )
-        # An empty microbatch gets filler samples, two of them because batch norm rejects a single
-        # one.
+        empty = range(len(batch), len(batch))
+        offsets = share(len(batch), microbatch, used) if microbatch < used else empty
+        # An empty microbatch gets two filler samples, because batch norm rejects a single one.
         own = batch[offsets.start : offsets.stop] or batch[:2]
         resolved = request._replace(epoch=epoch, indices=tuple(own))
         if order.batched:
@@ -158,16 +157,17 @@ class Loader:
         return resolved, None
 
     def _worker_for(self, request: Request | StreamRequest) -> Worker | None:
-        """A stream stays with one worker, which would otherwise have to read the samples of the
-        others too."""
+        """Returns the worker that reads a request, or None if this process reads it.
+
+        A stream stays with one worker, because each reader has to read all its earlier samples.
+        """
         if not self.workers:
             return None
         if isinstance(request, StreamRequest):
-            return self.workers[
-                request.position // request.global_batch % self.datasets.grid[1] % len(self.workers)
-            ]
+            turn = request.position // request.global_batch % self.datasets.grid[1]
+            return self.workers[turn % len(self.workers)]
         if self.datasets.used[request.training].streamed:
-            # this process has the first training samples
+            # This process has already read the first training samples, for the trial passes.
             return None if request.training else self.workers[-1]
         return next(self.turns)
 
@@ -189,18 +189,18 @@ class Loader:
         self._result(request).exception()
 
     def peek(self, request: Request) -> Any:
-        """The object that take() will return. The caller must not modify it."""
+        """Returns the batch that take() will return. The caller must not modify it."""
         return self._result(request).result()
 
     def take(self, request: Request) -> Any:
-        """Never returns the same object twice, because loss() may modify it."""
+        """Removes and returns a microbatch. No object is returned twice, because loss() may modify
+        it."""
         result = self._result(request)
         del self.results[request]
         return result.result()
 
     def size(self, request: Request) -> int | None:
-        """The number of samples in a microbatch that has been read, if that is not always what the
-        trainer asks for.
+        """Returns the number of samples in a microbatch of a batch sampler, or else None.
 
         0 means that it holds only filler samples, which must not count.
         """
@@ -208,8 +208,8 @@ class Loader:
         return self._resolve(request)[1] if order and order.batched else None
 
     def global_batch(self, step: int | None = None) -> int:
-        """The samples of a batch sampler's batch, by default of a usual one. 0 without a batch
-        sampler."""
+        """Returns the size of the batch sampler's batch in `step`, by default its usual size.
+        Returns 0 if there is no batch sampler."""
         if not (order := self.datasets.order):
             return 0
         return (
@@ -217,10 +217,11 @@ class Loader:
         )
 
     def _result(self, request: Request) -> Future[Any]:
+        """Returns the future of a microbatch, and reads it at once unless a worker does."""
         self.prefetch(request)
         if request not in self.results:
-            # Not on another thread: the dataset and the model share the global random number
-            # generators.
+            # This must not use another thread, because the dataset and the model share the global
+            # random number generators.
             result = self.results[request] = Future()
             script = self.datasets.script
             try:

@@ -30,7 +30,8 @@ class Data:
     """The file's data in one rank. It opens the splits, and owns the loader and the workers."""
 
     def __init__(self, script: Script, purpose: str, **settings: Any) -> None:
-        """Runs before MPI starts. Several ranks open the data later, in turns."""
+        """Forks the workers before MPI starts. A single rank also opens the data; several ranks do
+        so later, in turns."""
         self.script = script
         self.purpose = purpose
         self.settings = DataSettings(**settings)
@@ -88,8 +89,10 @@ class Data:
             self._supervisor = Supervisor(self.datasets, self.settings.workers or 1)
 
     def open(self, facts: dict[str, Any] | None, ranks: int, workers: bool) -> dict[str, Any]:
-        """Opens the data in this process and, if asked, in the workers, unless that is done. Rank 0
-        has no `facts`."""
+        """Opens the data in this process and, with `workers`, in the workers. Returns the facts.
+
+        Rank 0 passes no `facts`, and finds them itself. Whatever is already open stays so.
+        """
         supervisor = (
             self._supervisor
             if workers and self._supervisor and not self._supervisor.started
@@ -137,8 +140,8 @@ class Data:
             warn(f"resume is not exact: {difference}; unless you have changed it, {cause}")
 
     def _report(self) -> None:
-        datasets = self.datasets
-        title = datasets.used[False].title
+        """Logs which evaluation split is used, and what is unusual about the data."""
+        title = self.datasets.used[False].title
         recipe["split"] = chosen(title) if self.facts["guessed"] else title
         if self.settings.eval_split == "none":
             recipe["split"] = "none"
@@ -147,7 +150,8 @@ class Data:
             finding("evaluation split", "warning", choice.remark)
         elif choice.remark:
             note(choice.remark)
-        if (stream := self.facts["stream"]) and stream["cut"] and not self.settings.eval_samples:
+        stream = self.facts["stream"]
+        if stream and stream["cut"] and not self.settings.eval_samples:
             remedy = "give it a __len__, or set eval.microbatches"
             note(
                 f"{title} seems endless, so its first {stream['samples']} samples are evaluated: "
@@ -163,8 +167,12 @@ class Data:
         elif self.facts.get("mixing"):
             problem = "collate() mixes samples, and also builds the evaluation batches"
             finding("collate", "warning", f"{problem}: {explicit}")
-        if self.purpose != "train":
-            return
+        if self.purpose == "train":
+            self._report_training_order()
+
+    def _report_training_order(self) -> None:
+        """Logs how a batch sampler or the streams determine the training batches."""
+        datasets = self.datasets
         if datasets.order and datasets.order.batched:
             note(
                 "each batch of the sampler is the global batch of one step; the batch settings "
@@ -182,36 +190,42 @@ class Data:
 
     @property
     def loader(self) -> Loader | None:
-        """None if the file has no data, or if a trained model predicts without it."""
+        """The loader, or None if the file has no data or a trained model predicts without it."""
         if self._pending:  # a command in which one rank inspects the data needs no workers
             self.close()
             self.open(None, self.settings.ranks, workers=False)
         return self._loader
 
     def split(self, training: bool) -> dict[str, Any]:
+        """Describes the training or the evaluation split to the trainer."""
         assert self.loader
         split = self.datasets.used[training]
         order = self.datasets.order if training else None
         streamed = training and split.streamed
-        readers = len(self.loader.workers)
-        if split.streamed:
-            readers = min(readers, self.datasets.grid[1] if training else 1)
+        batched = bool(order and order.batched)
         return {
             "name": split.title,
             "samples": (order and order.length) or len(split.dataset),
-            "prefetch": 2 * readers,
+            "prefetch": 2 * self._readers(training),
             "prefetches_steps": streamed,
             "own_order": streamed or bool(order),
-            "own_epochs": training
-            and (self._epoch_length() is None or bool(order and order.batched)),
+            "own_epochs": training and (self._epoch_length() is None or batched),
             "own_batch": order.usual if order else 0,
             "own_batch_varies": bool(order and order.varies),
             "whole_batches_of": 0 if training else self._whole_batches_of(),
             "several": not training and len(self.datasets.sets) > 1,
         }
 
+    def _readers(self, training: bool) -> int:
+        """Returns how many workers can read the split in parallel. Each stream has one reader."""
+        assert self._loader
+        workers = len(self._loader.workers)
+        if not self.datasets.used[training].streamed:
+            return workers
+        return min(workers, self.datasets.grid[1] if training else 1)
+
     def samples_in(self, step: int) -> int:
-        """Of a finished step, whose batch a batch sampler has formed."""
+        """Returns the size of the batch that the batch sampler has formed for a finished step."""
         assert self.datasets.order
         return self.datasets.order.sizes.pop(step, 0)
 
@@ -219,14 +233,14 @@ class Data:
         return len(self.datasets.used[False].dataset)
 
     def _count_epoch(self, batch: int) -> int | None:
-        """The steps after which a stream without a length starts again. Reads at most one batch
-        beyond the run."""
+        """Returns the steps after which a stream without a length starts again, or None if it is
+        too long to count. It reads at most one batch more than the run needs."""
         datasets = self.datasets
         lanes, turns = datasets.grid
         block = -(-batch // lanes)
         needed = -(-self.settings.steps // turns) * block
         limit = min(needed or LONGEST_STREAM, LONGEST_STREAM)
-        # a last partial batch makes no further step
+        # Unless it is completed, a last partial batch adds no step.
         dropped = 0 if self.settings.wraps else block - 1
         with preserving(global_generators()), self.script.setting_up():
             length: int = (
@@ -238,7 +252,8 @@ class Data:
         return max(-(-length // block) if self.settings.wraps else length // block, 1) * turns
 
     def _epoch_length(self) -> int | None:
-        """In samples, or in batches of a batch sampler. None: unknown."""
+        """Returns the samples in an epoch, or the batches of a batch sampler. None means
+        unknown."""
         datasets = self.datasets
         if datasets.order:
             return datasets.order.length
@@ -247,8 +262,12 @@ class Data:
         return len(datasets.splits[True])
 
     def _whole_batches_of(self) -> int:
-        """If the training split stands in, its partial batch is left out as in training: loss() may
-        not accept it."""
+        """Returns the batch size to which the evaluation is rounded down, or 0 to evaluate all
+        samples.
+
+        If the training split is evaluated, its partial batch is dropped as in training, because
+        loss() may not accept it.
+        """
         order = self.datasets.order
         if Choice(*self.facts["choice"]).name or self.settings.wraps:
             return 0
@@ -259,33 +278,48 @@ class Data:
         return int(self.recorded.get("whole_batches_of", self.settings.batch))
 
     def steps_per_epoch(self, microbatch: int, microbatches: int) -> int:
-        """A run whose epochs have no known length counts as one epoch, until something needs their
-        length."""
+        """Returns the steps in an epoch, for steps of `microbatches` x `microbatch` samples."""
         assert self._loader
-        datasets = self.datasets
         batch = microbatch * microbatches
         self._loader.microbatches = microbatches
         self.facts["whole_batches_of"] = batch if self._whole_batches_of() else 0
+        self._check_batch_of_streams(batch)
+        length, order = self._epoch_length(), self.datasets.order
+        if length is None:
+            return self._steps_without_length(batch)
+        if order and order.batched:
+            return length or self.settings.steps
+        return -(-length // batch) if self.settings.wraps else length // batch
+
+    def _check_batch_of_streams(self, batch: int) -> None:
+        """Raises if the global batch is too small for the streams, and warns if it overrides the
+        batch size of a stream's DataLoader."""
+        datasets = self.datasets
         if datasets.grid[0] > batch:
             message = (
                 f"each step reads from {datasets.grid[0]} streams, but the global batch has only "
                 f"{batch} samples"
             )
             raise LockstepError(message, "raise the batch size, or lower `streams` in a new run")
-        if (
-            datasets.lanes
-            and (own := datasets.used[True].loader) is not None
-            and own.batch_size != batch
-        ):
+        own = datasets.used[True].loader if datasets.lanes else None
+        if own is not None and own.batch_size != batch:
             problem = (
                 f"the DataLoader's batch_size of {own.batch_size} is not used: the global batch "
                 f"is {batch} samples"
             )
             warn(f"{problem}; for a stream, the setting batch.global determines it")
-        length = self._epoch_length()
-        needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
-        if length is None and datasets.lanes:
-            if needs_epochs and (steps := self._count_epoch(batch)):
+
+    def _steps_without_length(self, batch: int) -> int:
+        """Returns the steps in an epoch of a sampler or stream that has no length.
+
+        The whole run counts as one epoch, unless the settings need epochs and the stream can be
+        counted.
+        """
+        datasets = self.datasets
+        if datasets.lanes:
+            needs_epochs = self.settings.evaluates_per_epoch or not self.settings.steps
+            steps = self._count_epoch(batch) if needs_epochs else None
+            if steps:
                 if self.script.task.stream_end_unseen:
                     warn(
                         "eval.every_epochs evaluates only at the end, because the stream outlasts "
@@ -294,23 +328,22 @@ class Data:
                 return steps
             self.script.task.count_epoch = functools.partial(self._count_epoch, batch)
             note("the stream has no length, so the log shows the whole run as one epoch")
-        if length is None and self.settings.evaluates_per_epoch:
+        if self.settings.evaluates_per_epoch:
             warn(
                 "eval.every_epochs evaluates only at the end, because epochs have no known "
                 "length: set eval.every_steps"
             )
-        if length is None and not self.settings.steps:
+        if not self.settings.steps:
             what = "the sampler" if datasets.order else datasets.used[True].title
-            hint = "set train.steps, and train.epochs to 0" + (
-                "" if datasets.sharded else "; or give it a __len__"
-            )
+            hint = "set train.steps, and train.epochs to 0"
+            if not datasets.sharded:
+                hint += "; or give it a __len__"
             raise LockstepError(f"{what} has no length, so train.epochs cannot be counted", hint)
-        if length is None or (datasets.order and datasets.order.batched):
-            return length or self.settings.steps
-        return -(-length // batch) if self.settings.wraps else length // batch
+        return self.settings.steps
 
     def set_plan(self, plan: Plan) -> None:
-        """Called in training, after split() and before the first microbatch is read."""
+        """Tells the loader how a step is divided. It is called before the first microbatch is
+        read."""
         if self._loader:
             self._loader.microbatches = plan.microbatches
             self._loader.own_microbatches = (
@@ -318,7 +351,7 @@ class Data:
             )
 
     def seek(self, step: int) -> None:
-        """Training continues at this step."""
+        """Prepares the data for training from this step on, and logs how a resume reaches it."""
         assert self._loader
         datasets = self.datasets
         resumes = step > 0 and not self._loader.started
@@ -339,7 +372,7 @@ class Data:
             note(f"resuming the sampler at step {step} by replaying it from its beginning")
 
     def start(self, run: str, rank: int) -> None:
-        """Called on all ranks once the run directory exists."""
+        """Records the facts in the run directory. All ranks call it once that directory exists."""
         if self._loader:
             self._loader.run = str(Path(run).absolute())
             if rank == 0:

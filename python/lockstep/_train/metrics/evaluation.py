@@ -82,7 +82,7 @@ class First:
     recording: Recording | None
 
     def as_example(self) -> Example:
-        """For HDF5 data, whose batches are pairs."""
+        """Returns this microbatch as an Example. It is for HDF5 data, whose batches are pairs."""
         return Example(
             self.batch,
             self.rows,
@@ -107,7 +107,7 @@ class Metrics:
         self.objects = MetricObjects(self.script, self.model, runner.device)
         self.objects.discover()
         self.check = MeanCheck(runner.device, runner.precision in ("bf16", "f16"), self._generators)
-        # of the values of metrics(), as far as the trial pass has shown them
+        # These are the names of the values of metrics(), as far as the trial pass has shown them.
         self.names: list[str] = []
         self.evaluations = 0
         self._clear()
@@ -117,7 +117,7 @@ class Metrics:
         self.packed = io.BytesIO()
         self.first: First | None = None
         self.functions: dict[str, Any] = {}
-        # and whether they came with arguments
+        # Each returned torchmetrics object is stored with whether it came with arguments.
         self.returned_objects: dict[str, tuple[Any, bool]] = {}
         if self.own:
             self.objects.clear()
@@ -129,8 +129,10 @@ class Metrics:
         return [each.value for each in finds]
 
     def sets(self) -> list[dict[str, Any]]:
-        """EvaluationSet of trainer/metric/model_metrics.h. Only Lightning's results may depend on
-        the batch size."""
+        """Returns the evaluation sets, as EvaluationSet in trainer/metric/model_metrics.h.
+
+        They have a batch size only for a LightningModule, whose results may depend on it.
+        """
         sets = self.script.evaluation_sets
         logs = hasattr(getattr(self.script.module, "metrics", None), "stands_for")
         if len(sets) <= 1 and not logs:
@@ -145,6 +147,7 @@ class Metrics:
         ]
 
     def plan(self) -> dict[str, Any]:
+        """Returns what the trial pass has found out about the metrics, as JSON for follow()."""
         return {
             "names": self.names,
             "verdict": asdict(self.check.verdict),
@@ -154,6 +157,7 @@ class Metrics:
         }
 
     def follow(self, plan: dict[str, Any]) -> None:
+        """Restores the result of plan(), in place of a trial pass."""
         self.names = plan["names"]
         self.check.verdict = Verdict(**copy.deepcopy(plan["verdict"]))
         self.check.rounds_coarsely = plan["rounds_coarsely"]
@@ -163,8 +167,8 @@ class Metrics:
             finding(**each)
 
     def evaluate(self, batch: Any, rows: int, trial: bool = False) -> tuple[Loss, Sums]:
-        """Takes a runner.Batch. Returns the loss and the default accuracy. All other metrics go
-        into the share."""
+        """Evaluates a runner.Batch, and returns its loss and default accuracy. All other metrics
+        are added to the share."""
         self.model.eval()  # the file's functions may have called train()
         for detector in self.objective.detectors:
             detector.training = True
@@ -194,13 +198,16 @@ class Metrics:
         return loss, {}
 
     def _call(self, batch: Any, rows: int, usage: Usage) -> Returned:
+        """Calls the file's metrics() in evaluation mode, and parses its result."""
         self.model.eval()
+        # The caller may have enabled autograd only for the count of the loss.
         with torch.set_grad_enabled(self.runner.evaluates_gradients):
-            # the loss may need a graph for its count
             values = self.script.task.given_to(self.script.module.metrics, 2)(self.model, batch)
         return Returned.parse(values, rows, usage)
 
     def _add(self, batch: Any, rows: int, trial: bool, repeated: bool = False) -> Sums:
+        """Calls metrics() on a microbatch and adds its values to the share. Returns its means as
+        sums."""
         records = trial or (self.check.keeps_columns and not self.share.obstacle)
         recording = Recording(self.model, batch, rows, with_inputs=trial) if records else None
         usage = Usage()
@@ -218,6 +225,13 @@ class Metrics:
             self.objects.clear()
             return self._add(original, rows, trial, repeated=True)
         self.first = self.first or First(original, rows, usage, returned, recording)
+        self._collect(returned, rows, usage)
+        if recording and not trial:
+            self.share.keep_columns(recording, self.check.verdict)
+        return returned.sums
+
+    def _collect(self, returned: Returned, rows: int, usage: Usage) -> None:
+        """Adds each form of value that metrics() has returned for a microbatch to the totals."""
         self.share.add(returned.sums, rows)
         for name, value in returned.per_batch.items():
             self.share.per_batch.setdefault(name, []).append(value)
@@ -227,12 +241,10 @@ class Metrics:
         for name, (metric, *arguments) in returned.objects.items():
             self.returned_objects.setdefault(name, (metric, bool(arguments)))
             self.objects.add(name, metric, tuple(arguments), usage)
-        if recording and not trial:
-            self.share.keep_columns(recording, self.check.verdict)
-        return returned.sums
 
     def _rerun(self, batch: Any, rows: int, usage: Usage, seed: int = 0) -> Returned:
-        """Leaves the share as it is."""
+        """Calls metrics() again, without changing the share or the totals of torchmetrics
+        objects."""
         with self.runner.evaluating(seed), self.objects.frozen(usage):
             return self._call(batch, rows, usage)
 
@@ -240,8 +252,10 @@ class Metrics:
         return lambda batch, rows, seed: self._rerun(batch, rows, usage, seed).sums
 
     def finish_trial(self, example: Example) -> None:
-        """Call it after evaluate(), with the same microbatch."""
-        if (first := self.first) and first.recording:
+        """Tests which metrics are means, and learns their names. Call it after evaluate(), with the
+        same microbatch."""
+        first = self.first
+        if first and first.recording:
             of_loss = self.share.of_loss.values()
             for name in of_loss:
                 finding(
@@ -261,6 +275,7 @@ class Metrics:
         self._clear()
 
     def _trial_names(self, first: First) -> list[str]:
+        """Returns the names of the values that are computed once on the whole split."""
         names = [
             name
             for key, value in first.returned.readings.items()
@@ -271,7 +286,7 @@ class Metrics:
                 names += self._whole_value(name)
             except LockstepError:
                 raise
-            except Exception as error:  # it may need more samples, as an AUC needs both classes
+            except Exception as error:  # the metric may need more samples, as an AUC does
                 raise_if_own_bug(error, TypeError, ValueError, RuntimeError)
                 names.append(name)
                 text = (
@@ -283,6 +298,7 @@ class Metrics:
         return names
 
     def _whole_value(self, name: str) -> dict[str, float]:
+        """Computes a returned function or torchmetrics object on all collected microbatches."""
         if name in self.returned_objects:
             return named_numbers(name, self.objects.compute(name, *self.returned_objects[name]))
         arguments = joined_arguments(name, self.share.arguments.pop(name))
@@ -291,8 +307,10 @@ class Metrics:
         )
 
     def _from_readings(self, first: First, usage: Usage) -> dict[str, float]:
-        """The values that the file derives from compute(), which are those that change with the
-        readings."""
+        """Returns the values that the file derives from compute() of a torchmetrics object.
+
+        They are recognised because they change when compute() gives another result.
+        """
 
         def values(usage: Usage) -> dict[str, float]:
             returned = self._rerun(cloned(first.batch), first.rows, usage)
@@ -311,6 +329,8 @@ class Metrics:
         return {name: x for name, x in final.items() if name not in unchanged}
 
     def _corrected(self, first: First, usage: Usage) -> dict[str, float]:
+        """Returns the values on the whole split of the metrics that are not means, where
+        possible."""
         share = self.share
         verdict = self.check.verdict
         values = {}
@@ -324,27 +344,33 @@ class Metrics:
                 obstacle = str(error)
         if obstacle == TOO_LARGE or not verdict.whole:  # later evaluations need not try again
             verdict.obstacle = obstacle
-        if first.rows == share.rows:  # a single microbatch is the whole split
-            return values
+        if first.rows != share.rows:  # otherwise one microbatch is the whole split
+            self._warn_of_uncorrected(values, obstacle)
+            self._check_doubtful(first, usage, obstacle)
+        return values
+
+    def _warn_of_uncorrected(self, corrected: dict[str, float], obstacle: str) -> None:
+        """Warns once of each metric that is not a mean, and is not among the `corrected` ones."""
         warned = " ".join(each["text"] for each in findings if each["level"] == "warning")
-        for name in verdict.whole:
-            if name not in values and f"the metric '{name}'" not in warned:
+        for name in self.check.verdict.whole:
+            if name not in corrected and f"the metric '{name}'" not in warned:
                 text = (
                     f"the metric '{name}' is averaged over microbatches, although it is not a "
                     "mean over samples"
                 )
                 finding("metrics", "warning", f"{text}, because {obstacle or NO_REPLAY}: {REMEDY}")
-        doubtful = [
-            name for name in verdict.unconfirmed if obstacle or name not in verdict.replayable
-        ]
-        if doubtful and self.evaluations & (self.evaluations + 1) == 0:  # in ever rarer evaluations
+
+    def _check_doubtful(self, first: First, usage: Usage, obstacle: str) -> None:
+        """In evaluations 1, 2, 4, 8, ..., tests the metrics that no replay can confirm as means."""
+        verdict = self.check.verdict
+        has_doubts = any(obstacle or name not in verdict.replayable for name in verdict.unconfirmed)
+        if has_doubts and self.evaluations & (self.evaluations + 1) == 0:
             with swallowed():
-                self._check_with_model(
-                    self.runner.spread_example or first.as_example(), usage, obstacle
-                )
-        return values
+                example = self.runner.spread_example or first.as_example()
+                self._check_with_model(example, usage, obstacle)
 
     def _check_with_model(self, example: Example, usage: Usage, obstacle: str) -> None:
+        """Repeats the test for means with the trained model, on the samples of `example`."""
         batch = self.runner.upload(copy.deepcopy(example.batch))
         recording = Recording(self.model, batch, example.rows, with_inputs=True)
         generators = [*global_generators(), *self._generators()]
@@ -359,6 +385,8 @@ class Metrics:
     # The requests of torch_metrics.cpp, in their order.
 
     def begin(self) -> dict[str, Any] | None:
+        """Starts an evaluation. Returns what the trainer must know of its metrics, or None if there
+        are none."""
         self.runner.before_evaluation()
         self._clear()
         self.script.task.evaluation_batch = 0
@@ -374,8 +402,10 @@ class Metrics:
         return self.share.kept_bytes
 
     def pack(self, kept_bytes: float, sends: bool) -> dict[str, int]:
-        """`kept_bytes` is the sum over all ranks, so that the limit does not depend on their
-        number."""
+        """Pickles the share if this rank `sends` it, and returns the address and size of the bytes.
+
+        `kept_bytes` is the sum over all ranks, so that the limit does not depend on their number.
+        """
         self.share.limit_columns(kept_bytes)
         if not sends or self.first is None:
             return {"address": 0, "size": 0}
@@ -385,12 +415,14 @@ class Metrics:
         return {"address": ctypes.addressof(ctypes.c_char.from_buffer(memory)), "size": len(memory)}
 
     def receive(self, address: int, size: int) -> None:
-        """From another rank of this job."""
+        """Adds the pickled share of another rank of this job."""
         share = pickle.loads((ctypes.c_char * size).from_address(address))
         self.share.extend(share)
         self.objects.received.append(share.totals)
 
     def finish(self) -> dict[str, Any]:
+        """On rank 0, computes the metrics of the whole split. Values are returned as the bits of a
+        double."""
         known = len(notes)
         self.script.task.evaluation_batch = 0
         values = dict.fromkeys(self.runner.metrics, math.nan)
@@ -418,6 +450,7 @@ class Metrics:
         }
 
     def end(self, verdict: dict[str, Any]) -> None:
+        """Adopts the verdict of rank 0, and discards the data of this evaluation."""
         self.check.verdict = Verdict(**verdict)
         self.evaluations += 1
         self._clear()

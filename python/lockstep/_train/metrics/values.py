@@ -16,7 +16,7 @@ from ..objective import scalar
 from .objects import Usage, is_metric_object
 
 Sums = dict[str, tuple[float, float]]  # a sum and a count per metric
-# of one array; a larger one is a curve or a matrix, which does not belong in a log
+# An array with more numbers is a curve or a matrix, which does not belong in a log.
 MOST_NUMBERS = 1000
 FORMS = (
     "return {name: mean}, {name: (sum, count)}, {name: (function, tensor, ...)} or torchmetrics "
@@ -35,7 +35,7 @@ def add_sums(total: Sums, sums: Sums) -> None:
 
 
 def reproduced(sums: Sums, *replays: Sums) -> list[str]:
-    """The metrics that have the same value in all replays."""
+    """Returns the metrics that have the same value in all replays."""
 
     def is_same(first: float, second: float) -> bool:
         return math.isclose(first, second, rel_tol=1e-5, abs_tol=1e-7) or (
@@ -50,19 +50,21 @@ def reproduced(sums: Sums, *replays: Sums) -> list[str]:
 
 
 def joined(name: str, key: Any) -> str:
-    """{"map": {"map": 1, "map_50": 2}} gives "map" and "map/map_50"."""
+    """Returns the name of a nested value. {"map": {"map": 1, "map_50": 2}} gives "map" and
+    "map/map_50"."""
     return f"{name}/{key}" if name and key != name else str(key)
 
 
 class PerBatch(NamedTuple):
-    """A value that is reduced over the batches as it is, as by Lightning's log()."""
+    """One batch's value of a metric that is reduced over batches, as by Lightning's log()."""
 
     value: float
     reduction: str  # mean, sum, max or min
-    weight: float | None  # in a mean; None: the number of samples
+    weight: float | None  # the batch's weight in a mean; None: its number of samples
 
 
 def reduced(values: list[PerBatch]) -> float:
+    """Combines the values of all batches with their reduction. A mean is weighted."""
     numbers = [each.value for each in values]
     if (reduction := values[0].reduction) != "mean":
         return float(getattr(torch.tensor(numbers, dtype=torch.float64), reduction)())
@@ -70,15 +72,23 @@ def reduced(values: list[PerBatch]) -> float:
     return mean_of((sum(number * weight for number, weight in zip(numbers, weights)), sum(weights)))
 
 
+def is_reading(value: Any, readings: set[int]) -> bool:
+    """Returns whether a value, or each item of a sequence, has an id() that is in `readings`."""
+    if id(value) in readings:
+        return True
+    is_sequence = isinstance(value, (tuple, list)) and len(value) > 0
+    return is_sequence and all(id(each) in readings for each in value)
+
+
 @dataclass
 class Returned:
     """The result of one call of metrics()."""
 
     sums: Sums = field(default_factory=dict)
-    # each followed by its arguments
+    # In `functions` and `objects`, each tuple has the callable and then its arguments.
     functions: dict[str, tuple[Any, ...]] = field(default_factory=dict)
-    objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)  # likewise
-    # arrays that a torchmetrics object has computed
+    objects: dict[str, tuple[Any, ...]] = field(default_factory=dict)
+    # These values, often arrays, are results of a torchmetrics object.
     readings: dict[str, Any] = field(default_factory=dict)
     per_batch: dict[str, PerBatch] = field(default_factory=dict)
 
@@ -98,6 +108,8 @@ class Returned:
         return returned
 
     def _add(self, name: str, value: Any, samples: int, readings: set[int]) -> None:
+        """Sorts one returned value into its field. `readings` has the id() of each tensor that a
+        torchmetrics object has computed."""
         what = f"the metric '{name}'"
         is_sequence = isinstance(value, (tuple, list)) and len(value) > 0
         if is_metric_object(value):
@@ -109,7 +121,7 @@ class Returned:
                 self._add(joined(name, key), item, samples, readings)
         elif is_sequence and callable(value[0]):
             (self.objects if is_metric_object(value[0]) else self.functions)[name] = tuple(value)
-        elif id(value) in readings or (is_sequence and all(id(each) in readings for each in value)):
+        elif is_reading(value, readings):
             self.readings[name] = value
         elif is_sequence and len(value) == 2:
             self.sums[name] = scalar(value[0], what), scalar(value[1], what)
@@ -118,8 +130,10 @@ class Returned:
 
 
 def numbers_in(name: str, value: Any) -> Iterator[tuple[str, float]]:
-    """Entries of dicts and arrays get their key or index after a slash. Text and long arrays are
-    left out."""
+    """Yields the numbers in a value with their names, and leaves out text and long arrays.
+
+    An entry of a dict or an array gets its key or index after a slash.
+    """
     if isinstance(value, numbers.Real) or math.prod(getattr(value, "shape", (0,))) == 1:
         yield name, scalar(value, f"the metric '{name}'")
     elif isinstance(value, Mapping) or hasattr(value, "_asdict"):
@@ -141,8 +155,10 @@ def named_numbers(name: str, value: Any) -> dict[str, float]:
 
 
 def kept(arguments: tuple[Any, ...]) -> list[Any]:
-    """A copy on the host. 16-bit tensors become float32, since NumPy has no bfloat16 and their sums
-    are inexact."""
+    """Returns a copy of the arguments on the host.
+
+    16-bit tensors become float32, because NumPy has no bfloat16 and their sums are inexact.
+    """
 
     def convert(leaf: Any) -> Any:
         if type(leaf).__module__ == "numpy":
@@ -168,23 +184,25 @@ def concatenated(parts: list[Any]) -> Any:
         items = [item for each in parts for item in each]
         return tuple(items) if isinstance(first, tuple) else items
     if hasattr(first, "shape"):
-        # squeeze() leaves a last microbatch of one sample without its first axis.
-        axes = max(1, *(each.ndim for each in parts))
-        parts = [each[None] if each.ndim < axes else each for each in parts]
-        if other := next(
-            (each.shape for each in parts if each.shape[1:] != parts[0].shape[1:]), None
-        ):
-            raise ValueError(
-                f"microbatches have the shapes {list(parts[0].shape)} and {list(other)}"
-            )
-        if isinstance(first, torch.Tensor):
-            return torch.cat(parts)
-        import numpy
-
-        return numpy.concatenate(parts)
+        return concatenated_arrays(parts)
     if any(each != first for each in parts):
         raise ValueError(f"a value of type {type(first).__name__} differs between microbatches")
     return first
+
+
+def concatenated_arrays(parts: list[Any]) -> Any:
+    """Joins tensors or NumPy arrays along axis 0. Raises ValueError if other axes differ."""
+    # squeeze() leaves a last microbatch of one sample without its first axis.
+    axes = max(1, *(each.ndim for each in parts))
+    arrays = [each[None] if each.ndim < axes else each for each in parts]
+    shape = arrays[0].shape
+    if other := next((each.shape for each in arrays if each.shape[1:] != shape[1:]), None):
+        raise ValueError(f"microbatches have the shapes {list(shape)} and {list(other)}")
+    if isinstance(parts[0], torch.Tensor):
+        return torch.cat(arrays)
+    import numpy
+
+    return numpy.concatenate(arrays)
 
 
 def joined_arguments(name: str, microbatches: list[list[Any]]) -> list[Any]:
@@ -201,7 +219,7 @@ def joined_arguments(name: str, microbatches: list[list[Any]]) -> list[Any]:
 
 
 def call_function(function: Any, arguments: list[Any], device: torch.device) -> Any:
-    """The tensors are on the CPU, unless the function combines them with tensors on the GPU."""
+    """Calls a metric's function with CPU tensors, and again on `device` if it needs them there."""
     try:
         return function(*arguments)
     except RuntimeError as error:

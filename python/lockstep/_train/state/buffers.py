@@ -32,10 +32,10 @@ SHARE = ":share" + BITS
 class StatePlan:
     """Which variables the trainer stores, and how it combines them over microbatches."""
 
-    # with the momentum of their updates
+    # Each averaged variable is stored with the momentum of its updates.
     averaged: dict[Variable, float] = field(default_factory=dict)
     exact: list[Variable] = field(default_factory=list)
-    # those of `exact` that the trial passes did not change
+    # These are the variables of `exact` that the trial passes did not change.
     idle: list[Variable] = field(default_factory=list)
 
     @property
@@ -54,15 +54,15 @@ def unsupported_by_rule(variable: Variable, rule: str) -> LockstepError:
 def for_all(
     operation: Callable[..., object], pairs: Iterable[tuple[torch.Tensor, torch.Tensor]]
 ) -> None:
-    """Groups the tensors, because a list gets one fused CUDA kernel only if its dtypes and layouts
-    are uniform."""
-    groups: dict[
-        tuple[torch.dtype, torch.dtype, bool], list[tuple[torch.Tensor, torch.Tensor]]
-    ] = {}
+    """Applies a foreach operation to (target, source) pairs.
+
+    It groups them, because a list gets one fused CUDA kernel only if its types and layouts are
+    uniform.
+    """
+    groups: dict[object, list[tuple[torch.Tensor, torch.Tensor]]] = {}
     for target, source in pairs:
-        groups.setdefault(
-            (target.dtype, source.dtype, target.stride() == source.stride()), []
-        ).append((target, source))
+        kind = target.dtype, source.dtype, target.stride() == source.stride()
+        groups.setdefault(kind, []).append((target, source))
     for group in groups.values():
         operation(*zip(*group))
 
@@ -76,7 +76,7 @@ class State:
         self.device = device
         self.relaxed_rule = relaxed_rule  # sync.name, if it has local steps or delayed updates
         self.arrays: dict[int, torch.Tensor] = {}
-        # replaces the trainer's buffers in the passes of one step
+        # If this is set, it replaces the trainer's buffers in the passes of one step.
         self.staged: torch.Tensor | None = None
 
     def declarations(self) -> list[abi.Parameter]:
@@ -123,9 +123,11 @@ class State:
         return self.arrays[address]
 
     def _gather(self) -> None:
+        """Copies the variables from the model into the scratch arrays."""
         copies = []
         for variable, view in self.views.items():
-            if (value := variable.get()) is None or value.shape != view.shape:
+            value = variable.get()
+            if value is None or value.shape != view.shape:
                 raise LockstepError(
                     f"'{variable.name}' changed its shape", "register a cache with persistent=False"
                 )
@@ -133,8 +135,10 @@ class State:
         for_all(foreach_copy_, copies)
 
     def load(self, buffers: Any = None) -> None:
-        """`buffers` may be an exponential moving average, which is meaningless for the exact
-        variables."""
+        """Copies the trainer's state into the model's variables.
+
+        `buffers` may be an exponential moving average, so it supplies only the averaged variables.
+        """
         if not self.variables:
             return
         floats, words = self.own, self.own
@@ -148,7 +152,9 @@ class State:
         self.words.copy_((words[self.split :] / words[-1]).round_())
         copies = []
         for variable, view in self.views.items():
-            if variable.in_place and (tensor := variable.get()).grad_fn is None:
+            if not variable.in_place:
+                variable.set(view)
+            elif (tensor := variable.get()).grad_fn is None:
                 copies.append((tensor, view))
             else:
                 variable.set(view)
@@ -184,6 +190,7 @@ class State:
             self.own.copy_(edited)
 
     def report(self, call: abi.Pass) -> None:
+        """Adds the variables' values after a forward pass to the trainer's statistics."""
         if not self.variables:
             return
         if self.relaxed_rule:

@@ -18,12 +18,13 @@ REMEDY = (
 
 
 class Copies:
-    """A copy may be created late, so this searches again in ever rarer calls of check()."""
+    """Watches the unregistered copies of the weights. A copy may be created late, so check()
+    searches again."""
 
     def __init__(self, script: Script, model: nn.Module) -> None:
         self.script, self.model = script, model
         self.calls = 0
-        # which may save a copy
+        # A model with get_extra_state() may save the copy itself.
         self.watching = type(model).get_extra_state is nn.Module.get_extra_state
         self.initial = self._search() if self.watching else {}
 
@@ -31,12 +32,14 @@ class Copies:
         return weight_copies(self.script.local.home, self.model, self.script.search_roots())
 
     def check(self) -> None:
+        """In calls 1, 2, 4, 8, ..., searches for copies, and warns once if one is new or has
+        changed."""
         self.calls += 1
         if not self.watching or self.calls & (self.calls - 1):
             return
-        if changed := [
-            name for name, each in self._search().items() if not same(each, self.initial.get(name))
-        ]:
+        copies = self._search()
+        changed = [name for name, each in copies.items() if not same(each, self.initial.get(name))]
+        if changed:
             self.watching = False
             warn_at_once(
                 f"a resume will lose the copy of the weights in {listing(changed)}, which changes "
