@@ -62,6 +62,8 @@ class Killed(Exception):
 
 
 class History:
+    """One seeded sequence of launches, with the truth about which saves are complete."""
+
     def __init__(self, seed, root):
         self.random = draw = random.Random(seed)
         self.name = draw.choice(sorted(LAYOUTS))
@@ -84,12 +86,13 @@ class History:
         self.clock = 10**18 + seed * 10**13
         self.whole = {}  # the step of each path that the script could load
         self.committed = 0  # the step of the last save that ran to its end
-        self.saved = []  # the path and the files of each such save
+        self.saved = []  # the path and the files of each save that ran to its end
         self.launches = 0
-        self.bytes_left = None  # until the kill
+        self.bytes_left = None  # that the script can write before it is killed
         self.is_damaged = False
 
     def write(self, path, data):
+        """Writes a file with the next modification time, or a part of it and raises Killed."""
         path.parent.mkdir(parents=True, exist_ok=True)
         is_cut = self.bytes_left is not None and self.bytes_left < len(data)
         if not (is_cut and self.bytes_left == 0 and self.may_cut_between_files()):
@@ -102,8 +105,11 @@ class History:
             self.bytes_left -= len(data)
 
     def may_cut_between_files(self):
-        """Without a record, some such cuts leave exactly the files that another script saves on
-        purpose."""
+        """Returns whether the finder could notice a kill between two files of a save.
+
+        Without a record, some such kills leave exactly the files that another script saves on
+        purpose.
+        """
         has_model_to_follow = bool(self.saved) and "{" in self.layout.path
         return self.is_seen or self.layout.shows_a_cut or has_model_to_follow
 
@@ -112,18 +118,18 @@ class History:
             self.write(self.out / name.format(epoch=step // PERIOD), files[name])
 
     def save(self, step, is_cut):
+        """Writes the files of one save, and returns its path and contents. `is_cut` kills it
+        midway."""
         numbers = dict(step=step, epoch=step // PERIOD, launch=self.launches)
         held = contents_at(step, self.adam, self.counts)
         path = self.out / self.layout.path.format(**numbers)
         target = (
             self.out / self.layout.temporary.format(**numbers) if self.layout.temporary else path
         )
-        files = {
-            Path(os.path.normpath(target / name.format(**numbers))): getattr(held, data)
-            if isinstance(data, str)
-            else data
-            for name, data in self.layout.files.items()
-        }
+        files = {}
+        for name, data in self.layout.files.items():
+            file = Path(os.path.normpath(target / name.format(**numbers)))
+            files[file] = getattr(held, data) if isinstance(data, str) else data
         if is_cut:
             sizes = [len(data) for data in files.values()]
             boundary = sum(sizes[: self.random.randrange(len(sizes))])
@@ -142,6 +148,7 @@ class History:
         return path, held
 
     def after_save(self, path, held, step):
+        """Writes the best copy and the link if the script has them, and removes old saves."""
         if self.best and self.random.random() < 0.6:
             self.write(self.out / "best.pt", getattr(held, self.best))
             self.whole.update({self.out / "best.pt": step} if self.best == "full" else {})
@@ -156,7 +163,7 @@ class History:
                 shutil.rmtree(each) if each.is_dir() else each.unlink(missing_ok=True)
 
     def copy_an_older_checkpoint(self):
-        """As `cp -r` does, with new times. Nothing can tell its age unless it has a step in it."""
+        """Copies a checkpoint with new times, as `cp -r` does, if a step in it shows its age."""
         path, _ = self.random.choice(self.saved)
         has_step = "{step}" in self.layout.path or (
             self.counts and self.layout.files == {"": "full"}
@@ -168,6 +175,7 @@ class History:
             self.whole[copy] = self.whole[path]
 
     def train(self, finder, first):
+        """Simulates one launch, which resumes after step `first`."""
         saves = Saves(self.place, types.SimpleNamespace(command=["train.py"], checkpoints="out"))
         recorder = Recorder(finder, saves, self.run)
         recorder.begin()
@@ -206,6 +214,8 @@ class History:
         return self.start()[1]
 
     def start(self):
+        """Lets the finder choose. Returns it, the verdict on its choice, and the step to resume
+        after."""
         if not self.is_seen:
             (self.run / RECORD_FILE).unlink(missing_ok=True)
         finder = Finder(self.place, Record.read(self.run))

@@ -34,7 +34,11 @@ class Contents(NamedTuple):
 
 @functools.cache
 def contents_at(step, adam, counts):
-    """SGD's state has no step, and without `counts` the script does not store one either."""
+    """Returns the bytes that a script saves after this step, in each format.
+
+    Only with `adam` does the optimizer's state have the step, and only with `counts` does the
+    script store it too.
+    """
     weights = {"fc.weight": torch.full((4, 4), float(step)), "fc.bias": torch.zeros(4)}
     moments = (
         {"step": torch.tensor(float(step)), "exp_avg": torch.ones(4)}
@@ -58,8 +62,10 @@ def contents_at(step, adam, counts):
 
 
 class Layout(NamedTuple):
-    """`path` is what the script resumes from. Names are formatted with the step, the epoch and the
-    launch."""
+    """How a script stores one save. `path` is what it resumes from.
+
+    Names are formatted with the step, the epoch and the launch.
+    """
 
     path: str
     # a field of Contents or literal bytes, by the name within `path`; "" is `path` itself

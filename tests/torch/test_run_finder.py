@@ -106,7 +106,7 @@ LAYOUTS = {
     ),
     "long_history": ({"model.pt": WEIGHTS, "run.pt": WITH_HISTORY}, "run.pt"),
     "ring_of_two": ({"ckpt_1.pt": AT_4, "ckpt_0.pt": AT_8}, "ckpt_0.pt"),
-    # That release chose another, or none.
+    # For the remaining layouts, release 0.5.0 chose another checkpoint, or none.
     "empty_marker": ({"checkpoint-8/state.pt": FULL, "checkpoint-8/DONE": b""}, "checkpoint-8"),
     "experiment_with_a_number": ({"resnet_epochs90/last.pt": FULL}, "resnet_epochs90/last.pt"),
     "experiment_with_another_step": ({"lr_step30/ckpt.pt": AT_8}, "lr_step30/ckpt.pt"),
@@ -146,12 +146,15 @@ LAYOUTS = {
 
 
 def chosen_in(directory, files, place=""):
+    """Writes the files from oldest to newest, and returns the chosen path, None or ERROR."""
     for age, (name, data) in enumerate(files.items(), 1):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_bytes(data)
         os.utime(directory / name, (age, age))
     choice = Finder(Place(str(directory / place)), Record()).choose()
-    return choice.path and str(choice.path.relative_to(directory)) if choice.is_settled else ERROR
+    if not choice.is_settled:
+        return ERROR
+    return choice.path and str(choice.path.relative_to(directory))
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
@@ -197,6 +200,29 @@ def test_the_error_suggests_a_pattern_only_if_it_gives_the_furthest_checkpoint(
         resume_path(Finder(Place("out"), Record()), needs_path=True)
     assert re.findall(r"--checkpoints (\S+),", raised.value.hint) == ([pattern] if pattern else [])
     assert "norm.npy" not in raised.value.message
+
+
+@pytest.mark.parametrize(
+    "layout, cited",
+    [
+        ("only_logs", ["no-checkpoint"]),
+        ("by_age", ["optimizer-state"]),
+        ("exported_weights", ["optimizer-state", "higher-grade"]),
+        ("best_of_the_same_step", ["optimizer-state", "original"]),
+        ("sharded", ["last-file-missing", "framework-directory"]),
+        ("only_damaged", ["in-doubt", "damaged-file"]),
+        ("copy_of_an_older_one", ["in-doubt", "newer-but-behind", "newer-but-behind"]),
+        ("save_or_experiment", ["in-doubt", "save-or-experiment"]),
+    ],
+)
+def test_the_log_and_the_error_cite_the_rules_that_decided(tmp_path, layout, cited):
+    chosen_in(tmp_path, LAYOUTS[layout][0])
+    try:
+        _, lines = resume_path(Finder(Place(str(tmp_path)), Record()), needs_path=True)
+    except LockstepError as error:
+        lines = error.message.splitlines()
+    citations = [re.search(r" \[rules?: (.*)\]$", line)[1] for line in lines]
+    assert ", ".join(citations) == ", ".join(cited), lines
 
 
 def test_checkpoints_behind_a_link_are_not_overlooked(tmp_path):

@@ -40,8 +40,8 @@ def test_a_path_for_hydra_is_quoted(scripts):
     assert f"\nckpt_path='{scripts.path}/epoch=1.ckpt'\n" in log
 
 
-# It trains to the step in its first argument, and is killed there if that is odd. A test supplies
-# save().
+# This script trains to the step in its first argument, and is killed there if that step is odd.
+# Each test supplies save().
 RESUMING_SCRIPT = """
 import os, signal, sys, torch, lockstep
 torch.seed()

@@ -30,8 +30,9 @@ class Call(NamedTuple):
 
 
 class AsyncSaves:
-    """The calls of this rank. It is a finder in sys.meta_path until the script imports the package.
+    """Records this rank's calls of async_save().
 
+    It waits in sys.meta_path until the script imports the package, and then patches the function.
     Importing the package in advance would slow the start of every script.
     """
 
@@ -43,6 +44,7 @@ class AsyncSaves:
         self.unfinished: list[Call] = []
 
     def install(self) -> None:
+        """Patches async_save() now if its package is imported, and otherwise at that import."""
         if PACKAGE in sys.modules:
             self._patch()
         else:
@@ -51,6 +53,7 @@ class AsyncSaves:
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: object = None
     ) -> ModuleSpec | None:
+        """Returns a spec that patches the package after its import, or None for other modules."""
         spec = PathFinder.find_spec(name, path) if name == PACKAGE else None
         if spec is None or spec.loader is None:
             return None
@@ -71,6 +74,8 @@ class AsyncSaves:
             patches.assign(f"{PACKAGE}.state_dict_saver.async_save", replacement)
 
     def _noticing(self, async_save: Callable[..., Any]) -> Callable[..., Any]:
+        """Returns a wrapper of async_save() that records each call and its completion."""
+
         @functools.wraps(async_save)
         def note_and_save(*arguments: Any, **options: Any) -> Any:
             of_writer = getattr(options.get("storage_writer"), "path", "")

@@ -1,5 +1,8 @@
-"""Reads what a file holds, and whether it is whole. It reads only headers and pickles, and executes
-nothing."""
+"""Reads what a file holds, and whether it is whole.
+
+It reads only headers and pickles, and executes nothing. Each _read function raises EOFError if the
+file is truncated.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ TRUNCATED = "is truncated"
 
 
 class File(NamedTuple):
-    """One version of a file."""
+    """One version of a file, identified by its size and its modification time."""
 
     path: Path
     size: int
@@ -49,13 +52,13 @@ class File(NamedTuple):
 
 
 class Kind(enum.IntEnum):
-    """The formats from ARRAY on are binary."""
+    """The format of a file. The formats from ARRAY on are binary."""
 
     NONE = 0  # a log, an image or other text, which holds no training state
     TEXT = 1  # a JSON document, or a single line
     ARRAY = 2  # a single array
-    UNKNOWN = 3  # its format does not show whether it is whole
-    OBJECTS = 4  # of torch.save(), pickle, safetensors, NumPy or HDF5
+    UNKNOWN = 3  # a binary format that does not show whether the file is whole
+    OBJECTS = 4  # a file of torch.save(), pickle, safetensors, NumPy or HDF5
 
 
 @dataclass(frozen=True)
@@ -64,12 +67,12 @@ class Contents:
 
     kind: Kind
     damage: str = ""  # completes the sentence "The file ..."
-    has_tensors: bool = False  # outside the state of optimizers
-    values: int = 0  # in those tensors, if known
+    has_tensors: bool = False  # apart from the state of optimizers
+    values: int = 0  # the number of elements in those tensors, or 0 if it is unknown
     model: int = 0  # a digest of the names of the parameters, if it holds a state_dict()
     has_optimizer: bool = False
-    is_only_optimizer: bool = False  # exactly its state_dict()
-    is_opaque: bool = False  # what it holds cannot be seen
+    is_only_optimizer: bool = False  # the file is exactly an optimizer's state_dict()
+    is_opaque: bool = False  # this module cannot list what the file holds
     counters: dict[str, float] = field(default_factory=dict)  # steps and epochs, by their keys
 
 
@@ -78,6 +81,7 @@ UNKNOWN_FORMAT = Contents(Kind.UNKNOWN, has_tensors=True, is_opaque=True)
 
 
 def _of_objects(summary: Summary) -> Contents:
+    """Returns the contents of a file, given the summary of the objects in it."""
     parameters = frozenset(filter(PARAMETER.search, summary.tensors))
     is_array = summary.tensors == [""]
     return Contents(
@@ -92,33 +96,34 @@ def _of_objects(summary: Summary) -> Contents:
 
 
 def _read_zip(stream: IO[bytes]) -> Contents:
+    """Returns the contents of a ZIP archive, as torch.save() and numpy.savez() write it."""
     with zipfile.ZipFile(stream) as archive:
         name = next((each for each in archive.namelist() if each.endswith("/data.pkl")), None)
         if name is None and all(each.endswith(".npy") for each in archive.namelist()):
-            return _of_objects(
-                Summary(tensors=[each.removesuffix(".npy") for each in archive.namelist()])
-            )
+            arrays = [each.removesuffix(".npy") for each in archive.namelist()]
+            return _of_objects(Summary(tensors=arrays))
         if name is None:
             return OPAQUE_OBJECTS
         try:
             summary = summarise(Unpickler(archive.open(name)).load())
         except (pickle.UnpicklingError, AttributeError, LookupError, TypeError, ValueError):
-            # an unusual class
+            # The stand-ins for classes cannot load this pickle, so only its text is searched.
             return replace(OPAQUE_OBJECTS, has_optimizer=b"param_groups" in archive.read(name))
         steps = summary.optimizer_steps
         for index, step in enumerate(steps):
             if isinstance(step, Storage) and (step.type_name, step.values) == ("FloatStorage", 1):
-                (steps[index],) = struct.unpack(
-                    "f", archive.read(f"{name.removesuffix('.pkl')}/{step.key}")
-                )
+                data = archive.read(f"{name.removesuffix('.pkl')}/{step.key}")
+                (steps[index],) = struct.unpack("f", data)
     if counted := [each for each in steps if isinstance(each, (int, float))]:
         summary.counters["optimizer"] = sum(counted)
     return _of_objects(summary)
 
 
 def _read_pickle(stream: IO[bytes], size: int) -> Contents:
-    """The old format of torch.save() has five pickles, of which the fourth is the object, and then
-    the storages."""
+    """Returns the contents of a pickle, or of a file in the old format of torch.save().
+
+    That format has five pickles, of which the fourth is the saved object, and then the storages.
+    """
     is_old_torch = stream.read(14)[4:] == OLD_TORCH_MAGIC.to_bytes(10, "little")
     if size > LARGEST_PARSED_BYTES and not is_old_torch:
         return UNKNOWN_FORMAT
@@ -155,11 +160,12 @@ def _read_safetensors(stream: IO[bytes], size: int) -> Contents:
 
 
 def _read_numpy(head: bytes, size: int) -> Contents:
+    """Returns the contents of a .npy file, given its first bytes and its size."""
     end = head.find(b"\n", 10) + 1
     if end == 0 and size < HEAD_BYTES:
         raise EOFError
     header = re.search(rb"'descr': '.[biufc](\d+)'.*'shape': \((.*?)\)", head[:end])
-    if header is None:  # objects, or a structured type
+    if header is None:  # the array holds objects, or has a structured type
         return UNKNOWN_FORMAT
     values = math.prod(map(int, re.findall(rb"\d+", header[2])))
     if size < end + values * int(header[1]):
@@ -168,14 +174,16 @@ def _read_numpy(head: bytes, size: int) -> Contents:
 
 
 def _read_hdf5(head: bytes, size: int) -> Contents:
-    """The superblock stores the size of the file, at an offset that depends on its version."""
-    offset = {0: 40, 1: 44}.get(head[8], 28)
+    """Checks that an HDF5 file has the size in its superblock, and returns opaque contents."""
+    offset = {0: 40, 1: 44}.get(head[8], 28)  # of the stored size, by the superblock's version
     if size < max(offset + 8, int.from_bytes(head[offset : offset + 8], "little")):
         raise EOFError
     return OPAQUE_OBJECTS
 
 
 def _read_other(stream: IO[bytes], head: bytes, file: File) -> Contents:
+    """Returns the contents of a file without a known signature: JSON, other text, or binary
+    data."""
     name = file.path.name
     if name.endswith(".json") and file.size <= LARGEST_PARSED_BYTES:
         try:
@@ -187,9 +195,8 @@ def _read_other(stream: IO[bytes], head: bytes, file: File) -> Contents:
     if STATE_SUFFIX.search(name):
         may_be_cut = any(magic.startswith(head) for magic in (ZIP, PICKLE, NUMPY, HDF5))
         is_unused_shard = name.endswith(".distcp")  # a rank may have nothing to write
-        return replace(
-            UNKNOWN_FORMAT, damage=TRUNCATED if may_be_cut and not is_unused_shard else ""
-        )
+        damage = TRUNCATED if may_be_cut and not is_unused_shard else ""
+        return replace(UNKNOWN_FORMAT, damage=damage)
     if re.search(rb"[\x00-\x06\x0e-\x1a]", head) or head == PICKLE:
         return UNKNOWN_FORMAT
     is_one_line = len(head.splitlines()) == 1 and file.size < HEAD_BYTES
@@ -197,9 +204,10 @@ def _read_other(stream: IO[bytes], head: bytes, file: File) -> Contents:
 
 
 def _read(stream: IO[bytes], file: File) -> Contents:
+    """Recognises the format of the file by its first bytes, and returns its contents."""
     head = stream.read(HEAD_BYTES)
     stream.seek(0)
-    if file.path.suffix == ".distcp":  # several archives in a row
+    if file.path.suffix == ".distcp":  # a shard is several ZIP archives in a row
         return _read_other(stream, head, file)
     if file.path.suffix == ".safetensors" or head[4:10] == b'\0\0\0\0{"':
         return _read_safetensors(stream, file.size)
@@ -215,18 +223,18 @@ def _read(stream: IO[bytes], file: File) -> Contents:
 
 
 def is_log_or_media(name: str) -> bool:
-    """Such a file holds no training state, so it need not be opened."""
+    """Returns whether the name shows that a file holds no training state, and need not be
+    opened."""
     if STATE_SUFFIX.search(name):
         return False
     media_type = mimetypes.types_map.get(os.path.splitext(name)[1].lower(), "")
-    return bool(LOG_NAME.search(name)) or media_type.startswith(
-        ("image/", "audio/", "video/", "application/pdf")
-    )
+    is_media = media_type.startswith(("image/", "audio/", "video/", "application/pdf"))
+    return is_media or bool(LOG_NAME.search(name))
 
 
 @functools.lru_cache(maxsize=1 << 16)
 def of(file: File) -> Contents:
-    """Each version of a file is read once."""
+    """Returns what the file holds, or how it is damaged. Each version of a file is read once."""
     if is_log_or_media(file.path.name):
         return Contents(Kind.NONE)
     damaged = Contents(Kind.OBJECTS, TRUNCATED, has_tensors=True)
@@ -242,7 +250,7 @@ def of(file: File) -> Contents:
 
 
 def read(path: Path) -> Contents:
-    """A missing file holds nothing."""
+    """Returns what the file at this path currently holds. A missing file holds nothing."""
     try:
         return of(File.at(path))
     except OSError:

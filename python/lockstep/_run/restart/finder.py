@@ -1,68 +1,161 @@
-"""Chooses the checkpoint from which a script resumes. docs/guides/resuming-scripts.md states the
-rule.
+"""Chooses the checkpoint from which a script resumes, by the tables of rules in this package.
 
 What the user declares comes first, then what Lockstep saw being saved, and then the files
 themselves. The result is the newest complete checkpoint, or nothing if no file can be one. In any
-other case the finder does not choose.
+other case the finder refuses to choose. docs/reference/checkpoint-rules.md lists all rules.
 """
 
 from __future__ import annotations
 
 import collections
-import enum
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-from .assessment import Assessment, Grade, assess, path_for_script, predecessors
-from .layout import CHECKPOINT_WORD, Candidate, Place, candidate_at, without_numbers
+from .assessment import Assessment, Grade, assess, predecessors
+from .comparison import MAY_BE_EXPORT, OBSTACLE_RULES, PAIR_RULES, RANK_RULES
+from .comparison import Challenge, Pair, Standing, Winner
+from .layout import Candidate, Place, candidate_at, without_numbers
 from .listing import Listing
 from .record import Record
+from .rules import Action, Rule, cite, decide, first_rule
+from .script_path import PATH_RULES, Location, Target
 
-NOT_COVERED = "it looks like a checkpoint, but --checkpoints does not cover it"
-NOT_SEEN = "it is in a tracker's or a hidden directory, and this run was not seen to save it"
-
-
-class Order(enum.Enum):
-    """How far one checkpoint has trained, compared with another."""
-
-    AHEAD = enum.auto()
-    EQUAL = enum.auto()
-    BEHIND = enum.auto()
-    UNKNOWN = enum.auto()
+Reasons = dict[Path, str]  # why the script does not resume from each path
 
 
-def order_of(first: dict[str, float], second: dict[str, float]) -> Order:
-    """Compares the counters that both have."""
-    signs = {
-        (first[key] > second[key]) - (first[key] < second[key])
-        for key in first.keys() & second.keys()
-    }
-    if signs == {0}:
-        return Order.EQUAL
-    signs.discard(0)
-    return Order.AHEAD if signs == {1} else Order.BEHIND if signs == {-1} else Order.UNKNOWN
+@dataclass
+class Entry:
+    """What LISTING_RULES know about a candidate, whose files have not been opened."""
+
+    candidate: Candidate
+    record: Record
+    # the series of each declared save by its path, if the script declares its saves
+    declared: dict[Path, str]
+
+    @property
+    def is_undeclared(self) -> bool:
+        """Returns whether the script declares its saves, but has not declared this candidate."""
+        return bool(self.declared) and self.candidate.path not in self.declared
+
+
+LISTING_RULES: list[Rule[Entry, Action]] = [
+    Rule(
+        name="set-aside",
+        when="The script wrote it before its first step, or it existed when `--start-from` was "
+        "applied",
+        applies=lambda entry: entry.record.ignores(entry.candidate),
+        result=Action.IGNORE,
+        reason="It holds no work of this run.",
+    ),
+    Rule(
+        name="side-directory",
+        when="It is in a side directory, and this run cannot have saved it or its series",
+        applies=lambda entry: (
+            entry.candidate.is_aside and not entry.record.is_familiar(entry.candidate)
+        ),
+        result=Action.IGNORE,
+        reason="Such directories usually hold copies and downloads.",
+    ),
+    Rule(
+        name="undeclared-series",
+        when="The script calls `lockstep.saved()`, but for nothing in its series",
+        applies=lambda entry: (
+            entry.is_undeclared and entry.candidate.series not in entry.declared.values()
+        ),
+        result=Action.IGNORE,
+        reason="The script has said which files are its checkpoints.",
+    ),
+    Rule(
+        name="undeclared-after-kill",
+        when="The script calls `lockstep.saved()`, but not for it, and a kill is suspected",
+        applies=lambda entry: entry.is_undeclared and entry.record.may_be_cut(entry.candidate),
+        result=Action.IGNORE,
+        reason="The script had not finished this save.",
+    ),
+]
+
+
+@dataclass
+class Remainder:
+    """What LOSS_RULES know about the winning checkpoint and the other series that exist."""
+
+    chosen: Assessment
+    latest: str | None  # the path from which the previous launch would have resumed
+    series: Container[str]
+
+    @property
+    def is_latest_gone(self) -> bool:
+        """Returns whether the latest checkpoint and its whole series have been removed."""
+        if not self.latest or Path(self.latest).exists():
+            return False
+        return without_numbers(self.latest) not in self.series
+
+
+LOSS_RULES: list[Rule[Remainder, Action]] = [
+    Rule(
+        name="latest-removed",
+        when="The winner is not `full`, and the run's latest checkpoint is gone with its series",
+        applies=lambda facts: facts.chosen.grade < Grade.FULL and facts.is_latest_gone,
+        result=Action.REFUSE,
+        reason="What remains is probably an export.",
+        message="it was the latest checkpoint, but no longer exists",
+    ),
+]
+
+MISSED_RULES: list[Rule[Assessment, Action]] = [
+    Rule(
+        name="only-in-side-directory",
+        when="It is in a side directory and not in the record, and is `paired` or `full`",
+        applies=lambda assessed: (
+            assessed.candidate.is_aside and not assessed.save and assessed.grade >= Grade.PAIRED
+        ),
+        result=Action.REJECT,
+        reason="Lightning saves below `mlruns`, so this may be the only checkpoint.",
+        message="it is in a tracker's or a hidden directory, and this run was not seen to save it",
+    ),
+    Rule(
+        name="not-covered",
+        when="It is in the record, or is `paired` or `full`, or has `weights` that are neither "
+        "named `best` nor in a side directory",
+        applies=lambda assessed: (
+            assessed.save
+            or assessed.grade >= Grade.PAIRED
+            or (
+                assessed.grade == Grade.WEIGHTS
+                and not (assessed.is_best or assessed.candidate.is_aside)
+            )
+        ),
+        result=Action.REJECT,
+        reason="`--checkpoints` may have a mistake, and a fresh start could overwrite the file.",
+        message="it looks like a checkpoint, but --checkpoints does not cover it",
+    ),
+]
 
 
 @dataclass
 class Choice:
-    """Without `chosen`, the script may start afresh only if nothing has been rejected."""
+    """The finder's result. If it has chosen nothing and rejected nothing, no checkpoint exists."""
 
     chosen: Assessment | None = None
-    path: Path | None = None  # for the script
-    # with the reasons; if one is chosen, only newer ones
-    rejected: dict[Path, str] = field(default_factory=dict)
+    path: Path | None = None  # what the script gets for the chosen checkpoint
+    # If a checkpoint is chosen, this has only the newer candidates that were skipped.
+    rejected: Reasons = field(default_factory=dict)
     # complete candidates that the user could name
     examples: list[Assessment] = field(default_factory=list)
-    has_rivals: bool = False  # which does not matter to a script that needs no path
+    # whether the finder would have refused to choose, had the script needed a path
+    has_rivals: bool = False
+    rules: list[Rule[Any, Any]] = field(default_factory=list)  # that have decided for `chosen`
 
     @property
     def is_settled(self) -> bool:
+        """Returns whether the script may start, either from the checkpoint or afresh."""
         return self.chosen is not None or not self.rejected
 
 
 def by_series(candidates: list[Candidate]) -> dict[str, list[Candidate]]:
-    """Each series is sorted newest first. Numbers decide between files of the same age."""
+    """Groups candidates by series, newest first. Numbers decide between files of the same age."""
     series = collections.defaultdict(list)
     for each in sorted(candidates, key=lambda each: (each.modified_ns, each.numbers), reverse=True):
         series[each.series].append(each)
@@ -70,24 +163,25 @@ def by_series(candidates: list[Candidate]) -> dict[str, list[Candidate]]:
 
 
 class Finder:
-    """Applies the rule to one place and one record."""
+    """Applies the rules to the place where a script saves, and to the record of its saves."""
 
     def __init__(self, place: Place, record: Record, is_named: bool = True) -> None:
-        """`is_named` says whether the user has named the place. If not, saves outside it count
+        """`is_named` means that --checkpoints gave the place. If not, saves outside it count
         too."""
         self.place = place
         self.record = record
         self.is_named = is_named
 
     def candidates(self) -> list[Candidate]:
-        """Includes those that the record ignores."""
+        """Returns the candidates in the place and in the record, before any rule is applied."""
         found = {each.path: each for each in self.place.candidates()}
         recorded = self.record.elsewhere
         if self.is_named:
             recorded = [each for each in recorded if self.place.skips(Path(each))]
         found.update((each.path, each) for each in _candidates_at(recorded))
         for save in self.record.saves:
-            if save.declared and (declared := candidate_at(Path(save.path), is_declared=True)):
+            declared = candidate_at(Path(save.path), is_declared=True) if save.declared else None
+            if declared is not None:
                 found = {
                     path: each for path, each in found.items() if not path.is_relative_to(save.path)
                 }
@@ -95,7 +189,7 @@ class Finder:
         return list(found.values())
 
     def unmatched(self) -> list[Candidate]:
-        """Returns what --checkpoints would miss if it had a mistake."""
+        """Returns the candidates that a mistake in --checkpoints could have hidden."""
         if not self.is_named:
             return []
         if self.place.has_wildcards:
@@ -106,227 +200,162 @@ class Finder:
         return list({each.path: each for each in beside + known}.values())
 
     def choose(self, needs_path: bool = True, candidates: list[Candidate] | None = None) -> Choice:
-        """Without `needs_path`, the script only has to know whether a checkpoint exists."""
-        listed = self.candidates() if candidates is None else candidates
-        series = by_series(self._declared_first(list(filter(self._counts, listed))))
+        """Returns the checkpoint to resume from, or the reasons why none can be chosen.
+
+        Without `needs_path`, the script only has to know whether a checkpoint exists, so conflicts
+        do not prevent a choice. If `candidates` are given, the finder looks at nothing else.
+        """
+        series = by_series(self._listed(self.candidates() if candidates is None else candidates))
         assessed = [each for members in series.values() for each in self._contenders(members)]
-        assessed = [each for each in assessed if self._matters(each)]
+        assessed = [each for each in assessed if not each.is_ignored]
         assessed.sort(key=lambda each: (each.time_ns, each.candidate.numbers), reverse=True)
-        usable = [each for each in assessed if not _objection(each)]
-        reasons = {each.candidate.path: _objection(each) for each in assessed if _objection(each)}
-        examples = [each for each in assessed if each.is_complete]
-        if not usable:
-            if not reasons and candidates is None:
-                examples = self._missed()
-                reasons = {each.candidate.path: _why_missed(each) for each in examples}
-                reasons.update(self._unreadable())
-            return Choice(rejected=reasons, examples=examples)
-        chosen, conflicts = self._newest(usable, needs_path)
-        conflicts = conflicts or self._obstacles(chosen, assessed, series)
-        path = path_for_script(chosen, self.record, self.place.directory)
-        if needs_path and path is None and not conflicts:
-            conflicts = {chosen.candidate.path: "the script may expect this file, or its directory"}
-            examples = [chosen]
-        if conflicts and needs_path:
-            unlikely = {
-                each.candidate.path
-                for each in assessed
-                if each.is_complete and each.grade == Grade.DOUBTFUL
+        if any(each.exclusion is None for each in assessed):
+            return self._choose_among(assessed, series, needs_path)
+        if assessed or candidates is not None:
+            return Choice(rejected=_objections(assessed), examples=_examples(assessed))
+        return self._missed()
+
+    def _listed(self, candidates: list[Candidate]) -> list[Candidate]:
+        """Returns the candidates that LISTING_RULES do not ignore, with the declared ones first."""
+        record = self.record
+        saves = [each for each in record.saves if each.step > 0 or each.declared]
+        declared = {}
+        if saves and saves[-1].declared:
+            declared = {
+                each.path: each.series
+                for each in candidates
+                if each.is_declared and record.save_at(each.path) and not record.ignores(each)
             }
-            reasons = {path: why for path, why in reasons.items() if path not in unlikely}
-            return Choice(rejected=conflicts | reasons, examples=examples)
-        newer = [
-            each for each in assessed if each.time_ns >= chosen.time_ns and not each.is_complete
-        ]
-        skipped = {each.candidate.path: _objection(each) for each in newer}
-        return Choice(chosen, path or chosen.candidate.path, skipped, has_rivals=bool(conflicts))
-
-    def _counts(self, candidate: Candidate) -> bool:
-        """Returns whether it may be chosen. In a side directory, only the run's own saves count."""
-        if self.record.ignores(candidate):
-            return False
-        return not candidate.is_aside or self.record.is_familiar(candidate)
-
-    def _declared_first(self, candidates: list[Candidate]) -> list[Candidate]:
-        """After a kill, a save that the script has not yet passed to lockstep.saved() does not
-        count."""
-        saves = [each for each in self.record.saves if each.step > 0 or each.declared]
-        declared = [
-            each for each in candidates if each.is_declared and self.record.save_at(each.path)
-        ]
-        if not (saves and saves[-1].declared and declared):
-            return candidates
-        series = {each.series for each in declared}
-        others = (each for each in candidates if each.series in series and each not in declared)
-        return declared + [each for each in others if not self.record.may_be_cut(each)]
+        entries = (Entry(each, record, declared) for each in candidates)
+        listed = [each.candidate for each in entries if first_rule(LISTING_RULES, each) is None]
+        return sorted(listed, key=lambda each: each.path not in declared)
 
     def _contenders(self, members: list[Candidate]) -> Iterator[Assessment]:
-        """Assesses a series down to its newest full checkpoint, by time and by number. The others
-        are not opened."""
+        """Assesses a series down to its newest usable checkpoint with optimizer state.
+
+        It does so once in the order of time and once in that of the numbers, because a copy has a
+        new time. The remaining members are not opened.
+        """
         done: dict[Path, Assessment] = {}
         for ordered in members, sorted(members, key=lambda each: each.numbers, reverse=True):
             for index, candidate in enumerate(ordered):
-                if candidate.path not in done:
-                    done[candidate.path] = assess(
-                        candidate, predecessors(ordered, index), self.record
-                    )
-                    yield done[candidate.path]
-                if done[candidate.path].grade >= Grade.PAIRED and not _objection(
-                    done[candidate.path]
-                ):
+                assessed = done.get(candidate.path)
+                if assessed is None:
+                    assessed = assess(candidate, predecessors(ordered, index), self.record)
+                    done[candidate.path] = assessed
+                    yield assessed
+                if assessed.grade >= Grade.PAIRED and assessed.exclusion is None:
                     break
 
-    @staticmethod
-    def _matters(assessed: Assessment) -> bool:
-        """An unfinished file with a temporary name has never been a checkpoint."""
-        if assessed.damage:
-            return not assessed.candidate.is_temporary
-        return assessed.grade > Grade.HARMLESS
+    def _choose_among(
+        self, assessed: list[Assessment], series: Container[str], needs_path: bool
+    ) -> Choice:
+        """Chooses among candidates that are sorted newest first. At least one must be usable."""
+        usable = [each for each in assessed if each.exclusion is None]
+        chosen, rules, conflicts = self._winner(usable, needs_path)
+        conflicts = conflicts or self._obstacles(chosen, assessed, series)
+        if conflicts and needs_path:
+            return _refusal(conflicts, assessed, _examples(assessed))
+        location = Location(chosen, self.record, self.place.directory)
+        rule = decide(PATH_RULES, location)
+        if rule.result == Target.UNKNOWN and needs_path:
+            return _refusal({chosen.candidate.path: rule.explain(location)}, assessed, [chosen])
+        if rule.result in (Target.INNER_FILE, Target.PARENT):
+            rules.append(rule)
+        newer = [each for each in assessed if each.time_ns >= chosen.time_ns]
+        return Choice(
+            chosen,
+            location.path(rule.result),
+            rejected=_objections([each for each in newer if not each.may_be_sound]),
+            has_rivals=bool(conflicts),
+            rules=[chosen.grading, *rules],
+        )
 
-    def _missed(self) -> list[Assessment]:
-        """Returns the newest complete member of each series that is a checkpoint, but not in the
-        place."""
-        missed = []
-        for members in by_series(
-            [each for each in self.unmatched() if not self.record.ignores(each)]
-        ).values():
-            assessed = (
-                assess(each, predecessors(members, index), self.record)
-                for index, each in enumerate(members)
-            )
-            newest = next((each for each in assessed if each.is_complete), None)
-            if newest is None:
-                continue
-            may_be_export = newest.is_best or newest.candidate.is_aside
-            if newest.save or newest.grade >= (Grade.PAIRED if may_be_export else Grade.WEIGHTS):
-                missed.append(newest)
-        return missed
-
-    def _unreadable(self) -> dict[Path, str]:
-        """A directory that cannot be listed is not empty."""
-        return Listing(self.place.directory).errors if self.place.is_pattern else self.place.errors
-
-    def _newest(
+    def _winner(
         self, usable: list[Assessment], needs_path: bool
-    ) -> tuple[Assessment, dict[Path, str]]:
-        """`usable` is sorted newest first. Also returns a conflict between two of them, if there is
-        one."""
-        grade = max(each.grade for each in usable)
-        rivals = [each for each in usable if each.grade == grade]
-        if grade < Grade.FULL:
-            rivals = [each for each in rivals if not each.is_best] or rivals
-        newest = rivals[0]
-        for older in rivals[1:]:
-            winner = self._between(newest, older, needs_path)
-            if isinstance(winner, str):
-                conflict = {newest.candidate.path: winner.format(older.candidate.path.name)}
-                return newest, {
-                    **conflict,
-                    older.candidate.path: f"it is older than {newest.candidate.path.name}",
-                }
-            newest = winner
-        return newest, {}
+    ) -> tuple[Assessment, list[Rule[Any, Any]], Reasons]:
+        """Compares the usable candidates, which are sorted newest first.
 
-    def _between(self, new: Assessment, old: Assessment, needs_path: bool) -> Assessment | str:
-        """Returns the one to resume from, or why that cannot be decided. `new` was written
-        later."""
-        same_save = (
-            new.save
-            and old.save
-            and (new.save.launch, new.save.step) == (old.save.launch, old.save.step)
-        )
-        if new.save is not None and not same_save:
-            return new
-        order = order_of(new.counters, old.counters)
-        together = same_save or new.time_ns == old.time_ns
-        if order == Order.BEHIND:  # a copy
-            return old if old.save or together else "it is the newest, but has fewer steps than {}"
-        differ = (
-            new.model
-            and old.model
-            and new.model != old.model
-            and new.candidate.series != old.candidate.series
-        )
-        if differ and needs_path and order != Order.AHEAD and not (new.is_best or old.is_best):
-            return "it holds another model than {}"
-        if order == Order.EQUAL or (together and order == Order.UNKNOWN):
-            return max(new, old, key=_preference)
-        is_familiar = any(each.series == new.candidate.series for each in self.record.saves)
-        if old.save and not new.save and not is_familiar and (differ or order == Order.UNKNOWN):
-            return "it is newer than {}, but this run was not seen to save it"
-        return new
+        Returns the winner, the rule by which it has won if it had a rival, and any conflict.
+        """
+        rivals, rules = _top_rank(usable)
+        winner = rivals[0]
+        for older in rivals[1:]:
+            pair = Pair(winner, older, self.record, needs_path)
+            rule = decide(PAIR_RULES, pair)
+            if rule.result == Winner.NEITHER:
+                path = winner.candidate.path
+                is_older = cite(f"it is older than {path.name}", rule)
+                return winner, [], {path: rule.explain(pair), older.candidate.path: is_older}
+            if rule.result == Winner.OLDER:
+                winner, rules = older, [rule]
+            elif not rules:
+                rules = [rule]
+        return winner, rules, {}
 
     def _obstacles(
         self, chosen: Assessment, assessed: list[Assessment], series: Container[str]
-    ) -> dict[Path, str]:
-        """Returns what may be a better checkpoint than the chosen one, so that resuming could lose
-        work."""
-        own = chosen.candidate.series
-        lesser = {
-            chosen.candidate.path: (
-                "it has no optimizer state, and may not be what the script resumes from"
-            )
-        }
+    ) -> Reasons:
+        """Returns why resuming from the winner could lose work, or an empty dictionary."""
+        path = chosen.candidate.path
         for other in assessed:
-            may_be_later = order_of(other.counters, chosen.counters) in (Order.AHEAD, Order.UNKNOWN)
-            if (
-                other.doubt
-                and other.grade >= chosen.grade
-                and other.time_ns >= chosen.time_ns
-                and may_be_later
-            ):
-                return {chosen.candidate.path: f"it is older than {other.candidate.path.name}"}
-            if chosen.grade == Grade.FULL or other.candidate.series == own or other.is_best:
-                continue
-            was_latest = other.candidate.series == without_numbers(self.record.latest or "")
-            if chosen.save is not None and other.time_ns < chosen.time_ns and not was_latest:
-                continue
-            is_binary = (
-                chosen.grade == Grade.NAMED and other.grade == Grade.DOUBTFUL and other.model
-            )
-            if (
-                is_binary
-                or other.damage
-                or (other.grade > chosen.grade and not other.candidate.is_temporary)
-            ):
-                return lesser
-        latest = self.record.latest
-        if (
-            chosen.grade < Grade.FULL
-            and latest
-            and not Path(latest).exists()
-            and without_numbers(latest) not in series
-        ):
-            return {Path(latest): "it was the latest checkpoint, but no longer exists", **lesser}
+            challenge = Challenge(chosen, other, self.record)
+            if obstacle := first_rule(OBSTACLE_RULES, challenge):
+                return {path: obstacle.explain(challenge)}
+        remainder = Remainder(chosen, self.record.latest, series)
+        if loss := first_rule(LOSS_RULES, remainder):
+            latest = Path(remainder.latest or "")
+            return {latest: loss.explain(remainder), path: cite(MAY_BE_EXPORT, loss)}
         return {}
+
+    def _missed(self) -> Choice:
+        """Returns a choice that rejects the checkpoints which the search may have overlooked."""
+        choice = Choice()
+        unmatched = [each for each in self.unmatched() if not self.record.ignores(each)]
+        for members in by_series(unmatched).values():
+            newest = self._newest_sound(members)
+            if newest is None:
+                continue
+            if rule := first_rule(MISSED_RULES, newest):
+                choice.rejected[newest.candidate.path] = rule.explain(newest)
+                choice.examples.append(newest)
+        # A directory that cannot be listed may hold a checkpoint too.
+        place = self.place
+        choice.rejected |= Listing(place.directory).errors if place.is_pattern else place.errors
+        return choice
+
+    def _newest_sound(self, members: list[Candidate]) -> Assessment | None:
+        """Returns the newest member of a series that may be complete and finite, if any."""
+        for index, member in enumerate(members):
+            assessed = assess(member, predecessors(members, index), self.record)
+            if assessed.may_be_sound:
+                return assessed
+        return None
+
+
+def _top_rank(usable: list[Assessment]) -> tuple[list[Assessment], list[Rule[Any, Any]]]:
+    """Returns the candidates that RANK_RULES leave, and any rule that has removed the newest."""
+    grade = max(each.grade for each in usable)
+    has_alternative = any(each.grade == grade and not each.is_best for each in usable)
+    rules = [first_rule(RANK_RULES, Standing(each, grade, has_alternative)) for each in usable]
+    rivals = [each for each, rule in zip(usable, rules) if rule is None]
+    return rivals, [] if rules[0] is None else [rules[0]]
+
+
+def _refusal(conflicts: Reasons, assessed: list[Assessment], examples: list[Assessment]) -> Choice:
+    """Returns a choice of nothing. It does not list intact files that are probably unrelated."""
+    likely = [each for each in assessed if not (each.may_be_sound and each.grade == Grade.DOUBTFUL)]
+    return Choice(rejected=conflicts | _objections(likely), examples=examples)
+
+
+def _objections(assessed: list[Assessment]) -> Reasons:
+    return {each.candidate.path: each.objection for each in assessed if each.exclusion is not None}
+
+
+def _examples(assessed: list[Assessment]) -> list[Assessment]:
+    return [each for each in assessed if each.may_be_sound]
 
 
 def _candidates_at(paths: list[str]) -> list[Candidate]:
     found = (candidate_at(Path(path)) for path in paths)
     return [each for each in found if each is not None]
-
-
-def _why_missed(assessed: Assessment) -> str:
-    return NOT_SEEN if assessed.candidate.is_aside and assessed.save is None else NOT_COVERED
-
-
-def _objection(assessed: Assessment) -> str:
-    """Returns why the script cannot resume from this candidate, or nothing."""
-    if reason := assessed.damage or assessed.gap or assessed.doubt:
-        return reason
-    if assessed.candidate.is_temporary:
-        return "it has a temporary name"
-    if assessed.grade > Grade.DOUBTFUL:
-        return ""
-    if assessed.candidate.is_linked:
-        return "it is behind a link to another directory"
-    if assessed.model:
-        return "it holds weights, but no optimizer state and no step"
-    return "neither its contents nor its name show that it is a checkpoint"
-
-
-def _preference(assessed: Assessment) -> tuple[bool, ...]:
-    """Decides between two checkpoints of the same step."""
-    is_original = assessed.save is not None and "optimizer" in assessed.counters
-    is_named = bool(CHECKPOINT_WORD.search(assessed.candidate.path.name))
-    return not assessed.candidate.is_aside, not assessed.is_best, is_original, is_named

@@ -24,7 +24,7 @@ from .listing import SKIPPED_DIRECTORIES, Listing, is_aside
 
 STEP_WORD = r"(?:checkpoint|ckpt|step|epoch|iter(?:ation)?)"
 STEP_NAME = re.compile(rf"((global_?)?{STEP_WORD}[=_+-]?\d[\d._+-]*)+|.*\.ckpt", re.IGNORECASE)
-# An experiment may have such a name too: lr_step30, resnet_epochs90.
+# This matches one save (gpt_step_30), but also an experiment (lr_step30, resnet_epochs90).
 ENDS_IN_STEP = re.compile(rf"({STEP_WORD})([a-z]*)[=_-]?(\d+)$", re.IGNORECASE)
 POINTER_NAME = re.compile(r"(?<![a-z])(last|latest|best)(?![a-z])", re.IGNORECASE)
 CHECKPOINT_WORD = re.compile(
@@ -43,11 +43,29 @@ TEMPORARY = re.compile(
 # These files show that their directory is one checkpoint, of torch.distributed.checkpoint or of
 # Accelerate.
 MEMBER = re.compile(r".*\.distcp|optimizer\.bin|random_states_\d+\.pkl")
-LINKED_ENTRIES = 2000  # to list behind a link that may lead to a data set
+# Each framework by a pattern for its files, with the file that it writes last.
+LAST_FILES = {
+    r"[^/]*\.distcp": ".metadata",  # torch.distributed.checkpoint
+    # The Trainer of Transformers
+    r"rng_state(_\d+)?\.pth|training_args\.bin|checkpoint-is-incomplete\.txt": "trainer_state.json",
+    r"optimizer\.bin|random_states_\d+\.pkl": "random_states_0.pkl",  # Accelerate
+}
+LINKED_ENTRIES = 2000  # the most entries to list behind a link, which may lead to a dataset
 
 
 def without_numbers(text: str) -> str:
+    """Returns the text without its numbers, and without a version suffix of Lightning."""
     return re.sub(r"-v\d+|\d+", "", text)
+
+
+def has_checkpoint_word(file: File) -> bool:
+    """Returns whether the name has a word such as `ckpt`, `epoch` or `last`."""
+    return bool(CHECKPOINT_WORD.search(file.path.stem))
+
+
+def has_plain_name(file: File) -> bool:
+    """Returns whether the name has only numbers and words such as `checkpoint` or `model`."""
+    return bool(PLAIN_NAME.fullmatch(file.path.stem))
 
 
 def shown(path: Path) -> str:
@@ -76,6 +94,7 @@ class Candidate:
 
     @functools.cached_property
     def series(self) -> str:
+        """Returns the path without its numbers, which all members of a series share."""
         return without_numbers(str(self.path))
 
     @functools.cached_property
@@ -84,7 +103,7 @@ class Candidate:
 
     @functools.cached_property
     def versions(self) -> dict[str, list[int]]:
-        """The size and the time of each file, by its name within the candidate."""
+        """Returns the size and modification time of each file, by its name in the candidate."""
         directory = self.path if self.is_directory else self.path.parent
         return {
             str(file.path.relative_to(directory)): [file.size, file.modified_ns]
@@ -93,12 +112,27 @@ class Candidate:
 
     @functools.cached_property
     def signature(self) -> int:
-        """It changes when any file is written."""
+        """Returns a checksum of the sizes and times, which changes when any file is written."""
         return zlib.crc32(ascii(sorted(self.versions.items())).encode())
+
+    @functools.cached_property
+    def last_files(self) -> list[str]:
+        """Returns the files that must exist if a known framework has written this directory."""
+        paths = [Path(name) for name in self.versions] if self.is_directory else []
+        last = {
+            name
+            for pattern, name in LAST_FILES.items()
+            if any(re.fullmatch(pattern, str(path)) for path in paths)
+        }
+        if "trainer_state.json" in last:  # Trainer also writes files of the other two frameworks
+            return ["trainer_state.json"]
+        nested = {str(path.with_name(".metadata")) for path in paths if path.suffix == ".distcp"}
+        return sorted(last | nested)
 
 
 def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
-    """Treats a file, or a directory with all its files, as one candidate."""
+    """Returns a file, or a directory with all its files, as a candidate. Without files, returns
+    None."""
     try:
         files = Listing(path).files if path.is_dir() else [File.at(path)]
     except OSError:
@@ -107,8 +141,11 @@ def candidate_at(path: Path, is_declared: bool = False) -> Candidate | None:
 
 
 def is_one_save(directory: Path, files: list[File]) -> bool | None:
-    """Tells `gpt_step_30`, which is one save, from the experiment `lr_step30`. Returns None if its
-    files do not."""
+    """Returns whether a directory is one save, like `gpt_step_30`, and not an experiment.
+
+    It compares the number in the name with the step in the newest file. Returns None if the files
+    do not settle the question.
+    """
     name = ENDS_IN_STEP.search(directory.name)
     if name is None:
         return False
@@ -133,12 +170,12 @@ class _Directories:
 
     def __init__(self, root: Path, files: list[File]) -> None:
         self.root = root
-        # those that may hold tensors
+        # the files that may hold tensors, by their directory
         self.files: dict[Path, list[File]] = collections.defaultdict(list)
         for file in files:
             if STATE_SUFFIX.search(file.path.name):
                 self.files[file.path.parent].append(file)
-        self.below: dict[Path, list[File]] = collections.defaultdict(list)  # also in subdirectories
+        self.below: dict[Path, list[File]] = collections.defaultdict(list)  # at any depth
         for directory, inside in self.files.items():
             for each in self._down_to(directory):
                 self.below[each] += inside
@@ -146,6 +183,7 @@ class _Directories:
         self.series = collections.Counter(
             (each.parent, without_numbers(each.name)) for each in directories
         )
+        # the directories that contain one with a name such as step_500
         self.outer = {
             outer
             for each in directories
@@ -155,16 +193,20 @@ class _Directories:
         self.owner_of = functools.cache(self._owner_of)
 
     def _down_to(self, directory: Path) -> list[Path]:
+        """Returns the directories from the root down to this one, including both."""
         relative = directory.relative_to(self.root)
         return [self.root / each for each in reversed(relative.parents)] + [directory]
 
     def _is_marked(self, directory: Path) -> bool:
+        """Returns whether a framework's file or a name such as `step_500` marks a checkpoint."""
         if any(MEMBER.fullmatch(file.path.name) for file in self.files.get(directory, [])):
             return True
         return directory != self.root and bool(STEP_NAME.fullmatch(directory.name))
 
     def _is_checkpoint(self, directory: Path) -> bool:
-        if self._is_marked(directory):  # but epoch_3/step_500 holds its files in the inner one
+        """Returns whether the directory as a whole is one checkpoint."""
+        if self._is_marked(directory):
+            # In epoch_3/step_500, the inner directory is the checkpoint.
             return directory in self.files or directory not in self.outer
         if directory == self.root or not ENDS_IN_STEP.search(directory.name):
             return False
@@ -173,19 +215,19 @@ class _Directories:
         if not below or any(name.isdigit() or ENDS_IN_STEP.search(name) for name in inner):
             return False
         verdict = is_one_save(directory, below)
-        return (
-            self.series[directory.parent, without_numbers(directory.name)] > 1
-            if verdict is None
-            else verdict
-        )
+        has_siblings = self.series[directory.parent, without_numbers(directory.name)] > 1
+        return has_siblings if verdict is None else verdict
 
     def _owner_of(self, directory: Path) -> Path | None:
+        """Returns the outermost checkpoint directory that is or contains this one, if any."""
         return next(filter(self._is_checkpoint, self._down_to(directory)), None)
 
 
 def checkpoint_of(file: Path, root: Path) -> Path:
-    """Returns the directory below `root` that is a checkpoint and has this file, or else the file.
-    It need not exist."""
+    """Returns the checkpoint directory below `root` that contains the file, or else the file.
+
+    The file need not exist.
+    """
     if not file.parent.is_relative_to(root):
         root = Path(os.path.commonpath([root, file.parent]))
     beside = [File(file, 0, 0), *Listing(file.parent, LINKED_ENTRIES).files]
@@ -193,20 +235,21 @@ def checkpoint_of(file: Path, root: Path) -> Path:
 
 
 def is_companion(file: File) -> bool:
-    """A companion holds the optimizer or other state that is of no use without the weights."""
+    """Returns whether the file holds state that is useless without weights, like `optimizer.pt`."""
     held = contents.of(file)
     if COMPANION.match(file.path.name) or held.is_only_optimizer:
         return True
-    is_named = CHECKPOINT_WORD.search(file.path.name) or PLAIN_NAME.fullmatch(file.path.stem)
+    is_named = CHECKPOINT_WORD.search(file.path.name) or has_plain_name(file)
     return held.has_optimizer and not held.has_tensors and not is_named
 
 
 def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:
-    """Joins `model_10.pt` and `optimizer_10.pt`. It opens one file of each series, and those that
-    have companions."""
-    largest = {
-        without_numbers(str(file.path)): file for file in sorted(files, key=lambda each: each.size)
-    }
+    """Yields the files of each candidate, joining `model_10.pt` with `optimizer_10.pt`.
+
+    It opens only the largest file of each series, and the files that may have companions.
+    """
+    by_size = sorted(files, key=lambda each: each.size)
+    largest = {without_numbers(str(file.path)): file for file in by_size}
     saves = collections.defaultdict(list)
     for file in files:
         number = re.search(r"\d+", file.path.stem)
@@ -215,13 +258,21 @@ def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:
         companions = [
             file for file in together if is_companion(largest[without_numbers(str(file.path))])
         ]
-        others = [file for file in together if file not in companions] if companions else together
-        weights = [file for file in others if companions and _has_only_weights(file)]
-        if len(weights) > 1:  # the others are exports, or initial weights
-            plain = [file for file in weights if PLAIN_NAME.fullmatch(file.path.stem)]
-            weights = plain or [max(weights, key=lambda each: each.modified_ns)]
-        for file in others if weights else together:
-            yield (file, *companions) if file in weights else (file,)
+        yield from _join(together, companions)
+
+
+def _join(together: list[File], companions: list[File]) -> list[tuple[File, ...]]:
+    """Attaches the companions to the weights among the files of one save. Other files stay
+    alone."""
+    others = [file for file in together if file not in companions]
+    weights = list(filter(_has_only_weights, others)) if companions else []
+    if not weights:
+        return [(file,) for file in together]
+    # Of several files with weights, the rest are exports or initial weights.
+    weights = list(filter(has_plain_name, weights)) or [
+        max(weights, key=lambda each: each.modified_ns)
+    ]
+    return [(file, *companions) if file in weights else (file,) for file in others]
 
 
 def _has_only_weights(file: File) -> bool:
@@ -230,6 +281,7 @@ def _has_only_weights(file: File) -> bool:
 
 
 def _grouped(root: Path, files: list[File]) -> Iterator[Candidate]:
+    """Yields the candidates that the files below `root` form."""
     directories = _Directories(root, files)
     owned = collections.defaultdict(list)
     for file in files:
@@ -248,7 +300,7 @@ class Place:
     def __init__(self, text: str) -> None:
         self.path = Path(text).absolute()
         self.pattern = os.path.join(glob.escape(os.getcwd()), text)
-        self.errors: dict[Path, str] = {}  # of the last search
+        self.errors: dict[Path, str] = {}  # what the last search could not read
         fixed = Path(text)
         while glob.has_magic(str(fixed)):
             fixed = fixed.parent
@@ -256,17 +308,17 @@ class Place:
 
     @property
     def has_wildcards(self) -> bool:
-        """A directory may also have a name such as `run[1]`."""
+        """Returns whether the text has wildcards, and is not an existing path such as `run[1]`."""
         return self._fixed != self.path and not os.path.exists(self.path)
 
     @property
     def is_pattern(self) -> bool:
-        """The path of a file is a pattern with one match."""
+        """Returns whether this is a pattern. The path of a file is a pattern with one match."""
         return self.has_wildcards or os.path.isfile(self.path)
 
     @property
     def directory(self) -> Path:
-        """All candidates are below it."""
+        """Returns the directory below which all candidates are."""
         if self.has_wildcards:
             return self._fixed
         return self.path.parent if os.path.isfile(self.path) else self.path
@@ -284,24 +336,26 @@ class Place:
         return is_aside(path, self.directory) or self.skips(path)
 
     def candidates(self, limit: float = math.inf) -> list[Candidate]:
-        """In a directory, it lists at most `limit` entries."""
+        """Returns the candidates in this place. In a directory, it lists at most `limit`
+        entries."""
         found = self._matches() if self.is_pattern else self._search(limit)
         directory = self.directory
-        ignores_names = self.is_pattern and TEMPORARY.search(
-            f"/{self.path.relative_to(directory)}/"
-        )
+        pattern = f"/{self.path.relative_to(directory)}/"
+        asks_for_temporary = self.is_pattern and TEMPORARY.search(pattern)
         for index, candidate in enumerate(found):
             relative = candidate.path.relative_to(directory)
-            if relative.parts and TEMPORARY.search(f"/{relative}/") and not ignores_names:
+            if relative.parts and TEMPORARY.search(f"/{relative}/") and not asks_for_temporary:
                 found[index] = replace(candidate, is_temporary=True)
         return found
 
     def _matches(self) -> list[Candidate]:
+        """Returns a candidate for each match of the pattern."""
         paths = glob.glob(self.pattern, recursive=True) if self.has_wildcards else [str(self.path)]
         found = (candidate_at(Path(each), is_declared=True) for each in paths)
         return [each for each in found if each is not None]
 
     def _search(self, limit: float) -> list[Candidate]:
+        """Returns the candidates in the directory, and behind its links to other directories."""
         listing = Listing(self.path, limit)
         self.errors = listing.errors
         files = listing.files

@@ -24,6 +24,7 @@ HIDDEN_STATE = re.compile(r"^\.metadata$|checkpoint|ckpt|snapshot")
 
 
 def is_hidden(name: str) -> bool:
+    """Returns whether the name begins with a dot, unless it suggests a checkpoint."""
     return name.startswith(".") and not HIDDEN_STATE.search(name)
 
 
@@ -33,15 +34,14 @@ def is_aside(path: Path, root: Path) -> bool:
 
 
 class Listing:
-    """Lists breadth first, until it has seen `limit` entries. It notes what it has not looked
-    into."""
+    """The files below a directory, listed breadth first up to `limit` entries."""
 
     def __init__(self, root: Path, limit: float = math.inf, with_logs: bool = False) -> None:
-        """Without `with_logs`, it skips logs and media, which saves a system call for each."""
+        """Lists `root`. Without `with_logs`, it skips logs and media, which saves their stat()."""
         self.root = root
         self.with_logs = with_logs
         self.files: list[File] = []
-        self.links: list[Path] = []  # to directories
+        self.links: list[Path] = []  # the symbolic links to directories, which are not followed
         self.errors: dict[Path, str] = {}
         self.pending = collections.deque([root])
         while self.pending and limit > 0:
@@ -55,6 +55,7 @@ class Listing:
 
     @contextlib.contextmanager
     def _noting_errors(self, path: str | Path) -> Iterator[None]:
+        """Catches errors, and notes them for this path unless it has simply disappeared."""
         try:
             yield
         except (FileNotFoundError, NotADirectoryError):
@@ -63,16 +64,20 @@ class Listing:
             self.errors[Path(path)] = f"it cannot be read ({error.strerror})"
 
     def _entries(self, directory: Path) -> Iterator[os.DirEntry[str]]:
+        """Yields the entries of a directory. In a side directory, it skips the links, and skips the
+        files too if none of them may hold state."""
         with self._noting_errors(directory), os.scandir(directory) as entries:
             if not is_aside(directory, self.root):
                 yield from entries
                 return
-            # A tracker has a file for each metric, and links to the script's own checkpoints.
+            # A tracker writes a file per metric, and links to the script's own checkpoints. Listing
+            # those would be slow, and would find each checkpoint twice.
             own = [each for each in entries if not each.is_symlink()]
             has_state = any(STATE_SUFFIX.search(each.name) for each in own)
             yield from (each for each in own if has_state or each.is_dir())
 
     def _add(self, entry: os.DirEntry[str]) -> None:
+        """Stores an entry as a file, as a link, or as a directory that remains to be listed."""
         if entry.name in SKIPPED_DIRECTORIES or (is_hidden(entry.name) and not entry.is_dir()):
             return
         if entry.is_dir(follow_symlinks=False):

@@ -41,7 +41,10 @@ def _difference(old: list[str], new: list[str]) -> str:
 def origin_warnings(
     checkpoint: Candidate, command: list[str], record: Record, others: Iterable[tuple[Path, Record]]
 ) -> list[str]:
-    """Returns lines for the log. `others` are the records of other runs, with their directories."""
+    """Returns a warning if the checkpoint was saved with other or unknown arguments.
+
+    `others` are the directories and the records of other runs, one of which may have saved it.
+    """
     origin, earlier = "an earlier launch of this run", record.command or command
     if record.save_of(checkpoint) is None:
         savers = ((path, other) for path, other in others if other.has_saved(checkpoint))

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from typing import IO, Any, NamedTuple
 
 COUNTER = re.compile(r"(global_?|start_)?(step|epoch|iter(ation)?)(_num)?|global_steps")
-DEEPEST_COUNTER = 2  # deeper ones belong to configurations and schedulers
-# of NumPy, and of a tensor in a plain pickle
+DEEPEST_COUNTER = 2  # counters nested more deeply belong to configurations and schedulers
+# These functions rebuild a NumPy array, or a tensor in a plain pickle.
 ARRAY_BUILDERS = ("_reconstruct", "_frombuffer", "_load_from_bytes")
 MOST_OBJECTS = 200_000
-MOST_ITEMS = 2000  # of one list; a longer one is a history
-SAMPLED_STATES = 8  # of one optimizer, since some parameters may be frozen
+MOST_ITEMS = 2000  # to inspect in one list; a longer list is a history of metrics
+SAMPLED_STATES = 8  # parameters to sample per optimizer, since a frozen one makes no steps
 
 
 class Storage(NamedTuple):
@@ -80,12 +80,13 @@ class Summary:
     values: int = 0
     has_optimizer: bool = False
     is_only_optimizer: bool = False
-    # numbers or Storages, of some parameters
+    # the step counts of some parameters, as numbers or as Storages
     optimizer_steps: list[Any] = field(default_factory=list)
     counters: dict[str, float] = field(default_factory=dict)
 
 
 def _children(node: Any, key: str) -> Iterator[tuple[str, Any]]:
+    """Yields the members of a container with their keys. Items of a list inherit its `key`."""
     if isinstance(node, dict):
         for name, child in node.items():
             yield str(name), child
@@ -95,6 +96,7 @@ def _children(node: Any, key: str) -> Iterator[tuple[str, Any]]:
 
 
 def _steps_of(optimizer: dict[Any, Any]) -> Iterator[Any]:
+    """Yields the step counts of a sample of the parameters in an optimizer's state_dict()."""
     by_parameter = optimizer.get("state")
     states = list(by_parameter.values()) if isinstance(by_parameter, dict) else []
     for state in states[:: -(len(states) // SAMPLED_STATES + 1)]:
@@ -103,7 +105,7 @@ def _steps_of(optimizer: dict[Any, Any]) -> Iterator[Any]:
 
 
 def summarise(root: Any) -> Summary:
-    """Also accepts a JSON document."""
+    """Returns the tensors, optimizers and counters in an unpickled object or a JSON document."""
     summary = Summary()
     pending: list[tuple[str, Any, int]] = [("", root, 0)]
     seen: set[int] = set()

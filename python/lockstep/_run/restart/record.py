@@ -1,5 +1,7 @@
-"""The record of a run's saves, which rank 0 keeps in the run directory for later launches and for
-the Slurm job."""
+"""The record of a run's saves.
+
+Rank 0 keeps it in the run directory, for later launches and for the Slurm job.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +19,13 @@ from ..._base.library import CHECKPOINT, LockstepError
 from ..options import SCRIPT_FILE
 from .layout import Candidate, shown, without_numbers
 
-# hidden, because stored batch scripts take any other JSON file for a checkpoint
+# The name is hidden, because the batch scripts of earlier releases take any other JSON file for a
+# checkpoint.
 RECORD_FILE = ".saves.json"
 FORMAT = 1
 MOST_SAVES = 64
 MOST_OTHER_RUNS = 2000
-# The phases of the last launch. One that was killed stays in its phase.
+# The phases of a launch. If a launch is killed, the record keeps the phase that it was in.
 STARTING, TRAINING, ENDED = "starting", "training", "ended"
 
 
@@ -33,9 +36,9 @@ class Save:
     path: str
     launch: int  # counted from 1
     step: int  # of that launch
-    files: dict[str, list[int]]  # Candidate.versions
+    files: dict[str, list[int]]  # the size and the modification time of each file, by its name
     declared: bool = False  # by lockstep.saved() or --start-from
-    times: int = 1  # that the script has saved to this path
+    times: int = 1  # how often the script has saved to this path
 
     @property
     def series(self) -> str:
@@ -48,36 +51,40 @@ class Save:
 
 @dataclass
 class Record:
-    """The Slurm job reads `progress` and `latest`."""
+    """What a run's launches have seen of its checkpoints. The Slurm job reads `progress` and
+    `latest`."""
 
     format: int = FORMAT
     progress: int = 0  # grows with each new checkpoint
     latest: str | None = None  # the checkpoint from which a launch would resume
-    identity: str = ""  # of the state that `progress` counted last
+    identity: str = ""  # identifies the newest checkpoint, so that `progress` counts it once
     launch: int = 0
     phase: str = ENDED
-    parameters: int = 0  # that the optimizer trains; 0 until a step has been seen
+    parameters: int = 0  # the number of trained values; 0 until a step has been seen
     command: list[str] = field(default_factory=list)  # of the last launch that has made a step
-    start_from: str = ""  # the value of that option, once it has been applied
+    start_from: str = ""  # the value of --start-from, once it has been applied
     saves: list[Save] = field(default_factory=list)  # oldest first
-    # These four map a path to its Candidate.signature, so that an entry lapses when the file is
-    # written again.
-    ignored: dict[str, int] = field(default_factory=dict)  # no checkpoints
-    seen: dict[str, int] = field(default_factory=dict)  # all that the last launch found at rest
-    # what earlier launches may have left unfinished
+    # The next four fields map a path to its Candidate.signature, so that an entry lapses when the
+    # file is written again. First, the candidates that must not be taken for checkpoints:
+    ignored: dict[str, int] = field(default_factory=dict)
+    # The candidates that the last launch found, and that were not being written at the time:
+    seen: dict[str, int] = field(default_factory=dict)
+    # The candidates that an earlier launch may have been writing when it was killed:
     suspects: dict[str, int] = field(default_factory=dict)
-    # saved while the weights were NaN or Inf
+    # The candidates that were saved while the weights were NaN or Inf:
     nonfinite: dict[str, int] = field(default_factory=dict)
-    nonfinite_step: int = 0  # of the last launch, since which they have been so; 0: they are finite
-    # what torch.save() has written outside --checkpoints
+    # The step of the last launch since which the weights have been NaN or Inf; 0 if they are
+    # finite.
+    nonfinite_step: int = 0
+    # The paths that torch.save() has written where a search of --checkpoints may miss them.
     elsewhere: list[str] = field(default_factory=list)
 
     @staticmethod
     def read(directory: Path) -> Record:
-        """Returns a new record if the run has none. Raises LockstepError if it is unreadable."""
+        """Returns the run's record, or a new one. Raises LockstepError if it cannot be read."""
         file = directory / RECORD_FILE
         try:
-            return _load(file, {file.stat().st_uid})  # the user has chosen this directory
+            return _load(file, {file.stat().st_uid})  # any owner: the user chose the directory
         except FileNotFoundError:
             return Record()
         except OSError as error:
@@ -98,14 +105,13 @@ class Record:
         return next((each for each in self.saves if each.path == str(path)), None)
 
     def save_of(self, candidate: Candidate) -> Save | None:
-        """Returns the save whose files are still unchanged. Files that were added later do not
-        matter."""
+        """Returns the candidate's save if its recorded files are unchanged. It may have more
+        files."""
         save = self.save_at(candidate.path)
-        if save is None or any(
-            candidate.versions.get(name) != version for name, version in save.files.items()
-        ):
+        if save is None:
             return None
-        return save
+        is_unchanged = all(candidate.versions.get(name) == old for name, old in save.files.items())
+        return save if is_unchanged else None
 
     def has_saved(self, candidate: Candidate) -> bool:
         """Returns whether this run has written the candidate, and not only resumed from it."""
@@ -118,6 +124,7 @@ class Record:
         return in_series or self.may_be_cut(candidate)
 
     def add(self, candidate: Candidate, step: int, declared: bool = False) -> None:
+        """Records the candidate as the newest save, in place of any earlier save to its path."""
         save = Save(str(candidate.path), self.launch, step, candidate.versions, declared)
         if (earlier := self.save_at(candidate.path)) is not None:
             is_later = (earlier.launch, earlier.step) != (self.launch, step)
@@ -143,17 +150,22 @@ class Record:
         return save.launch == self.launch and 0 < self.nonfinite_step <= save.step
 
     def list_nonfinite(self, candidates: list[Candidate]) -> None:
+        """Stores the signatures of those candidates that were saved with NaN or Inf weights."""
         self.nonfinite = {
             str(each.path): each.signature for each in candidates if self.is_nonfinite(each)
         }
 
     def end_nonfinite(self, candidates: list[Candidate]) -> None:
-        """Later saves are good again."""
+        """Stores which candidates hold NaN or Inf weights, and treats later saves as finite."""
         self.list_nonfinite(candidates)
         self.nonfinite_step = 0
 
     def ignores(self, candidate: Candidate) -> bool:
-        """A launch that was killed before its first step may have written such a file again."""
+        """Returns whether the candidate is listed in `ignored`, and so is not a checkpoint.
+
+        An entry also holds for a changed file if the last launch was killed before its first step,
+        because that launch may have written the file again.
+        """
         signature = self.ignored.get(str(candidate.path))
         was_starting = self.phase == STARTING and self.parameters > 0
         return signature == candidate.signature or (signature is not None and was_starting)

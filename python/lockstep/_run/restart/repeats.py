@@ -1,10 +1,9 @@
-"""Recognises a start of a script that repeats the work of the previous one, because it has not
-resumed.
+"""Recognises a start of a script that has not resumed, and so repeats the previous start.
 
 Rank 0 stores a trajectory: a few weights after 0, 1, 2, 4, ... steps. A seeded script repeats it
 exactly. Any other script counts as repeating only if it begins with untrained weights, reads
 nothing that the previous start wrote, and saves under no new name. A script that trains several
-models in turn does one of the last two.
+models in turn either reads such a file or saves under a new name.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from ..._base.kept.code import write_file
 from ..options import SCRIPT_FILE
 from ..progress.step_log import learning_rate
 from .contents import File
-from .layout import Candidate
+from .layout import Candidate, without_numbers
 from .listing import Listing
 from .saves import Saves, now
 
@@ -44,7 +43,8 @@ IN_ACCESS_OR_CLOSE_NOWRITE = 0x11
 INCIDENTAL = re.compile(
     r"(checkpoint|ckpt|step|epoch|iter|version|-v)[a-z]*[=_-]?\d+|\d+\.\d+|\d{4}[\d_/:-]*"
 )
-# Of the run directory. Lockstep replaces some of them, and `lockstep watch` reads them.
+# Lockstep's files in the run directory. `lockstep watch` reads them, so a read is no sign that the
+# script has resumed.
 OWN_FILES = re.compile(
     r"(status|outcome|script|summary|code|packages)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log|code\.patch"
 )
@@ -58,9 +58,9 @@ class Start:
 
     identity: list[str]  # the job and the command
     trajectory: list[Sample] = dataclasses.field(default_factory=list)  # of the last optimizer
-    optimizers: int = 0  # that have led in turn
+    optimizers: int = 0  # how many optimizers were sampled in turn
     trained_at: float = math.inf  # the end of the first step
-    # of the checkpoints that existed before it
+    # the paths of the checkpoints that existed before this start, without incidental numbers
     names: list[str] = dataclasses.field(default_factory=list)
     repeats: int = 0  # earlier starts in a row that began at the same point
 
@@ -79,13 +79,14 @@ class Reads:
             self.seen = self.seen or watch < 0
 
     def any(self) -> bool:
+        """Returns whether any of the files has been read so far."""
         with contextlib.suppress(OSError):
             self.seen = self.seen or bool(os.read(self.descriptor, 4096))
         return bool(self.seen)
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
-        """Lockstep's own reads are no sign that the script has resumed."""
+        """Discards the reads made in this context, which are Lockstep's and not the script's."""
         seen = self.any()
         try:
             yield
@@ -97,6 +98,7 @@ class Reads:
 
 
 def _sample(optimizer: Optimizer) -> Sample:
+    """Returns a few evenly spaced elements of each of some parameters that the optimizer trains."""
     parameters = [
         each for group in optimizer.param_groups for each in group["params"] if each.requires_grad
     ]
@@ -104,23 +106,25 @@ def _sample(optimizer: Optimizer) -> Sample:
     with torch.no_grad():
         for parameter in parameters[:: len(parameters) // TENSORS + 1]:
             local = parameter.to_local() if hasattr(parameter, "to_local") else parameter
-            if (
-                is_comparable(local)
-                and local.is_floating_point()
-                and local.untyped_storage().size() > 0
-            ):
+            is_readable = is_comparable(local) and local.is_floating_point()
+            if is_readable and local.untyped_storage().size() > 0:
                 sample.append(local.flatten()[:: local.numel() // ELEMENTS + 1].tolist())
     return sample
 
 
 def _is_replay(old: list[Sample], new: list[Sample]) -> bool:
+    """Returns whether two trajectories of changing weights agree in their first and last common
+    samples."""
     last = min(len(old), len(new)) - 1
     return last > 0 and old[0] == new[0] and old[last] == new[last] and old[0] != old[last]
 
 
 def _is_untrained(old: list[Sample], first: Sample) -> bool:
-    """Whether each tensor of `first` has its old initial value, or an unrelated one from a random
-    initialisation."""
+    """Returns whether the weights in `first` owe nothing to the training in the trajectory `old`.
+
+    Each tensor must have its old initial value, or be as far from all old values as a new random
+    initialisation is.
+    """
     if old[0] == old[-1] or any(list(map(len, sample)) != list(map(len, first)) for sample in old):
         return False
     different = [index for index, values in enumerate(first) if values != old[0][index]]
@@ -135,24 +139,27 @@ def _is_untrained(old: list[Sample], first: Sample) -> bool:
 
 
 def _names(checkpoints: Iterable[Candidate]) -> set[str]:
+    """Returns the paths of the checkpoints, without steps, dates and similar numbers."""
     return {INCIDENTAL.sub("", str(each.path)) for each in checkpoints}
 
 
 def _kinds(checkpoints: Iterable[Candidate]) -> set[str]:
-    return {re.sub(r"-v\d+|\d+", "", each.path.name) for each in checkpoints}
+    """Returns the file names of the checkpoints, without any numbers."""
+    return {without_numbers(each.path.name) for each in checkpoints}
 
 
 class Repeats:
     """Compares this start with the previous one, on rank 0."""
 
     def __init__(self, directory: Path, command: list[str], saves: Saves, advice: str) -> None:
-        """Before the script starts."""
+        """Reads the previous start, and watches the files that it wrote. Call it before the script
+        starts."""
         self.directory = directory
         self.saves = saves
         self.advice = advice
         self.start = Start(identity=[os.environ.get("SLURM_JOB_ID", ""), *command])
-        self.unwritable: set[str] = set()  # the names of files, after a warning
-        self.leader = 0
+        self.unwritable: set[str] = set()  # the files about which a warning has been printed
+        self.leader = 0  # the id() of the optimizer that is sampled
         self.steps = 0  # of the leader
         self.previous = self._read_previous()
         self._write(VERDICT_FILE, "")
@@ -171,12 +178,13 @@ class Repeats:
             self.reads = Reads(file for file in recent if not self._is_own(file.path))
 
     def _is_own(self, path: Path) -> bool:
-        return (
-            bool(OWN_FILES.fullmatch(path.name))
-            and path.parent.resolve() == self.directory.resolve()
-        )
+        """Returns whether this is one of Lockstep's own files in the run directory."""
+        if not OWN_FILES.fullmatch(path.name):
+            return False
+        return path.parent.resolve() == self.directory.resolve()
 
     def _read_previous(self) -> Start | None:
+        """Returns the previous start of the same job and command, if it has made a step."""
         with contextlib.suppress(OSError, TypeError, ValueError):
             file = self.directory / START_FILE
             require_own_file(file, own_user_ids(self.directory / SCRIPT_FILE))
@@ -186,7 +194,7 @@ class Repeats:
         return None
 
     def _write(self, name: str, text: str) -> None:
-        """An empty text removes the file."""
+        """Writes a file in the run directory, or removes it if the text is empty."""
         file = self.directory / name
         try:
             if text:
@@ -199,33 +207,38 @@ class Repeats:
             self.unwritable.add(name)
 
     def before_step(self, optimizer: Optimizer) -> None:
+        """Samples the weights after 0, 1, 2, 4, ... steps. Another optimizer begins a new
+        trajectory."""
         if id(optimizer) != self.leader:
             self.leader = id(optimizer)
             self.steps = 0
             self.start.trajectory = []
             self.start.optimizers += 1
         if self.steps == 0 and learning_rate(optimizer) == 0:
-            # such a step creates the state that is then loaded
+            # Some loaders make a step with a learning rate of 0, only to create the optimizer's
+            # state.
             return
-        if self.steps & (self.steps - 1) == 0:
+        if self.steps & (self.steps - 1) == 0:  # 0, or a power of two
             self.start.trajectory.append(_sample(optimizer))
             if self.steps > 0:
                 self._record()
         self.steps += 1
 
     def _record(self) -> None:
-        """Also gives a verdict, for a job whose starts all end in a crash."""
+        """Stores this start for the next one, with a verdict in case it crashes before
+        verdict()."""
         self.start.trained_at = self.saves.step_ends[0] if self.saves.step_ends else now()
         self.start.repeats = 0
         if (previous := self.previous) is not None:
-            if self._replays(previous) or (
-                self._begins_anew(previous) and self.start.names == previous.names
-            ):
+            same_names = self.start.names == previous.names
+            if self._replays(previous) or (self._begins_anew(previous) and same_names):
                 self.start.repeats = previous.repeats + 1
         self._write(START_FILE, json.dumps(vars(self.start)))
         self._write(VERDICT_FILE, self._chain())
 
     def _chain(self) -> str:
+        """Returns a verdict if too many starts in a row have repeated each other, and otherwise
+        ""."""
         if self.start.repeats < MOST_REPEATS:
             return ""
         return (
@@ -237,21 +250,23 @@ class Repeats:
         return _is_replay(previous.trajectory, self.start.trajectory)
 
     def _begins_anew(self, previous: Start) -> bool:
+        """Returns whether this start began with untrained weights, and has read no earlier
+        output."""
         if previous.optimizers != 1 or self.start.optimizers != 1 or not self.start.trajectory:
             return False
         return not self.reads.any() and _is_untrained(previous.trajectory, self.start.trajectory[0])
 
     def verdict(self) -> str:
-        """After a stop: why another start would be in vain, or ""."""
+        """Stores and returns why another start would be in vain, or "". Call it after a stop."""
         if self.previous is None or not self.saves.step_ends:
             return ""
-        # first, because the search for checkpoints reads them
+        # This must come first, because the search for checkpoints would count as a read.
         began_anew = self._begins_anew(self.previous)
         written = list(self.saves.checkpoints(since=self.saves.step_ends[0]))
         same_names = _names(written) <= set(self.start.names)
         verdict = self._chain()
         if not _kinds(written) <= self.previous_kinds:
-            # the previous start may have ended before its first checkpoint
+            # A new kind of file is progress: the previous start may have ended before it saved one.
             verdict = ""
         elif written and (self._replays(self.previous) or (began_anew and same_names)):
             verdict = (

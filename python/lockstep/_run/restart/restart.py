@@ -1,5 +1,8 @@
-"""Connects one launch of a script with the next: adds the arguments of --on-restart, and reports
-work that is lost."""
+"""Connects one launch of a script with the next.
+
+It adds the arguments of --on-restart if a checkpoint exists, and reports the steps that a stop
+loses.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,10 @@ from .saves import Saves
 
 
 def _record_start_from(record: Record, run: Path) -> None:
-    """Without this record, the next launch would set the new checkpoints aside too."""
+    """Stores that --start-from was applied, or raises LockstepError.
+
+    Without this record, the next launch would set the new checkpoints aside too.
+    """
     try:
         record.write(run)
     except OSError as error:
@@ -51,10 +57,10 @@ class Restart:
         self.recorder: Recorder | None = None
         self.repeats: Repeats | None = None
         self.measured_save: Save | None = None
-        self.first_progress = 0  # of the record, before the script starts
-        # the path and the bytes, for another thread
+        self.first_progress = 0  # Record.progress before the script starts
+        # The path and the size in bytes of the latest save, which another thread takes from here.
         self.new_saves: deque[tuple[str, int]] = deque(maxlen=1)
-        # Other nodes may have cached an older listing.
+        # Rank 0 chooses for all ranks, because other nodes may have cached an older listing.
         added = self.world.allgather_object(self._begin() if directory.rank == 0 else None)[0]
         if isinstance(added, LockstepError):
             directory.refuse(added)
@@ -69,7 +75,10 @@ class Restart:
             directory.report_loss = self._after_abrupt_stop
 
     def _begin(self) -> list[str] | LockstepError:
-        """Returns the arguments to add."""
+        """Chooses the checkpoint and starts the recorder, on rank 0.
+
+        Returns the arguments to add to the script's, or the error that all ranks must report.
+        """
         options, run = self.options, Path(self.directory.path)
         try:
             finder = Finder(self.place, Record.read(run), is_named=bool(options.checkpoints))
@@ -82,7 +91,10 @@ class Restart:
         return added
 
     def _resume_arguments(self, finder: Finder, run: Path) -> list[str]:
-        """Returns the arguments of --on-restart, or none. Raises LockstepError in doubt."""
+        """Returns the arguments of --on-restart, or none if the script starts afresh.
+
+        Raises LockstepError if a checkpoint may exist, but none can be chosen.
+        """
         options, record = self.options, finder.record
         if record.launch == 0:
             for _, other in records_beside(run):
@@ -109,24 +121,24 @@ class Restart:
         return added
 
     def install(self) -> None:
+        """Begins to observe the script's calls of torch.save() and lockstep.saved()."""
         self.saves.install()
         if self.recorder is not None:
             self.saves.after_save = self.recorder.after_save
             stop.on_saved = self._declare
 
     def _declare(self, path: Path) -> None:
-        """This is lockstep.saved()."""
+        """Implements lockstep.saved(): records the path, or warns if it is not complete."""
         self.saves.step = self.saves.steps
-        if (
-            self.recorder is not None
-            and os.getpid() == self.saves.process
-            and (problem := self.recorder.declare(path))
-        ):
+        if self.recorder is None or os.getpid() != self.saves.process:
+            return
+        if problem := self.recorder.declare(path):
             self.directory.note(
                 f"warning: lockstep.saved() got {path}, which is no complete checkpoint: {problem}"
             )
 
     def _how_to_resume(self) -> str:
+        """Returns advice for a script that does not resume, according to the options given."""
         if self.added:
             return f"check that the script resumes when it is given {shlex.join(self.added)}"
         if self.options.on_restart:
@@ -153,8 +165,11 @@ class Restart:
         self._measure_save()
 
     def _measure_save(self) -> None:
-        """The recorder sees all files of a checkpoint, whatever has written them, but only those in
-        its place."""
+        """Puts the path and the size of a new save into `new_saves`.
+
+        It prefers the recorder's save, which has all files of a checkpoint. Without one, it counts
+        the bytes that torch.save() has written on this rank.
+        """
         written, self.saves.unreported_bytes = self.saves.unreported_bytes, 0
         if self.recorder is not None and self.recorder.status:
             if (save := self.recorder.record.saves[-1]) is not self.measured_save:
@@ -164,8 +179,10 @@ class Restart:
             self.new_saves.append((self.saves.path, written))
 
     def latest_save(self) -> dict[str, object]:
-        """Returns the field `checkpoint` of status.json, on any thread. Without a place, any
-        torch.save() counts."""
+        """Returns the field `checkpoint` of status.json. Any thread may call it.
+
+        Without --checkpoints and without a recorded save, it reports the last torch.save().
+        """
         if self.recorder is not None and self.recorder.status:
             return self.recorder.status
         if self.saves.step > 0 and not self.options.checkpoints:
@@ -174,8 +191,10 @@ class Restart:
         return {}
 
     def end(self, stopped: bool) -> dict[str, object]:
-        """Collective, after the script. Prints the warnings of a stop, and returns fields for
-        summary.json."""
+        """Collective. Reports lost or repeated steps, and returns fields for summary.json.
+
+        Call it after the script has ended. `stopped` means that a stop request has ended it.
+        """
         saved_step = max(self.world.allgather_object(self.saves.step))
         if self.recorder is None or self.repeats is None:
             return {}
@@ -204,21 +223,23 @@ class Restart:
         return fields
 
     def _resumes_when_repeated(self) -> bool:
-        """Whether that is certain even in a new run directory. A Slurm job requeues itself
-        instead."""
+        """Returns whether repeating the command is certain to resume, even in a new run directory.
+
+        It returns False in a Slurm job, which requeues itself, so the user has nothing to repeat.
+        """
         options = self.options
-        return (
-            bool(options.on_restart and options.checkpoints)
-            and not options.start_from
-            and "SLURM_JOB_ID" not in os.environ
-        )
+        if options.start_from or "SLURM_JOB_ID" in os.environ:
+            return False
+        return bool(options.on_restart and options.checkpoints)
 
     def _after_abrupt_stop(self) -> None:
+        """Updates the record and reports the lost steps, if a stop interrupts the script."""
         if self.recorder is not None:
             self.recorder.end(False)
         self._report_loss(self.saves.lost_steps(self.saves.step))
 
     def _report_loss(self, lost: int) -> None:
+        """Warns that this number of steps was not saved, unless it is 0."""
         if lost == 0:
             return
         steps = "1 step is" if lost == 1 else f"{lost} steps are"

@@ -29,16 +29,16 @@ from .async_saves import AsyncSaves, Call
 from .layout import Candidate, Place
 from .record import Record
 
-# to search in a directory that the user has not named, which may hold a dataset
+# The most entries to list in a directory that the user has not named, which may hold a dataset.
 GUESSED_ENTRIES = 2000
-MOST_STEP_ENDS = 1 << 16  # then every other one of the older half is dropped
-CLOCK_ROUNDING_S = 1e-6  # a float has no room for the nanoseconds
+MOST_STEP_ENDS = 1 << 16  # beyond this, every other time in the older half is dropped
+CLOCK_ROUNDING_S = 1e-6  # seconds since 1970 in a float lose their nanoseconds
 # Linux's CLOCK_REALTIME_COARSE. A file can be older than a time.time() from before it was written.
 FILE_CLOCK = 5
 
 
 def now() -> float:
-    """Comparable with the modification times of files."""
+    """Returns the time by the clock that sets the modification times of files."""
     return time.clock_gettime(FILE_CLOCK)
 
 
@@ -52,60 +52,66 @@ class Saves:
     """The saves of this rank, and the checkpoints that this launch has written."""
 
     def __init__(self, place: Place, options: Options) -> None:
-        """Without --checkpoints, `place` is the run directory, and the script may well save
+        """`place` is --checkpoints, or else the run directory, in which case the script may save
         elsewhere."""
         guesses = [(Place(each), GUESSED_ENTRIES) for each in _guesses(options.command)]
-        # the guesses serve only warnings, never the choice of a checkpoint
+        # The guessed directories are used only for warnings, never to choose a checkpoint.
         self.places = [(place, math.inf), *guesses]
         self.checkpoint_places = self.places[:1] if options.checkpoints else self.places
         self.command = options.command
         self.process = os.getpid()
         self.asynchronous = AsyncSaves(lambda: (now(), self.steps), self._after_async_save)
         self.steps = 0
-        self.step_ends = array("d")  # of the first step, of all recent ones, and of some in between
-        self.ended_steps = array("q")  # their numbers
+        # The end times and the numbers of the first step, all recent ones, and some in between.
+        self.step_ends = array("d")
+        self.ended_steps = array("q")
         self.before_save: Callable[[], None] = lambda: None
         self.after_save: Callable[[str], None] = lambda path: None
         self.warn: Callable[[str], None] = lambda text: None
-        self.unreported_bytes = 0  # that torch.save() has written
+        self.unreported_bytes = 0  # written by torch.save() since the previous step
         self.step = 0  # of the last call of torch.save()
-        self.time_s = 0.0  # of that call
-        self.path = ""  # of that call; empty for a stream
+        self.time_s = 0.0  # of the last call of torch.save()
+        self.path = ""  # of the last call of torch.save(); empty for a stream
         self.advice = ""  # how to save on a stop; known after the first step
 
     def install(self) -> None:
+        """Patches torch.save() and async_save(), so that their calls are noted."""
         replacement = patches.install("torch.save", self._noticing)
-        # pickle requires both to be the same
+        # pickle finds a function by its module, so both names must refer to the same object.
         patches.assign("torch.serialization.save", replacement)
         self.asynchronous.install()
 
     def _after_async_save(self, call: Call) -> None:
+        """Notes a completed async_save() as the last save, unless a later step was saved."""
         if call.step >= self.step:
             self.step, self.time_s, self.path = call.step, time.time(), str(call.directory)
         self.after_save("")
 
     def _noticing(self, save: Callable[..., None]) -> Callable[..., None]:
+        """Returns a wrapper of torch.save() that notes the step, the time and the path of a
+        call."""
+
         @functools.wraps(save)
         def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
-            if torch.is_storage(obj):  # as in pickling a tensor
+            if torch.is_storage(obj):  # pickling a tensor calls torch.save() on its storage
                 return save(obj, *arguments, **keywords)
             self.before_save()
-            destination = arguments[0] if arguments else keywords.get("f")
+            destination: Any = arguments[0] if arguments else keywords.get("f")
             try:
                 save(obj, *arguments, **keywords)
             except Exception as error:
                 if disk := exhaustion.note_failed_save(error, destination):
-                    # the script may catch the error
+                    # The script may catch the error, and the user would then not learn of it.
                     self.warn(f"warning: torch.save() has failed: {disk}")
                 raise
             is_background = threading.current_thread() is not threading.main_thread()
-            if is_background and self.asynchronous.unfinished:  # it writes a tensor of that save
+            if is_background and self.asynchronous.unfinished:
+                # async_save() calls torch.save() for each tensor, and is recorded on its own.
                 return
             self.step = self.steps
             self.time_s = time.time()
-            self.path = (
-                os.fsdecode(destination) if isinstance(destination, (str, os.PathLike)) else ""
-            )
+            is_path = isinstance(destination, (str, os.PathLike))
+            self.path = os.fsdecode(destination) if is_path else ""
             with contextlib.suppress(OSError):
                 self.unreported_bytes += os.path.getsize(self.path)
             self.after_save(self.path)
@@ -113,15 +119,14 @@ class Saves:
         return save_and_record
 
     def after_step(self) -> None:
+        """Counts a step, and stores the time at which it ended."""
         self.advice = self.advice or how_to_save()
         self.steps += 1
         self.step_ends.append(now())
         self.ended_steps.append(self.steps)
         if len(self.step_ends) > MOST_STEP_ENDS:
-            del (
-                self.step_ends[1 : MOST_STEP_ENDS // 2 : 2],
-                self.ended_steps[1 : MOST_STEP_ENDS // 2 : 2],
-            )
+            thinned = slice(1, MOST_STEP_ENDS // 2, 2)
+            del self.step_ends[thinned], self.ended_steps[thinned]
 
     def checkpoints(self, since: float) -> Iterator[Candidate]:
         """Yields what was written since that time, is complete, and may be a checkpoint."""
@@ -147,7 +152,10 @@ class Saves:
         return self.ended_steps[earlier - 1] if earlier else 0
 
     def lost_steps(self, saved_step: int) -> int:
-        """`saved_step` is the last one after which any rank has called torch.save()."""
+        """Returns the number of steps since the last save, whatever function has written it.
+
+        `saved_step` is the last step after which any rank has called torch.save().
+        """
         steps = self.steps
         if saved_step < steps:
             next_end = self.step_ends[bisect.bisect(self.ended_steps, saved_step + 1) - 1]
