@@ -1,2 +1,1 @@
-"""Freezes the code of a script when its Slurm job is submitted, and runs that version at every
-start."""
+"""Freezes a script's code when its Slurm job is submitted, and runs that code at every start."""

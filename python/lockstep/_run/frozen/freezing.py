@@ -1,5 +1,8 @@
-"""Freezes a script's project for tools/jobs/frozen_code.cpp. It does not import PyTorch, which a
-login node may lack."""
+"""Freezes a script's project, at the request of `lockstep slurm`.
+
+The request and the reply are JSON. This module does not import PyTorch, which a login node may
+lack.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +27,12 @@ CURRENT = "each start uses the current version"
 
 
 def _shown(path: str) -> str:
+    """Returns the path for a message: relative if it is below the working directory."""
     return os.path.relpath(path) if is_below(path, os.getcwd()) else path
 
 
 def _size_error(project: Project, paths: list[str]) -> LockstepError:
+    """Returns the error for a project that is too large, which names the largest of these files."""
     sizes: collections.Counter[str] = collections.Counter()
     for path in paths:
         sizes[_shown(path)] = len(project.snapshot.modules[path].content or "")
@@ -41,6 +46,7 @@ def _size_error(project: Project, paths: list[str]) -> LockstepError:
 
 
 def _warnings(project: Project, left_out: list[str]) -> list[str]:
+    """Returns warnings about the code that is not frozen. `left_out` are the files without room."""
     warnings = []
     needed = [path for path in left_out if path not in project.optional]
     packages = {project.snapshot.modules[path].name.partition(".")[0] or path for path in needed}
@@ -87,11 +93,14 @@ def _notes(project: Project) -> list[str]:
 
 
 def _freeze(request: dict[str, Any]) -> dict[str, Any]:
+    """Collects the project's current files, and returns the reply with the code and the
+    warnings."""
     packages = record.installed_packages()
     project = Project(request["command"], request["outputs"])
     if project.main.endswith((".zip", ".pyz")):
         return {"warnings": [f"an archive cannot be frozen: {CURRENT}"]}
-    if project.main and not os.path.isfile(project.main):  # the checks of the job report that
+    if project.main and not os.path.isfile(project.main):
+        # The checks before the submission report a missing script.
         return {}
     project.collect(request["arguments"])
     environment = "" if request["in_container"] else sys.prefix
@@ -101,6 +110,15 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
     facts["started"] = project.main or request["command"][1]
     if len(facts["patch"]) > PACKED_LIMIT_BYTES // 4:
         facts["patch"] = "The uncommitted changes were too large to keep as a patch.\n"
+    code, left_out = _pack(project, facts)
+    return {"code": code, "warnings": _warnings(project, left_out), "notes": _notes(project)}
+
+
+def _pack(project: Project, facts: dict[str, Any]) -> tuple[str, list[str]]:
+    """Returns the encoded code with the facts about it, and the files that had no room in it.
+
+    Raises LockstepError if the needed files in the script's own directory do not fit.
+    """
     limit_bytes = LIMIT_BYTES
     while True:
         snapshot = project.snapshot.limited(limit_bytes, project.optional)
@@ -108,21 +126,18 @@ def _freeze(request: dict[str, Any]) -> dict[str, Any]:
         if len(code) <= PACKED_LIMIT_BYTES or not limit_bytes:
             break
         limit_bytes = limit_bytes * 3 // 4
-    whole = {
-        path for path, source in project.snapshot.modules.items() if source.content is not None
-    }
+    sources = project.snapshot.modules
+    whole = {path for path, source in sources.items() if source.content is not None}
     left_out = [path for path in whole if snapshot.modules[path].content is None]
-    own = [
-        path
-        for path in whole - project.optional
-        if is_below(path, project.home) or path == project.main
-    ]
+    needed = whole - project.optional
+    own = [path for path in needed if is_below(path, project.home) or path == project.main]
     if len(code) > PACKED_LIMIT_BYTES or not set(own).isdisjoint(left_out):
         raise _size_error(project, own)
-    return {"code": code, "warnings": _warnings(project, left_out), "notes": _notes(project)}
+    return code, left_out
 
 
 def _has_trained(run: Path) -> bool:
+    """Returns whether the run, or any task of the sweep, has logged a step."""
     return any(
         each.stat().st_size
         for pattern in ("metrics.jsonl", "*/metrics.jsonl")
@@ -131,8 +146,11 @@ def _has_trained(run: Path) -> bool:
 
 
 def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
-    """A resubmitted run keeps its code. Until it has made a step, a mistake in the code can simply
-    be corrected."""
+    """Returns a reply with the code of the run's earlier submission, or None to freeze anew.
+
+    A resubmitted run keeps its code only once it has made a step, so that a mistake in the code can
+    be corrected until then.
+    """
     file = Path(request["earlier"], record.ENCODED)
     if not request["earlier"] or not file.exists() or not _has_trained(file.parent):
         return None
@@ -152,7 +170,7 @@ def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
         f"{listing(changed)}"
     )
     project.add_arguments(request["arguments"])
-    # a new argument may name a new file
+    # A new argument may name a file that the earlier submission does not have.
     snapshot.modules = {**project.snapshot.modules, **snapshot.modules}
     code = encode({record.KEY: {**entry, **snapshot.as_json()}})
     return {"code": code, "warnings": [f"{problem}: {NEW_CODE}"] if changed else []}

@@ -1,5 +1,4 @@
-"""What a run directory holds of a submitted script: its code, its commit and the versions of its
-packages."""
+"""Stores a submitted script's code, commit and package versions in the run directory."""
 
 from __future__ import annotations
 
@@ -15,19 +14,21 @@ from ..._base.kept.code import Snapshot, keep_version, write_file, write_json
 
 KEY = "lockstep run"  # of the script's entry in the encoded code
 ENCODED = ".submission.code"  # kSubmittedCodeFile in slurm/job.h
-MOST_NAMED = 8
+MOST_NAMED = 8  # changed packages in one warning
 RECORD, PATCH, PACKAGES = "code.json", "code.patch", "packages.json"
 
 
 def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
-    """Writes a copy for resubmission, and one for the user to read. The job itself uses neither."""
+    """Writes two copies of the submitted code: one for a resubmission, and one for the user to
+    read.
+
+    The job uses neither, because its batch script contains the code.
+    """
     stored = Path(directory, ENCODED)
     with contextlib.suppress(OSError, ValueError, KeyError):
-        is_outdated = (
-            json.loads(Path(directory, RECORD).read_text())["submitted_s"] > entry["submitted_s"]
-        )
-        if is_outdated or stored.read_text() == encoded:
-            # a job that was submitted earlier may start later
+        stored_s = json.loads(Path(directory, RECORD).read_text())["submitted_s"]
+        # A job that starts late must not replace the code of a job that was submitted after it.
+        if stored_s > entry["submitted_s"] or stored.read_text() == encoded:
             return
     snapshot = Snapshot.from_json(entry)
     files = snapshot.store(directory, syncs=False)
@@ -39,8 +40,10 @@ def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
 
 
 def installed_packages() -> dict[str, str]:
-    """Versions by name. They come from the names of directories, because opening each is slow on
-    shared storage."""
+    """Returns the version of each installed package, by its name.
+
+    They come from the names of directories, because opening each is slow on shared storage.
+    """
     versions: dict[str, str] = {}
     for directory in sys.path:
         with contextlib.suppress(OSError):
@@ -53,8 +56,11 @@ def installed_packages() -> dict[str, str]:
 
 
 def package_changes(entry: dict[str, Any], run: str) -> str:
-    """A warning, or nothing. If the submission could not see the job's environment, the first start
-    stands for it."""
+    """Returns a warning that lists the packages changed since the submission, or "".
+
+    If the job runs in another Python environment than the submission did, as in a container, the
+    comparison is with the packages at the job's first start.
+    """
     now, file = installed_packages(), Path(run, PACKAGES)
     before, since = entry["packages"], "the job was submitted"
     if entry["environment"] != sys.prefix:
@@ -62,18 +68,15 @@ def package_changes(entry: dict[str, Any], run: str) -> str:
         with contextlib.suppress(OSError, ValueError):
             first = json.loads(file.read_text())
         if first.get("submitted_s") != entry["submitted_s"]:
-            write_json(
-                file, first := {"submitted_s": entry["submitted_s"], "packages": now}, indent=2
-            )
+            first = {"submitted_s": entry["submitted_s"], "packages": now}
+            write_json(file, first, indent=2)
         before, since = first["packages"], "the job's first start"
     changes = [
         f"{name} {before.get(name, 'absent')} -> {now.get(name, 'absent')}"
         for name in sorted(before.keys() | now.keys(), key=lambda name: (name not in before, name))
         if before.get(name) != now.get(name)
     ]
+    if not changes:
+        return ""
     more = f" and {len(changes) - MOST_NAMED} more" if len(changes) > MOST_NAMED else ""
-    return (
-        f"packages have changed since {since}: {', '.join(changes[:MOST_NAMED])}{more}"
-        if changes
-        else ""
-    )
+    return f"packages have changed since {since}: {', '.join(changes[:MOST_NAMED])}{more}"

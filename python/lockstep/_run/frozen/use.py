@@ -1,9 +1,8 @@
-"""Makes a process import and read the submitted versions of a project's files, under their original
-paths.
+"""Makes a process import and read the submitted versions of its files, under their own paths.
 
 A file that the run or its sweep has written is its output from then on, so a later start reads the
 current version. A change by a subprocess or a C library looks like an edit by the user, so it gets
-a warning.
+a warning. A method that stands in for a built-in function returns UNKNOWN to let the real one run.
 """
 
 from __future__ import annotations
@@ -34,7 +33,8 @@ from . import record
 from .project import CONFIG_SUFFIXES, key_of
 
 SUBMISSION = ".submission.yaml"  # kSubmissionFile in slurm/job.h
-# next to it: an empty file for each frozen file that the run or its sweep has changed
+# This directory of the run has an empty marker for each frozen file that the run or its sweep has
+# changed.
 WRITTEN = ".written"
 NOT_FROZEN = "warning: {} has changed since the submission, and is not frozen: using the new file"
 CHANGED_IN_LAUNCH = (
@@ -46,12 +46,14 @@ _open: Callable[..., Any] = builtins.open
 
 
 class FrozenModules(LocalModules):
-    """Python finds each module as usual, unless its file has been removed."""
+    """Imports the submitted modules. Python finds each as usual, unless its file has been
+    removed."""
 
     def _absolute(self, path: str) -> str:
         return key_of(path)
 
     def _code_of(self, loader: SourceFileLoader, name: str) -> types.CodeType | None:
+        """Returns a module's code: the installed one for a library, otherwise the submitted one."""
         file = os.fspath(loader.path)
         is_library = file.startswith(LIBRARIES[0]) or any(
             f"/{each}/" in file for each in SITE_DIRECTORIES
@@ -62,6 +64,7 @@ class FrozenModules(LocalModules):
         return super()._code_of(loader, name)
 
     def _or_kept(self, name: str, found: ModuleSpec | None) -> ModuleSpec | None:
+        """Returns the spec that Python has found, or the submitted module's if its file is gone."""
         file = self.kept_paths.get(name) or self.kept_paths[self.members[name]]
         return found if os.path.exists(file) else super()._or_kept(name, found)
 
@@ -79,16 +82,18 @@ class Frozen:
         self.files = Snapshot.from_json(entry).moved_to(home).modules
         self.names = {name for path in self.files for name in path.split("/")}
         self.reported: set[str] = set()
-        # the files in place of which this process has read the submitted version
+        # the changed files of which this process has read the submitted version
         self.replaced: set[str] = set()
         self.process = os.getpid()
         self.run = os.environ.get("LOCKSTEP_RUN_DIR", shared)
         self.began_ns = time.time_ns()
-        with contextlib.suppress(OSError):  # by the file server's clock, and equal on all ranks
+        # A file's time is preferable: it is from the file server's clock, and equal on all ranks.
+        with contextlib.suppress(OSError):
             self.began_ns = os.stat(os.path.join(self.run, SCRIPT_FILE)).st_mtime_ns
         self.modules = FrozenModules(os.path.join(home, "-"), home, self.files, self._choose, True)
 
     def install(self) -> None:
+        """Patches imports, and the functions that open, rename and remove files."""
         self.modules.install()
         answers: dict[str, Callable[..., Any]] = {
             "builtins.open": self._open,
@@ -100,7 +105,7 @@ class Frozen:
             patches.assign(name, BuiltIn(name, answer))
         patches.assign("io.open", builtins.open)
         if accessor := vars(pathlib).get("_normal_accessor"):
-            # before Python 3.11, it has its own references
+            # Before Python 3.11, pathlib keeps its own references to these functions.
             vars(accessor).update(rename=os.rename, replace=os.replace, unlink=os.unlink)
             if accessor.open is not os.open:
                 accessor.open = builtins.open
@@ -108,29 +113,39 @@ class Frozen:
         patches.install("multiprocessing.spawn.get_preparation_data", self._preparing)
 
     def _open(self, file: Any, mode: str = "r", *others: Any, **keywords: Any) -> Any:
-        if (path := self._path_of(file)) and not set("wax+").isdisjoint(mode):
+        """Answers open() with the submitted version of a changed file, and notes any write."""
+        path = self._path_of(file)
+        if not path:
+            return UNKNOWN
+        if not set("wax+").isdisjoint(mode):
             self._release(path)
-        elif path and len(others) < 6 and (content := self._replacement(path)) is not None:
-            with tempfile.TemporaryFile() as copy:
-                copy.write(content)
-                copy.seek(0)
-                return _open(
-                    file, mode, *others, **{**keywords, "opener": lambda *_: os.dup(copy.fileno())}
-                )
-        return UNKNOWN
+            return UNKNOWN
+        has_opener = len(others) >= 6  # the last positional argument of open()
+        content = None if has_opener else self._replacement(path)
+        if content is None:
+            return UNKNOWN
+        with tempfile.TemporaryFile() as copy:
+            copy.write(content)
+            copy.seek(0)
+            keywords["opener"] = lambda *_: os.dup(copy.fileno())
+            return _open(file, mode, *others, **keywords)
 
     def _open_code(self, path: str) -> Any:
-        if (
-            (key := self._path_of(path)) in self.files
-            and (source := self.modules._use("", key))
-            and source.content
-        ):
-            show_in_tracebacks(path, source.content)  # it may be edited later
-        return self._open(path, "rb") if key in self.files else UNKNOWN
+        """Answers io.open_code() like open(), and makes tracebacks show the code that is run."""
+        key = self._path_of(path)
+        if key not in self.files:
+            return UNKNOWN
+        source = self.modules._use("", key)
+        if source and source.content:
+            show_in_tracebacks(path, source.content)  # the user may edit the file later
+        return self._open(path, "rb")
 
     def _reading_data(self, get_data: Callable[[Any, str], bytes]) -> Callable[[Any, str], bytes]:
-        """For pkgutil.get_data(). Python would cache the code of a submitted module as that of the
-        current one."""
+        """Returns a get_data() for loaders with which pkgutil.get_data() reads submitted files.
+
+        It leaves modules alone, because Python would cache the bytecode of the submitted version as
+        that of the current one.
+        """
 
         def get_frozen_data(loader: Any, path: str) -> bytes:
             key = "" if os.fspath(path).endswith((".py", ".pyc")) else self._path_of(path)
@@ -140,15 +155,13 @@ class Frozen:
         return get_frozen_data
 
     def _rename(self, src: Any, dst: Any, **keywords: Any) -> object:
-        for target in (
-            self._path_of(src, keywords.get("src_dir_fd")),
-            self._path_of(dst, keywords.get("dst_dir_fd")),
-        ):
-            is_directory = target and not os.path.isfile(target)
-            for path in (
-                target,
-                *(each for each in self.files if is_directory and is_below(each, target)),
-            ):
+        """Releases the source and the destination of a rename, and the files below them."""
+        source = self._path_of(src, keywords.get("src_dir_fd"))
+        destination = self._path_of(dst, keywords.get("dst_dir_fd"))
+        for target in filter(None, (source, destination)):
+            may_be_directory = not os.path.isfile(target)
+            inside = [each for each in self.files if may_be_directory and is_below(each, target)]
+            for path in target, *inside:
                 self._release(path)
         return UNKNOWN
 
@@ -159,11 +172,18 @@ class Frozen:
     def _preparing(
         self, prepare: Callable[[str], dict[str, Any]]
     ) -> Callable[[str], dict[str, Any]]:
-        """A spawned process unpickles these data before it imports the script."""
+        """Returns a wrapper that adds this object to what multiprocessing sends to a new process.
+
+        The process unpickles these data, and so calls install_in_child(), before it imports the
+        script.
+        """
         return lambda name: {**prepare(name), "lockstep": self}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """The child has not yet taken over sys.path, so it may not find this package."""
+        """Pickles this object as code that installs the submitted files in a spawned process.
+
+        The code extends sys.path, because the child has not yet taken over that of its parent.
+        """
         load = (
             f"import sys; sys.path.insert(0, {os.path.dirname(LIBRARIES[-1])!r}); import "
             f"{__name__} as use"
@@ -171,27 +191,28 @@ class Frozen:
         return exec, (f"{load}; use.install_in_child({self.home!r}, {self.shared!r})", {})
 
     def _path_of(self, file: Any, directory: int | None = None) -> str:
-        """Empty unless it may be a submitted file, a directory of one, or another configuration
-        file."""
+        """Returns the canonical path of an argument of open(), rename() or remove().
+
+        Returns "" unless it may be a submitted file, a directory of one, or a configuration file.
+        `directory` is the descriptor to which a relative path refers.
+        """
         path = os.fsdecode(file).rstrip("/") if isinstance(file, (str, bytes, os.PathLike)) else ""
         if not path or not (os.path.basename(path) in self.names or path.endswith(CONFIG_SUFFIXES)):
             return ""
-        with contextlib.suppress(OSError, ValueError):  # the call itself reports that
-            return key_of(
-                path
-                if directory is None
-                else os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path)
-            )
+        with contextlib.suppress(OSError, ValueError):  # the real function will raise the error
+            if directory is not None:
+                path = os.path.join(os.readlink(f"/proc/self/fd/{directory}"), path)
+            return key_of(path)
         return ""
 
     def _marker(self, path: str) -> Path:
-        return Path(
-            self.shared,
-            WRITTEN,
-            hashlib.sha256(os.fsencode(os.path.relpath(path, self.home))).hexdigest(),
-        )
+        """Returns the path of the marker that exists once the run has written this file."""
+        name = hashlib.sha256(os.fsencode(os.path.relpath(path, self.home))).hexdigest()
+        return Path(self.shared, WRITTEN, name)
 
     def _is_watched(self, path: str) -> bool:
+        """Returns whether this is a configuration file of the project, outside the run
+        directory."""
         return (
             path.endswith(CONFIG_SUFFIXES)
             and is_below(path, self.home)
@@ -199,7 +220,11 @@ class Frozen:
         )
 
     def _release(self, path: str) -> None:
-        """Before this process changes a file."""
+        """Marks a file as the run's output, so that it is no longer frozen. Call it before a
+        change.
+
+        If the script is about to overwrite an edit that it has not seen, that edit is copied first.
+        """
         if not (path in self.files or self._is_watched(path)):
             return
         self.modules.used.pop(path, None)
@@ -217,7 +242,7 @@ class Frozen:
             )
 
     def _replacement(self, path: str) -> bytes | None:
-        """None if the file on the disk is to be read."""
+        """Returns the submitted bytes of a file, or None if the file on the disk is to be read."""
         if path in self.files:
             chosen = self._choose(path, read_source("", path))
             return chosen.content if chosen else None
@@ -228,7 +253,8 @@ class Frozen:
         return None
 
     def _choose(self, path: str, current: Source | None) -> Source | None:
-        """The submitted version, or None for the current one. Reports each difference once."""
+        """Returns the submitted version, or None to use the current one. Reports a difference
+        once."""
         submitted = self.files.get(path)
         if submitted is None:
             self._report(path, "warning: the job has no copy of {}: using the current file")
@@ -259,21 +285,24 @@ class Frozen:
         return repr(os.path.relpath(path, self.home) if is_below(path, self.home) else path)
 
     def _report(self, path: str, text: str) -> None:
+        """Logs the text with the path in place of {}, once per file, and not in a forked
+        process."""
         if path not in self.reported and os.getpid() == self.process:
             self.reported.add(path)
             self.report(text.format(self._shown(path)))
 
 
 def install_in_child(home: str, shared: str) -> None:
+    """Installs the submitted files in a process that multiprocessing has spawned."""
     if entry := code.submitted_entry(record.KEY):
         Frozen(entry, home, shared, lambda text: None).install()
 
 
 def install(command: list[str], run: str, rank: int, report: Callable[[str], None]) -> bool:
-    """In a rank, before the script starts. Returns False outside a job with frozen code.
+    """Makes this rank use the submitted files. Returns False outside a job with frozen code.
 
-    If a link on the path of the script has been changed, `command` gets the path at which the
-    script was submitted.
+    Call it before the script starts. If a link on the path of the script has been changed,
+    `command` gets the path at which the script was submitted.
     """
     if not (entry := code.submitted_entry(record.KEY)):
         return False
@@ -291,9 +320,8 @@ def install(command: list[str], run: str, rank: int, report: Callable[[str], Non
             report(f"warning: cannot keep a copy of the code in the run directory: {error}")
     home = os.path.realpath(entry["home"]) if os.path.isdir(entry["home"]) else os.getcwd()
     frozen = Frozen(entry, home, shared, report)
-    (started,) = (
-        Snapshot(entry["home"], {entry["started"]: Source("", "", None)}).moved_to(home).modules
-    )
+    script = Snapshot(entry["home"], {entry["started"]: Source("", "", None)})
+    (started,) = script.moved_to(home).modules
     if command[0] != "-m" and not os.path.isdir(command[0]) and key_of(command[0]) != started:
         command[0] = started
     frozen.install()

@@ -1,2 +1,1 @@
-"""The time before step 1: measures it, and shortens it on a shared file system. Start with
-startup.py."""
+"""Measures the time before step 1, and shortens it on a shared file system. See startup.py."""

@@ -33,7 +33,7 @@ SLOW_LOOKUP_S = 2e-4  # a local disk answers from memory, in microseconds
 
 
 def _launch_time(otherwise: float) -> float:
-    """When the launcher was started, or else this process."""
+    """Returns when the launcher was started, or else this process, or else `otherwise`."""
     with contextlib.suppress(KeyError, ValueError):
         return float(os.environ[LAUNCH_TIME].replace(",", "."))
     with (
@@ -46,8 +46,10 @@ def _launch_time(otherwise: float) -> float:
 
 
 def _part_of(stack: lines.Stack) -> str:
-    """The innermost frame decides, because a script may train while one of its modules is
-    imported."""
+    """Returns the part of the start that a sample of the stack belongs to.
+
+    The innermost frame decides, because a script may train while one of its modules is imported.
+    """
     for code, _ in stack:
         if code.co_filename.startswith("<frozen importlib._bootstrap"):
             return IMPORTS
@@ -59,7 +61,7 @@ def _part_of(stack: lines.Stack) -> str:
 
 
 class Clock:
-    """Create it when Lockstep's own imports are complete."""
+    """Measures the parts of the start. Create it when Lockstep's own imports are complete."""
 
     def __init__(self, early: Early) -> None:
         self.began = min(_launch_time(early.began), early.began)
@@ -76,12 +78,13 @@ class Clock:
         self.sampler = threading.Thread(target=self._sample, name="lockstep start", daemon=True)
 
     def add(self, part: str) -> None:
-        """The time since the last call."""
+        """Adds the time since the previous call to this part."""
         now = time.time()
         self.seconds[part] += now - self.last
         self.last = now
 
     def start_script(self) -> None:
+        """Ends the part `launch`, and begins to sample the main thread's stack."""
         self.add(LAUNCH)
         with contextlib.suppress(RuntimeError):  # the limit on threads has been reached
             self.sampler.start()
@@ -97,6 +100,7 @@ class Clock:
             self.sampler.join()
 
     def text(self) -> str:
+        """Returns the log line with the time until the end of step 1, and its parts."""
         launch, imports, data, step = self.seconds.values()
         parts = (
             f"launch {launch:.1f} s, imports {imports:.1f} s, data and setup {data:.1f} s, first "
@@ -105,12 +109,11 @@ class Clock:
         return f"step 1 ended after {self.last - self.began:.1f} s: {parts}"
 
     def slow_file_system(self) -> str:
-        """Empty unless the imports were slow, and the file system that holds PyTorch is slow
-        too."""
-        if (
-            self.seconds[IMPORTS] < SLOW_IMPORTS_S
-            or (latency_s := lookup_latency_s(lines.TORCH_FILES)) < SLOW_LOOKUP_S
-        ):
+        """Returns a log line if both the imports and PyTorch's file system are slow, or ""."""
+        if self.seconds[IMPORTS] < SLOW_IMPORTS_S:
+            return ""
+        latency_s = lookup_latency_s(lines.TORCH_FILES)
+        if latency_s < SLOW_LOOKUP_S:
             return ""
         point, kind = mount_of(lines.TORCH_FILES)
         return (

@@ -26,17 +26,23 @@ from ..options import SCRIPT_FILE
 from .disks import local_directory
 
 INDUCTOR, TRITON = "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR"
-# the latter are large, and a cached kernel does not need them
+# These directories are not archived. Precompiled headers are large, and a cached kernel does not
+# need them.
 SKIPPED = ("locks", "precompiled_headers")
-SETTLED_S = 2  # a compiler may still be writing a newer file
+SETTLED_S = 2  # a compiler may still be writing a file that is younger than this
 INTERVAL_S = 600
-OTHER_NAMES = 3  # that the ranks of a node try, before each takes a random one
-# the archive competes with checkpoints for the quota, and for the time before a kill
+OTHER_NAMES = 3  # if the cache's name is taken, ranks try this many others before a random one
+# A larger cache is not archived, because it would compete with checkpoints for the disk quota, and
+# for the time before a kill.
 MOST_BYTES = 1 << 30
 
 
 def _own_directory(wanted: str) -> str:
-    """Creates and returns a directory of this user, because PyTorch executes the code in it."""
+    """Returns `wanted`, or a directory with a similar name if another user owns that.
+
+    It creates the directory if needed. It must be this user's, because PyTorch executes the code in
+    it.
+    """
     for path in wanted, *(f"{wanted}.{number}" for number in range(1, OTHER_NAMES + 1)):
         with contextlib.suppress(FileExistsError):
             os.mkdir(path, 0o700)
@@ -48,22 +54,23 @@ def _own_directory(wanted: str) -> str:
 
 
 def use_local_caches(given: set[str], run_directory: str, warn: Callable[[str], None]) -> str:
-    """Sets the variables that are not among the user's. Returns the directory if it is the run's
-    own.
+    """Points the compilers' caches to a local disk, unless the user has set their variables.
 
-    Its path is the same in each launch, because Triton stores absolute paths.
+    `given` has the names of the user's environment variables. Returns the cache's directory if it
+    belongs to this run alone, and otherwise "". That path is the same in each launch, because
+    Triton stores absolute paths.
     """
-    wanted = [INDUCTOR] * (INDUCTOR not in given) + [TRITON] * given.isdisjoint(
-        [TRITON, "TRITON_HOME", INDUCTOR]
-    )
-    if not wanted or not (place := local_directory()) or os.statvfs(place).f_flag & os.ST_NOEXEC:
-        # they load libraries
+    if INDUCTOR in given:  # PyTorch then puts Triton's cache below the user's directory
+        return ""
+    place = local_directory()
+    # The compilers load shared libraries from their caches, which a `noexec` mount forbids.
+    if not place or os.statvfs(place).f_flag & os.ST_NOEXEC:
         return ""
     user = f"uid_{os.getuid()}"
     with contextlib.suppress(KeyError, OSError):
         user = getpass.getuser()
     root = f"{place}/torchinductor_" + re.sub(r'[\\/:*?"<>|]', "_", user)  # as PyTorch names it
-    # no later launch finds a directory without a name
+    # Only a Slurm job with a given run directory can be requeued and find its archive again.
     is_own = bool(run_directory) and "SLURM_JOB_ID" in os.environ
     if is_own:
         root += "_" + hashlib.sha256(os.fsencode(os.path.realpath(run_directory))).hexdigest()[:12]
@@ -71,13 +78,15 @@ def use_local_caches(given: set[str], run_directory: str, warn: Callable[[str], 
         own = _own_directory(root)
         if own != root:
             warn(f"warning: {root} is not a directory of yours, so the compiler caches use {own}")
-        os.environ.update({name: own if name == INDUCTOR else f"{own}/triton" for name in wanted})
+        os.environ[INDUCTOR] = own
+        if given.isdisjoint([TRITON, "TRITON_HOME"]):
+            os.environ[TRITON] = f"{own}/triton"
         return own if is_own else ""
     return ""
 
 
 def _processor() -> str:
-    """Inductor compiles with -march=native."""
+    """Returns a hash of this CPU's features, because Inductor compiles with -march=native."""
     with contextlib.suppress(OSError), open("/proc/cpuinfo", "rb") as file:
         features = next((line for line in file if line.startswith((b"flags", b"Features"))), b"")
         return hashlib.sha256(features).hexdigest()[:8]
@@ -91,27 +100,20 @@ class CacheArchive:
         self.root = root
         self.path = Path(run_directory, f".compiler-cache-{_processor()}.zip")
         self.warn = warn
-        self.names: set[str] = set()  # in the archive
+        self.names: set[str] = set()  # of the files in the archive
         self.ended = threading.Event()
         self.thread = threading.Thread(
             target=self._save_periodically, name="lockstep caches", daemon=True
         )
 
     def restore(self) -> int:
-        """Returns the number of files in the archive. Those that the node has stay as they are."""
+        """Unpacks the files that this node lacks, and returns the number of files in the
+        archive."""
         try:
             require_own_file(self.path, own_user_ids(self.path.with_name(SCRIPT_FILE)))
             with zipfile.ZipFile(self.path) as archive:
                 for name in archive.namelist():
-                    if (
-                        not (path := Path(self.root, name)).exists()
-                        and path.is_relative_to(self.root)
-                        and ".." not in name
-                    ):
-                        data = archive.read(name)  # verifies the checksum
-                        path.parent.mkdir(parents=True, exist_ok=True)
-                        (partial := Path(self.root, f"tmp.{os.urandom(8).hex()}")).write_bytes(data)
-                        partial.replace(path)
+                    self._unpack(archive, name)
                     self.names.add(name)
         except FileNotFoundError:
             pass
@@ -126,7 +128,19 @@ class CacheArchive:
             self.warn(f"warning: cannot restore the compiler caches from {self.path}: {error}")
         return len(self.names)
 
+    def _unpack(self, archive: zipfile.ZipFile, name: str) -> None:
+        """Writes one file of the archive atomically, unless it exists or is outside the cache."""
+        path = Path(self.root, name)
+        if path.exists() or not path.is_relative_to(self.root) or ".." in name:
+            return
+        data = archive.read(name)  # verifies the checksum
+        path.parent.mkdir(parents=True, exist_ok=True)
+        partial = Path(self.root, f"tmp.{os.urandom(8).hex()}")
+        partial.write_bytes(data)
+        partial.replace(path)
+
     def _files(self) -> dict[str, tuple[int, float]]:
+        """Returns the size and modification time of each file to archive, by its relative path."""
         found = {}
         for directory, children, names in os.walk(self.root):
             children[:] = [
@@ -134,23 +148,23 @@ class CacheArchive:
             ]
             for path in (f"{directory}/{name}" for name in names if not name.endswith(".tmp")):
                 with contextlib.suppress(OSError):
-                    if (status := os.stat(path)).st_size > 0:
+                    status = os.stat(path)
+                    if status.st_size > 0:
                         found[os.path.relpath(path, self.root)] = status.st_size, status.st_mtime
         return found
 
     def save(self) -> None:
+        """Rewrites the archive if the cache has new files, leaving out those still being
+        written."""
         found = self._files()
         if found.keys() <= self.names or sum(size for size, _ in found.values()) > MOST_BYTES:
             return
-        time.sleep(
-            min(
-                max(SETTLED_S + max(each for _, each in found.values()) - time.time(), 0), SETTLED_S
-            )
-        )
+        age_s = time.time() - max(modified_s for _, modified_s in found.values())
+        time.sleep(min(max(SETTLED_S - age_s, 0), SETTLED_S))
         settled = {name for name, state in self._files().items() if found.get(name) == state}
         partial = self.path.with_suffix(".partial")
         try:
-            create(partial, OWNER)  # as private as the cache
+            create(partial, OWNER)  # only the owner may read it, like the cache
             with zipfile.ZipFile(partial, "w") as archive:
                 for name in sorted(self.names | settled):
                     with (
@@ -172,6 +186,8 @@ class CacheArchive:
             self.save()
 
     def end(self, is_done: bool) -> None:
+        """Stops the periodic saves. Removes the archives if the run is done, and otherwise
+        saves."""
         self.ended.set()
         if self.thread.is_alive():
             self.thread.join()

@@ -25,8 +25,8 @@ from ..run_directory import RunDirectory
 from .disks import in_parallel, local_directory, mount_of
 
 PLACEHOLDER = re.compile(r"(?<!\$)\{stage\}")  # ${stage} is an interpolation of Hydra
-# Removes the copy when the rank has ended in any way. It is no child of the rank, which the script
-# might wait for.
+# This shell command removes the copy once the rank has ended in any way, and so has closed a pipe.
+# It detaches from the rank, because the script might wait for all of its child processes.
 REMOVER = 'trap "" INT HUP TERM USR1 USR2; exec 3<&0; (read -r line <&3; rm -rf -- "$1" "$1-") &'
 DISCARD_S = 5  # a stop waits no longer, because some disks take milliseconds to remove a file
 NO_DEADLINE_S = 1e9  # the heartbeat notices a lost rank
@@ -35,16 +35,17 @@ Tree = list[tuple[str, int, int, int]]  # the path, the mode, the size and the m
 
 
 def list_tree(source: str) -> Tree:
-    """Follows symbolic links. A directory precedes its entries. Raises OSError for what cannot be
-    copied."""
+    """Returns all files and directories below `source`, each directory before its entries.
+
+    It follows symbolic links. Raises OSError for anything that cannot be copied.
+    """
     tree: Tree = []
-    # with the identities of the ancestors
+    # the paths at the current depth, each with the device and inode of its ancestors
     level: list[tuple[str, tuple[object, ...]]] = [(source, ())]
     while level:
         directories = []
-        for (path, ancestors), status in zip(
-            level, in_parallel(lambda each: os.stat(each[0]), level)
-        ):
+        statuses = in_parallel(lambda each: os.stat(each[0]), level)
+        for (path, ancestors), status in zip(level, statuses):
             tree.append((path, status.st_mode, status.st_size, status.st_mtime_ns))
             if (identity := (status.st_dev, status.st_ino)) in ancestors:
                 raise OSError(f"'{path}' links to a directory that contains it")
@@ -62,7 +63,8 @@ def list_tree(source: str) -> Tree:
 
 
 class DataStage:
-    """The copy of one node belongs to its first rank."""
+    """Makes and removes the copies of the data. The first rank of each node owns that node's
+    copy."""
 
     def __init__(self, source: str, world: Group, directory: RunDirectory) -> None:
         self.source = os.path.abspath(source)
@@ -73,11 +75,13 @@ class DataStage:
         self.folder = ""  # holds the copy
         self.link = ""
         self.problem = ""
-        self.lock = threading.Lock()  # discard() keeps it, so that the copy gets no further
+        self.lock = threading.Lock()  # discard() never releases it, which halts the copy
 
     def fill_in(self, command: list[str]) -> list[str]:
-        """Collective. Makes the copies, and returns the script's command."""
-        pool = ThreadPoolExecutor(1)  # Ctrl-C interrupts the main thread only in Python code
+        """Collective. Makes the copies, and returns the command with the path in place of
+        {stage}."""
+        # Another thread copies, because Ctrl-C cannot interrupt the main thread in native code.
+        pool = ThreadPoolExecutor(1)
         path = pool.submit(self._stage).result()
         pool.shutdown()
         return [
@@ -86,6 +90,8 @@ class DataStage:
         ]
 
     def _stage(self) -> str:
+        """Collective. Copies the data to each node with space, and returns the path on this
+        node."""
         world, is_owner = self.world, self.world.place.local_rank == 0
         tree = world.broadcast_object(self._list() if world.place.rank == 0 else None)
         if not tree:
@@ -103,27 +109,28 @@ class DataStage:
             library().lockstep_private_remove_copies()
         with self.lock:
             path = self._make_link() if is_owner else ""
-        nodes = [
-            each
-            for each in world.allgather_object(
-                is_owner and (socket.gethostname(), path, self.problem)
-            )
-            if each
-        ]
+        outcome = (socket.gethostname(), path, self.problem) if is_owner else None
+        nodes = [each for each in world.allgather_object(outcome) if each]
+        self._report(text, nodes)
+        return next((path for host, path, _ in nodes if host == socket.gethostname()), self.source)
+
+    def _report(self, text: str, nodes: list[tuple[str, str, str]]) -> None:
+        """Logs the copy, and warns of nodes without one. Each has a host, a path and a problem."""
         failed = [(host, problem) for host, _, problem in nodes if problem]
         if len(failed) < len(nodes):
             is_memory = self.place and mount_of(self.place)[1] == "tmpfs"
-            self.directory.note(
-                f"--stage: {text}" + ("; the copy counts as memory of the job" if is_memory else "")
-            )
+            remark = "; the copy counts as memory of the job" if is_memory else ""
+            self.directory.note(f"--stage: {text}{remark}")
         if failed:
+            host, problem = failed[0]
             others = f" and {len(failed) - 1} more nodes read" if len(failed) > 1 else " reads"
             self.directory.note(
-                f"warning: --stage: {failed[0][0]}{others} {self.source} in place: {failed[0][1]}"
+                f"warning: --stage: {host}{others} {self.source} in place: {problem}"
             )
-        return next((path for host, path, _ in nodes if host == socket.gethostname()), self.source)
 
     def _list(self) -> Tree:
+        """Returns the tree of the data, or warns and returns an empty one if it cannot be
+        copied."""
         if not os.path.exists(self.source):
             raise LockstepError(f"--stage: '{self.source}' does not exist", "check the path", DATA)
         try:
@@ -133,6 +140,7 @@ class DataStage:
             return []
 
     def _reserve(self, listing: bytes) -> None:
+        """Reserves local space for the listed files, or sets `problem`."""
         if not self.place:
             self.problem = (
                 "none of SLURM_TMPDIR, TMPDIR and /tmp is a writable directory on a local disk"
@@ -150,10 +158,14 @@ class DataStage:
             self.folder, self.problem = "", error.message
 
     def _adopt(self, folder: bytes) -> None:
-        """Before the folder has any file, because a stop can end this process at any time."""
+        """Notes the folder of the copy, and starts the process that removes it after this rank.
+
+        The library calls it while the folder is still empty, because a stop can come at any time.
+        """
         with self.lock:
             self.folder = os.fsdecode(folder)
-        with contextlib.suppress(OSError):  # the next copy on this node removes what is left
+        # If the remover cannot start, the next copy on this node removes what is left.
+        with contextlib.suppress(OSError):
             ended, _kept_open = os.pipe()
             quiet = subprocess.DEVNULL
             subprocess.call(
@@ -166,7 +178,7 @@ class DataStage:
             os.close(ended)
 
     def _copy(self, listing: bytes, tree: Tree) -> str:
-        """Collective. Returns a line for the log."""
+        """Collective. Fills the reserved copies, and returns a line for the log."""
         nodes = sum(self.world.gather_integers(bool(self.folder), "the nodes that have space"))
         if nodes == 0:
             return ""
@@ -194,12 +206,15 @@ class DataStage:
         return os.fsdecode(text.value or b"")
 
     def _halt_if_discarded(self) -> None:
+        """Blocks forever if discard() has been called. The library calls it during the copy."""
         with self.lock:
             pass
 
     def _complete(self, tree: Tree) -> None:
-        """Empty directories can be classes, and caches of data sets are keyed by modification
-        times."""
+        """Gives the copy the empty directories, execute permissions and times of the original.
+
+        An empty directory can be a class, and datasets key their caches by modification times.
+        """
         for path, mode, _, modified_ns in reversed(tree):
             copy = f"{self.folder}/{path[len(self.parent) :]}"
             if stat.S_ISDIR(mode):
@@ -209,34 +224,36 @@ class DataStage:
             os.utime(copy, ns=(modified_ns, modified_ns))
 
     def _make_link(self) -> str:
-        """Returns the path of the data on this node."""
+        """Links the run's fixed path to the copy or the original, and returns the data's path."""
         target = self.parent if self.problem else self.folder
         if self.place:
-            link = f"{self.place}/lockstep-stage-{hashlib.sha256(os.fsencode(self.directory.path)).hexdigest()[:12]}"
+            run = hashlib.sha256(os.fsencode(self.directory.path)).hexdigest()[:12]
+            link = f"{self.place}/lockstep-stage-{run}"
+            new = f"{link}.{os.urandom(4).hex()}"
             with contextlib.suppress(OSError):
-                os.symlink(target, new := f"{link}.{os.urandom(4).hex()}")
+                os.symlink(target, new)
                 os.replace(new, link)
                 target = self.link = link
         return os.path.join(target, os.path.basename(self.source))
 
     def discard(self) -> None:
-        """On another thread, at any time before an abort. With cgroups, Slurm would kill the
-        remover with the rank."""
+        """Halts and removes the copy before an abort. Another thread may call it at any time.
+
+        The remover process is not enough, because with cgroups Slurm kills it with the rank.
+        """
         self.lock.acquire()
         with contextlib.suppress(OSError):
             os.remove(self.link)
         with contextlib.suppress(OSError, RuntimeError):
-            # nobody can add files, or see only some of them
-            os.rename(self.folder, f"{self.folder}-")
-            (
-                removal := threading.Thread(
-                    target=shutil.rmtree, args=(f"{self.folder}-", True), daemon=True
-                )
-            ).start()
+            # After the rename, no process can add files to the copy, or see only some of them.
+            doomed = f"{self.folder}-"
+            os.rename(self.folder, doomed)
+            removal = threading.Thread(target=shutil.rmtree, args=(doomed, True), daemon=True)
+            removal.start()
             removal.join(DISCARD_S)
 
     def remove(self) -> None:
-        """After the script has ended on all ranks."""
+        """Removes the link and the copy. Call it after the script has ended on all ranks."""
         with contextlib.suppress(OSError):
             os.remove(self.link)
         library().lockstep_private_remove_copies()

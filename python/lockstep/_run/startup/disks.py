@@ -1,5 +1,4 @@
-"""Tells node-local disks from shared file systems, and hides the latency of the latter with
-threads."""
+"""Distinguishes local disks from shared file systems, and hides their latency with threads."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ SHARED = re.compile(
 
 
 def mount_of(path: str) -> tuple[str, str]:
-    """The mount point and the type of its file system."""
+    """Returns the mount point and the type of the file system that holds the path."""
     found = "/", "unknown"
     path = os.path.join(os.path.realpath(path), "")
     with (
@@ -35,19 +34,20 @@ def mount_of(path: str) -> tuple[str, str]:
 
 
 def local_directory() -> str:
-    """For temporary files on this node. Empty if there is none."""
+    """Returns a writable directory for temporary files on this node's own disk, or ""."""
     for path in filter(None, (os.environ.get("SLURM_TMPDIR"), os.environ.get("TMPDIR"), "/tmp")):
-        if (
-            os.path.isdir(path)
-            and os.access(path, os.W_OK | os.X_OK)
-            and not SHARED.match(mount_of(path)[1])
-        ):
+        is_writable = os.path.isdir(path) and os.access(path, os.W_OK | os.X_OK)
+        if is_writable and not SHARED.match(mount_of(path)[1]):
             return os.path.abspath(path)
     return ""
 
 
 def lookup_latency_s(directory: str) -> float:
-    """No client has cached a new name. The minimum is not affected by a busy CPU."""
+    """Returns the time that it takes to look up a name in the directory.
+
+    It uses random names, which no client has cached, and takes the minimum of several attempts,
+    which a busy CPU does not affect.
+    """
     times = []
     for _ in range(5):
         path = f"{directory}/{os.urandom(8).hex()}"
@@ -58,11 +58,11 @@ def lookup_latency_s(directory: str) -> float:
 
 
 def in_parallel(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
-    """Each thread takes consecutive items, because a client may serialise the requests for one
-    directory.
+    """Returns function(item) for each item, in order, computed by several threads.
 
-    Unlike concurrent.futures, it still works after the script has ended, and if no more threads can
-    be started.
+    Each thread takes consecutive items, because a client may serialise the requests for one
+    directory. Unlike concurrent.futures, this still works after the script has ended, and if no
+    more threads can be started.
     """
     size = len(items) // (4 * THREADS) + 1
     firsts = range(0, len(items), size)
@@ -80,7 +80,8 @@ def in_parallel(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
     threads = []
     with contextlib.suppress(RuntimeError):
         for _ in firsts[1:THREADS]:
-            (thread := threading.Thread(target=work, name="lockstep files", daemon=True)).start()
+            thread = threading.Thread(target=work, name="lockstep files", daemon=True)
+            thread.start()
             threads.append(thread)
     work()
     for thread in threads:

@@ -13,12 +13,14 @@ from ..._base.group import Group
 from ..._base.library import check, library
 from ..options import Options
 
-NO_DEADLINE = {"run.deadline_s": 1e9}  # hangs.py reports these waits
+NO_DEADLINE = {"run.deadline_s": 1e9}  # the detection of hangs reports long waits instead
 
 
 def _is_loaded(path: str) -> bool:
-    """Unlike sys.modules, this shows an extension module while it initialises itself, and imports
-    NumPy."""
+    """Returns whether this process has mapped the shared library at this path.
+
+    Unlike sys.modules, this shows an extension module that is still initialising itself.
+    """
     with contextlib.suppress(OSError), open("/proc/self/maps", "rb") as maps:
         return os.fsencode(path) in maps.read()
     return False
@@ -39,7 +41,7 @@ class Early:
         self.world: Group | None = None
         self.python = None
         self.extension = ""
-        self.variables = set(os.environ)  # PyTorch adds its defaults
+        self.variables = set(os.environ)  # the user's, before PyTorch adds its defaults
         if options.stage_python:
             from .python_stage import PythonStage
 
@@ -47,27 +49,29 @@ class Early:
             sys.meta_path.insert(0, self)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        """Finds nothing. The first import after the extension module has been loaded starts MPI."""
+        """Watches the imports, and starts MPI at the first one after PyTorch's extension module.
+
+        It always returns None, so that the usual finders import the module.
+        """
         if self.world is not None:
             return
         if self.extension and _is_loaded(self.extension):
             self.connect()
         elif name.startswith("torch.") and name.count(".") == 1:
             spec = importlib.machinery.PathFinder.find_spec(name, path)  # type: ignore[arg-type]
-            if spec is not None and isinstance(
-                spec.loader, importlib.machinery.ExtensionFileLoader
-            ):
-                # PyTorch may only be looking for it
-                self.extension = os.path.realpath(spec.loader.path)
+            loader = spec and spec.loader
+            if isinstance(loader, importlib.machinery.ExtensionFileLoader):
+                # PyTorch may only be checking that the module exists, so MPI does not start yet.
+                self.extension = os.path.realpath(loader.path)
 
     def connect(self) -> Group:
-        """Collective. Returns all ranks, for the main thread."""
+        """Collective. Starts MPI if necessary, and returns the main thread's group of all ranks."""
         self.extension = ""
         if self.world is not None:
             return self.world
         began = time.time()
         with contextlib.suppress(ImportError):
-            # with Python's OpenSSL, which may be newer than that of liblockstep
+            # Python must load its own OpenSSL first, which may be newer than that of liblockstep.
             importlib.import_module("ssl")
         context, directory = c_void_p(), os.fsencode(self.options.run_directory)
         check(
@@ -84,7 +88,8 @@ class Early:
         return self.world
 
     def end_import(self) -> None:
-        """After `import torch`."""
+        """Stops watching imports, and starts MPI if none has done so. Call it after `import
+        torch`."""
         if self in sys.meta_path:
             sys.meta_path.remove(self)
             self.connect()

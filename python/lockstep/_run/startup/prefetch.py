@@ -22,7 +22,7 @@ Blocks = dict[str, list[int]]  # by the path of each library
 
 
 def _touched_blocks() -> Blocks:
-    """Those with a page that this process has mapped, of each library on a shared file system."""
+    """Returns the blocks that this process has used, of each library on a shared file system."""
     blocks: dict[str, set[int]] = {}
     with open("/proc/self/maps", errors="surrogateescape") as maps:
         mappings = [line.rstrip("\n").split(maxsplit=5) for line in maps]
@@ -31,7 +31,7 @@ def _touched_blocks() -> Blocks:
     with open("/proc/self/pagemap", "rb", buffering=0) as table:
         for addresses, _, offset, *_, path in (each for each in mappings if each[-1] in shared):
             first, end = (int(each, 16) // mmap.PAGESIZE for each in addresses.split("-"))
-            # not 0 for a page that is mapped
+            # Each page has 8 bytes in the table, of which the last is not 0 if it is mapped.
             flags = os.pread(table.fileno(), 8 * (end - first), 8 * first)[7::8]
             pages = (page for page, is_mapped in enumerate(flags) if is_mapped)
             blocks.setdefault(path, set()).update(
@@ -41,13 +41,15 @@ def _touched_blocks() -> Blocks:
 
 
 def _blocks_for_exit(path: str) -> list[int]:
-    """The host code of a library with GPU kernels. nvcc adds a destructor to each source file, so
-    they are all over it."""
+    """Returns the blocks with the host code of a library that has GPU kernels, or else none.
+
+    nvcc adds a destructor to each source file, so the exit of a process runs code in all of them.
+    """
     with (
         contextlib.suppress(OSError, LookupError, OverflowError, struct.error),
         open(path, "rb") as file,
     ):
-        # Elf64_Ehdr, and then Elf64_Shdr
+        # The formats select fields of the ELF header, and then of each section header.
         table, count, of_names = struct.unpack("40xQ12xHH", file.read(64))
         sections = list(struct.iter_unpack("I20xQQ24x", os.pread(file.fileno(), 64 * count, table)))
         names = os.pread(file.fileno(), sections[of_names][2], sections[of_names][1])
@@ -56,20 +58,21 @@ def _blocks_for_exit(path: str) -> list[int]:
             for name, offset, size in sections
         }
         if b".nvFatBinSegment" in spans:
-            return list(
-                range(spans[b".text"][0] // BLOCK_BYTES, spans[b".text"][1] // BLOCK_BYTES + 1)
-            )
+            start, end = spans[b".text"]
+            return list(range(start // BLOCK_BYTES, end // BLOCK_BYTES + 1))
     return []
 
 
 def _read_blocks(libraries: Blocks) -> None:
+    """Reads the blocks concurrently and discards them, which leaves them in the page cache."""
     ignored = bytearray(BLOCK_BYTES)
     with contextlib.ExitStack() as opened:
 
         def open_library(name: str) -> int:
             with contextlib.suppress(OSError):
-                opened.callback(os.close, descriptor := os.open(name, os.O_RDONLY | os.O_NONBLOCK))
-                # no read-ahead beyond a block
+                descriptor = os.open(name, os.O_RDONLY | os.O_NONBLOCK)
+                opened.callback(os.close, descriptor)
+                # This keeps the kernel from reading ahead beyond each block.
                 os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_RANDOM)
                 return descriptor
             return -1
@@ -95,31 +98,29 @@ class Prefetch:
             self.at_start, self.at_exit = json.load(file)
 
     def read(self, libraries: Blocks) -> None:
-        """One rank of the node reads, and the others wait, because their page faults would split
-        its requests."""
+        """Reads these blocks into the page cache, on one rank of the node.
+
+        The other ranks wait, because their page faults would split the large requests.
+        """
         if not libraries:
             return
         with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
-            name = f"{local_directory() or '/dev/shm'}/lockstep-{os.getuid()}-{os.path.basename(self.path)}.lock"
-            with open(
-                os.open(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "rb", buffering=0
-            ) as lock:
+            place = local_directory() or "/dev/shm"
+            name = f"{place}/lockstep-{os.getuid()}-{os.path.basename(self.path)}.lock"
+            descriptor = os.open(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            with open(descriptor, "rb", buffering=0) as lock:
                 if os.fstat(lock.fileno()).st_uid != os.getuid():
                     return
                 fcntl.flock(lock, fcntl.LOCK_EX)
-                if os.fstat(lock.fileno()).st_nlink > 0:
+                if os.fstat(lock.fileno()).st_nlink > 0:  # the first rank to read removes the lock
                     try:
                         _read_blocks(libraries)
                     finally:
                         os.remove(name)
 
     def write(self) -> None:
+        """Stores the blocks that this start has used, and those that its exit will use."""
         with contextlib.suppress(OSError), open(self.path, "w") as file:
             at_start = _touched_blocks()
-            json.dump(
-                [
-                    at_start,
-                    {path: blocks for path in at_start if (blocks := _blocks_for_exit(path))},
-                ],
-                file,
-            )
+            at_exit = {path: _blocks_for_exit(path) for path in at_start}
+            json.dump([at_start, {path: each for path, each in at_exit.items() if each}], file)

@@ -21,12 +21,13 @@ from .prefetch import Prefetch
 from .serving import Server
 
 SITE_DIRECTORIES = ("site-packages", "dist-packages")
-MOST_MISSES = 100  # paths that are not in a valid bundle, before it is extended
-MOST_FILES = 16  # in the cache: two for each bundle
+MOST_MISSES = 100  # a valid bundle is recorded again if it lacks more paths than this
+MOST_FILES = 16  # kept in the cache directory, where each bundle has two files
 RECORDED = "; recording it after step 1"
 
 
 def library_roots() -> list[str]:
+    """Returns the directories to bundle: the standard library, site-packages and Lockstep."""
     package = os.path.abspath(__file__).rpartition("/_run/")[0]
     entries = [
         entry
@@ -41,7 +42,7 @@ def library_roots() -> list[str]:
 
 
 def _remove_oldest(directory: str) -> None:
-    """Also removes what a killed writer has left."""
+    """Removes all but the newest MOST_FILES files, including what a killed writer has left."""
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         for entry in sorted(entries, key=lambda each: each.stat().st_mtime)[:-MOST_FILES]:
             os.remove(entry)
@@ -53,13 +54,10 @@ class PythonStage:
     def __init__(self, script: str) -> None:
         self.began_ns = time.time_ns()
         self.roots = library_roots()
-        # Its roots determine the environment. Scripts with different names usually import different
-        # packages.
-        key = hashlib.sha256(
-            ascii(
-                [sys.version, sys.flags.optimize, sys.pycache_prefix, self.roots, script]
-            ).encode()
-        )
+        # The roots identify the environment. The script's name is in the key too, because other
+        # scripts usually import other packages.
+        identity = [sys.version, sys.flags.optimize, sys.pycache_prefix, self.roots, script]
+        key = hashlib.sha256(ascii(identity).encode())
         cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
         self.path = os.path.abspath(f"{cache}/lockstep/python/{key.hexdigest()[:16]}.bundle")
         self.prefetch = Prefetch(self.path.removesuffix("bundle") + "blocks")
@@ -70,14 +68,11 @@ class PythonStage:
         self.prefetch.read(self.prefetch.at_start)
 
     def start(self, world: Group) -> None:
-        """Collective."""
+        """Collective. Sends rank 0's bundle to all ranks, and begins to serve files from it."""
         self.is_first_rank = world.place.rank == 0
         self.bundle = self._read() if self.is_first_rank else None
-        size = max(
-            world.gather_integers(
-                len(self.bundle.memory) if self.bundle else 0, "the size of the bundle"
-            )
-        )
+        own_size = len(self.bundle.memory) if self.bundle else 0
+        size = max(world.gather_integers(own_size, "the size of the bundle"))
         if size and world.place.size > 1:
             memory = self.bundle.memory if self.bundle else new_memory(size)
             world.broadcast_into((ctypes.c_char * size).from_buffer(memory), 0, "the bundle")
@@ -87,12 +82,14 @@ class PythonStage:
         os.register_at_fork(after_in_child=self._leave)
 
     def _leave(self) -> None:
-        """A loader worker would keep the bundle's memory for as long as it runs."""
+        """Drops the bundle in a forked process, such as a loader worker, to release its memory."""
         if self.server is not None:
             self.server.uninstall()
         self.server = self.bundle = None
 
     def _read(self) -> Bundle | None:
+        """Returns the stored bundle, or None if it is missing or invalid. Sets `note` for the
+        log."""
         try:
             bundle = Bundle.read(self.path)
             changed = bundle.changed_path(self.roots)
@@ -110,16 +107,19 @@ class PythonStage:
             return None
         with contextlib.suppress(OSError):
             for path in self.path, self.prefetch.path:
-                os.utime(path)  # for _remove_oldest()
+                os.utime(path)  # so that _remove_oldest() keeps a bundle that is in use
         self.note = f"importing {len(bundle.index.contents)} files from the bundle {self.path}"
         return bundle
 
     def stop_serving(self, note: Callable[[str], None]) -> None:
-        """Looks at the files again, because a change since the start must not go unnoticed."""
+        """Restores Python's file functions, and warns if a bundled file changed during the
+        start."""
         if self.server is None:
             return
         self.server.uninstall()
-        if self.is_first_rank and self.bundle and (changed := self.bundle.changed_path(self.roots)):
+        if not self.is_first_rank or self.bundle is None:
+            return
+        if changed := self.bundle.changed_path(self.roots):
             self.bundle = None
             note(
                 f"warning: {changed} has changed during the start, so the ranks may run its "
@@ -127,8 +127,7 @@ class PythonStage:
             )
 
     def end(self, note: Callable[[str], None]) -> None:
-        """After stop_serving(). Frees the bundle, and records a new one if the next start needs
-        it."""
+        """Frees the bundle, and records a new one if needed. Call it after stop_serving()."""
         server, bundle, self.server, self.bundle = self.server, self.bundle, None, None
         if server is None:
             return

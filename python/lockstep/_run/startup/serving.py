@@ -37,7 +37,7 @@ _open: Callable[..., Any] = open
 
 
 class Entry:
-    """An os.DirEntry."""
+    """A substitute for os.DirEntry, made from a listing in the bundle."""
 
     def __init__(self, directory: str, name: str, kind: int) -> None:
         self.name = name
@@ -88,27 +88,29 @@ class Entries(contextlib.AbstractContextManager["Entries"]):
 
 
 class Collector:
-    """Postpones full garbage collections while libraries are imported. Each would traverse all
-    modules again and find next to nothing, which takes a sixth of the time of a start. The younger
-    generations are collected as usual."""
+    """Postpones full garbage collections while libraries are imported.
+
+    Each would traverse all modules again and find almost nothing, which takes a sixth of the time
+    of a start. The younger generations are collected as usual.
+    """
 
     def __init__(self) -> None:
         self.usual = self.own = gc.get_threshold()
 
     def postpone(self) -> None:
-        """A full collection needs the usual number of younger ones from now on, unless the script
-        sets thresholds."""
+        """Restarts the count towards the next full collection, unless the script set thresholds."""
         if gc.get_threshold() == self.own:
             gc.set_threshold(*self.usual[:2], self.usual[2] + gc.get_count()[2])
             self.own = gc.get_threshold()
 
     def restore(self) -> None:
+        """Restores the original thresholds, unless the script has set its own."""
         if gc.get_threshold() == self.own:
             gc.set_threshold(*self.usual)
 
 
 class Server:
-    """Serves one rank, on any thread."""
+    """Answers the file system calls of one rank from the bundle, on any thread."""
 
     def __init__(self, roots: list[str], bundle: Bundle | None) -> None:
         self.prefixes = tuple(root + "/" for root in roots)
@@ -124,11 +126,12 @@ class Server:
         self.devices = {root + "/": os.stat(root).st_dev for root in shared}
         self.foreign = tuple(prefix for prefix in self.prefixes if prefix not in self.devices)
         self.replacements: list[BuiltIn] = []
-        # inspect.getmodule() asks for the same directories all the time
+        # Statuses are cached, because inspect.getmodule() asks for the same paths all the time.
         self.statuses: dict[str, os.stat_result] = {}
         self.collector = Collector()
 
     def install(self) -> None:
+        """Replaces Python's file functions by this object's methods."""
         answers: dict[str, Callable[..., Any]] = dict(
             stat=self.stat, lstat=self.lstat, listdir=self.listdir
         )
@@ -147,7 +150,7 @@ class Server:
                     supported.add(replacement)
 
     def uninstall(self) -> None:
-        """Leaves a function alone that the script has replaced again."""
+        """Restores Python's file functions, except those that the script has replaced since."""
         self.bundle = None
         for replacement in self.replacements:
             replacement.answer = None
@@ -159,40 +162,47 @@ class Server:
         self.collector.restore()
 
     def _bundle_for(self, path: str, kind: int) -> Bundle | None:
-        """Notes the use. Libraries keep files of their own in __pycache__."""
+        """Notes a use of the path, and returns the bundle if it may answer for that path.
+
+        Paths in __pycache__ are excluded, because libraries write files of their own there.
+        """
         if not (path + "/").startswith(self.prefixes) or "/.." in path or "/__pycache__" in path:
             return None
         self.uses.add((path, kind))
         return None if self.foreign and self._root_of(path) in self.foreign else self.bundle
 
     def _root_of(self, path: str) -> str:
+        """Returns the innermost root that contains the path, with a slash at its end."""
         return max(filter((path + "/").startswith, self.prefixes), key=len)
 
     def stat(self, given: object = None, *others: object, **options: object) -> object:
+        """Answers os.stat() with a status, with the error to raise, or with UNKNOWN."""
         path = _text_of(given)
         if others or options not in ({}, {"follow_symlinks": True}):
             return UNKNOWN
-        if (bundle := self.bundle) is not None and (status := self.statuses.get(path)) is not None:
+        bundle = self.bundle
+        status = self.statuses.get(path)
+        if bundle is not None and status is not None:
             return status
         if bundle is not None and path + "/" in self.devices:
-            # The import system asks before each top-level import. The script may have installed a
-            # package.
+            # The import system checks a root before each top-level import. A changed root means
+            # that the script has installed a package, so the bundle is out of date.
             if current_signature(path) != bundle.signature(path):
                 self.bundle = None
             return UNKNOWN
-        if (bundle := self._bundle_for(path, STATUS)) is None or (
-            fields := bundle.index.statuses.get(path)
-        ) is None:
+        bundle = self._bundle_for(path, STATUS)
+        fields = None if bundle is None else bundle.index.statuses.get(path)
+        if fields is None:
             return UNKNOWN
         if not fields:
             return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-        status = self.statuses[path] = os.stat_result(
-            (*fields[:2], self.devices[self._root_of(path)], *fields[3:])
-        )
+        device = self.devices[self._root_of(path)]  # each node numbers its mounts differently
+        status = self.statuses[path] = os.stat_result((*fields[:2], device, *fields[3:]))
         return status
 
     def lstat(self, given: object = None, *others: object, **options: object) -> object:
-        is_link = (bundle := self.bundle) is not None and _text_of(given) in bundle.index.links
+        bundle = self.bundle
+        is_link = bundle is not None and _text_of(given) in bundle.index.links
         return UNKNOWN if is_link or others or options else self.stat(given)
 
     def _listing(self, path: str) -> dict[str, int] | None:
@@ -204,12 +214,18 @@ class Server:
         return UNKNOWN if listing is None else list(listing)
 
     def scandir(self, given: object = None, *others: object, **options: object) -> object:
-        listing = None if others or options else self._listing(path := _text_of(given))
+        if others or options:
+            return UNKNOWN
+        path = _text_of(given)
+        listing = self._listing(path)
         return UNKNOWN if listing is None else Entries(path, listing)
 
     def open_code(self, path: object = None, *others: object, **options: object) -> object:
-        """How the import system reads a module. Its bytecode may be outside the roots, in
-        PYTHONPYCACHEPREFIX."""
+        """Answers io.open_code(), with which the import system reads a module or its bytecode.
+
+        The source decides whether the bundle answers, because PYTHONPYCACHEPREFIX may put the
+        bytecode outside the roots.
+        """
         if type(path) is not str or others or options:
             return UNKNOWN
         source = path
@@ -222,16 +238,15 @@ class Server:
         if source is not path and (source, STATUS) in self.uses:
             self.uses.add((path, BYTECODE))
             self.collector.postpone()
-        if (
-            bundle is None
-            or not bundle.index.statuses.get(source)
-            or (span := bundle.index.contents.get(path)) is None
-        ):
+        if bundle is None or not bundle.index.statuses.get(source):
+            return UNKNOWN
+        span = bundle.index.contents.get(path)
+        if span is None:
             return UNKNOWN
         return io.BytesIO(bundle.memory[span[0] : span[1]])
 
     def open(self, given: object = None, *others: Any, **options: Any) -> object:
-        """Returns an ordinary file object, whose descriptor refers to a copy in memory."""
+        """Answers open() for reading with an ordinary file object, backed by a copy in memory."""
         path = _text_of(given)
         if not path.startswith(self.prefixes) or len(others) > 5 or "opener" in options:
             return UNKNOWN
@@ -239,20 +254,20 @@ class Server:
             if "/__pycache__/" not in path:  # the script is changing a library
                 self.bundle = None
             return UNKNOWN
-        if (bundle := self._bundle_for(path, CONTENTS)) is None or (
-            span := bundle.index.contents.get(path)
-        ) is None:
+        bundle = self._bundle_for(path, CONTENTS)
+        if bundle is None or path not in bundle.index.contents:
             return UNKNOWN
+        start, end = bundle.index.contents[path]
         try:
             copy = os.memfd_create("lockstep bundle")
-        except (AttributeError, OSError):  # some builds of Python lack it
+        except (AttributeError, OSError):  # some builds of Python lack memfd_create()
             return UNKNOWN
-        os.pwrite(copy, memoryview(bundle.memory)[span[0] : span[1]], 0)
+        os.pwrite(copy, memoryview(bundle.memory)[start:end], 0)
         return _open(path, *others, **options, opener=lambda *_: copy)
 
 
 def _text_of(path: object) -> str:
-    """Empty for descriptors and bytes."""
+    """Returns a path argument as a string, or "" if it is a descriptor or bytes."""
     if type(path) is str:
         return path
     text = path.__fspath__() if isinstance(path, os.PathLike) else None

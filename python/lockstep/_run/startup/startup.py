@@ -16,14 +16,14 @@ from .early import Early
 
 
 class Startup:
-    """The launcher calls these methods in this order, on the main thread."""
+    """Prepares and times one start. The launcher calls the methods in order, on the main thread."""
 
     def __init__(self, early: Early) -> None:
         self.options = early.options
         self.python = early.python
         self.clock = Clock(early)
         os.environ.pop(LAUNCH_TIME, None)
-        self.warnings: list[str] = []  # until there is a log
+        self.warnings: list[str] = []  # held back until install() provides the log
         run = self.options.run_directory
         # The path is empty unless the caches are the run's own.
         self.caches = use_local_caches(early.variables, run, self.warnings.append)
@@ -32,7 +32,10 @@ class Startup:
         self.summary: dict[str, object] = {}  # fields of summary.json
 
     def install(self, world: Group, directory: RunDirectory, stop: Stop) -> None:
-        """Before a thread waits for stop requests."""
+        """Prints the early warnings, and lets a stop remove the staged data.
+
+        Call it before a thread waits for stop requests.
+        """
         self.directory = directory
         if world.place.local_rank == 0:
             for warning in self.warnings:
@@ -42,7 +45,7 @@ class Startup:
             stop.clean_up = self.data.discard
 
     def prepare(self, world: Group, command: list[str]) -> list[str]:
-        """Collective. Returns the script's command."""
+        """Collective. Restores the compiler caches, stages the data, and returns the command."""
         directory = self.directory
         self.is_measured = self.options.measures and directory.rank == 0
         if self.python is not None:
@@ -60,7 +63,10 @@ class Startup:
         return command
 
     def _restore_caches(self, world: Group) -> None:
-        """Collective, although a launcher need not pass Slurm's variables to all ranks."""
+        """Collective. Unpacks the run's compiler caches on each node, and waits for all nodes.
+
+        Ranks without caches wait too, because a launcher may give Slurm's variables to only some.
+        """
         self.caches = self.caches if world.place.local_rank == 0 else ""
         if self.caches:
             archive = CacheArchive(self.caches, self.directory.path, self.directory.print)
@@ -76,6 +82,7 @@ class Startup:
             self.clock.start_script()
 
     def after_first_step(self) -> None:
+        """Reports the time of the start, ends --stage-python, and begins to archive the caches."""
         note = self.directory.note
         self.clock.stop()
         self.clock.add(FIRST_STEP)
@@ -83,18 +90,12 @@ class Startup:
             self.python.stop_serving(note)
             self.clock.add(IMPORTS)
         if self.is_measured:
-            self.summary = {
-                "startup_s": {
-                    part: round(seconds, 3) for part, seconds in self.clock.seconds.items()
-                }
-            }
+            parts = {part: round(seconds, 3) for part, seconds in self.clock.seconds.items()}
+            self.summary = {"startup_s": parts}
             note(self.clock.text())
             if slow := self.clock.slow_file_system():
-                note(
-                    slow
-                    if self.python is not None
-                    else f"{slow}; --stage-python shortens later starts"
-                )
+                advice = "; --stage-python shortens later starts" if self.python is None else ""
+                note(slow + advice)
         if self.python is not None:
             self.python.end(note)
         if self.archive is not None:
@@ -102,7 +103,10 @@ class Startup:
                 self.archive.thread.start()
 
     def finish(self, is_done: bool) -> None:
-        """After the script has ended on all ranks, with or without a step."""
+        """Archives the caches unless the run is done, and removes this node's local copies.
+
+        Call it after the script has ended on all ranks, with or without a step.
+        """
         self.clock.stop()
         if self.python is not None:
             self.python.stop_serving(self.directory.note)
@@ -110,7 +114,7 @@ class Startup:
             self.python.prefetch.read(self.python.prefetch.at_exit)
         if self.archive is not None:
             self.archive.end(is_done)
-        if self.caches:  # the next launch may get other nodes
+        if self.caches:  # the next launch may get other nodes, and would never remove this copy
             shutil.rmtree(self.caches, ignore_errors=True)
         if self.data is not None:
             self.data.remove()
