@@ -76,7 +76,7 @@ def _ignored(directory: str, paths: list[str]) -> set[str]:
     names = os.fsencode("\0".join(paths))
     with contextlib.suppress(OSError, subprocess.SubprocessError):
         done = subprocess.run(command, input=names, capture_output=True, timeout=GIT_TIMEOUT_S)
-        if done.returncode in (0, 1):  # 1 means that it ignores none
+        if done.returncode in (0, 1):  # exit code 1 means that Git ignores none of the paths
             return set(os.fsdecode(done.stdout).split("\0"))
     return set(paths)
 

@@ -12,15 +12,14 @@ from typing import Any
 from ..._base.kept.access import OWNER
 from ..._base.kept.code import Snapshot, keep_version, write_file, write_json
 
-KEY = "lockstep run"  # of the script's entry in the encoded code
+KEY = "lockstep run"  # the key of the script's entry in the encoded code
 ENCODED = ".submission.code"  # kSubmittedCodeFile in slurm/job.h
-MOST_NAMED = 8  # changed packages in one warning
+MOST_NAMED = 8  # a warning lists at most this many changed packages
 RECORD, PATCH, PACKAGES = "code.json", "code.patch", "packages.json"
 
 
 def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
-    """Writes two copies of the submitted code: one for a resubmission, and one for the user to
-    read.
+    """Writes one copy of the submitted code for a resubmission, and one for the user to read.
 
     The job uses neither, because its batch script contains the code.
     """

@@ -220,10 +220,9 @@ class Frozen:
         )
 
     def _release(self, path: str) -> None:
-        """Marks a file as the run's output, so that it is no longer frozen. Call it before a
-        change.
+        """Unfreezes a file that this process is about to change, by marking it as the run's output.
 
-        If the script is about to overwrite an edit that it has not seen, that edit is copied first.
+        If the script would overwrite an edit that it has not seen, that edit is copied first.
         """
         if not (path in self.files or self._is_watched(path)):
             return
@@ -231,7 +230,8 @@ class Frozen:
         marker = self._marker(path)
         marker.parent.mkdir(exist_ok=True)
         marker.touch()
-        if path in self.replaced and (current := read_source("", path)):
+        current = read_source("", path) if path in self.replaced else None
+        if current:
             self.replaced.remove(path)
             copy = Path(f"{marker}-{os.path.basename(path)}")
             code.keep_version(copy, current.content or b"", current.readers)

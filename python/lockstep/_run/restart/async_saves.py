@@ -25,7 +25,7 @@ class Call(NamedTuple):
     """One call of async_save()."""
 
     directory: Path
-    time_s: float  # by the clock of the files
+    time_s: float  # the time of the call, comparable with modification times
     step: int
 
 

@@ -44,7 +44,7 @@ class Standing:
     """What RANK_RULES know about a usable candidate."""
 
     assessed: Assessment
-    top_grade: Grade  # of all usable candidates
+    top_grade: Grade  # the highest grade of all usable candidates
     has_alternative: bool  # a usable candidate of that grade is not named `best`
 
 
@@ -84,7 +84,7 @@ class Pair:
     def __init__(self, new: Assessment, old: Assessment, record: Record, needs_path: bool) -> None:
         self.new, self.old = new, old
         self.record = record
-        self.needs_path = needs_path  # of the checkpoint, as an argument of the script
+        self.needs_path = needs_path  # the script gets the checkpoint's path as an argument
         self.order = order_of(new.counters, old.counters)
 
     @property

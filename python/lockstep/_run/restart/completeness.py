@@ -33,7 +33,7 @@ class Evidence:
     """What COMPLETENESS_RULES know about a candidate. Each fact is computed when a rule asks."""
 
     candidate: Candidate
-    held: list[Contents]  # of each of its files
+    held: list[Contents]  # the contents of each of the candidate's files
     older: list[Candidate]  # the preceding members of its series
     record: Record
     is_seen: bool  # the script has just saved it

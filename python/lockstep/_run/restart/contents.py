@@ -67,7 +67,7 @@ class Contents:
 
     kind: Kind
     damage: str = ""  # completes the sentence "The file ..."
-    has_tensors: bool = False  # apart from the state of optimizers
+    has_tensors: bool = False  # it has tensors outside the state of optimizers
     values: int = 0  # the number of elements in those tensors, or 0 if it is unknown
     model: int = 0  # a digest of the names of the parameters, if it holds a state_dict()
     has_optimizer: bool = False
@@ -175,7 +175,7 @@ def _read_numpy(head: bytes, size: int) -> Contents:
 
 def _read_hdf5(head: bytes, size: int) -> Contents:
     """Checks that an HDF5 file has the size in its superblock, and returns opaque contents."""
-    offset = {0: 40, 1: 44}.get(head[8], 28)  # of the stored size, by the superblock's version
+    offset = {0: 40, 1: 44}.get(head[8], 28)  # where this version of HDF5 stores the size
     if size < max(offset + 8, int.from_bytes(head[offset : offset + 8], "little")):
         raise EOFError
     return OPAQUE_OBJECTS

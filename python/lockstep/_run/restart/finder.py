@@ -146,7 +146,7 @@ class Choice:
     examples: list[Assessment] = field(default_factory=list)
     # whether the finder would have refused to choose, had the script needed a path
     has_rivals: bool = False
-    rules: list[Rule[Any, Any]] = field(default_factory=list)  # that have decided for `chosen`
+    rules: list[Rule[Any, Any]] = field(default_factory=list)  # the rules that the log cites
 
     @property
     def is_settled(self) -> bool:

@@ -43,7 +43,7 @@ TEMPORARY = re.compile(
 # These files show that their directory is one checkpoint, of torch.distributed.checkpoint or of
 # Accelerate.
 MEMBER = re.compile(r".*\.distcp|optimizer\.bin|random_states_\d+\.pkl")
-# Each framework by a pattern for its files, with the file that it writes last.
+# If a directory has a file that matches the pattern, its framework writes the named file last.
 LAST_FILES = {
     r"[^/]*\.distcp": ".metadata",  # torch.distributed.checkpoint
     # The Trainer of Transformers
@@ -79,7 +79,7 @@ class Candidate:
 
     path: Path
     files: tuple[File, ...]
-    is_declared: bool = False  # by a pattern, or by lockstep.saved()
+    is_declared: bool = False  # it matches a pattern, or was passed to lockstep.saved()
     is_temporary: bool = False
     is_linked: bool = False  # behind a link to a directory that is not named as one for checkpoints
     is_aside: bool = False  # in a side directory; see listing.py

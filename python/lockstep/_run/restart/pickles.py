@@ -14,7 +14,7 @@ DEEPEST_COUNTER = 2  # counters nested more deeply belong to configurations and 
 # These functions rebuild a NumPy array, or a tensor in a plain pickle.
 ARRAY_BUILDERS = ("_reconstruct", "_frombuffer", "_load_from_bytes")
 MOST_OBJECTS = 200_000
-MOST_ITEMS = 2000  # to inspect in one list; a longer list is a history of metrics
+MOST_ITEMS = 2000  # only this many items of a list are inspected; a longer list holds metrics
 SAMPLED_STATES = 8  # parameters to sample per optimizer, since a frozen one makes no steps
 
 
@@ -76,7 +76,7 @@ class Unpickler(pickle.Unpickler):
 class Summary:
     """What an unpickled object holds. `tensors` and `values` exclude the state of optimizers."""
 
-    tensors: list[str] = field(default_factory=list)  # the innermost key of each
+    tensors: list[str] = field(default_factory=list)  # the innermost key of each tensor
     values: int = 0
     has_optimizer: bool = False
     is_only_optimizer: bool = False

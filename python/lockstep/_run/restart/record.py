@@ -35,9 +35,9 @@ class Save:
 
     path: str
     launch: int  # counted from 1
-    step: int  # of that launch
+    step: int  # counted from the beginning of that launch
     files: dict[str, list[int]]  # the size and the modification time of each file, by its name
-    declared: bool = False  # by lockstep.saved() or --start-from
+    declared: bool = False  # the script has passed the path to lockstep.saved()
     times: int = 1  # how often the script has saved to this path
 
     @property
@@ -61,7 +61,7 @@ class Record:
     launch: int = 0
     phase: str = ENDED
     parameters: int = 0  # the number of trained values; 0 until a step has been seen
-    command: list[str] = field(default_factory=list)  # of the last launch that has made a step
+    command: list[str] = field(default_factory=list)  # the command of the last launch with a step
     start_from: str = ""  # the value of --start-from, once it has been applied
     saves: list[Save] = field(default_factory=list)  # oldest first
     # The next four fields map a path to its Candidate.signature, so that an entry lapses when the

@@ -66,9 +66,9 @@ class Recorder(Observer):
         self.is_due = False  # torch.save() has been called since the last scan
         self.counted_step = 0  # the step of the last save that counted as progress
         self.began = self.next_scan = time.monotonic()
-        self.began_s = now()  # by the clock of the files
+        self.began_s = now()  # comparable with the modification times of files
         self.scanning_s = 0.0
-        self.has_write_failed = False  # in the last attempt to write the record
+        self.has_write_failed = False  # the last attempt to write the record has failed
 
     def _write(self) -> None:
         """Writes the record. A failure is only a warning, so a full disk does not end training."""

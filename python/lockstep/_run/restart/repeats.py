@@ -35,7 +35,7 @@ VERDICT_FILE = ".repeated"  # the Slurm job gives up if it exists
 START_FILE = ".start.json"
 MOST_REPEATS = 3  # as many starts as a job may have without a new checkpoint
 TENSORS = 32
-ELEMENTS = 32  # of each tensor
+ELEMENTS = 32  # sampled from each tensor
 WATCHED_FILES = 256
 IN_ACCESS_OR_CLOSE_NOWRITE = 0x11
 # The numbers in a path that differ between two starts that do the same work: steps, versions, dates
@@ -57,7 +57,7 @@ class Start:
     """What one start records for the next."""
 
     identity: list[str]  # the job and the command
-    trajectory: list[Sample] = dataclasses.field(default_factory=list)  # of the last optimizer
+    trajectory: list[Sample] = dataclasses.field(default_factory=list)  # the latest optimizer's
     optimizers: int = 0  # how many optimizers were sampled in turn
     trained_at: float = math.inf  # the end of the first step
     # the paths of the checkpoints that existed before this start, without incidental numbers
@@ -160,7 +160,7 @@ class Repeats:
         self.start = Start(identity=[os.environ.get("SLURM_JOB_ID", ""), *command])
         self.unwritable: set[str] = set()  # the files about which a warning has been printed
         self.leader = 0  # the id() of the optimizer that is sampled
-        self.steps = 0  # of the leader
+        self.steps = 0  # the steps of that optimizer
         self.previous = self._read_previous()
         self._write(VERDICT_FILE, "")
         if self.previous is not None:

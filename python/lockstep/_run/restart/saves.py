@@ -69,9 +69,10 @@ class Saves:
         self.after_save: Callable[[str], None] = lambda path: None
         self.warn: Callable[[str], None] = lambda text: None
         self.unreported_bytes = 0  # written by torch.save() since the previous step
-        self.step = 0  # of the last call of torch.save()
-        self.time_s = 0.0  # of the last call of torch.save()
-        self.path = ""  # of the last call of torch.save(); empty for a stream
+        # The step, the time and the path of the last torch.save(). A stream has an empty path.
+        self.step = 0
+        self.time_s = 0.0
+        self.path = ""
         self.advice = ""  # how to save on a stop; known after the first step
 
     def install(self) -> None:

@@ -100,7 +100,7 @@ class CacheArchive:
         self.root = root
         self.path = Path(run_directory, f".compiler-cache-{_processor()}.zip")
         self.warn = warn
-        self.names: set[str] = set()  # of the files in the archive
+        self.names: set[str] = set()  # the relative paths of the files in the archive
         self.ended = threading.Event()
         self.thread = threading.Thread(
             target=self._save_periodically, name="lockstep caches", daemon=True

@@ -29,7 +29,7 @@ PLACEHOLDER = re.compile(r"(?<!\$)\{stage\}")  # ${stage} is an interpolation of
 # It detaches from the rank, because the script might wait for all of its child processes.
 REMOVER = 'trap "" INT HUP TERM USR1 USR2; exec 3<&0; (read -r line <&3; rm -rf -- "$1" "$1-") &'
 DISCARD_S = 5  # a stop waits no longer, because some disks take milliseconds to remove a file
-NO_DEADLINE_S = 1e9  # the heartbeat notices a lost rank
+NO_DEADLINE_S = 1e9  # the copy needs no deadline, because the heartbeat notices a lost rank
 
 Tree = list[tuple[str, int, int, int]]  # the path, the mode, the size and the modification time
 
@@ -72,7 +72,7 @@ class DataStage:
         self.world = world
         self.directory = directory
         self.place = local_directory()
-        self.folder = ""  # holds the copy
+        self.folder = ""  # the local directory that holds the copy
         self.link = ""
         self.problem = ""
         self.lock = threading.Lock()  # discard() never releases it, which halts the copy

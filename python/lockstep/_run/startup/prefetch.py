@@ -18,7 +18,7 @@ import struct
 from .disks import SHARED, in_parallel, local_directory, mount_of
 
 BLOCK_BYTES = 1 << 20  # the usual size of a request on NFS and Lustre
-Blocks = dict[str, list[int]]  # by the path of each library
+Blocks = dict[str, list[int]]  # the numbers of blocks, by the path of each library
 
 
 def _touched_blocks() -> Blocks:

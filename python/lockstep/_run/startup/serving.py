@@ -139,7 +139,7 @@ class Server:
         made: dict[str, BuiltIn] = {}
         for name in patches.FILE_FUNCTIONS:
             real, key = patches.attribute(name), name.rpartition(".")[2]
-            if key in made and made[key].real is real:  # the names of one function stay identical
+            if key in made and made[key].real is real:  # `open is io.open` must stay true
                 patches.assign(name, made[key])
                 continue
             made[key] = replacement = BuiltIn(name, answers[key])
