@@ -66,7 +66,7 @@ class Launcher:
         self.directory = directory = RunDirectory(options, groups, observers)
         self.ended = threading.Event()  # is set once the script has ended on this rank
         self.all_ended = threading.Event()
-        self.stop = Stop(groups, directory, observers)
+        self.stop = Stop(groups, directory, observers, is_staged=bool(options.stage))
         self.steps = Steps()
         self.except_hook = exits.ExceptHook()
         self.threads: list[threading.Thread] = []
@@ -100,6 +100,7 @@ class Launcher:
             self.nonfinite,
             self.hangs,
             self.store,
+            self.startup,
         ]
 
     def run(self) -> int:
@@ -135,7 +136,7 @@ class Launcher:
             self.monitor.install()
             self.mistakes.install()
         self.stop.install()
-        self.startup.install(self.groups.world, self.directory, self.stop)
+        self.startup.install(self.groups.world, self.directory)
         is_frozen = frozen.install(
             self.restart.command, self.directory.path, self.directory.rank, self.directory.note
         )

@@ -30,8 +30,14 @@ class Observer:
     def before_save(self) -> None:
         """The script has called torch.save()."""
 
+    def after_save(self, path: str) -> None:
+        """A save has ended, on any thread. The path is empty unless it is that of a single file."""
+
     def on_nonfinite_weights(self, step: int) -> None:
         """Saves from this step on may hold NaN or Inf. A step of 0 means a recovery."""
+
+    def before_early_stop(self) -> None:
+        """Collective. With --stage, a stop is about to abort a job that has made no step."""
 
     def before_blocked_stop(self) -> None:
         """A stop is about to abort a job in which a rank is blocked. Any thread reports it."""
@@ -80,9 +86,17 @@ class Observers(Observer):
         for member in reversed(self.members):
             member.before_save()
 
+    def after_save(self, path: str) -> None:
+        for member in self.members:
+            member.after_save(path)
+
     def on_nonfinite_weights(self, step: int) -> None:
         for member in self.members:
             member.on_nonfinite_weights(step)
+
+    def before_early_stop(self) -> None:
+        for member in self.members:
+            member.before_early_stop()
 
     def before_blocked_stop(self) -> None:
         for member in self.members:

@@ -60,7 +60,9 @@ class Stop:
     the main thread.
     """
 
-    def __init__(self, groups: Groups, directory: RunDirectory, observers: Observers) -> None:
+    def __init__(
+        self, groups: Groups, directory: RunDirectory, observers: Observers, is_staged: bool
+    ) -> None:
         """Collective. Opens the connection on which should_stop() agrees."""
         self.observers = observers
         self.groups = groups
@@ -79,8 +81,8 @@ class Stop:
         self.passed: tuple[int, int] | None = None
         self.polled = False
         self.reason = ""  # set once the script has been notified
-        # All ranks call this function before a stop aborts a job that has made no step.
-        self.clean_up: Callable[[], None] | None = None
+        # Staged data must be removed before a stop aborts a job that has made no step.
+        self.is_staged = is_staged
         self.some_blocked = False  # a rank has been in one call for seconds
 
     def install(self) -> None:
@@ -133,17 +135,17 @@ class Stop:
                 )
                 self.has_trained = max(steps) > 0
             self.directory.note(f"received {self._name()}; stopping")
-            if self.clean_up is not None and not (self.has_trained or all(are_handled)):
-                self._clean_up_and_abort(self.clean_up)
+            if self.is_staged and not (self.has_trained or all(are_handled)):
+                self._clean_up_and_abort()
         if self.requested and not (ended or self.polled or self.reason):
             self._stop_without_step()
         return count
 
-    def _clean_up_and_abort(self, clean_up: Callable[[], None]) -> None:
+    def _clean_up_and_abort(self) -> None:
         """Collective. Cleans up and ends the job, while the script can neither step nor fail."""
         with self.lock, self.directory.aborting:
             _add(self.groups.control, [0], "the start of the clean-up")
-            clean_up()
+            self.observers.before_early_stop()
             _add(self.groups.control, [0], "the end of the clean-up")
             self.abort(self._name())
 
