@@ -26,15 +26,15 @@ lockstep_library(
           scale/scale_arguments.cpp
           scale/scale_nodes.cpp
           scale/scale_script.cpp
-          slurm.cpp
-          slurm_arguments.cpp
-          slurm_job.cpp
-          slurm_request.cpp
-          slurm_script.cpp
+          slurm/slurm.cpp
+          slurm/slurm_arguments.cpp
+          slurm/slurm_job.cpp
+          slurm/slurm_request.cpp
+          slurm/slurm_script.cpp
           train.cpp
           trained_model.cpp
           version.cpp
-          watch/watch.cpp
+          watch.cpp
   LINKS lockstep::tools
   PRIVATE_LINKS cxxopts::cxxopts nlohmann_json::nlohmann_json)
 # A --set value may contain commas, so only repeated options make a list.

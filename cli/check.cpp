@@ -93,7 +93,7 @@ int run_check(Context& context) {
   const auto time_limit_min = (*words)["time-limit"].as<double>();
   if (!(time_limit_min > 0))
     throw Error(Fault::config, "--time-limit must be positive", "pass a number of minutes, or omit it");
-  std::optional<ranks::RankRequest> no_ranks;
+  std::optional<launch::RankRequest> no_ranks;
   const std::string file = all.end() - separator > 1    ? separator[1]
                            : words->count("config") > 0 ? (*words)["config"].as<std::string>()
                                                         : "";

@@ -7,11 +7,11 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/input_file.h"
+#include "launch/ranks/launch_command.h"
+#include "launch/script/loop_settings.h"
+#include "launch/script/restart_advice.h"
+#include "launch/script/script_command.h"
 #include "tools/check/verdict.h"
-#include "tools/ranks/launch_command.h"
-#include "tools/script/loop_settings.h"
-#include "tools/script/restart_advice.h"
-#include "tools/script/script_command.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::cli {
@@ -20,9 +20,9 @@ void add_script_check_options(cxxopts::Options& options) {
   // Periodic checkpoints and epochs seldom end at step 7.
   options.add_options("Script")  //
       ("checkpoints",
-       std::string(script::kCheckpointsHelp) + "; the check hides the existing ones (default: detected)",
+       std::string(launch::kCheckpointsHelp) + "; the check hides the existing ones (default: detected)",
        cxxopts::value<std::string>()->default_value(""))                                        //
-      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
+      ("on-restart", launch::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))  //
       ("steps", "send the stop signal in this step", cxxopts::value<int>()->default_value("7"));
   add_python_option(options, "Script");
 }
@@ -36,7 +36,7 @@ void reject_script_check_options(const cxxopts::ParseResult& words) {
 
 std::string redirect_library() { return require_installed("lib/liblockstep_redirect.so").string(); }
 
-bool has_mpirun() { return ranks::is_installed(slurm::own_mpirun(comm::mpi_library()).mpirun); }
+bool has_mpirun() { return launch::is_installed(launch::own_mpirun(comm::mpi_library()).mpirun); }
 
 bool is_training_script(const std::string& file) {
   if (!file.ends_with(".py")) return false;
@@ -54,14 +54,14 @@ bool is_training_script(const std::string& file) {
 
 void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script) {
   const trainer::SignalWatch signals;  // for a signal that arrives while Python starts
-  const script::ScriptCommand command(script);
+  const launch::ScriptCommand command(script);
   if (words.count("config") > 0)
     throw Error(Fault::config, "a check cannot have both a config and a script",
                 "put the script and all its arguments after `--`");
   command.require_file();
   if (words["steps"].as<int>() < 1) throw Error(Fault::config, "--steps must be at least 1", "omit it");
-  static_cast<void>(script::with_script_settings(script::default_loop_config(), overrides_of(words)));
-  static_cast<void>(script::restart_arguments(words["on-restart"].as<std::string>()));
+  static_cast<void>(launch::with_script_settings(launch::default_loop_config(), overrides_of(words)));
+  static_cast<void>(launch::restart_arguments(words["on-restart"].as<std::string>()));
   // The fields of Request in python/lockstep/_run/check/trial.py.
   const nlohmann::json request{{"program", program_path().string()},
                                {"redirect_library", redirect_library()},
@@ -73,7 +73,7 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
                                {"time_limit_min", words["time-limit"].as<double>()},
                                {"checkpoints", path_word(words, "checkpoints")},
                                {"on_restart", words["on-restart"].as<std::string>()},
-                               {"suggestion", script::RestartAdvice(command, ".").suggestion()}};
+                               {"suggestion", launch::RestartAdvice(command, ".").suggestion()}};
   std::vector<std::string> arguments{"check-script", request.dump()};
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   check::print_if_unconfined();

@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "core/config/options.h"
-#include "tools/jobs/checks.h"
+#include "slurm/submission/checks.h"
 
 namespace lockstep::cli {
 
@@ -33,6 +33,6 @@ class ConfigSource {
 /// Whether one of `overrides` sets `key`.
 [[nodiscard]] bool sets_key(const std::vector<std::string>& overrides, const std::string& key);
 
-using jobs::threads_key, jobs::threads_unset;
+using slurm::threads_key, slurm::threads_unset;
 
 }  // namespace lockstep::cli

@@ -28,10 +28,10 @@
 #include "core/excerpt.h"
 #include "core/system/hydra.h"
 #include "core/system/output.h"
-#include "slurm/container.h"
+#include "launch/container.h"
+#include "launch/ranks/job_rank.h"
+#include "launch/ranks/wrapper.h"
 #include "slurm/supervisor/job_supervisor.h"
-#include "tools/ranks/job_rank.h"
-#include "tools/ranks/wrapper.h"
 #include "trainer/report/run_files.h"
 #include "trainer/run/outcome_file.h"
 #include "trainer/usage/usage_summary.h"
@@ -62,27 +62,27 @@ const Command* const kCommands[] = {&kTrain,   &kRun,      &kWatch,  &kCheck, &k
                                     &kScale,   &kForecast, &kReport, &kSlurm, &kDoctor};
 
 int run_wrapper(Context& context) {
-  ranks::RankOrder order = ranks::decode_order({context.argv() + 1, context.argv() + context.argc()});
+  launch::RankOrder order = launch::decode_order({context.argv() + 1, context.argv() + context.argc()});
   if (order.command.front().empty()) order.command.front() = program_path();
-  return ranks::wrap_rank(order);
+  return launch::wrap_rank(order);
 }
 
 int run_job_supervisor(Context& context) {
   if (context.argc() == 1) return 0;
   slurm::BatchShell shell(std::cin, std::cout);
   slurm::supervise_job({context.argv() + 1, context.argv() + context.argc()}, shell,
-                       ranks::job_wrapper_arguments, trainer::failed_job_usage);
+                       launch::job_wrapper_arguments, trainer::failed_job_usage);
   return 0;
 }
 
 int run_in_container(Context& context) {
-  slurm::exec_deferred(program_path(), {context.argv() + 1, context.argv() + context.argc()});
+  launch::exec_deferred(program_path(), {context.argv() + 1, context.argv() + context.argc()});
 }
 
 /// Lockstep starts these itself, so the help does not list them.
-const Command kInternalCommands[] = {{ranks::kWrapperCommand, "", run_wrapper},
+const Command kInternalCommands[] = {{launch::kWrapperCommand, "", run_wrapper},
                                      {slurm::kSupervisorCommand, "", run_job_supervisor},
-                                     {slurm::kContainerCommand, "", run_in_container}};
+                                     {launch::kContainerCommand, "", run_in_container}};
 
 void print_overview() {
   std::printf(

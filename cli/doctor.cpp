@@ -228,7 +228,7 @@ int run_doctor(Context& context) {
   const Launch& launch = beginning.launch;
   const auto words = parse_bench(doctor_usage(), context);
   if (!words) return 0;
-  std::optional<ranks::RankRequest> request = requested_ranks(*words);
+  std::optional<launch::RankRequest> request = requested_ranks(*words);
   enter_container(context, *words, {.inputs = checked_paths(*words)}, request);
   if (const auto code = start_ranks(context, request)) return *code;
   Report report(launch, path_word(*words, "json"), path_word(*words, "verdict"));

@@ -11,8 +11,8 @@
 #include "core/system/launcher.h"
 #include "core/system/path_text.h"
 #include "core/system/subprocess.h"
-#include "slurm/container.h"
-#include "tools/ranks/launch_command.h"
+#include "launch/container.h"
+#include "launch/ranks/launch_command.h"
 #include "trainer/external/python.h"
 #include "trainer/run/signals.h"
 #include "trainer/setup/placement.h"
@@ -36,13 +36,13 @@ constexpr const char* kDefaultPython = "python3";
 /// its prefix before the active environment in PATH, and pip's commands also work without activation.
 std::vector<std::string> other_interpreters(const std::string& python) {
   // In a container, those would be the host's.
-  if (python != kDefaultPython || environment_variable(slurm::kInContainerVariable) != nullptr) return {};
+  if (python != kDefaultPython || environment_variable(launch::kInContainerVariable) != nullptr) return {};
   std::vector<std::string> found;
   for (const char* name : {"VIRTUAL_ENV", "CONDA_PREFIX"})
     if (const char* const prefix = environment_variable(name))
       found.push_back(std::string(prefix) + "/bin/" + python);
   found.push_back(program_path().replace_filename(python));
-  std::erase_if(found, [](const std::string& each) { return !ranks::is_installed(each); });
+  std::erase_if(found, [](const std::string& each) { return !launch::is_installed(each); });
   return found;
 }
 

@@ -20,13 +20,13 @@
 #include "comm/worlds.h"
 #include "core/system/gpu_inventory.h"
 #include "core/system/wrapped_rank.h"
+#include "launch/ranks/gpu_binding.h"
+#include "launch/relaunch/job_files.h"
+#include "launch/script/loop_settings.h"
+#include "launch/script/restart_advice.h"
+#include "launch/script/run_arguments.h"
+#include "launch/script/script_command.h"
 #include "slurm/job.h"
-#include "slurm/supervisor/job_files.h"
-#include "tools/ranks/gpu_binding.h"
-#include "tools/script/loop_settings.h"
-#include "tools/script/restart_advice.h"
-#include "tools/script/run_arguments.h"
-#include "tools/script/script_command.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::cli {
@@ -48,16 +48,16 @@ cxxopts::Options script_run_usage() {
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
        cxxopts::value<std::string>()->default_value(""))                                           //
-      ("checkpoints", script::kCheckpointsHelp, cxxopts::value<std::string>()->default_value(""))  //
-      ("on-restart", script::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))     //
-      ("start-from", script::kStartFromHelp, cxxopts::value<std::string>()->default_value(""))     //
-      ("measure", script::kMeasureHelp, cxxopts::value<std::string>()->default_value("on"))        //
+      ("checkpoints", launch::kCheckpointsHelp, cxxopts::value<std::string>()->default_value(""))  //
+      ("on-restart", launch::kOnRestartHelp, cxxopts::value<std::string>()->default_value(""))     //
+      ("start-from", launch::kStartFromHelp, cxxopts::value<std::string>()->default_value(""))     //
+      ("measure", launch::kMeasureHelp, cxxopts::value<std::string>()->default_value("on"))        //
       ("steps", "end the script after this many optimizer steps",
        cxxopts::value<std::int64_t>())  //
       ("cpu-backend", "what serves the script's Gloo process groups: lockstep or gloo",
        cxxopts::value<std::string>()->default_value("lockstep"));
-  options.add_options()("stage", script::kStageHelp, cxxopts::value<std::string>()->default_value(""))  //
-      ("stage-python", script::kStagePythonHelp);
+  options.add_options()("stage", launch::kStageHelp, cxxopts::value<std::string>()->default_value(""))  //
+      ("stage-python", launch::kStagePythonHelp);
   add_python_option(options, "");
   add_container_options(options);
   options.add_options()("h,help", "show this help");
@@ -91,10 +91,10 @@ std::vector<std::string> with_torchrun_variables(std::vector<std::string> argume
   return arguments;
 }
 
-std::optional<ranks::RankRequest> script_ranks(const cxxopts::ParseResult& words,
-                                               const script::RunArguments& arguments) {
+std::optional<launch::RankRequest> script_ranks(const cxxopts::ParseResult& words,
+                                                const launch::RunArguments& arguments) {
   if (words.count("ranks") > 0 || !arguments.nproc_per_node) return requested_ranks(words);
-  return ranks::RankRequest{.count = *arguments.nproc_per_node, .one_node = true};
+  return launch::RankRequest{.count = *arguments.nproc_per_node, .one_node = true};
 }
 
 /// Looks for the drivers' device files. Asking PyTorch would initialise CUDA before the script has had a
@@ -139,8 +139,8 @@ void check_gpus() {
 }
 
 /// The fields of Options in python/lockstep/_run/options.py.
-nlohmann::json script_run_options(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
-  const Config config = script::with_script_settings(script::default_loop_config(), overrides_of(words));
+nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launch::ScriptCommand& command) {
+  const Config config = launch::with_script_settings(launch::default_loop_config(), overrides_of(words));
   const std::int64_t steps = words.count("steps") > 0 ? words["steps"].as<std::int64_t>() : 0;
   if (words.count("steps") > 0 && steps < 1)
     throw Error(Fault::config, "--steps must be at least 1", "omit it to run the whole script");
@@ -148,20 +148,20 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const scrip
   if (backend != "lockstep" && backend != "gloo")
     throw Error(Fault::config, "unknown CPU backend '" + backend + "'", "use lockstep or gloo");
   const std::vector<std::string> on_restart =
-      script::restart_arguments(words["on-restart"].as<std::string>());
+      launch::restart_arguments(words["on-restart"].as<std::string>());
   if (!on_restart.empty() && words.count("checkpoints") + words.count("run-dir") == 0)
     throw Error(Fault::config, "--on-restart needs a directory in which to look for checkpoints",
                 "add --checkpoints DIR, the directory in which the script saves");
-  script::check_start_from(words["start-from"].as<std::string>(), on_restart);
+  launch::check_start_from(words["start-from"].as<std::string>(), on_restart);
   const auto measure = words["measure"].as<std::string>();
   if (measure != "on" && measure != "off")
     throw Error(Fault::config, "--measure cannot be '" + measure + "'", "use on or off");
-  script::check_stage(path_word(words, "stage"), command.words());
-  const script::RestartAdvice advice(command, ".");
+  launch::check_stage(path_word(words, "stage"), command.words());
+  const launch::RestartAdvice advice(command, ".");
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
           {"settings", overrides_of(words)},
-          {"compression", script::compression_plan(config)},
+          {"compression", launch::compression_plan(config)},
           {"deadline_s", config.section("run").real("deadline_s")},
           {"memory_gib", config.section("run").real("memory_gib")},
           {"memory_stop", config.section("run").boolean("memory_stop")},
@@ -188,20 +188,20 @@ void set_python_variables(const cxxopts::ParseResult& words) {
   }
 }
 
-ContainerNeeds container_needs(const cxxopts::ParseResult& words, const script::ScriptCommand& command) {
+ContainerNeeds container_needs(const cxxopts::ParseResult& words, const launch::ScriptCommand& command) {
   return {
       .inputs = {command.words().front(), path_word(words, "start-from"), path_word(words, "stage")},
-      .outputs = {path_word(words, "run-dir"), slurm::checkpoint_directory(path_word(words, "checkpoints"))},
+      .outputs = {path_word(words, "run-dir"), launch::checkpoint_directory(path_word(words, "checkpoints"))},
       .python = path_word(words, "python")};
 }
 
 int run_script(Context& context) {
-  const script::RunArguments given = script::split_run_arguments(
+  const launch::RunArguments given = launch::split_run_arguments(
       with_torchrun_variables({context.argv() + 1, context.argv() + context.argc()}));
   const auto words = parse_run_options(given.options);
   if (!words) return 0;
-  const script::ScriptCommand command(given.command);
-  std::optional<ranks::RankRequest> request = script_ranks(*words, given);
+  const launch::ScriptCommand command(given.command);
+  std::optional<launch::RankRequest> request = script_ranks(*words, given);
   enter_container(context, *words, container_needs(*words, command), request);
   const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
   // Otherwise the job or the image may have it.
@@ -209,8 +209,8 @@ int run_script(Context& context) {
     command.require_file();
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};
   if (given.numa_binding) {
-    ranks::check_binding_mode(*given.numa_binding);
-    ::setenv(ranks::kBindingVariable, given.numa_binding->c_str(), 1);
+    launch::check_binding_mode(*given.numa_binding);
+    ::setenv(launch::kBindingVariable, given.numa_binding->c_str(), 1);
   }
   if (const auto code = start_training(context, request, *words,
                                        {.is_script = true, .checkpoints = path_word(*words, "checkpoints")}))
@@ -221,7 +221,7 @@ int run_script(Context& context) {
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   check_gpus();
   undo_default_binding();
-  if (given.numa_binding && !is_wrapped_rank()) ranks::bind_near_gpu(*given.numa_binding);
+  if (given.numa_binding && !is_wrapped_rank()) launch::bind_near_gpu(*given.numa_binding);
   ::setenv(comm::kUcxModulesVariable, comm::kUcxModulesWithoutCuda, 0);
   context.begin_run(path_word(*words, "run-dir"));
   set_python_variables(*words);

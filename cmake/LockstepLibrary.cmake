@@ -68,6 +68,23 @@ function(lockstep_library name)
   lockstep_sources(lockstep_${name} general PROFILE general SOURCES ${arg_SOURCES} LINKS ${arg_PRIVATE_LINKS})
 endfunction()
 
+# lockstep_embed_scripts(header namespace SCRIPTS ... CONSTANTS ...): generates `header` for the sources of this directory. It has the text
+# of each shell script, from its first empty line on, as a constant in <namespace>::embedded.
+function(lockstep_embed_scripts header namespace)
+  cmake_parse_arguments(arg "" "" "SCRIPTS;CONSTANTS" ${ARGN})
+  set(definitions "")
+  foreach(script constant IN ZIP_LISTS arg_SCRIPTS arg_CONSTANTS)
+    set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${script})
+    file(READ ${script} text)
+    string(FIND "${text}" "\n\n" start)
+    math(EXPR start "${start} + 1")
+    string(SUBSTRING "${text}" ${start} -1 text)
+    string(APPEND definitions "constexpr auto ${constant} = R\"bash(${text})bash\";\n")
+  endforeach()
+  file(CONFIGURE OUTPUT ${header} CONTENT "#pragma once\nnamespace @namespace@::embedded {\n@definitions@}\n" @ONLY)
+  include_directories(${CMAKE_CURRENT_BINARY_DIR})
+endfunction()
+
 # Allows fused multiply-add in a source whose time goes into long dot products. All CPUs with wide vectors round these alike.
 function(lockstep_allow_fma source)
   set_source_files_properties(${source} PROPERTIES COMPILE_OPTIONS -ffp-contract=fast SKIP_PRECOMPILE_HEADERS ON)

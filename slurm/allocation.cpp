@@ -9,8 +9,8 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "launch/shell_text.h"
 #include "slurm/sbatch_options.h"
-#include "slurm/shell_text.h"
 #include "slurm/site.h"
 
 namespace lockstep::slurm {
@@ -95,7 +95,7 @@ void translate_total_gpus(Job& job) {
   }
   drop_option(job, "gpus");
   const std::string type = value.substr(0, value.rfind(':') + 1);
-  job.options.push_back("--gpus-per-node=" + sbatch_quote(type + std::to_string(each)));
+  job.options.push_back("--gpus-per-node=" + launch::sbatch_quote(type + std::to_string(each)));
 }
 
 /// Removes an option from `job` and returns its count; 0 if it is absent.
@@ -126,7 +126,7 @@ void translate_gpus_per_task(Job& job) {
     request += (request.empty() ? "" : ",") + item.substr(0, count_at) + std::to_string(ranks * count);
   }
   drop_option(job, "gpus-per-task");
-  if (job_gpus(job) == 0) job.options.push_back("--gpus-per-node=" + sbatch_quote(request));
+  if (job_gpus(job) == 0) job.options.push_back("--gpus-per-node=" + launch::sbatch_quote(request));
 }
 
 }  // namespace

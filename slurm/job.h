@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "slurm/launcher.h"
+#include "launch/launcher.h"
 
 namespace lockstep::slurm {
 
@@ -55,7 +55,7 @@ struct Job {
   std::vector<std::string> variables = {};
   std::vector<std::string> srun_options = {};  ///< for the job steps of the ranks, one argument per entry
   int lead_s = 120;                            ///< seconds between the warning signal and the time limit
-  JobLauncher launcher = {};
+  launch::JobLauncher launcher = {};
   std::string threads_key = {};            ///< setting that receives the cores per rank; may be empty
   std::vector<std::string> setup = {};     ///< shell commands, run first
   std::string apptainer = {}, pyxis = {};  ///< container image; at most one is set
@@ -84,6 +84,6 @@ struct Job {
 
 /// The part of that script which launches, supervises and requeues, for the templates slurm/*.sbatch to
 /// evaluate. Users keep copies of those, so the variables that it reads must not change.
-[[nodiscard]] std::string template_runtime(const JobLauncher& launcher);
+[[nodiscard]] std::string template_runtime(const launch::JobLauncher& launcher);
 
 }  // namespace lockstep::slurm

@@ -10,7 +10,7 @@
 #include <string_view>
 #include <utility>
 
-#include "slurm/shell_text.h"
+#include "launch/shell_text.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -88,9 +88,9 @@ std::vector<std::string> single_options(const std::vector<std::string>& lines) {
   for (const std::string& line : lines) {
     for (const std::string& argument : split_arguments(line)) {
       if (options.empty() || argument.starts_with('-'))
-        options.push_back(sbatch_quote(argument));
+        options.push_back(launch::sbatch_quote(argument));
       else
-        options.back() += " " + sbatch_quote(argument);
+        options.back() += " " + launch::sbatch_quote(argument);
     }
   }
   return options;
@@ -130,7 +130,7 @@ std::optional<std::string> sbatch_value(const std::vector<std::string>& options,
 std::vector<std::string> requested_options(const Job& job) {
   std::vector<std::string> options, further = job.options;
   const auto add = [&](const std::string& name, const std::string& value) {
-    if (!value.empty()) options.push_back("--" + name + "=" + sbatch_quote(value));
+    if (!value.empty()) options.push_back("--" + name + "=" + launch::sbatch_quote(value));
   };
   const std::string least =
       job.fewer_nodes.empty() ? "" : std::to_string(job.fewer_nodes.back() + job.spare_nodes) + "-";
@@ -163,7 +163,8 @@ std::vector<std::string> sbatch_arguments(const Job& job) {
   std::vector<std::string> options = enforced_options(job), arguments;
   std::stable_partition(options.begin(), options.end(), wants_sbatch_output);
   // An option that lacks its value must not come last: it would consume the script's name.
-  options.push_back("--open-mode=" + sbatch_quote(sbatch_value(options, "open-mode").value_or("append")));
+  options.push_back("--open-mode=" +
+                    launch::sbatch_quote(sbatch_value(options, "open-mode").value_or("append")));
   for (const std::string& option : options)
     std::ranges::move(split_arguments(option), std::back_inserter(arguments));
   return arguments;

@@ -2,11 +2,11 @@
 // which are the same for all jobs. They only call Slurm; supervisor/ makes the decisions.
 #include <script_parts.h>
 
+#include "launch/shell_text.h"
 #include "slurm/allocation.h"
-#include "slurm/container.h"
+#include "slurm/container_lines.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
-#include "slurm/shell_text.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -84,7 +84,7 @@ fi
 class Script {
  public:
   void directive(const std::string& option, const std::string& value, const std::string& why = {}) {
-    line("#SBATCH --" + option + (value.empty() ? "" : "=" + sbatch_quote(value)), why);
+    line("#SBATCH --" + option + (value.empty() ? "" : "=" + launch::sbatch_quote(value)), why);
   }
   void line(std::string text, const std::string& why = {}) {
     constexpr std::size_t kComments = 36;
@@ -112,24 +112,24 @@ void add_directives(const Job& job, Script& script) {
 std::string setting_words(const std::vector<std::string>& settings) {
   std::string words;
   for (const std::string& setting : settings)
-    words += (words.empty() ? "--set " : " --set ") + shell_quote(setting);
+    words += (words.empty() ? "--set " : " --set ") + launch::shell_quote(setting);
   return words;
 }
 
 /// Each argument is preceded by a space.
 std::string quoted_arguments(const std::vector<std::string>& arguments) {
   std::string words;
-  for (const std::string& argument : arguments) words += " " + shell_quote(argument);
+  for (const std::string& argument : arguments) words += " " + launch::shell_quote(argument);
   return words;
 }
 
 void add_setup(const Job& job, Script& script) {
-  if (!job.folder.empty()) script.line("cd " + shell_quote(job.folder) + " || exit 2");
+  if (!job.folder.empty()) script.line("cd " + launch::shell_quote(job.folder) + " || exit 2");
   script.line("lockstep_shell_options=$(set +o | grep -v xtrace; shopt -p)");
   script.line("# Load modules and activate environments here (slurm.setup).");
   for (const std::string& command : job.setup)
-    script.line("eval " + shell_quote(command) + " || { echo " +
-                shell_quote("slurm.setup failed: " + command) + "; exit 2; }");
+    script.line("eval " + launch::shell_quote(command) + " || { echo " +
+                launch::shell_quote("slurm.setup failed: " + command) + "; exit 2; }");
   script.line(R"(trap - ERR; eval "$lockstep_shell_options"; IFS=$' \t\n')",
               "undo `set -euo pipefail` and the like");
   script.line("");
@@ -150,7 +150,7 @@ std::string node_counts(const Job& job) {
 }
 
 void add_program(const Job& job, Script& script) {
-  const std::string program = shell_quote(job.program);
+  const std::string program = launch::shell_quote(job.program);
   script.line("supervisor=(" + program + ")", "decides what the job does");
   script.line("wrapper=(" + program + ")", "the parent of each rank");
   script.line("container_runtime='' relay=''");
@@ -167,11 +167,12 @@ void add_srun_options(const Job& job, Script& script) {
 }
 
 void add_launcher(const Job& job, Script& script) {
-  const JobLauncher& launcher = job.launcher;
+  const launch::JobLauncher& launcher = job.launcher;
   script.line("\n# ---- The launcher.");
   if (job.mpi_over_tcp) script.raw(kMpiOverTcp);
-  if (launcher.kind != JobLauncher::Kind::srun) return script.line("mpirun=" + shell_quote(launcher.mpirun));
-  const std::string mpi = shell_quote(launcher.mpi);
+  if (launcher.kind != launch::JobLauncher::Kind::srun)
+    return script.line("mpirun=" + launch::shell_quote(launcher.mpirun));
+  const std::string mpi = launch::shell_quote(launcher.mpi);
   script.line("mpi=" + (launcher.mpi_is_set ? mpi : "${SLURM_MPI_TYPE:-" + mpi + "}"));
   add_srun_options(job, script);
 }
@@ -181,9 +182,9 @@ void add_resources(const Job& job, Script& script) {
               "per rank, if you have not chosen a number");
   script.line("requested_gpus=" + std::to_string(allocation_of(job).gpus_per_node), "per node");
   if (const std::string distribution = effective_value(job, "distribution"); !distribution.empty())
-    script.line("export SLURM_DISTRIBUTION=${SLURM_DISTRIBUTION:-" + shell_quote(distribution) + "}");
+    script.line("export SLURM_DISTRIBUTION=${SLURM_DISTRIBUTION:-" + launch::shell_quote(distribution) + "}");
   script.line("rank_variables=(" + quoted_arguments(job.variables) + " )");
-  script.raw(script_parts::kCores);
+  script.raw(embedded::kCores);
 }
 
 void add_settings(const Job& job, Script& script) {
@@ -199,10 +200,10 @@ void add_run(const Job& job, Script& script) {
   if (!job.fewer_nodes.empty())
     script.line("export SLURM_NTASKS_PER_NODE=" + std::to_string(job.ranks_per_node));
   script.line(job.doctor ? "doctor=1" : "doctor=''", "1: run `lockstep doctor` before training");
-  if (job.snapshot.empty()) script.line("recipe=" + shell_quote(job.recipe));
+  if (job.snapshot.empty()) script.line("recipe=" + launch::shell_quote(job.recipe));
   const std::string number = job.sweep.empty() ? "$SLURM_JOB_ID" : "$SLURM_ARRAY_JOB_ID";
-  script.line("run=" + (job.run_directory.empty() ? shell_quote("runs/" + job.name + "-") + number
-                                                  : shell_quote(job.run_directory)));
+  script.line("run=" + (job.run_directory.empty() ? launch::shell_quote("runs/" + job.name + "-") + number
+                                                  : launch::shell_quote(job.run_directory)));
   if (!job.snapshot.empty() && job.run_directory.empty())
     script.line(
         R"(while [ -e "$run/config.yaml" ] && [ ! -e "$run/job-$SLURM_JOB_ID.yaml" ]; do run+=-job; done)",
@@ -213,7 +214,7 @@ void add_run(const Job& job, Script& script) {
   if (job.sweep.empty()) return;
   script.line("case $SLURM_ARRAY_TASK_ID in");
   for (std::size_t task = 0; task < job.sweep.size(); ++task)
-    script.line("  " + std::to_string(task) + ") run+=/" + shell_quote(job.sweep[task].folder) +
+    script.line("  " + std::to_string(task) + ") run+=/" + launch::shell_quote(job.sweep[task].folder) +
                 " settings+=(" + setting_words(job.sweep[task].settings) + ") ;;");
   script.line("esac");
 }
@@ -228,12 +229,12 @@ std::string task_word(const std::string& text, std::string (*quote)(const std::s
 
 void add_script_words(const SweepTask& task, Script& script) {
   std::string words;
-  for (const std::string& option : task.run_options) words += task_word(option, shell_quote) + " ";
+  for (const std::string& option : task.run_options) words += task_word(option, launch::shell_quote) + " ";
   words += "--";
-  for (const std::string& argument : task.script) words += " " + task_word(argument, shell_quote);
+  for (const std::string& argument : task.script) words += " " + task_word(argument, launch::shell_quote);
   script.line("script=(" + words + ")", "for `lockstep run`");
   if (task.checkpoints.empty()) return script.line("checkpoints=$run", "where the script saves");
-  script.line("checkpoints=$(printf %s " + task_word(task.checkpoints, shell_path) + ") || exit 2",
+  script.line("checkpoints=$(printf %s " + task_word(task.checkpoints, launch::shell_path) + ") || exit 2",
               "where the script saves");
   script.line("[[ $checkpoints != -* ]] || checkpoints=./$checkpoints");
   script.line(R"(script=(--checkpoints "$checkpoints" "${script[@]}"))");
@@ -271,7 +272,7 @@ std::string study_script(const Job& job, Script& script) {
   add_directives(job, script);
   script.line("\nexport SLURM_EXPORT_ENV=ALL PATH", "the ranks inherit this script's environment");
   add_setup(job, script);
-  script.line("run=" + shell_quote(job.run_directory));
+  script.line("run=" + launch::shell_quote(job.run_directory));
   script.line("cpus=${SLURM_CPUS_PER_TASK:-1}");
   // Elsewhere the CPUs per rank are part of what the study measures.
   if (!job.script.empty() && allocation_of(job).gpus_per_node > 0) {
@@ -279,7 +280,7 @@ std::string study_script(const Job& job, Script& script) {
     script.line("export SLURM_CPUS_PER_TASK=$cpus; unset SLURM_TRES_PER_TASK");
   }
   add_settings(job, script);
-  std::string command = "exec " + shell_quote(job.program) +
+  std::string command = "exec " + launch::shell_quote(job.program) +
                         (job.script.empty() ? R"( scale "$recipe")" : " scale") + R"( "${settings[@]}")" +
                         quoted_arguments(job.study);
   if (job.has_container()) {
@@ -300,46 +301,46 @@ std::string study_script(const Job& job, Script& script) {
 /// Defines the functions with which the launcher's part of the script builds its command. It repeats the
 /// job's counts: srun does not inherit --cpus-per-task from sbatch, and without -n some versions of Open MPI
 /// 5 start only one rank per PE slots.
-void add_launcher_words(JobLauncher::Kind kind, Script& script) {
+void add_launcher_words(launch::JobLauncher::Kind kind, Script& script) {
   const auto command_with = [&](const std::string& cpus) {
     std::string words;
-    for (const std::string& word : launcher_words({.kind = kind, .mpi = "$mpi", .mpirun = "$mpirun"},
-                                                  {.ranks = "$ranks", .cpus_per_rank = cpus}))
+    for (const std::string& word : launch::launcher_words({.kind = kind, .mpi = "$mpi", .mpirun = "$mpirun"},
+                                                          {.ranks = "$ranks", .cpus_per_rank = cpus}))
       words += word.find('$') == std::string::npos ? " " + word : " \"" + word + '"';
     return "launch+=(" + words.substr(1) + ")";
   };
   script.line(R"(add_launcher() { if [ -n "$cpus_are_pooled" ]; then )" + command_with("") + "; else " +
               command_with("$cpus") + "; fi; }");
-  if (kind != JobLauncher::Kind::open_mpi) return;
+  if (kind != launch::JobLauncher::Kind::open_mpi) return;
   std::string paths;
-  for (const std::string name : kSearchPathVariables) paths += " " + name + "=\"${" + name + ":-}\"";
+  for (const std::string name : launch::kSearchPathVariables) paths += " " + name + "=\"${" + name + ":-}\"";
   script.line("add_search_paths() { launch+=(env" + paths + "); }", "mpirun puts its own prefix first");
 }
 
 /// The launcher's part defines prepare_launch(), which sets `launch` to the command that starts the ranks.
-void add_supervision(JobLauncher::Kind launcher, Script& script) {
-  script.raw(script_parts::kSteps);
+void add_supervision(launch::JobLauncher::Kind launcher, Script& script) {
+  script.raw(embedded::kSteps);
   add_launcher_words(launcher, script);
-  if (launcher == JobLauncher::Kind::srun) {
-    script.raw(script_parts::kSrun);
+  if (launcher == launch::JobLauncher::Kind::srun) {
+    script.raw(embedded::kSrun);
   } else {
-    script.raw(script_parts::kMpirun);
-    script.raw(launcher == JobLauncher::Kind::hydra ? script_parts::kHydra : script_parts::kOpenMpi);
+    script.raw(embedded::kMpirun);
+    script.raw(launcher == launch::JobLauncher::Kind::hydra ? embedded::kHydra : embedded::kOpenMpi);
   }
-  script.raw(script_parts::kJob);
+  script.raw(embedded::kJob);
 }
 
 }  // namespace
 
-std::string template_runtime(const JobLauncher& launcher) {
+std::string template_runtime(const launch::JobLauncher& launcher) {
   Script script;
   script.raw(kTemplateDefaults);
   script.raw(kSignals);
-  script.raw(script_parts::kCores);
+  script.raw(embedded::kCores);
   script.raw(kCopyRecipe);
   script.raw(kTrainCommands);
   script.line(R"(mpirun=${mpirun:-mpirun} srun_options=(--job-name=lockstep "${srun_options[@]}"))");
-  script.line("mpi=${mpi:-${SLURM_MPI_TYPE:-" + shell_quote(launcher.mpi) + "}}");
+  script.line("mpi=${mpi:-${SLURM_MPI_TYPE:-" + launch::shell_quote(launcher.mpi) + "}}");
   add_supervision(launcher.kind, script);
   return script.text();
 }

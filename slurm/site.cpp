@@ -17,6 +17,7 @@
 #include "core/error.h"
 #include "core/system/command_output.h"
 #include "core/system/subprocess.h"
+#include "launch/ranks/allocation.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -99,16 +100,6 @@ class ScriptFile {
 
 }  // namespace
 
-std::optional<std::vector<std::string>> srun_mpi_types() {
-  CommandOutput answer = ask({"srun", "--mpi=list"});
-  if (answer.exit_code != 0) return std::nullopt;
-  std::ranges::replace(answer.text, ',', ' ');  // "pmix_v3,pmix_v4"
-  std::istringstream text(answer.text);
-  std::vector<std::string> types;
-  for (std::string type; text >> type;) types.push_back(type);
-  return types;
-}
-
 std::vector<std::string> nodes_of_cluster(const std::vector<std::string>& nodes) {
   if (nodes.empty()) return {};
   std::istringstream lines(ask({"sinfo", "--noheader", "--Node", "--format=%N"}).text);
@@ -117,18 +108,6 @@ std::vector<std::string> nodes_of_cluster(const std::vector<std::string>& nodes)
     if (std::count(nodes.begin(), nodes.end(), name) > 0 && std::count(known.begin(), known.end(), name) == 0)
       known.push_back(name);
   return known;
-}
-
-int count_gpu_resources(const std::string& resources, const std::string& gpu_type) {
-  const std::string prefix = gpu_type.empty() ? "gpu:" : "gpu:" + gpu_type + ":";
-  int count = 0;
-  std::istringstream entries(resources);
-  for (std::string entry; std::getline(entries, entry, ',');) {
-    entry = entry.substr(0, entry.find('('));
-    if (entry.starts_with(prefix))
-      count += static_cast<int>(std::strtol(entry.c_str() + entry.rfind(':') + 1, nullptr, 10));
-  }
-  return count;
 }
 
 PartitionShape inspect_partition(const std::string& partition, const std::string& gpu_type) {
@@ -142,7 +121,7 @@ PartitionShape inspect_partition(const std::string& partition, const std::string
     int cpus = 0;
     if (!(std::istringstream(line) >> name >> cpus >> resources)) continue;
     const bool is_default = name.ends_with('*');
-    const int gpus = count_gpu_resources(resources, gpu_type);
+    const int gpus = launch::count_gpu_resources(resources, gpu_type);
     if ((partition.empty() && !is_default) || gpus == 0) continue;
     if (std::pair{gpus, cpus} < std::pair{shape.gpus, shape.cpus}) continue;
     shape = {.gpus = gpus, .cpus = cpus};

@@ -2,14 +2,10 @@
 // commands block for a minute when the controller is unreachable.
 #pragma once
 
-#include <optional>
 #include <string>
 #include <vector>
 
 namespace lockstep::slurm {
-
-/// The output of `srun --mpi=list`, split at white space; none if Slurm is not installed.
-[[nodiscard]] std::optional<std::vector<std::string>> srun_mpi_types();
 
 /// The subset of `nodes` in this cluster. Clusters may share a home directory, and sbatch rejects unknown
 /// node names.
@@ -23,9 +19,6 @@ struct PartitionShape {
 };
 /// An empty `partition` is the default one, and an empty `gpu_type` stands for all types.
 [[nodiscard]] PartitionShape inspect_partition(const std::string& partition, const std::string& gpu_type);
-
-/// The GPUs in a list of Slurm's such as "gpu:a100:2(IDX:0-1),gpu:1(IDX:3),nic:1".
-[[nodiscard]] int count_gpu_resources(const std::string& resources, const std::string& gpu_type = "");
 
 /// Submits a batch script with the sbatch arguments `flags` and returns the job ID. Throws Fault::config with
 /// sbatch's message if the job is rejected.

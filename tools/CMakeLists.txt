@@ -1,4 +1,4 @@
-# Tools built on the trainer: benchmarks, reports, Slurm jobs, scaling studies, forecasts, checks and the doctor.
+# Tools that inspect or measure: benchmarks, reports, scaling studies, forecasts, checks and the doctor.
 lockstep_library(
   tools
   SOURCES bench/bench_averaging.cpp
@@ -39,23 +39,6 @@ lockstep_library(
           forecast/samples.cpp
           forecast/script_load.cpp
           forecast/step_model.cpp
-          jobs/checks.cpp
-          jobs/frozen_code.cpp
-          jobs/image.cpp
-          jobs/submission.cpp
-          jobs/times.cpp
-          ranks/allocation.cpp
-          ranks/container_relay.cpp
-          ranks/gpu_binding.cpp
-          ranks/job_rank.cpp
-          ranks/job_status.cpp
-          ranks/launch_command.cpp
-          ranks/launcher_process.cpp
-          ranks/messages.cpp
-          ranks/restarts.cpp
-          ranks/signal_queue.cpp
-          ranks/supervisor.cpp
-          ranks/wrapper.cpp
           report/bar_chart.cpp
           report/chart.cpp
           report/comparison.cpp
@@ -72,6 +55,12 @@ lockstep_library(
           report/runs_text.cpp
           report/script_record.cpp
           report/statistics.cpp
+          report/watch/figures.cpp
+          report/watch/job_runs.cpp
+          report/watch/run_view.cpp
+          report/watch/screen.cpp
+          report/watch/sweep_view.cpp
+          report/watch/terminal.cpp
           scaling/analysis.cpp
           scaling/bottleneck.cpp
           scaling/caveats.cpp
@@ -98,18 +87,7 @@ lockstep_library(
           scaling/study_report.cpp
           scaling/tables.cpp
           scaling/traces.cpp
-          script/loop_settings.cpp
-          script/restart_advice.cpp
-          script/run_arguments.cpp
-          script/script_command.cpp
-          script/script_sweep.cpp
-          watch/figures.cpp
-          watch/job_runs.cpp
-          watch/run_view.cpp
-          watch/screen.cpp
-          watch/sweep_view.cpp
-          watch/terminal.cpp
-  LINKS lockstep::trainer lockstep::slurm
+  LINKS lockstep::slurm
   PRIVATE_LINKS lockstep_hdf5)
 
 # Preloaded into the user's code under `lockstep check`. It must not load a C++ library before Python loads its own.

@@ -11,7 +11,7 @@
 #include "core/device/backends.h"
 #include "core/device/event_state.h"
 #include "core/random.h"
-#include "tools/script/loop_settings.h"
+#include "launch/script/loop_settings.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::api {
@@ -22,14 +22,14 @@ constexpr double kYear_s = 365.0 * 24 * 3600;
 Config with_setting_list(const Config& base, const char* const* settings) {
   std::vector<std::string> overrides;
   for (; settings != nullptr && *settings != nullptr; ++settings) overrides.emplace_back(*settings);
-  return script::with_loop_settings(base, overrides);
+  return launch::with_loop_settings(base, overrides);
 }
 
 }  // namespace
 
 Communicator::Communicator(comm::World& world, const char* const* settings)
     : world_(world),
-      config_(with_setting_list(script::default_loop_config(), settings)),
+      config_(with_setting_list(launch::default_loop_config(), settings)),
       deadline_s_(std::min(config_.section("run").real("deadline_s"), kYear_s)),
       control_(world.transport(kYear_s)),
       matcher_(make_stream(Device{}, {.name = "match calls"})) {

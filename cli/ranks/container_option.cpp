@@ -6,9 +6,9 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/path_text.h"
-#include "slurm/container.h"
-#include "tools/jobs/image.h"
-#include "tools/ranks/container_relay.h"
+#include "launch/container.h"
+#include "launch/ranks/container_relay.h"
+#include "slurm/submission/image.h"
 
 namespace lockstep::cli {
 namespace {
@@ -28,8 +28,8 @@ std::vector<std::string> without_container_options(std::vector<std::string> argu
   return arguments;
 }
 
-slurm::Container requested_container(const cxxopts::ParseResult& words, const ContainerNeeds& needs) {
-  slurm::Container container{.paths = needs.inputs, .python = needs.python};
+launch::Container requested_container(const cxxopts::ParseResult& words, const ContainerNeeds& needs) {
+  launch::Container container{.paths = needs.inputs, .python = needs.python};
   if (words.count("apptainer") > 0) container.apptainer = path_word(words, "apptainer");
   if (words.count("container-command") > 0) container.command = words["container-command"].as<std::string>();
   if (!container.apptainer.empty() && !container.command.empty())
@@ -58,19 +58,19 @@ void add_container_options(cxxopts::Options& options) {
 }
 
 void enter_container(Context& context, const cxxopts::ParseResult& words, const ContainerNeeds& needs,
-                     std::optional<ranks::RankRequest>& request) {
+                     std::optional<launch::RankRequest>& request) {
   if (words.count("apptainer") + words.count("container-command") == 0) {
     if (words.count("mounts") == 0) return;
     throw Error(Fault::config, "--mounts needs a container", "add --apptainer or --container-command");
   }
-  const slurm::Container container = requested_container(words, needs);
+  const launch::Container container = requested_container(words, needs);
   context.replace_arguments(without_container_options(context.arguments(), words));
-  if (!request || !ranks::starts_job_steps()) {
-    ranks::relay_signals_from_terminal_job();
-    slurm::exec_in_container(container, program_path(), context.arguments());
+  if (!request || !launch::starts_job_steps()) {
+    launch::relay_signals_from_terminal_job();
+    launch::exec_in_container(container, program_path(), context.arguments());
   }
-  request->launcher = jobs::launcher_for_mounted_mpi(program_path(), "srun", "auto");
-  request->container = slurm::deferred_container_command(container, program_path());
+  request->launcher = slurm::launcher_for_mounted_mpi(program_path(), "srun", "auto");
+  request->container = launch::deferred_container_command(container, program_path());
 }
 
 }  // namespace lockstep::cli

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "cli/command.h"
-#include "tools/ranks/launch_command.h"
+#include "launch/ranks/launch_command.h"
 
 namespace lockstep::cli {
 
@@ -24,6 +24,6 @@ struct ContainerNeeds {
 /// container, where -n starts its ranks. Only if `request` needs srun, each rank gets its own container: the
 /// call then returns, with `context` and `request` prepared for start_ranks(). Throws Fault::config.
 void enter_container(Context& context, const cxxopts::ParseResult& words, const ContainerNeeds& needs,
-                     std::optional<ranks::RankRequest>& request);
+                     std::optional<launch::RankRequest>& request);
 
 }  // namespace lockstep::cli

@@ -7,8 +7,8 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/wrapped_rank.h"
-#include "tools/ranks/gpu_binding.h"
-#include "tools/ranks/supervisor.h"
+#include "launch/ranks/gpu_binding.h"
+#include "launch/ranks/supervisor.h"
 #include "trainer/external/python.h"
 
 namespace lockstep::cli {
@@ -26,9 +26,9 @@ void add_ranks_option(cxxopts::Options& options, bool with_short_name) {
                         cxxopts::value<std::string>(), "N");
 }
 
-std::optional<ranks::RankRequest> requested_ranks(const cxxopts::ParseResult& words) {
+std::optional<launch::RankRequest> requested_ranks(const cxxopts::ParseResult& words) {
   if (words.count("ranks") == 0) return std::nullopt;
-  return ranks::RankRequest{words["ranks"].as<std::string>()};
+  return launch::RankRequest{words["ranks"].as<std::string>()};
 }
 
 void add_restarts_option(cxxopts::Options& options) {
@@ -48,7 +48,7 @@ std::vector<std::string> own_command(const Context& context) {
   return command;
 }
 
-ranks::LaunchCommand plan_own_ranks(const ranks::RankRequest& request) {
+launch::LaunchCommand plan_own_ranks(const launch::RankRequest& request) {
   if (const Launch outer = read_launch();
       has_outer_launcher() && (outer.launcher != Launcher::srun || outer.ranks > 1))
     throw Error(
@@ -58,26 +58,26 @@ ranks::LaunchCommand plan_own_ranks(const ranks::RankRequest& request) {
             std::to_string(outer.ranks),
         "omit srun or mpirun, and pass the ranks of all nodes with -n; or omit the option, and let the "
         "launcher start one process per rank");
-  ranks::LaunchCommand launch = ranks::plan_launch(request, comm::mpi_library());
-  if (const char* const binding = environment_variable(ranks::kBindingVariable);
+  launch::LaunchCommand launch = launch::plan_launch(request, comm::mpi_library());
+  if (const char* const binding = environment_variable(launch::kBindingVariable);
       binding && *binding != '\0') {
-    ranks::check_binding_mode(binding);
-    launch.of_ranks[ranks::kBindingVariable] = binding;
+    launch::check_binding_mode(binding);
+    launch.of_ranks[launch::kBindingVariable] = binding;
   }
   return launch;
 }
 
 }  // namespace
 
-std::optional<int> start_ranks(const Context& context, const std::optional<ranks::RankRequest>& request) {
+std::optional<int> start_ranks(const Context& context, const std::optional<launch::RankRequest>& request) {
   if (!request || is_started_rank()) return std::nullopt;
-  const ranks::LaunchCommand launch = plan_own_ranks(*request);
+  const launch::LaunchCommand launch = plan_own_ranks(*request);
   if (launch.words.empty()) return std::nullopt;
-  return ranks::supervise(launch, own_command(context), false).code;
+  return launch::supervise(launch, own_command(context), false).code;
 }
 
-std::optional<int> start_training(const Context& context, const std::optional<ranks::RankRequest>& request,
-                                  const cxxopts::ParseResult& words, ranks::TrainingCommand training) {
+std::optional<int> start_training(const Context& context, const std::optional<launch::RankRequest>& request,
+                                  const cxxopts::ParseResult& words, launch::TrainingCommand training) {
   training.max_restarts = words["max-restarts"].as<int>();
   training.run_directory = path_word(words, "run-dir");
   if (training.max_restarts < 0)
@@ -90,9 +90,9 @@ std::optional<int> start_training(const Context& context, const std::optional<ra
                    "job of `lockstep slurm`\n");
     return std::nullopt;
   }
-  const ranks::LaunchCommand launch = request ? plan_own_ranks(*request) : ranks::LaunchCommand();
+  const launch::LaunchCommand launch = request ? plan_own_ranks(*request) : launch::LaunchCommand();
   if (launch.words.empty() && training.max_restarts == 0) return std::nullopt;
-  return ranks::supervise_training(launch, own_command(context), training);
+  return launch::supervise_training(launch, own_command(context), training);
 }
 
 }  // namespace lockstep::cli

@@ -5,8 +5,8 @@
 #include <optional>
 
 #include "cli/command.h"
-#include "tools/ranks/launch_command.h"
-#include "tools/ranks/restarts.h"
+#include "launch/ranks/launch_command.h"
+#include "launch/ranks/restarts.h"
 
 namespace lockstep::cli {
 
@@ -17,13 +17,13 @@ namespace lockstep::cli {
 void add_ranks_option(cxxopts::Options& options, bool with_short_name = true);
 
 /// Empty without that option.
-[[nodiscard]] std::optional<ranks::RankRequest> requested_ranks(const cxxopts::ParseResult& words);
+[[nodiscard]] std::optional<launch::RankRequest> requested_ranks(const cxxopts::ParseResult& words);
 
 /// Runs the whole command line on the requested ranks, and returns their exit code. Returns nothing if this
 /// process is to do the work: it is one of those ranks, or the only one. Call it before any thread starts.
 /// Throws Fault::config if a launcher has already started several ranks.
 [[nodiscard]] std::optional<int> start_ranks(const Context& context,
-                                             const std::optional<ranks::RankRequest>& request);
+                                             const std::optional<launch::RankRequest>& request);
 
 /// Adds --max-restarts.
 void add_restarts_option(cxxopts::Options& options);
@@ -31,8 +31,8 @@ void add_restarts_option(cxxopts::Options& options);
 /// start_ranks() for a command that handles the stop signals, and has the options --run-dir and
 /// --max-restarts. With the latter, even a single rank gets a supervisor.
 [[nodiscard]] std::optional<int> start_training(const Context& context,
-                                                const std::optional<ranks::RankRequest>& request,
+                                                const std::optional<launch::RankRequest>& request,
                                                 const cxxopts::ParseResult& words,
-                                                ranks::TrainingCommand training = {});
+                                                launch::TrainingCommand training = {});
 
 }  // namespace lockstep::cli

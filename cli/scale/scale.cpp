@@ -15,7 +15,7 @@
 #include "cli/scale/scale_nodes.h"
 #include "cli/scale/scale_script.h"
 #include "cli/version.h"
-#include "tools/jobs/submission.h"
+#include "slurm/submission/submission.h"
 #include "tools/scaling/launch/folder.h"
 #include "trainer/metric/target.h"
 #include "trainer/recipe/recipe.h"
@@ -122,8 +122,8 @@ scaling::Rounds rounds_for(const ScaleRequest& request, const Study& study,
 }
 
 scaling::StudyJobs with_code(scaling::StudyJobs study) {
-  study.request_for = [plain = study.request_for, code = jobs::submitted_code()](int nodes) {
-    jobs::SlurmRequest request = plain(nodes);
+  study.request_for = [plain = study.request_for, code = slurm::submitted_code()](int nodes) {
+    slurm::SlurmRequest request = plain(nodes);
     request.job.code = code;
     return request;
   };

@@ -11,7 +11,7 @@
 #include "comm/worlds.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
-#include "slurm/launcher.h"
+#include "launch/launcher.h"
 #include "slurm/sweep.h"
 #include "trainer/setup/synchronisation.h"
 
@@ -46,9 +46,10 @@ void complete_srun(scaling::RankLauncher& srun) {
   // By default it would spread even a few ranks over all nodes.
   if (!has_option(options, {"-N", "--nodes", "-w", "--nodelist", "--ntasks-per-node"}))
     srun.ranks_per_node = slurm_count("SLURM_NTASKS_PER_NODE");
-  srun.launcher = has_option(options, {"--mpi"})
-                      ? slurm::JobLauncher{.mpi = ""}
-                      : slurm::choose_launcher(slurm::inspect_mpi_site(comm::mpi_library()), "srun", "auto");
+  srun.launcher =
+      has_option(options, {"--mpi"})
+          ? launch::JobLauncher{.mpi = ""}
+          : launch::choose_launcher(launch::inspect_mpi_site(comm::mpi_library()), "srun", "auto");
   // Since Slurm 22.05, it does not inherit this from the job.
   if (!has_option(options, {"-c", "--cpus-per-task"}))
     srun.cores_per_rank = slurm_count("SLURM_CPUS_PER_TASK");
@@ -58,7 +59,7 @@ scaling::RankLauncher starter_of(const cxxopts::ParseResult& words) {
   const std::string launcher = text_of(words, "launcher");
   if (launcher != "mpirun" && launcher != "srun")
     throw unknown_name("launcher", launcher, {"mpirun", "srun"});
-  scaling::RankLauncher starter{.launcher = slurm::own_mpirun(comm::mpi_library()),
+  scaling::RankLauncher starter{.launcher = launch::own_mpirun(comm::mpi_library()),
                                 .command = {program_path()}};
   std::istringstream options(text_of(words, "launcher-options"));
   for (std::string word; options >> word;) starter.options.push_back(word);

@@ -10,12 +10,12 @@
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_script.h"
-#include "cli/slurm_arguments.h"
-#include "cli/slurm_request.h"
+#include "cli/slurm/slurm_arguments.h"
+#include "cli/slurm/slurm_request.h"
+#include "launch/shell_text.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
-#include "slurm/shell_text.h"
-#include "tools/jobs/submission.h"
+#include "slurm/submission/submission.h"
 
 namespace lockstep::cli {
 
@@ -119,14 +119,14 @@ int allocated_gpus_per_node() {
     if (value == nullptr) continue;
     slurm::Job job;
     job.nodes = std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
-    job.options = {option + slurm::sbatch_quote(value)};
+    job.options = {option + launch::sbatch_quote(value)};
     return slurm::allocation_of(job).gpus_per_node;
   }
   return 0;
 }
 
 /// The allocation's tasks per node, else slurm.ranks_per_node, else one per GPU as far as the cores suffice.
-int allocated_ranks_per_node(const jobs::SlurmRequest& request) {
+int allocated_ranks_per_node(const slurm::SlurmRequest& request) {
   const int gpus = allocated_gpus_per_node(), cores = slurm_count("SLURM_JOB_CPUS_PER_NODE");
   int ranks = slurm_count("SLURM_NTASKS_PER_NODE");
   if (ranks <= 0) ranks = slurm_count("SLURM_NTASKS") / std::max(1, slurm_count("SLURM_JOB_NUM_NODES"));
@@ -134,7 +134,7 @@ int allocated_ranks_per_node(const jobs::SlurmRequest& request) {
     ranks = cores > 0 ? std::min(gpus, cores / std::max(1, slurm_count("SLURM_CPUS_PER_TASK"))) : gpus;
   if (ranks <= 0) ranks = slurm::allocation_of(request.job).ranks_per_node;
   if (ranks < gpus)
-    jobs::print_warning(fmt::format(
+    slurm::print_warning(fmt::format(
         "the study uses {} of the {} GPUs per node: allocate one task per GPU with --ntasks-per-node", ranks,
         gpus));
   return ranks;
@@ -149,11 +149,11 @@ void require_allocated(int nodes) {
 }
 
 /// What `lockstep slurm` would submit on `nodes` nodes.
-jobs::SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes) {
+slurm::SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes) {
   ArgumentList ours =
       scaling::with_settings(arguments.ours, {"slurm.array=[]", "slurm.spare_nodes=0", "slurm.run_dir=''"});
   ours.push_back("--nodes=" + std::to_string(nodes));
-  jobs::SlurmRequest request =
+  slurm::SlurmRequest request =
       read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch, arguments.script);
   slurm::Job asked;  // before --gpus was converted
   asked.options = slurm::single_options(request.runs.front().config.section("slurm").texts("options"));
@@ -196,7 +196,7 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
                .dry_run = split.has("dry-run")}};
   const cxxopts::ParseResult job_words = *parse_arguments(slurm_usage(), slurm.ours);
   refuse_unsupported(job_words);
-  const jobs::SlurmRequest largest = slurm_request_for(slurm, request.jobs.nodes.back());
+  const slurm::SlurmRequest largest = slurm_request_for(slurm, request.jobs.nodes.back());
   const slurm::Allocation allocation = slurm::allocation_of(largest.job);
   request.jobs.ranks_per_node = allocation.ranks_per_node;
   request.launcher = launcher_of(largest);
@@ -215,7 +215,7 @@ std::optional<ScaleRequest> read_node_request(const SplitCommand& split) {
   }
   std::vector<std::int64_t> ranks;
   for (const std::int64_t nodes : request.jobs.nodes) ranks.push_back(nodes * request.jobs.ranks_per_node);
-  const bool srun = request.launcher.kind == slurm::JobLauncher::Kind::srun;
+  const bool srun = request.launcher.kind == launch::JobLauncher::Kind::srun;
   own.insert(own.end(), {fmt::format("--ranks={}", fmt::join(ranks, ",")),
                          srun ? "--launcher=srun" : "--launcher=mpirun"});
   if (split.script.empty()) own.push_back("--config=" + job_words["config"].as<std::string>());
@@ -247,7 +247,7 @@ void place_on_nodes(const ScaleRequest& request, scaling::Rounds& rounds) {
   starter.fills_nodes = true;
   starter.ranks_per_node = request.jobs.ranks_per_node;
   rounds.local_only = false;
-  const bool srun = request.launcher.kind == slurm::JobLauncher::Kind::srun;
+  const bool srun = request.launcher.kind == launch::JobLauncher::Kind::srun;
   if (!srun || request.launcher.mpi_is_set) starter.launcher = request.launcher;
   if (!srun) starter.cores_per_rank = std::max(1, slurm_count("SLURM_CPUS_PER_TASK"));
   if (words.count("container") > 0) {

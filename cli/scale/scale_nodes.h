@@ -15,7 +15,7 @@ struct ScaleRequest {
   std::vector<std::string> script = {};  ///< the command after `--`; empty: the study has a config
   // The other fields are set only with --nodes.
   scaling::StudyJobs jobs = {};
-  slurm::JobLauncher launcher = {};
+  launch::JobLauncher launcher = {};
   bool as_jobs = false;  ///< false: the study runs in the current allocation
 };
 

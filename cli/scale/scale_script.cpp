@@ -15,9 +15,9 @@
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 #include "core/random.h"
+#include "launch/script/loop_settings.h"
+#include "launch/script/script_command.h"
 #include "tools/scaling/launch/script_launch.h"
-#include "tools/script/loop_settings.h"
-#include "tools/script/script_command.h"
 
 namespace lockstep::cli {
 
@@ -91,8 +91,8 @@ scaling::Wanted script_points(const cxxopts::ParseResult& words, const ScriptSet
   if (wanted.modes.back() == scaling::Mode::weak && wanted.batch % smallest != 0)
     throw Error(Fault::config, fmt::format("batch.global is not a multiple of {} ranks", smallest),
                 "for weak scaling, set batch.per_rank");
-  const Config config = script::with_loop_settings(script::default_loop_config(), settings.loop);
-  for (const auto& swept : wanted.settings) static_cast<void>(script::with_loop_settings(config, swept));
+  const Config config = launch::with_loop_settings(launch::default_loop_config(), settings.loop);
+  for (const auto& swept : wanted.settings) static_cast<void>(launch::with_loop_settings(config, swept));
   return wanted;
 }
 
@@ -142,7 +142,7 @@ void refuse_foreign_options(const ScaleRequest& request) {
 
 scaling::Study plan_script_study(const ScaleRequest& request) {
   const cxxopts::ParseResult& words = request.words;
-  const script::ScriptCommand command(request.script);
+  const launch::ScriptCommand command(request.script);
   if (!request.as_jobs && words.count("container") == 0) command.require_file();
   const ScriptSettings settings = script_settings_of(words);
   const bool batch_is_known = settings.per_rank + settings.global > 0;

@@ -1,4 +1,4 @@
-// A rank of `-n N`, whose parent is the wrapper of tools/ranks/wrapper.h.
+// A rank of `-n N`, whose parent is the wrapper of launch/ranks/wrapper.h.
 #pragma once
 
 #include <csignal>

@@ -33,7 +33,7 @@ file(CONFIGURE OUTPUT core.map CONTENT "${internal}")
 file(CONFIGURE OUTPUT abi.map CONTENT "${exports}${internal}")
 
 add_library(lockstep_common SHARED "${PROJECT_BINARY_DIR}/empty.cpp")
-set(archives core comm data models slurm trainer tools cli)
+set(archives core comm data models trainer launch slurm tools cli)
 list(TRANSFORM archives REPLACE ".+" "$<TARGET_FILE:lockstep_\\0>")
 list(JOIN archives "," archives)
 target_link_libraries(lockstep_common PRIVATE lockstep::cli)

@@ -5,13 +5,13 @@
 
 #include "core/error.h"
 #include "core/excerpt.h"
-#include "slurm/supervisor/job_files.h"
+#include "launch/relaunch/job_files.h"
 
 namespace lockstep::slurm {
 namespace {
 
 int order_count(const std::string& key, const std::string& text) {
-  const auto number = natural_number(text);
+  const auto number = launch::natural_number(text);
   if (!number || *number > std::numeric_limits<int>::max())
     throw Error(Fault::config, "the job's '" + key + "' is '" + excerpt(text) + "' instead of a count",
                 "submit the script with sbatch, and keep its #SBATCH lines for nodes and tasks per node");
@@ -19,7 +19,7 @@ int order_count(const std::string& key, const std::string& text) {
 }
 
 int probe_seconds(const std::string& text) {
-  const auto seconds = natural_number(text);
+  const auto seconds = launch::natural_number(text);
   if (!seconds || *seconds > 9999 || text.starts_with('0'))
     throw Error(Fault::config,
                 "LOCKSTEP_PROBE_S must be an integer from 1 to 9999 seconds, got '" + excerpt(text) + "'");
@@ -45,7 +45,7 @@ JobOrder parse_job_order(const std::vector<std::string>& arguments) {
           .node_list = text("node_list"),
           .batch_node = text("batch_node"),
           .nodes = count("nodes"),
-          .tasks = static_cast<int>(natural_number(text("tasks")).value_or(0)),
+          .tasks = static_cast<int>(launch::natural_number(text("tasks")).value_or(0)),
           .tasks_per_node = count("tasks_per_node"),
           .node_counts = node_counts,
           .probe_s = probe_seconds(text("probe_s")),

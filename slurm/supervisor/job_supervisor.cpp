@@ -4,12 +4,12 @@
 #include <utility>
 
 #include "core/error.h"
+#include "launch/relaunch/job_files.h"
+#include "launch/relaunch/job_machine.h"
+#include "launch/relaunch/launch_watch.h"
+#include "launch/shell_text.h"
 #include "slurm/bad_nodes.h"
-#include "slurm/shell_text.h"
-#include "slurm/supervisor/job_files.h"
-#include "slurm/supervisor/job_machine.h"
 #include "slurm/supervisor/job_order.h"
-#include "slurm/supervisor/launch_watch.h"
 #include "slurm/supervisor/node_prober.h"
 
 namespace lockstep::slurm {
@@ -25,11 +25,11 @@ std::string job_field(const ShellReply& job, const std::string& key) {
   return "";
 }
 
-JobPolicy policy_of(const JobOrder& order) {
-  JobPolicy policy{.node_counts = order.node_counts,
-                   .check_first = !order.check.empty(),
-                   .is_script = !order.checkpoints.empty(),
-                   .no_progress_hint = "check the log above"};
+launch::JobPolicy policy_of(const JobOrder& order) {
+  launch::JobPolicy policy{.node_counts = order.node_counts,
+                           .check_first = !order.check.empty(),
+                           .is_script = !order.checkpoints.empty(),
+                           .no_progress_hint = "check the log above"};
   if (policy.is_script)
     policy.no_progress_hint +=
         ", and that the script saves in " + order.checkpoints +
@@ -47,96 +47,97 @@ class JobSupervisor {
         files_(order.run, order.checkpoints),
         prober_(shell, order.probe_s),
         machine_(policy_of(order), expand(order.node_list),
-                 order.restart > 0 ? files_.read_count() : LaunchCount()) {}
+                 order.restart > 0 ? files_.read_count() : launch::LaunchCount()) {}
 
   /// Returns the exit code of the job.
   int run() {
     check_name();
     log_launch("job " + order_.id + " on " + order_.node_list + ", restart " +
                std::to_string(order_.restart));
-    LaunchCount stored;
-    for (Event event;;) {
+    launch::LaunchCount stored;
+    for (launch::Event event;;) {
       event.run = files_.state();
       event.stop_requested = shell_.warned() || shell_.terminated();
       event.node_of_host = prober_.node_of_host();
-      const Action action = machine_.next(std::exchange(event, {}));
+      const launch::Action action = machine_.next(std::exchange(event, {}));
       if (std::exchange(stored, machine_.count()) != machine_.count()) files_.write_count(stored);
       for (const std::string& line : action.log) shell_.log(line);
       for (const std::string& node : action.gpu_faults) record_gpu_fault(node);
       switch (action.kind) {
-        case Action::Kind::check:
+        case launch::Action::Kind::check:
           event.launch = check(action.nodes);
           break;
-        case Action::Kind::train:
+        case launch::Action::Kind::train:
           event.launch = launch(action.nodes, order_.train);
           break;
-        case Action::Kind::list_nodes:
+        case launch::Action::Kind::list_nodes:
           event.nodes = remaining_nodes();
           break;
-        case Action::Kind::probe:
+        case launch::Action::Kind::probe:
           event.nodes = prober_.short_probe(action.nodes);
           break;
-        case Action::Kind::long_probe:
+        case launch::Action::Kind::long_probe:
           event.nodes = prober_.long_probe(action.nodes);
           break;
-        case Action::Kind::find_lost:
+        case launch::Action::Kind::find_lost:
           event.nodes = prober_.find_lost(action.nodes);
           break;
-        case Action::Kind::requeue:
+        case launch::Action::Kind::requeue:
           requeue(action.nodes);
           return action.code;
-        case Action::Kind::exit:
+        case launch::Action::Kind::exit:
           return action.code;
       }
     }
   }
 
  private:
-  LaunchResult check(const Nodes& nodes) {
+  launch::LaunchResult check(const launch::Nodes& nodes) {
     std::vector<std::string> arguments = order_.check;
     for (const std::string& option : files_.prepare_check()) arguments.push_back(option);
-    LaunchResult result = launch(nodes, arguments);
+    launch::LaunchResult result = launch(nodes, arguments);
     files_.read_verdict(result);
     return result;
   }
 
   /// Runs `lockstep ARGUMENT...` on `nodes`.
-  LaunchResult launch(const Nodes& nodes, const std::vector<std::string>& arguments) {
+  launch::LaunchResult launch(const launch::Nodes& nodes, const std::vector<std::string>& arguments) {
     const int relaunch = machine_.relaunches();
     if (std::exchange(prepared_relaunch_, relaunch) != relaunch) prepare(nodes, relaunch);
-    const LaunchFiles files(order_.run, order_.id,
-                            std::to_string(order_.restart) + "-" + std::to_string(relaunch));
+    const launch::LaunchFiles files(order_.run, order_.id,
+                                    std::to_string(order_.restart) + "-" + std::to_string(relaunch));
     std::vector<std::string> command = order_.program;
     command.insert(command.end(), arguments.begin(), arguments.end());
     std::vector<std::string> request{std::to_string(relaunch), std::to_string(ranks_on(nodes)),
-                                     is_rigid() ? "0" : std::to_string(nodes.size()), comma_separated(nodes)};
+                                     is_rigid() ? "0" : std::to_string(nodes.size()),
+                                     launch::comma_separated(nodes)};
     for (const std::string& argument : wrap_(files.exit_file(), command)) request.push_back(argument);
     shell_.call("launch", request);
-    const Nodes lost = watch(files, nodes);
-    LaunchResult result = files.result(shell_.call("reap").code);
+    const launch::Nodes lost = watch(files, nodes);
+    launch::LaunchResult result = files.result(shell_.call("reap").code);
     result.lost = lost;
     return result;
   }
 
-  void prepare(const Nodes& nodes, int relaunch) {
+  void prepare(const launch::Nodes& nodes, int relaunch) {
     if (relaunch > 0) {
       files_.remove_rescue_tokens();
-      const ShellReply ranges = shell_.scontrol({"show", "hostlist", comma_separated(nodes)});
-      const std::string list = ranges.lines.empty() ? comma_separated(nodes) : ranges.lines.front();
+      const ShellReply ranges = shell_.scontrol({"show", "hostlist", launch::comma_separated(nodes)});
+      const std::string list = ranges.lines.empty() ? launch::comma_separated(nodes) : ranges.lines.front();
       log_launch("relaunch " + std::to_string(relaunch) + " on " + list);
     }
     if (!is_rigid()) start_sentinel(nodes);
   }
 
   /// Returns when the launcher has exited or must be killed, with the nodes that were lost at startup.
-  Nodes watch(const LaunchFiles& files, const Nodes& nodes) {
-    for (LaunchWatch watch; shell_.launcher_runs();) {
+  launch::Nodes watch(const launch::LaunchFiles& files, const launch::Nodes& nodes) {
+    for (launch::LaunchWatch watch; shell_.launcher_runs();) {
       shell_.sleep(1);
       pass_on_stop(files);
-      const LaunchWatch::Advice advice = watch.tick(files.signs());
-      if (advice == LaunchWatch::Advice::kill) break;
-      if (advice == LaunchWatch::Advice::wait || nodes.size() == 1) continue;
-      const Nodes lost = prober_.find_lost(nodes);
+      const launch::LaunchWatch::Advice advice = watch.tick(files.signs());
+      if (advice == launch::LaunchWatch::Advice::kill) break;
+      if (advice == launch::LaunchWatch::Advice::wait || nodes.size() == 1) continue;
+      const launch::Nodes lost = prober_.find_lost(nodes);
       if (!lost.empty() && files.signs().status.empty()) return lost;
     }
     return {};
@@ -144,25 +145,25 @@ class JobSupervisor {
 
   /// A launcher would kill the ranks on SIGTERM. SIGUSR1 also travels as a signal, in case the file system is
   /// full or slow.
-  void pass_on_stop(const LaunchFiles& files) {
+  void pass_on_stop(const launch::LaunchFiles& files) {
     files.repeat_stop_request(shell_.terminated() ? "TERM" : shell_.warned() ? "USR1" : "");
     if (shell_.warned() && !std::exchange(has_warned_, true)) shell_.call("warn");
   }
 
   /// Prefers an active node, because those have just responded.
-  void start_sentinel(const Nodes& active) {
-    Nodes candidates = without(active, {order_.batch_node});
+  void start_sentinel(const launch::Nodes& active) {
+    launch::Nodes candidates = launch::without(active, {order_.batch_node});
     if (candidates.empty())
-      candidates = without(without(remaining_nodes(), machine_.lost()), {order_.batch_node});
+      candidates = launch::without(launch::without(remaining_nodes(), machine_.lost()), {order_.batch_node});
     std::vector<std::string> arguments{std::to_string(6 * prober_.short_s())};
     if (!candidates.empty()) arguments.push_back(candidates.back());
     shell_.call("sentinel", arguments);
   }
 
   /// Does nothing if the job was cancelled, or if Slurm is already requeueing it.
-  void requeue(const Nodes& excluded) {
+  void requeue(const launch::Nodes& excluded) {
     const std::string remedy =
-        "to continue it, run: lockstep slurm --run-dir " + shell_quote(order_.run) + " --submit";
+        "to continue it, run: lockstep slurm --run-dir " + launch::shell_quote(order_.run) + " --submit";
     constexpr int kOutage_s = 1800;  // a controller that is down starts no other job on these nodes either
     ShellReply job = show_job();
     if (job.is_unanswered) {
@@ -178,7 +179,7 @@ class JobSupervisor {
       return shell_.log("Slurm did not requeue the job; " + remedy);
     if (!excluded.empty()) {  // the list can be changed only while the job is pending
       const std::string earlier = job_field(job, "ExcNodeList");
-      const std::string list = (earlier.empty() ? "" : earlier + ",") + comma_separated(excluded);
+      const std::string list = (earlier.empty() ? "" : earlier + ",") + launch::comma_separated(excluded);
       shell_.scontrol({"update", "JobId=" + name_, "ExcNodeList=" + list});
     }
     constexpr int kAwaitTermination_s = 60;
@@ -189,7 +190,7 @@ class JobSupervisor {
   /// Whether every launch uses the whole allocation.
   [[nodiscard]] bool is_rigid() const { return order_.node_counts == std::vector{order_.nodes}; }
 
-  [[nodiscard]] int ranks_on(const Nodes& nodes) const {
+  [[nodiscard]] int ranks_on(const launch::Nodes& nodes) const {
     const int count = static_cast<int>(nodes.size());
     const int most = count * order_.tasks_per_node;
     // With a node range Slurm does not set SLURM_NTASKS, so it may be that of the job that submitted this
@@ -199,11 +200,11 @@ class JobSupervisor {
   }
 
   /// Slurm removes nodes that are down.
-  Nodes remaining_nodes() {
+  launch::Nodes remaining_nodes() {
     const std::string list = job_field(show_job(), "NodeList");
     return expand(list.empty() ? order_.node_list : list);
   }
-  Nodes expand(const std::string& node_list) {
+  launch::Nodes expand(const std::string& node_list) {
     return shell_.scontrol({"show", "hostnames", node_list}).lines;
   }
   ShellReply show_job() { return shell_.scontrol({"show", "job", name_}); }
@@ -235,9 +236,9 @@ class JobSupervisor {
   const JobOrder& order_;
   BatchShell& shell_;
   const WrapCommand& wrap_;
-  JobFiles files_;
+  launch::JobFiles files_;
   NodeProber prober_;
-  JobMachine machine_;
+  launch::JobMachine machine_;
   std::string name_ = order_.name;  ///< for scontrol
   int prepared_relaunch_ = -1;      ///< a check and the training after it share the preparation
   bool has_warned_ = false;
@@ -250,7 +251,7 @@ void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell,
   try {
     const JobOrder order = parse_job_order(arguments);
     const int code = JobSupervisor(order, shell, wrap).run();
-    if (code != 0 && code != kExitStopped)  // ranks that end in order print it themselves
+    if (code != 0 && code != launch::kExitStopped)  // ranks that end in order print it themselves
       for (const std::string& line : describe_usage(order.run, order.id)) shell.log(line);
     shell.exit(code);
   } catch (const Error& error) {

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # layering.sh ROOT: checks the sources against the table of directories in docs/architecture.md.
 # - Every source directory is in the table and has at most about 40 files.
-# - A file includes only from its own row or from earlier ones, and comm, data, models and slurm never from each other.
+# - A file includes only from its own row or from earlier ones, and comm, data and models never from each other.
 # - A file is in the namespace of its directory, such as lockstep::comm or, for tools/bench/, lockstep::bench. No header has a using-directive.
 # - The generic trainer reaches no graph or HDF5 header, not even indirectly.
 # - Only the backend registries have preprocessor switches for GPUs.
 set -euo pipefail
 cd "$1"
 
-find core comm data models slurm trainer tools cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
+find core comm data models trainer launch slurm tools cli api include tests -name '*.h' -o -name '*.cpp' -o -name '*.cu' -o -name '*.cuh' | LC_ALL=C sort |
   awk -v most_files=42 '
   function fail(text) { print text; failed = 1 }
   function directory(path) { sub(/[^\/]*$/, "", path); return path }
@@ -52,7 +52,7 @@ find core comm data models slurm trainer tools cli api include tests -name '*.h'
       if (size[name] > most_files) fail(name " has " size[name] " files: split it")
       if (name !~ /^tests/ && !(name in row)) fail(name " is missing from docs/architecture.md")
     }
-    independent = "^(comm|data|models|slurm)/"
+    independent = "^(comm|data|models)/"
     for (n = 1; n <= NR; ++n) {
       file = files[n]
       generic = file ~ /^trainer\/(optim|step|sync|metric|report|setup|run)\/|^tests\/trainer\/custom\/module_test/

@@ -4,7 +4,7 @@ set -euo pipefail
 check=$(realpath "$1")
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
-cp -r "$(dirname "$check")"/../../{core,comm,data,models,slurm,trainer,tools,cli,api,include,tests,docs} "$tree"
+cp -r "$(dirname "$check")"/../../{core,comm,data,models,trainer,launch,slurm,tools,cli,api,include,tests,docs} "$tree"
 cd "$tree"
 "$check" .
 
@@ -23,6 +23,8 @@ rejects 'may not include' '#include "models/graph/graph.h"' data/wrong.h
 rejects 'may not include' '#include "data/source.h"' models/wrong.h
 rejects 'may not include' '#include "data/loader/loader.h"' data/hdf5/wrong.h
 rejects 'may not include' '#include "tools/report/chart.h"' trainer/builtin/wrong.h
+rejects 'may not include' '#include "slurm/job.h"' launch/ranks/wrong.h
+rejects 'may not include' '#include "tools/report/chart.h"' slurm/submission/wrong.h
 rejects 'depends on a graph' '#include "models/graph/executor.h"' trainer/step/wrong.h
 rejects 'builtin/data_sets.h ->' '#include "trainer/builtin/data_sets.h"' tests/trainer/custom/module_test_wrong.h
 rejects 'belongs in namespace lockstep::forecast' 'namespace lockstep::trainer {' tools/forecast/wrong.h

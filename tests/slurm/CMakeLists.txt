@@ -1,7 +1,6 @@
 lockstep_test(
   slurm
-  SOURCES allocation_test.cpp bad_nodes_test.cpp container_test.cpp job_laws_test.cpp job_machine_test.cpp job_test.cpp launch_watch_test.cpp
-          launcher_test.cpp shell_text_test.cpp
+  SOURCES allocation_test.cpp bad_nodes_test.cpp job_test.cpp times_test.cpp
   UNSANITIZED pytorch_script_test.cpp relaunch_test.cpp resources_test.cpp script_test.cpp templates_test.cpp wrapper_test.cpp
   LINKS lockstep::slurm)
 if(NOT LOCKSTEP_SANITIZE)

@@ -6,8 +6,8 @@
 #include <random>
 
 #include "core/error.h"
+#include "launch/shell_text.h"
 #include "slurm/sbatch_options.h"
-#include "slurm/shell_text.h"
 
 namespace lockstep::slurm::allocation_test {
 namespace {
@@ -81,7 +81,7 @@ TEST(SbatchOptions, random_values_survive_quoting_and_random_lines_give_valid_co
   for (int trial = 0; trial < 1000; ++trial) {
     std::string text;
     for (auto left = random() % 9; left > 0; --left) text += pieces[random() % std::size(pieces)];
-    EXPECT_EQ(sbatch_value(single_options({"--comment=" + sbatch_quote(text)}), "comment"), text);
+    EXPECT_EQ(sbatch_value(single_options({"--comment=" + launch::sbatch_quote(text)}), "comment"), text);
     const Job job = two_nodes_with(text);
     EXPECT_EQ(single_options(job.options), job.options) << text;
     EXPECT_GE(default_ranks_per_node(job), 1) << text;

@@ -9,10 +9,10 @@
 #include <string>
 
 #include "core/system/command_output.h"
+#include "launch/shell_text.h"
 #include "slurm/job.h"
-#include "slurm/shell_text.h"
-#include "tests/slurm/read_file.h"
 #include "tests/support/paths.h"
+#include "tests/support/read_file.h"
 #include "tests/support/scratch_directory.h"
 #include "tests/support/slow_machine.h"
 
@@ -71,7 +71,7 @@ esac)sh");
                              ":$PATH SLURMD_NODENAME=n1 XDG_STATE_HOME=.. LOCKSTEP_PROBE_S=30 SLURM_JOB_ID=7 "
                              "SLURM_JOB_NODELIST=n1 "
                              "SLURM_NTASKS_PER_NODE=1 SLURM_JOB_NUM_NODES=" +
-                             std::to_string(nodes) + " MEANWHILE=" + shell_quote(meanwhile) + " " +
+                             std::to_string(nodes) + " MEANWHILE=" + launch::shell_quote(meanwhile) + " " +
                              variables + " bash -u ../job.sh >../log 2>&1";
     return command_output({"bash", "-c", line}, kHung_s).value().exit_code;
   }

@@ -31,7 +31,7 @@ TEST_F(BatchScript, names_reach_the_program_as_they_are) {
 
 TEST_F(BatchScript, mpirun_is_told_how_many_ranks_the_job_has) {
   Job job = kPlain;
-  job.launcher.kind = JobLauncher::Kind::open_mpi;
+  job.launcher.kind = launch::JobLauncher::Kind::open_mpi;
   const std::string places = "CODE=2 SLURM_CPUS_PER_TASK=8 SLURM_JOB_NUM_NODES=3 SLURM_NTASKS_PER_NODE=4 ";
   EXPECT_EQ(run(job, places), 2) << read_all(place("log"));
   EXPECT_TRUE(read_all(place("line")).starts_with("-n 12 --map-by slot:PE=8 ")) << read_all(place("line"));
@@ -44,7 +44,7 @@ TEST_F(BatchScript, mpirun_is_told_how_many_ranks_the_job_has) {
 TEST_F(BatchScript, ranks_follow_the_nodes_that_the_job_got_whatever_another_job_left_behind) {
   for (const bool mpirun : {false, true}) {
     Job job = kPlain;
-    if (mpirun) job.launcher.kind = JobLauncher::Kind::open_mpi;
+    if (mpirun) job.launcher.kind = launch::JobLauncher::Kind::open_mpi;
     for (const char* inherited : {"1", "3", "9"}) {
       const std::string places = "CODE=2 SLURM_JOB_NUM_NODES=4 SLURM_NTASKS_PER_NODE=2 SLURM_NTASKS=";
       EXPECT_EQ(run(job, places + inherited), 2) << read_all(place("log"));
@@ -143,14 +143,15 @@ TEST_F(BatchScript, container_paths_expand_variables_but_not_commands) {
 }
 
 TEST_F(BatchScript, each_mpirun_gets_its_own_options) {
-  Job job{.name = "q", .nodes = 2, .spare_nodes = 1, .launcher = {.kind = JobLauncher::Kind::open_mpi}};
+  Job job{
+      .name = "q", .nodes = 2, .spare_nodes = 1, .launcher = {.kind = launch::JobLauncher::Kind::open_mpi}};
   EXPECT_EQ(run(job, "CODE=3", "echo $OMPI_MCA_orte_launch_agent"), 3);
   EXPECT_TRUE(has("line", "--enable-recovery --host n1:1,n2:1 "));
   EXPECT_TRUE(has("log", "orted"));
   EXPECT_EQ(run(job, "CODE=3 VERSION=5.0.1", "echo $PRTE_MCA_prte_launch_agent"), 3);
   EXPECT_TRUE(has("line", "--runtime-options recoverable,error-nonzero-status=false"));
   EXPECT_TRUE(has("log", "prted"));
-  job.launcher.kind = JobLauncher::Kind::hydra;
+  job.launcher.kind = launch::JobLauncher::Kind::hydra;
   EXPECT_EQ(run(job, "CODE=3"), 3);
   EXPECT_TRUE(has("line", "-n 2 -disable-auto-cleanup -hosts n1,n2 -ppn 1 "));
 }

@@ -13,7 +13,7 @@ class Templates : public BatchScript {
  protected:
   Templates() {
     std::ofstream(place("srun.sh")) << template_runtime({});
-    std::ofstream(place("mpirun.sh")) << template_runtime({.kind = JobLauncher::Kind::open_mpi});
+    std::ofstream(place("mpirun.sh")) << template_runtime({.kind = launch::JobLauncher::Kind::open_mpi});
     std::ofstream(place("work/recipe.yaml")) << "model: mlp\n";
     std::filesystem::rename(place("bin/lockstep"), place("bin/real-lockstep"));
     tool("lockstep", R"([ "$1 $2" = "slurm --print-runtime" ] || exec real-lockstep "$@"; cat "../$3.sh")");

@@ -1,4 +1,4 @@
-"""`lockstep run` with torchrun's options. tests/tools/ranks/one_program.py tests -n itself."""
+"""`lockstep run` with torchrun's options. tests/launch/one_program.py tests -n itself."""
 
 import json
 

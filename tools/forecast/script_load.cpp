@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <ranges>
 
-#include "tools/script/loop_settings.h"
+#include "launch/script/loop_settings.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/setup/compression.h"
 
@@ -30,7 +30,7 @@ Config script_config(const scaling::Study& study, const std::vector<std::string>
   std::erase_if(own, [](const std::string& setting) {
     return setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank=");
   });
-  static_cast<void>(script::with_loop_settings(script::default_loop_config(), own));
+  static_cast<void>(launch::with_loop_settings(launch::default_loop_config(), own));
 
   std::vector<std::string> settings{"device=cpu", "exchange.bucket_mib=25", "exchange.first_bucket_mib=1"};
   if (point_with_model(study).algorithm != "lockstep") settings.emplace_back("allreduce.name=ring");

@@ -16,7 +16,7 @@ class Options:
     name: str  # of the script
     run_directory: str  # empty: a new one
     settings: dict[str, str]  # of --set
-    compression: dict[str, Any]  # compress.* with the defaults; see tools/script/loop_settings.h
+    compression: dict[str, Any]  # compress.* with the defaults; see launch/script/loop_settings.h
     deadline_s: float
     memory_gib: float
     memory_stop: bool

@@ -14,12 +14,12 @@
 
 #include "core/system/output.h"
 #include "core/system/slurm_queue.h"
+#include "launch/shell_text.h"
 #include "slurm/allocation.h"
 #include "slurm/sbatch_options.h"
-#include "slurm/shell_text.h"
 #include "slurm/site.h"
-#include "tools/jobs/submission.h"
-#include "tools/jobs/times.h"
+#include "slurm/submission/submission.h"
+#include "slurm/submission/times.h"
 #include "tools/scaling/launch/folder.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/study_report.h"
@@ -100,8 +100,8 @@ std::map<fs::path, QueuedJob> queued_jobs(const std::string& folder) {
 
 /// Checks the job like `lockstep slurm`, once for each of its points.
 slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study& study, int nodes,
-                     jobs::JobFindings& findings) {
-  jobs::SlurmRequest slurm = request.request_for(nodes);
+                     slurm::JobFindings& findings) {
+  slurm::SlurmRequest slurm = request.request_for(nodes);
   const Config recipe = slurm.runs.front().config;
   slurm.runs.clear();
   for (const std::size_t at : wanted_points(study))
@@ -110,7 +110,7 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
           {study.script ? recipe.with(point.settings)
                         : recipe.with(timing_settings(recipe, rounds.steps)).with(training_settings(point)),
            ""});
-  const jobs::JobFindings found = check_job(slurm);
+  const slurm::JobFindings found = check_job(slurm);
   for (const std::string& warning : found.warnings)
     if (std::ranges::count(findings.warnings, warning) == 0) findings.warnings.push_back(warning);
   if (findings.failures.empty()) findings.failures = found.failures;
@@ -119,7 +119,7 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
   job.run_directory = rounds.folder;
   if (slurm::effective_value(job, "time").empty()) job.time = kDefaultStudyTime;
   if (job.lead_s == 0)
-    job.lead_s = jobs::lead_time_s(0, jobs::time_limit_s(slurm::effective_value(job, "time")));
+    job.lead_s = slurm::lead_time_s(0, slurm::time_limit_s(slurm::effective_value(job, "time")));
   const std::string after = slurm::sbatch_value(job.options, "dependency").value_or("singleton");
   if (after.find('?') != std::string::npos)
     throw Error(Fault::config,
@@ -129,9 +129,9 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
     throw Error(Fault::config, "the jobs of a study must run on one cluster",
                 "name only one with --clusters");
   const std::string logs = std::regex_replace(rounds.folder, std::regex("%"), "%%") + "/jobs/%j.out";
-  job.options.insert(job.options.begin(), "--output=" + slurm::sbatch_quote(logs));
+  job.options.insert(job.options.begin(), "--output=" + launch::sbatch_quote(logs));
   job.options.push_back("--dependency=" +
-                        slurm::sbatch_quote(after == "singleton" ? after : after + ",singleton"));
+                        launch::sbatch_quote(after == "singleton" ? after : after + ",singleton"));
   job.study = request.arguments;
   job.study.insert(job.study.end(), {"--output=" + rounds.folder, "--study-name=" + study.recipe,
                                      fmt::format("--ranks-per-node={}", request.ranks_per_node),
@@ -142,7 +142,7 @@ slurm::Job study_job(const StudyJobs& request, const Rounds& rounds, const Study
 std::vector<StudyJob> plan_jobs(const StudyJobs& request, Rounds rounds, const Study& study,
                                 const std::map<fs::path, QueuedJob>& queued) {
   std::vector<StudyJob> jobs;
-  jobs::JobFindings findings;
+  slurm::JobFindings findings;
   for (const int nodes : request.nodes) {
     rounds.only_ranks = nodes * request.ranks_per_node;
     const fs::path record = job_record(rounds.folder, rounds.only_ranks);
@@ -156,7 +156,7 @@ std::vector<StudyJob> plan_jobs(const StudyJobs& request, Rounds rounds, const S
   if (first == jobs.end()) return jobs;
   // Only the user's own dependency may excuse a missing file.
   report_findings(findings, request.request_for(first->nodes).job, request.submit && !request.force);
-  jobs::leave_out_bad_nodes(first->job);
+  slurm::leave_out_bad_nodes(first->job);
   for (StudyJob& each : jobs) each.job.exclude = first->job.exclude;
   return jobs;
 }
@@ -170,7 +170,7 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const Study& study) {
   int trainings = 0;
   for (const StudyJob& each : jobs) {
     const std::string time = each.needed ? slurm::effective_value(each.job, "time") : "-";
-    const std::optional<long> limit_s = each.needed ? jobs::time_limit_s(time) : 0;
+    const std::optional<long> limit_s = each.needed ? slurm::time_limit_s(time) : 0;
     const double hours = limit_s ? each.nodes * static_cast<double>(*limit_s) / 3600 : kUnknown;
     table.rows.push_back({std::to_string(each.nodes), std::to_string(each.ranks),
                           std::to_string(each.launches), std::to_string(each.trainings),
@@ -206,7 +206,8 @@ int submit_one(StudyJob& each, const std::string& folder, bool parsable) {
   each.queued = {slurm::submit(slurm::batch_script(job), slurm::sbatch_arguments(job)), cluster_of(job)};
   if (const std::error_code failure =
           replace_file_durably(job_record(folder, each.ranks), each.queued.id + "\n" + each.queued.cluster))
-    jobs::print_warning("cannot record job " + each.queued.id + " in '" + folder + "': " + failure.message());
+    slurm::print_warning("cannot record job " + each.queued.id + " in '" + folder +
+                         "': " + failure.message());
   if (parsable)
     std::printf("%s\n", each.queued.id.c_str());
   else
@@ -242,8 +243,8 @@ void write_job_scripts(const std::vector<StudyJob>& jobs, const std::string& dir
   fs::create_directories(directory, reported_below);
   for (const StudyJob& each : jobs)
     if (each.needed)
-      jobs::write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes),
-                         slurm::batch_script(each.job));
+      slurm::write_script(fmt::format("{}/nodes-{}.sbatch", directory, each.nodes),
+                          slurm::batch_script(each.job));
 }
 
 }  // namespace

@@ -10,7 +10,7 @@
 #include <string>
 #include <vector>
 
-#include "tools/jobs/checks.h"
+#include "slurm/submission/checks.h"
 #include "tools/scaling/launch/rounds.h"
 
 namespace lockstep::scaling {
@@ -18,9 +18,9 @@ namespace lockstep::scaling {
 struct StudyJobs {
   std::vector<int> nodes;  ///< ascending
   int ranks_per_node = 0;
-  std::function<jobs::SlurmRequest(int nodes)> request_for;  ///< what `lockstep slurm` would submit
-  std::vector<std::string> sbatch;                           ///< the sbatch options on the command line
-  std::vector<std::string> arguments;                        ///< of `lockstep scale`, which each job repeats
+  std::function<slurm::SlurmRequest(int nodes)> request_for;  ///< what `lockstep slurm` would submit
+  std::vector<std::string> sbatch;                            ///< the sbatch options on the command line
+  std::vector<std::string> arguments;                         ///< of `lockstep scale`, which each job repeats
   bool submit = false, dry_run = false, force = false;
   std::string script_directory;  ///< not empty: the scripts are written there
 };

@@ -15,7 +15,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "core/system/subprocess.h"
-#include "tools/ranks/launch_command.h"
+#include "launch/ranks/launch_command.h"
 #include "tools/scaling/study.h"
 #include "trainer/report/run_files.h"
 
@@ -58,8 +58,8 @@ int await(Subprocess& child, const trainer::SignalWatch& signals, bool checkpoin
   return child.wait();
 }
 
-slurm::RankLayout study_layout(const RankLauncher& launcher, int ranks) {
-  slurm::RankLayout layout;
+launch::RankLayout study_layout(const RankLauncher& launcher, int ranks) {
+  launch::RankLayout layout;
   if (launcher.cores_per_rank > 0) layout.cpus_per_rank = std::to_string(launcher.cores_per_rank);
   if (launcher.ranks_per_node <= 0) return layout;
   const int each = std::min(ranks, launcher.ranks_per_node);
@@ -97,13 +97,13 @@ Error launch_error(int code, const trainer::RunOutcome& outcome, int ranks, cons
 std::vector<std::string> command_line(const RankLauncher& launcher, int ranks,
                                       const std::vector<std::string>& arguments,
                                       const std::string& error_file) {
-  ranks::LaunchCommand launch =
-      ranks::launch_command(launcher.launcher, ranks, study_layout(launcher, ranks));
+  launch::LaunchCommand launch =
+      launch::launch_command(launcher.launcher, ranks, study_layout(launcher, ranks));
   std::vector<std::string>& words = launch.words;
-  if (!ranks::is_installed(words.front()))
+  if (!launch::is_installed(words.front()))
     throw Error(Fault::config, "cannot run '" + excerpt(words.front()) + "': " + std::strerror(ENOENT),
                 "install it or load its module; --launcher takes mpirun or srun");
-  if (!launch.is_srun && !launcher.fills_nodes && launcher.options.empty()) ranks::share_cores(launch);
+  if (!launch.is_srun && !launcher.fills_nodes && launcher.options.empty()) launch::share_cores(launch);
   words.insert(words.end(), launcher.options.begin(), launcher.options.end());
   if (launcher.checkpoints && !launch.is_srun && std::getenv("SLURM_JOB_ID") != nullptr)
     words.insert(words.begin(), {"sh", "-c", kShieldLauncher, "sh"});
@@ -112,7 +112,7 @@ std::vector<std::string> command_line(const RankLauncher& launcher, int ranks,
   std::vector<std::string> program{"sh", "-c", R"(exec "$@")", "sh"};
   for (const auto& part : {launcher.prefix, launcher.command, arguments})
     program.insert(program.end(), part.begin(), part.end());
-  return ranks::command_line(launch, program);
+  return launch::command_line(launch, program);
 }
 
 }  // namespace

@@ -5,14 +5,14 @@
 #include <string>
 #include <vector>
 
-#include "slurm/launcher.h"
+#include "launch/launcher.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::scaling {
 
 /// How the launches of a study start their ranks.
 struct RankLauncher {
-  slurm::JobLauncher launcher;
+  launch::JobLauncher launcher;
   std::vector<std::string> options = {};  ///< the user's, which follow Lockstep's own
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;

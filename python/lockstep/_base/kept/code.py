@@ -184,7 +184,7 @@ def submitted_entry(key: str) -> dict[str, Any] | None:
 
 
 def pack(models: list[Submission]) -> dict[str, Any]:
-    """The reply for submitted_code() in tools/jobs/submission.cpp."""
+    """The reply for submitted_code() in slurm/submission/submission.cpp."""
     limit_bytes = LIMIT_BYTES
     while True:
         snapshots = [each.snapshot.limited(limit_bytes) for each in models]

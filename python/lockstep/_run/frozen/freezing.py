@@ -1,5 +1,5 @@
-"""Freezes a script's project for tools/jobs/frozen_code.cpp. It does not import PyTorch, which a
-login node may lack."""
+"""Freezes a script's project for slurm/submission/frozen_code.cpp. It does not import PyTorch,
+which a login node may lack."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from .disks import lookup_latency_s, mount_of
 from .early import Early
 
 LAUNCH, IMPORTS, DATA, FIRST_STEP = "launch", "imports", "data", "first_step"
-LAUNCH_TIME = "LOCKSTEP_LAUNCH_TIME"  # set by tools/ranks/supervisor.cpp and slurm/script/job.sh
+LAUNCH_TIME = "LOCKSTEP_LAUNCH_TIME"  # set by launch/ranks/supervisor.cpp and slurm/script/job.sh
 LOADER_FILES = lines.TORCH_FILES + "utils/data/"
 PASS_FUNCTIONS = {
     (lines.MODULE_FILE, torch.nn.Module.__call__.__code__.co_name),

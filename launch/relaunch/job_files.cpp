@@ -1,0 +1,214 @@
+#include "launch/relaunch/job_files.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <charconv>
+#include <fstream>
+#include <nlohmann/json.hpp>
+#include <sstream>
+#include <utility>
+
+#include "core/error.h"
+#include "core/system/input_file.h"
+
+namespace lockstep::launch {
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Without the line breaks at its end.
+std::string file_text(const fs::path& file) {
+  std::ostringstream content;
+  content << open_if_regular(file).rdbuf();
+  std::string text = content.str();
+  text.erase(text.find_last_not_of('\n') + 1);
+  return text;
+}
+
+std::vector<std::pair<std::string, std::string>> key_value_pairs(const fs::path& file) {
+  std::vector<std::pair<std::string, std::string>> pairs;
+  std::istringstream lines(file_text(file));
+  for (std::string line; std::getline(lines, line);) {
+    const std::size_t equals = line.find('=');
+    if (equals != std::string::npos) pairs.emplace_back(line.substr(0, equals), line.substr(equals + 1));
+  }
+  return pairs;
+}
+
+/// Changes whenever the file is replaced or written.
+std::string file_version(const fs::path& file) {
+  const int descriptor = ::open(file.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+  if (descriptor < 0) return "";
+  struct stat status = {};
+  ::fstat(descriptor, &status);
+  ::close(descriptor);
+  std::ostringstream version;
+  version << status.st_ino << ' ' << status.st_mtim.tv_sec << ' ' << status.st_mtim.tv_nsec;
+  return version.str();
+}
+
+std::vector<fs::path> entries_named(const fs::path& directory, const std::string& prefix) {
+  std::vector<fs::path> found;
+  std::error_code failure;
+  for (fs::directory_iterator entry(directory, failure), end; entry != end; entry.increment(failure))
+    if (entry->path().filename().string().starts_with(prefix)) found.push_back(entry->path());
+  return found;
+}
+
+void remove_files(const std::vector<fs::path>& files) {
+  std::error_code ignored;
+  for (const fs::path& file : files) fs::remove(file, ignored);
+}
+
+/// The progress of `lockstep train` is the step of its latest checkpoint, plus one because step 0 counts.
+RunState trainer_state(const fs::path& checkpoints) {
+  const std::string prefix = "step-";
+  std::vector<fs::path> candidates = entries_named(checkpoints, prefix);
+  std::error_code no_link;
+  const fs::path latest = fs::read_symlink(checkpoints / "latest", no_link);
+  if (latest.filename().string().starts_with(prefix)) candidates = {latest};
+  RunState state;
+  for (const fs::path& candidate : candidates) {
+    const std::string name = candidate.filename();
+    const auto step = natural_number(name.substr(prefix.size()));
+    if (step && *step >= state.progress) state = {.progress = *step + 1, .latest = name};
+  }
+  return state;
+}
+
+/// Relative to `directory` if it is below it.
+std::string short_path(const fs::path& path, const fs::path& directory) {
+  std::error_code unknown;
+  const fs::path relative = fs::relative(path.parent_path(), directory, unknown);
+  if (relative.empty() || *relative.begin() == "..") return path;
+  return (relative / path.filename()).lexically_normal();
+}
+
+/// The ranks of `lockstep run` find a script's checkpoints, and record them.
+RunState script_state(const fs::path& run, const std::string& checkpoints) {
+  const auto saves = nlohmann::json::parse(file_text(run / ".saves.json"), nullptr, false);
+  RunState state;
+  if (saves.contains("progress") && saves["progress"].is_number_integer())
+    state.progress = saves["progress"].get<std::int64_t>();
+  if (saves.contains("latest") && saves["latest"].is_string())
+    state.latest = short_path(saves["latest"].get<std::string>(), checkpoint_directory(checkpoints));
+  return state;
+}
+
+/// `code` applies unless the ranks have recorded one.
+LaunchResult result_from(std::map<std::string, std::string> fields, std::int64_t code) {
+  return {.code = static_cast<int>(natural_number(fields["exit_code"]).value_or(code)),
+          .status = fields["status"],
+          .failed_host = fields["failed_host"],
+          .context_lost = fields["context_lost"] == "true",
+          .script_exit = fields["script_exit"] == "true",
+          .needs_memory = fields["needs_memory"] == "true"};
+}
+
+}  // namespace
+
+std::optional<std::int64_t> natural_number(std::string_view text) {
+  std::int64_t number = 0;
+  const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number);
+  if (error != std::errc() || end != text.data() + text.size() || number < 0) return std::nullopt;
+  return number;
+}
+
+std::string checkpoint_directory(const std::string& pattern) {
+  const std::size_t wildcard = pattern.find_first_of("*?[");
+  if (wildcard == std::string::npos) return pattern;
+  const std::size_t slash = pattern.rfind('/', wildcard);
+  return slash == std::string::npos ? "." : pattern.substr(0, slash + 1);
+}
+
+JobFiles::JobFiles(fs::path run, std::string checkpoints)
+    : run_(std::move(run)), checkpoints_(std::move(checkpoints)) {
+  std::error_code failure;
+  fs::create_directories(run_, failure);
+  if (failure)
+    throw Error(Fault::config, "cannot create '" + run_.string() + "': " + failure.message(),
+                "choose another run directory");
+  remove_files({run_ / ".repeated"});
+}
+
+RunState JobFiles::state() const {
+  const bool repeated = !entries_named(run_, ".repeated").empty();
+  RunState state =
+      checkpoints_.empty() ? trainer_state(run_ / "checkpoints") : script_state(run_, checkpoints_);
+  if (repeated) state.repeated = file_text(run_ / ".repeated");
+  return state;
+}
+
+LaunchCount JobFiles::read_count() const {
+  LaunchCount count;
+  std::istringstream fields(file_text(run_ / ".starts"));
+  return fields >> count.launches >> count.progress ? count : LaunchCount();
+}
+
+/// In place, which may succeed even on a full disk.
+void JobFiles::write_count(const LaunchCount& count) const {
+  std::ofstream(run_ / ".starts") << count.launches << ' ' << count.progress << '\n';
+}
+
+void JobFiles::remove_rescue_tokens() const { remove_files(entries_named(run_, kRescueTokenPrefix)); }
+
+std::vector<std::string> JobFiles::prepare_check() const {
+  const fs::path report = run_ / "doctor.json", verdict = run_ / ".doctor";
+  remove_files({report, verdict});
+  return {"--run-dir", run_, "--json", report, "--verdict", verdict, "--time-limit", "300"};
+}
+
+void JobFiles::read_verdict(LaunchResult& result) const {
+  for (const auto& [key, value] : key_value_pairs(run_ / ".doctor")) {
+    if (key == "fit") result.fit = value == "true";
+    if (key == "exclude") result.unfit_hosts.push_back(value);
+  }
+}
+
+LaunchFiles::LaunchFiles(const fs::path& run, const std::string& job, const std::string& launch)
+    : run_(run),
+      prefix_(".exit-" + job + "-"),
+      exit_file_(fs::absolute(run / (prefix_ + launch)).lexically_normal()),
+      stop_file_(exit_file_ + ".stop"),
+      old_outcome_(file_version(run / ".outcome")) {
+  std::ofstream(stop_file_).flush();  // NFS would cache that it does not exist
+}
+
+LaunchFiles::~LaunchFiles() { remove_files(entries_named(run_, prefix_)); }
+
+std::map<std::string, std::string> LaunchFiles::outcome() const {
+  if (file_version(run_ / ".outcome") == old_outcome_) return {};
+  const auto pairs = key_value_pairs(run_ / ".outcome");
+  return {pairs.begin(), pairs.end()};
+}
+
+LaunchSigns LaunchFiles::signs() const {
+  const bool may_save = !entries_named(run_, kRescueTokenPrefix).empty();
+  return {.status = outcome()["status"],
+          .rank_has_ended = !file_version(exit_file_).empty(),
+          .may_save = may_save};
+}
+
+void LaunchFiles::repeat_stop_request(const std::string& signal) const {
+  if (!file_text(stop_file_).empty())
+    ::utimensat(AT_FDCWD, stop_file_.c_str(), nullptr, 0);
+  else if (!signal.empty())
+    std::ofstream(stop_file_, std::ios::app) << signal << '\n';
+}
+
+LaunchResult LaunchFiles::result(int launcher_code) const {
+  std::int64_t code = launcher_code;
+  // The launcher may return 0, or the code of a rank that it killed. So may a wrapper, with a code above 128.
+  const auto of_wrapper = natural_number(file_text(exit_file_));
+  if (of_wrapper && (code == 0 || *of_wrapper < 128)) code = *of_wrapper;
+  return result_from(outcome(), code);
+}
+
+LaunchResult recorded_result(const fs::path& run) {
+  const auto pairs = key_value_pairs(run / ".outcome");
+  return result_from({pairs.begin(), pairs.end()}, 0);
+}
+
+}  // namespace lockstep::launch

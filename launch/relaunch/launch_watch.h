@@ -1,0 +1,39 @@
+// Decides when a launch is over. The launcher cannot: it keeps running after a failure so that the other
+// ranks can save, and it may hang on a dead node.
+#pragma once
+
+#include <cstdint>
+#include <string>
+
+namespace lockstep::launch {
+
+/// As in trainer/files/rescue_token.cpp. Files with this prefix exist while a rank may save after a failure.
+inline constexpr const char* kRescueTokenPrefix = ".rescue-";
+inline constexpr int kRescueLimit_s = 900;
+
+/// What the ranks have written to the run directory.
+struct LaunchSigns {
+  std::string status = {};      ///< of outcome.json; empty until the ranks have connected
+  bool rank_has_ended = false;  ///< with an error or a stop
+  bool may_save = false;        ///< a survivor may still save a checkpoint
+};
+
+class LaunchWatch {
+ public:
+  enum class Advice : std::uint8_t {
+    wait,
+    find_lost,  ///< the ranks cannot detect a lost node until they have connected
+    kill,
+  };
+
+  /// Call it once per second while the launcher runs.
+  [[nodiscard]] Advice tick(const LaunchSigns& signs);
+
+ private:
+  int startup_s_ = 0;
+  int next_probe_s_ = 8;
+  int rescue_s_ = 0;
+  int ending_s_ = 0;
+};
+
+}  // namespace lockstep::launch

@@ -1,0 +1,37 @@
+// Lists of node names.
+#pragma once
+
+#include <algorithm>
+#include <set>
+#include <string>
+#include <vector>
+
+namespace lockstep::launch {
+
+using Nodes = std::vector<std::string>;
+
+[[nodiscard]] inline bool has_node(const Nodes& nodes, const std::string& node) {
+  return std::ranges::find(nodes, node) != nodes.end();
+}
+
+/// Keeps the order of `nodes`.
+[[nodiscard]] inline Nodes without(Nodes nodes, const Nodes& omitted) {
+  const std::set<std::string> names(omitted.begin(), omitted.end());
+  std::erase_if(nodes, [&](const std::string& node) { return names.contains(node); });
+  return nodes;
+}
+
+/// Appends those of `added` that are not yet in `nodes`.
+inline void add_nodes(Nodes& nodes, const Nodes& added) {
+  const Nodes fresh = without(added, nodes);
+  nodes.insert(nodes.end(), fresh.begin(), fresh.end());
+}
+
+/// "n1,n2"
+[[nodiscard]] inline std::string comma_separated(const Nodes& nodes) {
+  std::string text;
+  for (const std::string& node : nodes) text += (text.empty() ? "" : ",") + node;
+  return text;
+}
+
+}  // namespace lockstep::launch

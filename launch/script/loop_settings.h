@@ -1,0 +1,24 @@
+// The settings of programs that have their own training loop: scripts under `lockstep run`, and callers of
+// lockstep/collectives.h.
+#pragma once
+
+#include <nlohmann/json_fwd.hpp>
+#include <string>
+#include <vector>
+
+#include "core/config/options.h"
+
+namespace lockstep::launch {
+
+[[nodiscard]] Config default_loop_config();
+
+/// `base` with "key=value" overrides. Throws Fault::config for settings that need Lockstep's trainer.
+[[nodiscard]] Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides);
+/// The same for a script under `lockstep run`, which also accepts run.sinks=tensorboard.
+[[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
+
+/// The compression settings for python/lockstep/_run/distributed/device_exchange.py. "on_device" has those of
+/// each compressor that it can run.
+[[nodiscard]] nlohmann::json compression_plan(const Config& config);
+
+}  // namespace lockstep::launch

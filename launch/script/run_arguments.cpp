@@ -1,0 +1,146 @@
+#include "launch/script/run_arguments.h"
+
+#include <algorithm>
+#include <cstdint>
+#include <string_view>
+
+#include "core/error.h"
+#include "core/excerpt.h"
+
+namespace lockstep::launch {
+
+namespace {
+
+constexpr std::string_view kOwnOptionsWithValue[] = {"-n",           "--ranks",
+                                                     "-s",           "--set",
+                                                     "--run-dir",    "--checkpoints",
+                                                     "--on-restart", "--steps",
+                                                     "--python",     "--cpu-backend",
+                                                     "--start-from", "--measure",
+                                                     "--apptainer",  "--container-command",
+                                                     "--mounts",     "--stage"};
+
+enum class Treatment : std::uint8_t {
+  ranks,
+  binding,
+  module,
+  own,       ///< Lockstep has the same option
+  unneeded,  ///< Lockstep does the same without it
+  one_node,  ///< rejected, unless it has its default value
+  ignored,   ///< with a warning, unless it has its default value
+  rejected,
+};
+
+struct TorchrunOption {
+  std::string_view name;
+  Treatment treatment;
+  bool has_value = true;
+  std::string_view advice = {};
+  std::string_view usual = {};  ///< torchrun's default
+};
+
+constexpr std::string_view kNodesAdvice =
+    "in a Slurm allocation, pass the ranks of all nodes with -n, without srun. To submit a job, use "
+    "`lockstep "
+    "slurm --nodes N -- train.py`. Elsewhere, use `mpirun -H HOSTS lockstep run train.py` on one of the "
+    "hosts";
+constexpr std::string_view kLogsAdvice =
+    "the output of all ranks goes to the terminal, and to rank-N.log in --run-dir";
+
+/// From get_args_parser() in torch/distributed/run.py.
+constexpr TorchrunOption kTorchrunOptions[] = {
+    {"--nproc-per-node", Treatment::ranks},
+    {"--module", Treatment::module, false},
+    {"--standalone", Treatment::unneeded, false},
+    {"--run-path", Treatment::unneeded, false},
+    {"--rdzv-backend", Treatment::unneeded},
+    {"--rdzv-endpoint", Treatment::unneeded},
+    {"--rdzv-id", Treatment::unneeded},
+    {"--rdzv-conf", Treatment::unneeded},
+    {"--master-addr", Treatment::unneeded},
+    {"--master-port", Treatment::unneeded},
+    {"--local-addr", Treatment::unneeded},
+    {"--monitor-interval", Treatment::unneeded},
+    {"--start-method", Treatment::unneeded},
+    {"--signals-to-handle", Treatment::unneeded},
+    {"--shutdown-timeout", Treatment::unneeded},
+    {"--exit-barrier-timeout", Treatment::unneeded},
+    {"--nnodes", Treatment::one_node, true, kNodesAdvice, "1"},
+    {"--node-rank", Treatment::one_node, true, kNodesAdvice, "0"},
+    {"--max-restarts", Treatment::own},
+    {"--role", Treatment::ignored, true, "ROLE_NAME is 'default'", "default"},
+    {"--numa-binding", Treatment::binding},
+    {"--event-log-handler", Treatment::ignored, true, "the result is in outcome.json in --run-dir", "null"},
+    {"--log-dir", Treatment::ignored, true, kLogsAdvice},
+    {"--redirects", Treatment::ignored, true, kLogsAdvice, "0"},
+    {"--tee", Treatment::ignored, true, kLogsAdvice, "0"},
+    {"--local-ranks-filter", Treatment::ignored, true, kLogsAdvice},
+    {"--log-line-prefix-template", Treatment::ignored, true, kLogsAdvice},
+    {"--duplicate-stdout-filters", Treatment::ignored, true, kLogsAdvice},
+    {"--duplicate-stderr-filters", Treatment::ignored, true, kLogsAdvice},
+    {"--logs-specs", Treatment::ignored, true, kLogsAdvice},
+    {"--no-python", Treatment::rejected, false, "pass the Python script itself, or -m MODULE"},
+    {"--virtual-local-rank", Treatment::rejected, false, "select the GPU by LOCAL_RANK in the script"},
+};
+
+/// "-t3" is "--tee=3".
+std::string with_long_name(const std::string& word) {
+  if (word == "-m") return "--module";
+  if (!word.starts_with("-r") && !word.starts_with("-t")) return word;
+  const std::string name = word[1] == 'r' ? "--redirects" : "--tee";
+  return word.size() == 2 || word[2] == '=' ? name + word.substr(2) : name + "=" + word.substr(2);
+}
+
+const TorchrunOption* find_torchrun_option(std::string name) {
+  if (!name.starts_with("--")) return nullptr;
+  std::ranges::replace(name, '_', '-');
+  const auto matches = [&](const TorchrunOption& option) { return option.name.starts_with(name); };
+  if (std::ranges::count_if(kTorchrunOptions, matches) != 1) return nullptr;
+  return std::ranges::find_if(kTorchrunOptions, matches);
+}
+
+void apply_torchrun_option(const TorchrunOption& option, const std::string& value, RunArguments& result) {
+  const std::string name(option.name), advice(option.advice);
+  const bool is_usual = value == option.usual || (name == "--nnodes" && value == "1:1");
+  if (option.treatment == Treatment::ranks) result.nproc_per_node = value;
+  if (option.treatment == Treatment::binding) result.numa_binding = value;
+  if (option.treatment == Treatment::own) result.options.push_back(name + "=" + value);
+  if (option.treatment == Treatment::module) result.command = {"-m"};
+  if (option.treatment == Treatment::ignored && !is_usual)
+    result.warnings.push_back("torchrun's " + name + " has no effect: " + advice);
+  if (option.treatment == Treatment::one_node && !is_usual)
+    throw Error(
+        Fault::config,
+        "torchrun's " + name + "=" + excerpt(value) + " is not supported: one command starts all nodes",
+        advice);
+  if (option.treatment == Treatment::rejected)
+    throw Error(Fault::config, "torchrun's " + name + " is not supported", advice);
+}
+
+}  // namespace
+
+RunArguments split_run_arguments(const std::vector<std::string>& arguments) {
+  RunArguments result;
+  auto next = arguments.begin();
+  while (next != arguments.end() && next->starts_with('-')) {
+    const std::string word = with_long_name(*next++);
+    if (word == "--") break;
+    const std::size_t equals = word.find('=');
+    const TorchrunOption* const option = find_torchrun_option(word.substr(0, equals));
+    if (option == nullptr) {
+      result.options.push_back(word);
+      if (std::ranges::count(kOwnOptionsWithValue, word) > 0 && next != arguments.end())
+        result.options.push_back(*next++);
+    } else if (equals != std::string::npos || !option->has_value) {
+      apply_torchrun_option(*option, equals != std::string::npos ? word.substr(equals + 1) : "", result);
+    } else if (next != arguments.end()) {
+      apply_torchrun_option(*option, *next++, result);
+    } else {
+      throw Error(Fault::config, word + " needs a value", "`lockstep run --help` lists the options");
+    }
+  }
+  result.command.insert(result.command.end(), next, arguments.end());
+  return result;
+}
+
+}  // namespace lockstep::launch

@@ -1,0 +1,14 @@
+// Lays out the screen of `lockstep watch`.
+#pragma once
+
+#include <vector>
+
+#include "tools/report/watch/run_view.h"
+#include "tools/report/watch/terminal.h"
+
+namespace lockstep::report::watch {
+
+/// Spare rows go to the slowest ranks, the loss curve and the output.
+[[nodiscard]] std::vector<ScreenLine> screen_of(const RunView& view, const Display& display);
+
+}  // namespace lockstep::report::watch

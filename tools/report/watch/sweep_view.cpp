@@ -1,0 +1,66 @@
+#include "tools/report/watch/sweep_view.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <cmath>
+#include <filesystem>
+#include <map>
+
+#include "tools/report/diagnosis_text.h"
+
+namespace lockstep::report::watch {
+namespace {
+
+Text short_state(RunState state) {
+  switch (state) {
+    case RunState::queued:
+      return {"queued", Style::yellow};
+    case RunState::starting:
+      return {"starting", Style::yellow};
+    case RunState::running:
+      return {"running", Style::green};
+    case RunState::stalled:
+      return {"stalled", Style::yellow};
+    case RunState::silent:
+      return {"silent", Style::red};
+    case RunState::stopped:
+      return {"stopped", Style::yellow};
+    case RunState::failed:
+      return {"failed", Style::red};
+    case RunState::done:
+      break;
+  }
+  return {"done", Style::green};
+}
+
+std::string task_figures(const RunView& task) {
+  const trainer::LiveStatus& status = task.status;
+  const std::string total = status.total_steps ? fmt::format("/{}", *status.total_steps) : "";
+  return fmt::format("{:>13} {:>10} {:>9} {:>8}", status.step > 0 ? std::to_string(status.step) + total : "-",
+                     status.loss ? fmt::format("{:.4g}", *status.loss) : "-",
+                     std::isfinite(task.eta_s) ? time_text(task.eta_s) : "-", task.restarts);
+}
+
+}  // namespace
+
+std::vector<ScreenLine> sweep_screen(const std::string& directory, const std::vector<RunView>& tasks) {
+  std::map<std::string, int> counts;
+  for (const RunView& task : tasks) ++counts[short_state(task.state).text];
+  std::vector<std::string> states;
+  states.reserve(counts.size());
+  for (const auto& [state, count] : counts) states.push_back(fmt::format("{} {}", count, state));
+  std::vector<ScreenLine> lines{
+      {{"sweep " + directory, Style::bold}, {fmt::format(": {}", fmt::join(states, ", "))}},
+      {{fmt::format("{:<8} {:>13} {:>10} {:>9} {:>8}  task", "state", "step", "loss", "ETA", "restarts"),
+        Style::dim}}};
+  for (const RunView& task : tasks) {
+    const Text state = short_state(task.state);
+    lines.push_back(
+        {{fmt::format("{:<9}", state.text), state.style},
+         {task_figures(task) + "  " + std::filesystem::path(task.directory).filename().string()}});
+  }
+  return lines;
+}
+
+}  // namespace lockstep::report::watch
