@@ -7,6 +7,17 @@
 
 namespace lockstep::api {
 
+// The C header cannot use Fault, so it repeats the codes.
+static_assert(LOCKSTEP_ERROR_CONFIG == static_cast<int>(Fault::config));
+static_assert(LOCKSTEP_ERROR_DATA == static_cast<int>(Fault::data));
+static_assert(LOCKSTEP_ERROR_COMMUNICATION == static_cast<int>(Fault::communication));
+static_assert(LOCKSTEP_ERROR_DEVICE == static_cast<int>(Fault::device));
+static_assert(LOCKSTEP_ERROR_CHECKPOINT == static_cast<int>(Fault::checkpoint));
+static_assert(LOCKSTEP_ERROR_DIVERGED == static_cast<int>(Fault::diverged));
+static_assert(LOCKSTEP_ERROR_INTERNAL == static_cast<int>(Fault::internal));
+static_assert(LOCKSTEP_ERROR_BUSY == static_cast<int>(Fault::busy));
+static_assert(LOCKSTEP_ERROR_UNFIT == static_cast<int>(Fault::unfit));
+
 int guarded(const std::function<void()>& body) noexcept {
   try {
     body();

@@ -11,6 +11,7 @@
 #include "core/system/path_text.h"
 #include "core/system/usable_cores.h"
 #include "trainer/external/torch_model.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/setup/placement.h"
 
 namespace lockstep::cli {
@@ -81,7 +82,8 @@ std::string path_word(const cxxopts::ParseResult& words, const std::string& name
 std::string config_word(const cxxopts::ParseResult& words) {
   if (words.count("config") > 0) return path_word(words, "config");
   if (words.count("resume") > 0 && words.count("run-dir") > 0) {
-    const std::filesystem::path own = std::filesystem::path(path_word(words, "run-dir")) / "config.yaml";
+    const std::filesystem::path own =
+        std::filesystem::path(path_word(words, "run-dir")) / trainer::kConfigFile;
     std::error_code unknown;
     if (std::filesystem::exists(own, unknown)) return own.string();
     throw Error(Fault::config, "there is no run in '" + own.parent_path().string() + "' to resume",
@@ -96,9 +98,9 @@ ConfigSource config_source(const cxxopts::ParseResult& words) {
   if (!recipe.note.empty() && read_launch().rank == 0)
     std::fprintf(stderr, "note: %s\n", recipe.note.c_str());
   std::error_code unknown;
-  const bool of_run =
-      words.count("resume") > 0 && words.count("run-dir") > 0 &&
-      std::filesystem::equivalent(recipe.file, path_word(words, "run-dir") + "/config.yaml", unknown);
+  const bool of_run = words.count("resume") > 0 && words.count("run-dir") > 0 &&
+                      std::filesystem::equivalent(
+                          recipe.file, path_word(words, "run-dir") + "/" + trainer::kConfigFile, unknown);
   return of_run ? ConfigSource::stored(recipe.file) : ConfigSource::recipe(recipe.file);
 }
 

@@ -6,6 +6,7 @@
 #include "cli/config_file.h"
 #include "tools/forecast/script_load.h"
 #include "trainer/builtin/config_schema.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 
@@ -82,11 +83,11 @@ ForecastSource forecast_source(const cxxopts::ParseResult& words, std::optional<
   if (path.filename() == "scaling.json") return study_source(path, overrides, mode);
   if (std::filesystem::exists(path / "scaling.json", unknown))
     return study_source(path / "scaling.json", overrides, mode);
-  if (!std::filesystem::exists(path / "config.yaml", unknown)) {
+  if (!std::filesystem::exists(path / trainer::kConfigFile, unknown)) {
     const Config config = load_config(words);
     return {.measured_config = config, .config = config, .scaling = mode.value_or(Scaling::weak)};
   }
-  const ConfigSource run = ConfigSource::stored(path / "config.yaml");
+  const ConfigSource run = ConfigSource::stored(path / trainer::kConfigFile);
   SettingList changes = overrides, before;
   take_locations(changes, before);
   return {.measured_config = load_config(run, before),

@@ -7,6 +7,7 @@
 #include "cli/installation.h"
 #include "core/error.h"
 #include "core/excerpt.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 
@@ -43,9 +44,9 @@ Recipe find_recipe(const std::string& word) {
   }
   if (known) return {(find_installed(kBundledConfigs) / (word + kEnding)).string(), ""};
   std::error_code unknown;
-  if (is_there(fs::path(word) / "config.yaml"))
+  if (is_there(fs::path(word) / trainer::kConfigFile))
     throw Error(Fault::config, "'" + excerpt(word) + "' is a run directory, not a config",
-                "pass its config, '" + (fs::path(word) / "config.yaml").string() + "'");
+                "pass its config, '" + (fs::path(word) / trainer::kConfigFile).string() + "'");
   const bool is_path = word.find_first_of("./") != std::string::npos || fs::exists(word, unknown);
   if (is_path) return {word, ""};  // reading it tells what is wrong
   throw Error(Fault::config, "there is no config file or bundled config '" + excerpt(word) + "'",

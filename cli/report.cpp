@@ -12,6 +12,7 @@
 #include "tools/report/page.h"
 #include "tools/report/runs_page.h"
 #include "tools/report/runs_text.h"
+#include "tools/report/stored_run.h"
 #include "tools/scaling/study_report.h"
 
 namespace lockstep::cli {

@@ -9,6 +9,7 @@
 #include "core/excerpt.h"
 #include "trainer/builtin/saved_schema.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 
@@ -47,8 +48,8 @@ TrainedModel with_weights_normalisation(TrainedModel model) {
 }  // namespace
 
 std::string find_run_config(const std::string& checkpoint) {
-  const std::string run = trainer::find_enclosing_directory(checkpoint, "config.yaml");
-  return run.empty() ? "" : run + "/config.yaml";
+  const std::string run = trainer::find_enclosing_directory(checkpoint, trainer::kConfigFile);
+  return run.empty() ? "" : run + "/" + trainer::kConfigFile;
 }
 
 std::string checkpoint_text(const std::string& path) {

@@ -11,10 +11,11 @@
 #include "core/excerpt.h"
 #include "core/system/host_clock.h"
 #include "slurm/sweep.h"
-#include "tools/report/run_record.h"
+#include "tools/report/stored_run.h"
 #include "tools/report/watch/job_runs.h"
 #include "tools/report/watch/screen.h"
 #include "tools/report/watch/sweep_view.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 
@@ -47,7 +48,8 @@ class WatchedRun {
   /// Throws Fault::config if it is neither a run directory nor a job that can be found.
   WatchedRun(const std::string& word, std::int64_t total_steps) : total_steps_(total_steps) {
     std::error_code unknown;
-    if (report::is_run_directory(word) || std::filesystem::exists(word + "/.submission.yaml", unknown)) {
+    if (report::is_run_directory(word) ||
+        std::filesystem::exists(word + "/" + trainer::kSubmissionFile, unknown)) {
       directory_ = word;
       return;
     }

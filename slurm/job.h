@@ -8,12 +8,6 @@
 
 namespace lockstep::slurm {
 
-/// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
-inline constexpr const char* kSubmissionFile = ".submission.yaml";
-
-/// Next to it, for a script: its Job::code.
-inline constexpr const char* kSubmittedCodeFile = ".submission.code";
-
 /// Names the file to which a job has written Job::code (python/lockstep/_base/kept/code.py).
 inline constexpr const char* kCodeVariable = "LOCKSTEP_SUBMITTED_CODE";
 

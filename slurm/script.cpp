@@ -7,6 +7,7 @@
 #include "slurm/container_lines.h"
 #include "slurm/job.h"
 #include "slurm/sbatch_options.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -208,7 +209,7 @@ void add_run(const Job& job, Script& script) {
     script.line(
         R"(while [ -e "$run/config.yaml" ] && [ ! -e "$run/job-$SLURM_JOB_ID.yaml" ]; do run+=-job; done)",
         "avoid the directory of another run");
-  if (!job.snapshot.empty()) script.line(std::string("submission=$run/") + kSubmissionFile);
+  if (!job.snapshot.empty()) script.line(std::string("submission=$run/") + trainer::kSubmissionFile);
   add_resources(job, script);
   add_settings(job, script);
   if (job.sweep.empty()) return;
@@ -292,7 +293,7 @@ std::string study_script(const Job& job, Script& script) {
     command += R"( "${srun_options[@]/#/--container=}" "${program[@]/#/--container=}")";
   }
   script.line("run+=/jobs");
-  script.line(std::string("submission=$run/") + kSubmissionFile);
+  script.line(std::string("submission=$run/") + trainer::kSubmissionFile);
   add_snapshot(job, script);
   script.line(job.script.empty() ? command : command + " --" + quoted_arguments(job.script));
   return script.text();

@@ -9,6 +9,7 @@
 #include "core/excerpt.h"
 #include "core/hash.h"
 #include "core/system/input_file.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -120,8 +121,8 @@ std::vector<std::string> sweep_members(const std::string& directory) {
   std::vector<std::string> keys, members;
   auto values = SweepValues::settings;
   try {
-    const std::string text = file_start(directory + "/" + kSubmissionFile, kSubmissionBytes);
-    for (const YamlLeaf& leaf : yaml_leaves(text, kSubmissionFile)) {
+    const std::string text = file_start(directory + "/" + trainer::kSubmissionFile, kSubmissionBytes);
+    for (const YamlLeaf& leaf : yaml_leaves(text, trainer::kSubmissionFile)) {
       if (leaf.path == "script.command") values = SweepValues::arguments;
       if (leaf.path != "slurm.array") continue;
       for (const YamlScalar& key : leaf.value.items) keys.push_back(key.text);

@@ -53,8 +53,8 @@ lockstep_library(
           report/run_record.cpp
           report/runs_page.cpp
           report/runs_text.cpp
-          report/script_record.cpp
           report/statistics.cpp
+          report/stored_run.cpp
           report/watch/figures.cpp
           report/watch/job_runs.cpp
           report/watch/run_view.cpp

@@ -27,6 +27,7 @@
 #include "slurm/submission/submission.h"
 #include "slurm/submission/times.h"
 #include "slurm/sweep.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::cli {
 
@@ -44,7 +45,8 @@ std::string run_of_job(const slurm::Job& job, const std::string& number) {
   if (!job.run_directory.empty()) return job.run_directory;
   std::string run = "runs/" + job.name + "-" + number;
   std::error_code unknown;
-  while (fs::exists(run + "/config.yaml", unknown) && !fs::exists(run + "/job-" + number + ".yaml", unknown))
+  while (fs::exists(run + "/" + trainer::kConfigFile, unknown) &&
+         !fs::exists(run + "/" + trainer::job_config_name(number), unknown))
     run += "-job";
   return run;
 }
@@ -60,7 +62,7 @@ void record_submission(const slurm::Job& job, const std::string& run, const slur
   std::error_code failure;
   fs::create_directories(run, failure);
   const mode_t mask = ::umask(S_IRWXG | S_IRWXO);  // an argument or a setting may be a secret
-  if (!failure) failure = replace_file_durably(run + "/" + slurm::kSubmissionFile, job.snapshot);
+  if (!failure) failure = replace_file_durably(run + "/" + trainer::kSubmissionFile, job.snapshot);
   ::umask(mask);
   if (!failure && !job.script.empty()) freezer.keep(job.code, run);
   if (failure)

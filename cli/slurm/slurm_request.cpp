@@ -16,6 +16,7 @@
 #include "slurm/sweep.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/external/torch_model.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::cli {
@@ -33,7 +34,8 @@ bool has_entry(const fs::path& directory, const char* name) {
 
 /// Training accepted the run's config.yaml.
 bool has_started(const fs::path& run) {
-  return has_entry(run, "config.yaml") && (has_entry(run, "metrics.jsonl") || has_entry(run, "checkpoints"));
+  return has_entry(run, trainer::kConfigFile) &&
+         (has_entry(run, trainer::kMetricsFile) || has_entry(run, trainer::kCheckpointsDirectory));
 }
 
 /// The settings of `source` that `wanted` selects, as overrides.
@@ -119,13 +121,13 @@ class RequestReader {
  private:
   /// The last submission of the run, or of the sweep that it belongs to.
   void find_submission() {
-    if (has_entry(run_, slurm::kSubmissionFile)) {
-      submission_ = ConfigSource::stored(fs::path(run_) / slurm::kSubmissionFile);
+    if (has_entry(run_, trainer::kSubmissionFile)) {
+      submission_ = ConfigSource::stored(fs::path(run_) / trainer::kSubmissionFile);
       return;
     }
     const fs::path run = normal_run();
-    if (!has_entry(run.parent_path(), slurm::kSubmissionFile)) return;
-    const ConfigSource sweep = ConfigSource::stored(run.parent_path() / slurm::kSubmissionFile);
+    if (!has_entry(run.parent_path(), trainer::kSubmissionFile)) return;
+    const ConfigSource sweep = ConfigSource::stored(run.parent_path() / trainer::kSubmissionFile);
     for (const slurm::SweepTask& task : sweep_of(sweep.resolve({}))) {
       if (task.folder != run.filename()) continue;
       submission_ = sweep;
@@ -138,7 +140,7 @@ class RequestReader {
 
   /// A thread count that came from the cores of the last job is reset, so that it follows those of this one.
   [[nodiscard]] ConfigSource started_run(const fs::path& run, const Strings& swept) const {
-    ConfigSource source = ConfigSource::stored(run / "config.yaml");
+    ConfigSource source = ConfigSource::stored(run / trainer::kConfigFile);
     const Config config = source.resolve({});
     const std::string key = threads_key(config);
     const bool from_job = submission_ && threads_unset(submission_->resolve(swept));

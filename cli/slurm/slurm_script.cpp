@@ -16,6 +16,7 @@
 #include "slurm/allocation.h"
 #include "slurm/submission/script_sweep.h"
 #include "slurm/sweep.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::cli {
@@ -46,7 +47,7 @@ std::string script_override(std::string_view key, const std::string& text) {
 
 /// The text of the last submission to `run`; empty if there is none.
 std::string last_submission(const std::string& run) {
-  const std::filesystem::path file = std::filesystem::path(run) / slurm::kSubmissionFile;
+  const std::filesystem::path file = std::filesystem::path(run) / trainer::kSubmissionFile;
   std::error_code unknown;
   return !run.empty() && std::filesystem::exists(file, unknown) ? read_config_text(file) : "";
 }
@@ -59,7 +60,7 @@ Config script_job_config(const std::string& submission, const std::vector<std::s
   Schema schema = launch::default_loop_config().schema();
   schema.sections.push_back({"slurm", slurm_settings()});
   schema.sections.push_back({"script", kScriptSection});
-  return Config::parse(submission.empty() ? "{}" : submission, slurm::kSubmissionFile, overrides,
+  return Config::parse(submission.empty() ? "{}" : submission, trainer::kSubmissionFile, overrides,
                        std::move(schema));
 }
 

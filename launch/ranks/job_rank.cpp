@@ -16,8 +16,11 @@
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
 #include "launch/relaunch/launch_watch.h"
+#include "trainer/files/rescue_token.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/files/stop_file.h"
 #include "trainer/report/run_files.h"
+#include "trainer/run/exit_codes.h"
 #include "trainer/run/signals.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/process_family.h"
@@ -93,7 +96,8 @@ int JobRank::finish(int code) const {
   if (!is_under_slurm_pmix()) return code;
   // The exit of a node's last task can kill the whole step (comm/failure/pmix_keeper.h).
   create_file_once(exit_file_ + ".ended-" + std::to_string(launch.rank), "");
-  for (int waited_s = 0; waited_s < kRescueLimit_s && another_rank_may_save(launch.ranks); ++waited_s)
+  for (int waited_s = 0; waited_s < trainer::kRescueLimit_s && another_rank_may_save(launch.ranks);
+       ++waited_s)
     std::this_thread::sleep_for(std::chrono::seconds(1));
   return code;
 }
@@ -107,7 +111,7 @@ bool JobRank::another_rank_may_save(int ranks) const {
   for (std::filesystem::directory_iterator entry(exit_file.parent_path(), failure), end; entry != end;
        entry.increment(failure)) {
     const std::string name = entry->path().filename();
-    if (name.starts_with(kRescueTokenPrefix)) has_token = true;
+    if (name.starts_with(trainer::kRescueTokenPrefix)) has_token = true;
     if (name.starts_with(ended_prefix)) ++ended;
   }
   return has_token && ended < ranks;

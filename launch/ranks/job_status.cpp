@@ -5,6 +5,7 @@
 #include <csignal>
 #include <cstring>
 
+#include "trainer/run/exit_codes.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::launch {

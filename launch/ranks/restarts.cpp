@@ -13,6 +13,7 @@
 #include "launch/ranks/supervisor.h"
 #include "launch/relaunch/job_files.h"
 #include "launch/relaunch/job_machine.h"
+#include "trainer/run/exit_codes.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/usage_summary.h"
 
@@ -102,7 +103,7 @@ class TrainingLaunches {
 
   /// Ranks that end in order print their usage themselves.
   [[nodiscard]] int end(int code) const {
-    if (code != 0 && code != kExitStopped && !run_.empty())
+    if (code != 0 && code != trainer::kStoppedExitCode && !run_.empty())
       for (const std::string& line : trainer::failed_job_usage(run_, "")) print_restart_line(line);
     return code;
   }

@@ -20,6 +20,7 @@
 #include "launch/ranks/launcher_process.h"
 #include "launch/ranks/messages.h"
 #include "launch/ranks/signal_queue.h"
+#include "trainer/run/exit_codes.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::launch {

@@ -22,6 +22,7 @@
 #include "launch/ranks/job_rank.h"
 #include "launch/ranks/job_status.h"
 #include "launch/ranks/signal_queue.h"
+#include "trainer/run/exit_codes.h"
 #include "trainer/run/signals.h"
 
 namespace lockstep::launch {

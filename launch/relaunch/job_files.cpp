@@ -12,6 +12,7 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::launch {
 namespace {
@@ -88,7 +89,7 @@ std::string short_path(const fs::path& path, const fs::path& directory) {
 
 /// The ranks of `lockstep run` find a script's checkpoints, and record them.
 RunState script_state(const fs::path& run, const std::string& checkpoints) {
-  const auto saves = nlohmann::json::parse(file_text(run / ".saves.json"), nullptr, false);
+  const auto saves = nlohmann::json::parse(file_text(run / trainer::kSavesFile), nullptr, false);
   RunState state;
   if (saves.contains("progress") && saves["progress"].is_number_integer())
     state.progress = saves["progress"].get<std::int64_t>();
@@ -130,38 +131,40 @@ JobFiles::JobFiles(fs::path run, std::string checkpoints)
   if (failure)
     throw Error(Fault::config, "cannot create '" + run_.string() + "': " + failure.message(),
                 "choose another run directory");
-  remove_files({run_ / ".repeated"});
+  remove_files({run_ / trainer::kRepeatedFile});
 }
 
 RunState JobFiles::state() const {
-  const bool repeated = !entries_named(run_, ".repeated").empty();
-  RunState state =
-      checkpoints_.empty() ? trainer_state(run_ / "checkpoints") : script_state(run_, checkpoints_);
-  if (repeated) state.repeated = file_text(run_ / ".repeated");
+  const bool repeated = !entries_named(run_, trainer::kRepeatedFile).empty();
+  RunState state = checkpoints_.empty() ? trainer_state(run_ / trainer::kCheckpointsDirectory)
+                                        : script_state(run_, checkpoints_);
+  if (repeated) state.repeated = file_text(run_ / trainer::kRepeatedFile);
   return state;
 }
 
 LaunchCount JobFiles::read_count() const {
   LaunchCount count;
-  std::istringstream fields(file_text(run_ / ".starts"));
+  std::istringstream fields(file_text(run_ / trainer::kStartsFile));
   return fields >> count.launches >> count.progress ? count : LaunchCount();
 }
 
 /// In place, which may succeed even on a full disk.
 void JobFiles::write_count(const LaunchCount& count) const {
-  std::ofstream(run_ / ".starts") << count.launches << ' ' << count.progress << '\n';
+  std::ofstream(run_ / trainer::kStartsFile) << count.launches << ' ' << count.progress << '\n';
 }
 
-void JobFiles::remove_rescue_tokens() const { remove_files(entries_named(run_, kRescueTokenPrefix)); }
+void JobFiles::remove_rescue_tokens() const {
+  remove_files(entries_named(run_, trainer::kRescueTokenPrefix));
+}
 
 std::vector<std::string> JobFiles::prepare_check() const {
-  const fs::path report = run_ / "doctor.json", verdict = run_ / ".doctor";
+  const fs::path report = run_ / trainer::kDoctorReportFile, verdict = run_ / trainer::kDoctorVerdictFile;
   remove_files({report, verdict});
   return {"--run-dir", run_, "--json", report, "--verdict", verdict, "--time-limit", "300"};
 }
 
 void JobFiles::read_verdict(LaunchResult& result) const {
-  for (const auto& [key, value] : key_value_pairs(run_ / ".doctor")) {
+  for (const auto& [key, value] : key_value_pairs(run_ / trainer::kDoctorVerdictFile)) {
     if (key == "fit") result.fit = value == "true";
     if (key == "exclude") result.unfit_hosts.push_back(value);
   }
@@ -172,20 +175,20 @@ LaunchFiles::LaunchFiles(const fs::path& run, const std::string& job, const std:
       prefix_(".exit-" + job + "-"),
       exit_file_(fs::absolute(run / (prefix_ + launch)).lexically_normal()),
       stop_file_(exit_file_ + ".stop"),
-      old_outcome_(file_version(run / ".outcome")) {
+      old_outcome_(file_version(run / trainer::kOutcomeLinesFile)) {
   std::ofstream(stop_file_).flush();  // NFS would cache that it does not exist
 }
 
 LaunchFiles::~LaunchFiles() { remove_files(entries_named(run_, prefix_)); }
 
 std::map<std::string, std::string> LaunchFiles::outcome() const {
-  if (file_version(run_ / ".outcome") == old_outcome_) return {};
-  const auto pairs = key_value_pairs(run_ / ".outcome");
+  if (file_version(run_ / trainer::kOutcomeLinesFile) == old_outcome_) return {};
+  const auto pairs = key_value_pairs(run_ / trainer::kOutcomeLinesFile);
   return {pairs.begin(), pairs.end()};
 }
 
 LaunchSigns LaunchFiles::signs() const {
-  const bool may_save = !entries_named(run_, kRescueTokenPrefix).empty();
+  const bool may_save = !entries_named(run_, trainer::kRescueTokenPrefix).empty();
   return {.status = outcome()["status"],
           .rank_has_ended = !file_version(exit_file_).empty(),
           .may_save = may_save};
@@ -207,7 +210,7 @@ LaunchResult LaunchFiles::result(int launcher_code) const {
 }
 
 LaunchResult recorded_result(const fs::path& run) {
-  const auto pairs = key_value_pairs(run / ".outcome");
+  const auto pairs = key_value_pairs(run / trainer::kOutcomeLinesFile);
   return result_from({pairs.begin(), pairs.end()}, 0);
 }
 

@@ -20,9 +20,6 @@ namespace lockstep::launch {
 /// launch after which a node is retired does not count.
 inline constexpr int kMaxLaunchesWithoutProgress = 3;
 
-/// The exit codes that are no Fault (docs/reference/run-files.md).
-inline constexpr int kExitStopped = 75, kExitGaveUp = 78;
-
 struct JobPolicy {
   std::vector<int> node_counts = {1};  ///< that the job can train on, descending
   bool check_first = false;            ///< check the nodes before training

@@ -1,5 +1,7 @@
 #include "launch/relaunch/launch_watch.h"
 
+#include "trainer/files/rescue_token.h"
+
 namespace lockstep::launch {
 namespace {
 
@@ -15,7 +17,7 @@ int grace_s(const std::string& status) {
 LaunchWatch::Advice LaunchWatch::tick(const LaunchSigns& signs) {
   const bool connected = !signs.status.empty();
   if (signs.rank_has_ended || (connected && signs.status != "running")) {
-    if (connected && signs.may_save && ++rescue_s_ < kRescueLimit_s) return Advice::wait;
+    if (connected && signs.may_save && ++rescue_s_ < trainer::kRescueLimit_s) return Advice::wait;
     ++ending_s_;
   }
   if (ending_s_ >= grace_s(signs.status)) return Advice::kill;

@@ -7,10 +7,6 @@
 
 namespace lockstep::launch {
 
-/// As in trainer/files/rescue_token.cpp. Files with this prefix exist while a rank may save after a failure.
-inline constexpr const char* kRescueTokenPrefix = ".rescue-";
-inline constexpr int kRescueLimit_s = 900;
-
 /// What the ranks have written to the run directory.
 struct LaunchSigns {
   std::string status = {};      ///< of outcome.json; empty until the ranks have connected

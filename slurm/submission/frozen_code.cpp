@@ -15,6 +15,7 @@
 #include "core/system/input_file.h"
 #include "launch/relaunch/job_files.h"
 #include "slurm/submission/submission.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -78,7 +79,7 @@ std::string CodeFreezer::freeze(const Job& job, const std::string& earlier) cons
 void CodeFreezer::keep(const std::string& code, const std::string& directory) const {
   std::error_code absent;
   if (code.empty())
-    std::filesystem::remove(directory + "/" + kSubmittedCodeFile, absent);
+    std::filesystem::remove(directory + "/" + trainer::kSubmittedCodeFile, absent);
   else
     ask_freezer(script_, interpreters_, {{"keep", directory}, {"code", code}});
 }

@@ -10,6 +10,7 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "slurm/sbatch_options.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::slurm {
@@ -61,7 +62,7 @@ std::string newest_run(std::vector<fs::path> folders) {
   fs::path last;
   fs::file_time_type newest = fs::file_time_type::min();
   for (const fs::path& run : folders) {
-    const fs::file_time_type written = fs::last_write_time(run / "metrics.jsonl", none);
+    const fs::file_time_type written = fs::last_write_time(run / trainer::kMetricsFile, none);
     if (none || written < newest) continue;
     newest = written;
     last = run;

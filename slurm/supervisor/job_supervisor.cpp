@@ -11,6 +11,7 @@
 #include "slurm/bad_nodes.h"
 #include "slurm/supervisor/job_order.h"
 #include "slurm/supervisor/node_prober.h"
+#include "trainer/run/exit_codes.h"
 
 namespace lockstep::slurm {
 namespace {
@@ -251,7 +252,7 @@ void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell,
   try {
     const JobOrder order = parse_job_order(arguments);
     const int code = JobSupervisor(order, shell, wrap).run();
-    if (code != 0 && code != launch::kExitStopped)  // ranks that end in order print it themselves
+    if (code != 0 && code != trainer::kStoppedExitCode)  // ranks that end in order print it themselves
       for (const std::string& line : describe_usage(order.run, order.id)) shell.log(line);
     shell.exit(code);
   } catch (const Error& error) {

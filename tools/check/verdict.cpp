@@ -23,6 +23,7 @@
 #include "tools/check/comparison.h"
 #include "tools/check/trial.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/run/exit_codes.h"
 
 namespace lockstep::check {
 namespace {

@@ -5,12 +5,13 @@
 #include <string_view>
 #include <vector>
 
+#include "core/error.h"
 #include "tools/doctor/check.h"
 
 namespace lockstep::doctor {
 
 /// Exit code when the job should not start here; suitable for Slurm's RequeueExit.
-inline constexpr int kUnfitExitCode = 77;
+inline constexpr int kUnfitExitCode = static_cast<int>(Fault::unfit);
 
 struct Line {
   std::string check;

@@ -10,8 +10,8 @@
 
 #include "core/error.h"
 #include "slurm/sweep.h"
-#include "tools/report/script_record.h"
-#include "trainer/files/line_reader.h"
+#include "tools/report/stored_run.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/report/run_files.h"
 #include "trainer/usage/memory_text.h"
 #include "trainer/usage/usage_summary.h"
@@ -136,7 +136,6 @@ void join_launches(std::vector<LoggedStep>& steps) {
 /// From the step log, which covers all launches of the run, also those that were killed.
 void add_script_results(const ScriptRecord& script, const RunSummary& summary, RunRecord& run) {
   run.of_script = true;
-  for (const std::string& warning : script.warnings) run.notes.push_back("Warning: " + warning + ".");
   run.settings["script"] = fmt::format("{}", fmt::join(script.command, " "));
   join_launches(run.steps);
   std::vector<double> times;
@@ -186,15 +185,14 @@ void add_task_results(const std::string& directory, RunRecord& run) {
   if (!losses.empty()) run.training_loss = arithmetic_mean(losses).value;
 }
 
-void add_diagnosis(const std::string& directory, const RunSummary& summary, RunRecord& run) {
-  run.live = trainer::read_status(directory).value_or(trainer::LiveStatus());
+void add_diagnosis(const StoredRun& stored, const RunSummary& summary, RunRecord& run) {
+  run.live = stored.status;
   if (std::isfinite(summary.phases_ms.other) && run.status == summary.status) {
     run.live.phases_ms = summary.phases_ms;
     run.live.verdict = summary.verdict;
   }
   if (run.live.checkpoint) add_fact("last checkpoint, step", text(run.live.checkpoint->step), run);
-  if (const std::int64_t restarts = restarts_of(directory); restarts > 0)
-    add_fact("restarts", text(restarts), run);
+  if (stored.restarts > 0) add_fact("restarts", text(stored.restarts), run);
 }
 
 void add_usage(const std::string& directory, RunRecord& run) {
@@ -214,22 +212,6 @@ void add_usage(const std::string& directory, RunRecord& run) {
 
 }  // namespace
 
-std::int64_t restarts_of(const std::string& directory) {
-  constexpr std::size_t kLaunchLogBytes = std::size_t{4} << 20;
-  const std::string launches = trainer::read_small_file(directory + "/launches.jsonl", kLaunchLogBytes);
-  std::int64_t restarts = std::ranges::count(launches, '\n') - 1;
-  if (const auto script = trainer::read_json_file(directory + "/script.json"); script.contains("restarts"))
-    trainer::JsonFields::read(script.at("restarts"), restarts);
-  return std::max<std::int64_t>(restarts, 0);
-}
-
-bool is_run_directory(const std::string& directory) {
-  std::error_code unknown;
-  for (const char* file : {"/metrics.jsonl", "/summary.json", "/outcome.json", "/.starts"})
-    if (std::filesystem::exists(directory + file, unknown)) return true;
-  return false;
-}
-
 RunRecord read_run(const std::string& directory) {
   namespace fs = std::filesystem;
   if (!is_run_directory(directory))
@@ -241,23 +223,26 @@ RunRecord read_run(const std::string& directory) {
   fs::path path = fs::absolute(directory).lexically_normal();
   if (!path.has_filename()) path = path.parent_path();
   run.name = path.filename();
-  const std::optional<RunSummary> stored = trainer::read_summary(directory);
-  const RunSummary summary = stored.value_or(RunSummary());
-  const trainer::RunOutcome outcome = trainer::read_outcome(directory);
+  const StoredRun stored = read_stored_run(directory);
+  const RunSummary summary = stored.summary.value_or(RunSummary());
+  const trainer::RunOutcome& outcome = stored.outcome;
   run.status = outcome.status.empty() ? summary.status : outcome.status;
   add_fact("status", run.status, run);
   run.reason = outcome.reason;
   if (!run.reason.empty()) add_fact("reason", run.reason, run);
   run.last_step = real(run.status == "done" ? summary.steps : outcome.step);
-  const std::optional<ScriptRecord> script = read_script_record(directory);
-  if (stored && !script) add_results(summary, run);
+  if (stored.summary && !stored.script) add_results(summary, run);
   run.settings = trainer::read_settings(directory);
   read_lines(directory, std::round(summary.samples_per_s * summary.step_ms.median / 1e3), run);
-  if (script) add_script_results(*script, summary, run);
-  if (script) add_task_results(directory, run);
-  add_diagnosis(directory, summary, run);
+  if (stored.script) {
+    for (const std::string& warning : logged_warnings(directory))
+      run.notes.push_back("Warning: " + warning + ".");
+    add_script_results(*stored.script, summary, run);
+    add_task_results(directory, run);
+  }
+  add_diagnosis(stored, summary, run);
   add_usage(directory, run);
-  run.last = read_evaluation(directory + "/evaluation.json");
+  run.last = read_evaluation(directory + "/" + trainer::kEvaluationFile);
   return run;
 }
 

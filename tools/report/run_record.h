@@ -65,12 +65,6 @@ struct RunRecord {
   std::vector<trainer::UsageRecord> usage;  ///< one per launch
 };
 
-/// The launches after the first.
-[[nodiscard]] std::int64_t restarts_of(const std::string& directory);
-
-/// Whether training, or a Slurm job for it, has started in `directory`.
-[[nodiscard]] bool is_run_directory(const std::string& directory);
-
 /// Throws Fault::config if `directory` is not a run directory.
 [[nodiscard]] RunRecord read_run(const std::string& directory);
 

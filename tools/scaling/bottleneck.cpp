@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "tools/scaling/tables.h"
+#include "trainer/bottleneck/verdict.h"
 
 namespace lockstep::scaling {
 
@@ -16,9 +17,9 @@ namespace {
 constexpr double kWorthwhile = 0.05;
 /// Of two ranks one is always the last: to be the slow one takes more than half of the steps.
 constexpr double kMostly = 0.75;
-/// Messages, barriers and the update cost a step a millisecond or two, however small its batch. Only short
-/// work feels that.
-constexpr double kFixedCostMs = 2, kShortWorkMs = 10;
+/// The fixed cost of a step, such as its messages and barriers, matters only if the work is shorter than
+/// this.
+constexpr double kShortWorkMs = 10;
 
 double samples_a_rank(const Row& row) { return static_cast<double>(row.point->batch) / row.point->ranks; }
 
@@ -159,7 +160,7 @@ std::string overhead_text(const Row& first, const Row& row, Overhead cause, doub
   if (cause == Overhead::none) return "the largest overhead is " + part_text(row, ms) + ".";
   if (cause == Overhead::loader) return slow_loader(row);
   if (cause == Overhead::uneven_loading) return uneven_samples(row);
-  if (ms < kFixedCostMs && work_ms(row) < kShortWorkMs) return small_batch(row, ms);
+  if (ms < 1e3 * trainer::kFixedCost_s && work_ms(row) < kShortWorkMs) return small_batch(row, ms);
   if (cause == Overhead::slow_rank) return slow_rank(row);
   if (cause == Overhead::all_reduce) return row.point->ranks == 1 ? few_cores(row) : slow_sums(row);
   return slow_work(first, row);

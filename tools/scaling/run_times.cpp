@@ -6,6 +6,7 @@
 
 #include "core/error.h"
 #include "tools/report/statistics.h"
+#include "tools/report/stored_run.h"
 
 namespace lockstep::scaling {
 
@@ -96,9 +97,9 @@ double exposed_of(const std::vector<RunEvent>& steps) {
 }
 
 std::optional<TargetRun> read_target_run(const std::string& directory) {
-  if (trainer::read_outcome(directory).exit_code == static_cast<int>(Fault::diverged))
-    return TargetRun{.diverged = true};
-  const auto summary = trainer::read_summary(directory);
+  const report::StoredRun run = report::read_stored_run(directory);
+  if (run.outcome.exit_code == static_cast<int>(Fault::diverged)) return TargetRun{.diverged = true};
+  const auto& summary = run.summary;
   if (!summary || summary->status != "done" || !summary->target) return std::nullopt;
   return TargetRun{.reached = summary->target->reached,
                    .steps = static_cast<double>(summary->steps),

@@ -21,8 +21,6 @@ namespace {
 // The fractions of the run time from which a cause is reported. A healthy run spends no time on a fault, some
 // on data, and more on what every run needs, such as communication and evaluation.
 constexpr double kFaultShare = 0.10, kDataShare = 0.15, kOrdinaryShare = 0.25;
-/// Collating a batch, a message and a framework's hooks each take up to this long, however short the step is.
-constexpr double kFixedCost_s = 2e-3;
 /// A rank is named if the others spend at most this fraction of its time on the cause.
 constexpr double kOthersAtMost = 0.25;
 /// AdamW on one CPU core takes about half of these. A GPU takes longer per tensor than per value.

@@ -14,6 +14,9 @@ namespace lockstep::trainer {
 /// Fewer steps give the verdict "unknown".
 inline constexpr double kFewestDiagnosedSteps = 8;
 
+/// Collating a batch, a message and a framework's hooks each take up to this long, however short the step is.
+inline constexpr double kFixedCost_s = 2e-3;
+
 /// What the diagnosis knows about a job besides its times.
 struct JobFacts {
   /// Selects the settings that remedies name.

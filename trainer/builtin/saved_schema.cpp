@@ -20,6 +20,7 @@
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/weights/published_normalisation.h"
 #include "trainer/weights/weight_file.h"
@@ -28,10 +29,10 @@ namespace lockstep::trainer {
 
 namespace {
 
-std::string known_file(const std::string& run_directory) { return run_directory + "/samples.json"; }
+std::string known_file(const std::string& run_directory) { return run_directory + "/" + kSamplesFile; }
 
 /// The run that a checkpoint lies in; empty: none.
-std::string run_around(const std::string& place) { return find_enclosing_directory(place, "samples.json"); }
+std::string run_around(const std::string& place) { return find_enclosing_directory(place, kSamplesFile); }
 
 /// What an exported file says beside its weights; none: it says nothing.
 std::optional<data::SampleSchema> told_by_export(const std::string& file) {
@@ -93,7 +94,7 @@ std::optional<LearnedScale> learned_scale(const std::string& weights) {
     const std::string run = run_around(weights);
     const auto samples = read_saved_schema(run);
     if (!samples) return {};
-    const Config config = Config::load(run + "/config.yaml", {}, config_schema());
+    const Config config = Config::load(run + "/" + kConfigFile, {}, config_schema());
     const Options settings = config.section("data");
     return LearnedScale{scale_of(*samples, &settings),
                         config.section("init").text("normalisation") == "weights"};

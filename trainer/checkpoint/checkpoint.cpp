@@ -16,6 +16,7 @@
 #include "trainer/checkpoint/state_broadcast.h"
 #include "trainer/checkpoint/state_file.h"
 #include "trainer/files/disk_space.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -175,7 +176,9 @@ void expect_none(const fs::path& directory, comm::Control& control, const std::v
 
 }  // namespace
 
-std::string checkpoint_name(std::int64_t step) { return step < 0 ? "" : "checkpoints/" + step_name(step); }
+std::string checkpoint_name(std::int64_t step) {
+  return step < 0 ? "" : kCheckpointsDirectory + ("/" + step_name(step));
+}
 
 std::string save_checkpoint(const std::string& run_directory, const Checkpoint& checkpoint,
                             const KeepRule& keep, comm::Control& control) {

@@ -10,6 +10,7 @@
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/partial_files.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -86,7 +87,9 @@ std::optional<std::int64_t> best_step_in(const fs::path& directory) {
 
 }  // namespace
 
-fs::path checkpoints_of(const std::string& run_directory) { return fs::path(run_directory) / "checkpoints"; }
+fs::path checkpoints_of(const std::string& run_directory) {
+  return fs::path(run_directory) / kCheckpointsDirectory;
+}
 std::string step_name(std::int64_t step) { return "step-" + std::to_string(step); }
 
 std::vector<std::int64_t> steps_in(const fs::path& directory) {
@@ -124,7 +127,8 @@ ResolvedCheckpoint resolve_checkpoint(const fs::path& path) {
   fs::path place = path;
   if (place.filename() == "manifest.json" || !place.has_filename()) place = place.parent_path();
   if (path == "manifest.json") place = ".";
-  if (fs::is_directory(place / "checkpoints", unknown)) place = place / "checkpoints" / "latest";
+  if (fs::is_directory(place / kCheckpointsDirectory, unknown))
+    place = place / kCheckpointsDirectory / "latest";
   const std::string alias = place.filename().string();
   if (alias != "latest" && alias != "best") return {place, ""};
   const fs::path directory = place.has_parent_path() ? place.parent_path() : ".";

@@ -11,14 +11,11 @@
 #include <thread>
 
 #include "core/system/host_clock.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
 namespace {
-
-constexpr auto kRescuePrefix = ".rescue-";
-/// As long as a Slurm job waits for a rescue.
-constexpr double kLongestRescue_s = 900;
 
 /// If the file does not grow for `limit_s`, removes it and returns false. Opens it, because network file
 /// systems cache the result of stat().
@@ -42,7 +39,7 @@ bool save_as_holder(const RescueOffer& offer, const std::string& token) {
   const auto beating =
       std::async(std::launch::async | std::launch::deferred, [&, done = finished.get_future()] {
         const std::chrono::duration<double> pause(offer.save_s / 10);
-        const double end = now_s() + kLongestRescue_s;
+        const double end = now_s() + kRescueLimit_s;
         while (done.wait_for(pause) == std::future_status::timeout && now_s() < end)
           std::ofstream(token, std::ios::in | std::ios::ate).put('.');
       });
@@ -57,7 +54,7 @@ bool save_as_holder(const RescueOffer& offer, const std::string& token) {
 RescueToken::RescueToken(const std::string& directory, comm::Control& control) : ranks_(control.size()) {
   if (ranks_ == 1) return;
   const std::string id = control.broadcast(std::to_string(std::random_device()()));
-  const std::string stem = directory + "/" + kRescuePrefix + id;
+  const std::string stem = directory + "/" + kRescueTokenPrefix + id;
   attempts_ = {stem + "-1", stem + "-2"};
   const bool failed = control.rank() == 0 && !(std::ofstream(attempts_[0]) && std::ofstream(attempts_[1]));
   if (failed) withdraw();
@@ -92,7 +89,7 @@ void RescueToken::withdraw() const noexcept {
 void remove_rescue_tokens(const std::string& directory) {
   std::error_code ignored;
   for (const auto& entry : std::filesystem::directory_iterator(directory, ignored))
-    if (entry.path().filename().string().starts_with(kRescuePrefix))
+    if (entry.path().filename().string().starts_with(kRescueTokenPrefix))
       std::filesystem::remove(entry.path(), ignored);
 }
 

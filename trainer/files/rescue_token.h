@@ -12,6 +12,9 @@
 
 namespace lockstep::trainer {
 
+/// The longest time that a rank may take to save after a failure. A Slurm job waits as long.
+inline constexpr int kRescueLimit_s = 900;
+
 /// What one rank contributes to a rescue. The callbacks must not throw.
 struct RescueOffer {
   std::function<bool()> save;       ///< returns whether it succeeded; null if this rank cannot save

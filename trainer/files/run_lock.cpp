@@ -23,6 +23,7 @@
 #include "core/system/log.h"
 #include "core/system/slurm_queue.h"
 #include "trainer/files/line_reader.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -191,7 +192,7 @@ void RunLock::replace() {
 void RunLock::take(const std::string& directory) {
   if (heartbeat_) return;
   if (::access(directory.c_str(), W_OK) != 0) return;  // reported by whoever tries to write there
-  file_ = directory + "/.claim";
+  file_ = directory + "/" + kClaimFile;
   const bool free = open();
   const bool blocked = !free && errno == EWOULDBLOCK;
   if (descriptor_ < 0) {  // a released claim is empty, which can be seen without read permission

@@ -1,6 +1,7 @@
 #include "trainer/report/evaluation_file.h"
 
 #include "core/system/output.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/metric/class_results.h"
 #include "trainer/report/log_lines.h"
 
@@ -66,7 +67,7 @@ std::string write_evaluation(const std::string& directory, const std::string& we
   for (const Example& example : evaluation.examples) json["examples"].push_back(json_of(example));
   // Names and tokens may be cut within a character.
   const std::string text = json.dump(-1, ' ', false, LogLine::error_handler_t::replace) + "\n";
-  const std::error_code refusal = replace_file(directory + "/evaluation.json", text);
+  const std::error_code refusal = replace_file(directory + "/" + kEvaluationFile, text);
   return refusal ? refusal.message() : "";
 }
 

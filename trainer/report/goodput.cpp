@@ -9,6 +9,7 @@
 #include "core/system/launcher.h"
 #include "core/system/output.h"
 #include "trainer/files/line_reader.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/json_fields.h"
 
@@ -69,7 +70,7 @@ Goodput goodput_of(const std::vector<LaunchRecord>& launches) {
 
 LaunchLog::LaunchLog(const std::string& directory, std::int64_t first_step, double startup_s)
     : began_s_(now_s() - startup_s) {
-  const std::string path = directory + "/launches.jsonl";
+  const std::string path = directory + "/" + kLaunchesFile;
   launches_ = read_launches(path);
   std::string earlier;
   for (const LaunchRecord& launch : launches_) earlier += launch_line(launch);

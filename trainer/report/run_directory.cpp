@@ -7,6 +7,7 @@
 #include <system_error>
 
 #include "core/error.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/run_log.h"
 
@@ -55,8 +56,8 @@ void make_writable(const fs::path& directory) {
 
 bool holds_run(const std::string& directory) {
   std::error_code unreadable;  // make_writable() tells why
-  return fs::exists(directory + "/summary.json", unreadable) ||
-         fs::exists(directory + "/checkpoints", unreadable);
+  return fs::exists(directory + "/" + kSummaryFile, unreadable) ||
+         fs::exists(directory + "/" + kCheckpointsDirectory, unreadable);
 }
 
 std::string make_run_directory(const std::string& wanted, const std::string& name, bool resume,
@@ -68,8 +69,8 @@ std::string make_run_directory(const std::string& wanted, const std::string& nam
   }
   make_writable(directory);
   if (claim != nullptr) claim->take(directory.string());
-  if (resume && fs::is_regular_file(directory / "config.yaml")) return directory.string();
-  std::ofstream config(directory / "config.yaml");
+  if (resume && fs::is_regular_file(directory / kConfigFile)) return directory.string();
+  std::ofstream config(directory / kConfigFile);
   if (!(config << resolved_config).flush()) throw cannot_write(directory);
   return directory.string();
 }

@@ -4,6 +4,7 @@
 
 #include "core/config/yaml_text.h"
 #include "trainer/files/line_reader.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -108,7 +109,7 @@ void list_fields(JsonFields& field, RunEvent& self) {
 }
 
 std::optional<RunSummary> read_summary(const std::string& directory) {
-  const JsonFields::Json json = read_json_file(directory + "/summary.json");
+  const JsonFields::Json json = read_json_file(directory + "/" + kSummaryFile);
   if (!json.is_object() || json.empty()) return std::nullopt;
   RunSummary summary;
   JsonFields::read(json, summary);
@@ -123,7 +124,7 @@ RunOutcome read_outcome(const std::string& directory, const std::string& file) {
 
 void read_events(const std::string& directory, const std::function<void(const RunEvent&)>& use,
                  const std::string& only) {
-  for_each_line(directory + "/metrics.jsonl", [&](const TextLine& stored, std::size_t /*offset*/) {
+  for_each_line(directory + "/" + kMetricsFile, [&](const TextLine& stored, std::size_t /*offset*/) {
     if (stored.text.find(only) == std::string::npos) return;  // saves parsing most lines of a long run
     RunEvent line;
     JsonFields::read(parse_json<JsonFields::Json>(stored.text), line);
@@ -150,7 +151,7 @@ std::map<std::string, std::string> settings_in(const std::string& resolved) try 
 
 std::map<std::string, std::string> read_settings(const std::string& directory) {
   constexpr std::size_t kMaxConfigBytes = std::size_t{4} << 20;  // as after alias expansion
-  return settings_in(read_small_file(directory + "/config.yaml", kMaxConfigBytes));
+  return settings_in(read_small_file(directory + "/" + kConfigFile, kMaxConfigBytes));
 }
 
 static RunSummary summary_when_done(const std::string& directory) {

@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "core/error.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/report/json_fields.h"
 #include "trainer/report/run_log.h"
 #include "trainer/report/run_status.h"
@@ -111,7 +112,7 @@ void list_fields(JsonFields& field, RunEvent& self);
 /// Empty if the run has no summary.
 [[nodiscard]] std::optional<RunSummary> read_summary(const std::string& directory);
 /// The status is empty if there is no such file.
-[[nodiscard]] RunOutcome read_outcome(const std::string& directory, const std::string& file = "outcome.json");
+[[nodiscard]] RunOutcome read_outcome(const std::string& directory, const std::string& file = kOutcomeFile);
 /// Calls `use` for each line of metrics.jsonl, or only for those whose event is `only`, which is much faster.
 void read_events(const std::string& directory, const std::function<void(const RunEvent&)>& use,
                  const std::string& only = "");

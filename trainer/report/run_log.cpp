@@ -14,6 +14,7 @@
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/files/line_reader.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/report/evaluation_file.h"
 #include "trainer/report/goodput.h"
@@ -55,8 +56,8 @@ class TerminalLog final : public RunLog {
     started_s_ = now_s();
     keep_lines_before(facts.first_step);
     launches_.emplace(directory_, facts.first_step, facts.startup_s);
-    metrics_.open(directory_ + "/metrics.jsonl");
-    if (!facts.config.empty() && replace_file_durably(directory_ + "/config.yaml", facts.config))
+    metrics_.open(directory_ + "/" + kMetricsFile);
+    if (!facts.config.empty() && replace_file_durably(directory_ + "/" + kConfigFile, facts.config))
       log::warn("cannot update {}/config.yaml", directory_);
     print("model    " + model_text(facts));
     print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) +
@@ -211,8 +212,8 @@ class TerminalLog final : public RunLog {
       const auto& [until, reached, spent] = *end.target;
       summary.target = {until, reached, end.steps, spent.total(), spent.total() - spent.start, spent};
     }
-    if (!replace_text(directory_ + "/summary.json", JsonFields::text(summary)))
-      print("note     cannot write " + directory_ + "/summary.json");
+    if (!replace_text(directory_ + "/" + kSummaryFile, JsonFields::text(summary)))
+      print("note     cannot write " + directory_ + "/" + kSummaryFile);
   }
   void print(const std::string& line) {
     if (terminal_) terminal_->print(line);
@@ -228,7 +229,7 @@ class TerminalLog final : public RunLog {
 
   /// A resumed run repeats the steps after its checkpoint: their old lines go.
   void keep_lines_before(std::int64_t first_step) {
-    const std::string path = directory_ + "/metrics.jsonl";
+    const std::string path = directory_ + "/" + kMetricsFile;
     std::string kept;
     const auto keep = [&](const TextLine& line, std::size_t /*offset*/) {
       RunEvent parsed;

@@ -6,6 +6,7 @@
 #include <cmath>
 
 #include "core/system/output.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::trainer {
@@ -77,11 +78,11 @@ std::string verdict_line(const Verdict& verdict) {
 bool write_status(const std::string& directory, const LiveStatus& status) {
   const std::string text =
       JsonFields::write(status).dump(-1, ' ', false, JsonFields::Json::error_handler_t::replace);
-  return !replace_file(directory + "/status.json", text + "\n");
+  return !replace_file(directory + "/" + kStatusFile, text + "\n");
 }
 
 std::optional<LiveStatus> read_status(const std::string& directory) {
-  const JsonFields::Json json = read_json_file(directory + "/status.json");
+  const JsonFields::Json json = read_json_file(directory + "/" + kStatusFile);
   if (!json.is_object() || json.empty()) return std::nullopt;
   LiveStatus status;
   JsonFields::read(json, status);

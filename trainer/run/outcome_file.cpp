@@ -12,6 +12,7 @@
 #include "core/system/output.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/files/line_file.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/files/run_lock.h"
 #include "trainer/report/run_files.h"
 #include "trainer/usage/usage_record.h"
@@ -95,9 +96,11 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   outcome.save_s = at.save_s;
   outcome.job = job ? job->id : "";
   if (outcome.host.empty()) outcome.host = this_host();
-  store_outcome(directory + "/outcome.json", [&](std::size_t room) { return outcome_json(outcome, room); });
+  store_outcome(directory + "/" + kOutcomeFile,
+                [&](std::size_t room) { return outcome_json(outcome, room); });
   // Second, because the job may end the launch as soon as it sees this file.
-  store_outcome(directory + "/.outcome", [&](std::size_t /*room*/) { return key_value_lines(outcome); });
+  store_outcome(directory + "/" + kOutcomeLinesFile,
+                [&](std::size_t /*room*/) { return key_value_lines(outcome); });
 }
 
 void mark_starting(const std::string& directory) {

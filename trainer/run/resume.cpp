@@ -9,6 +9,7 @@
 #include "core/hash.h"
 #include "trainer/checkpoint/manifest.h"
 #include "trainer/checkpoint/reshard.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/metric/evaluate.h"
 #include "trainer/metric/target.h"
 #include "trainer/optim/rate_schedule.h"
@@ -26,7 +27,7 @@ constexpr auto kAheadKey = "sync/ahead";
 /// The config of the run's last start; none if it is gone, or of another version.
 std::optional<Config> stored_config(const Config& config, const std::string& run_directory) {
   try {
-    return Config::load(run_directory + "/config.yaml", {}, config.schema());
+    return Config::load(run_directory + "/" + kConfigFile, {}, config.schema());
   } catch (const Error&) {
     return std::nullopt;
   }
@@ -38,7 +39,7 @@ std::optional<Config> stored_config(const Config& config, const std::string& run
   const auto read = control.rank() == 0 ? stored_config(config, run_directory) : std::nullopt;
   const std::string text = control.broadcast(read ? read->resolved() : "");
   if (text.empty()) return std::nullopt;
-  return Config::parse(text, "config.yaml", {}, config.schema());
+  return Config::parse(text, kConfigFile, {}, config.schema());
 }
 
 /// Lists the changed settings, and what each change does unless it simply applies.

@@ -7,9 +7,6 @@
 
 namespace lockstep::trainer {
 
-/// Exit code of a run that stopped early and can be resumed (EX_TEMPFAIL of sysexits.h).
-inline constexpr int kStoppedExitCode = 75;
-
 /// Installs handlers of SIGTERM, SIGINT, SIGHUP (unless it is ignored, as under nohup), SIGUSR1 and SIGUSR2
 /// while it lives; one at a time.
 class SignalWatch {

@@ -22,6 +22,7 @@
 #include "trainer/run/async_steps.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/early_stopping.h"
+#include "trainer/run/exit_codes.h"
 #include "trainer/run/no_sync_steps.h"
 #include "trainer/run/refit_statistics.h"
 #include "trainer/run/rescue.h"

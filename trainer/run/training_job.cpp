@@ -11,6 +11,7 @@
 #include "core/system/log.h"
 #include "trainer/files/disk_space.h"
 #include "trainer/files/rescue_token.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/metric/target.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
@@ -155,9 +156,8 @@ std::int64_t TrainingJob::finished_after(const RunContext& run) const {
 
 std::unique_ptr<RunLog> TrainingJob::open_log(const Config& config, int rank,
                                               std::chrono::system_clock::time_point data_opened) const {
-  log::configure({.rank = rank,
-                  .file = directory() + "/rank-" + std::to_string(rank) + ".log",
-                  .terminal = !options_.quiet});
+  log::configure(
+      {.rank = rank, .file = directory() + "/" + rank_log_name(rank), .terminal = !options_.quiet});
   comm::enable_flight_records(directory());
   if (rank != 0) return make_silent_log();
   const Options settings = config.section("run");

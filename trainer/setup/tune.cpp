@@ -12,13 +12,13 @@
 #include "core/json_text.h"
 #include "core/system/input_file.h"
 #include "core/tensor/state.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-constexpr const char* kFile = "/allreduce.json";
 constexpr const char* kKey = "allreduce";
 constexpr const char* kRanks = "ranks";
 constexpr const char* kRanksPerNode = "ranks_per_node";
@@ -68,7 +68,7 @@ bool fits(const std::string& kept, const TuneRun& run) {
 
 /// What the run chose before, from its directory or its checkpoint; "" where neither fits.
 std::string remembered(const TuneRun& run, const StateReader& saved) {
-  const std::string file = run.run_directory + kFile;
+  const std::string file = run.run_directory + "/" + kAllReduceFile;
   std::error_code unknown;
   std::string kept = std::filesystem::exists(file, unknown) ? read_file(file, comm::kChoiceFile) : "";
   if (!kept.empty() && fits(kept, run)) return kept;
@@ -105,7 +105,8 @@ bool chooses_schedule(const Config& config) { return config.part_name("allreduce
 comm::Choice choose_schedule(const TuneRun& run, const StateReader& saved, std::int64_t first_bucket_bytes) {
   comm::Choice choice = choose(run, saved, first_bucket_bytes);
   run.log.note(comm::report_of(choice));
-  if (run.world.rank() == 0) std::ofstream(run.run_directory + kFile) << choice_text(choice, run);
+  if (run.world.rank() == 0)
+    std::ofstream(run.run_directory + "/" + kAllReduceFile) << choice_text(choice, run);
   return choice;
 }
 

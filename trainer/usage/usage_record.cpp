@@ -7,6 +7,7 @@
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/files/line_reader.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -27,7 +28,7 @@ void list_fields(JsonFields& field, UsageRecord& self) {
 
 namespace {
 
-std::string usage_directory(const std::string& run) { return run + "/.usage"; }
+std::string usage_directory(const std::string& run) { return run + "/" + kUsageDirectory; }
 
 std::string node_usage_file(const std::string& run, int first_rank) {
   return usage_directory(run) + "/node-" + std::to_string(first_rank) + ".json";
@@ -106,7 +107,8 @@ std::vector<UsageRecord> read_usage(const std::string& run) {
   const auto add = [&](UsageRecord launch) {  // a kill may have interrupted archive_usage()
     if (launches.empty() || launches.back().launch != launch.launch) launches.push_back(std::move(launch));
   };
-  for_each_line(usage_directory(run) + "/launches.jsonl", [&](const TextLine& line, std::size_t /*offset*/) {
+  const std::string log = usage_directory(run) + "/" + kLaunchesFile;
+  for_each_line(log, [&](const TextLine& line, std::size_t /*offset*/) {
     if (UsageRecord launch; JsonFields::read(parse_json<JsonFields::Json>(line.text), launch)) add(launch);
   });
   if (auto last = last_launch_usage(run)) add(std::move(*last));
@@ -117,7 +119,7 @@ std::optional<UsageRecord> archive_usage(const std::string& run) {
   std::optional<UsageRecord> last = last_launch_usage(run);
   if (last) {
     LineFile log;
-    log.open(usage_directory(run) + "/launches.jsonl");
+    log.open(usage_directory(run) + "/" + kLaunchesFile);
     static_cast<void>(log.put(usage_line(*last)));
   }
   std::error_code ignored;

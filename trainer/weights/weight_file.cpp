@@ -13,6 +13,7 @@
 #include "trainer/checkpoint/checkpoint.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 #include "trainer/checkpoint/state_file.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/weights/safetensors.h"
 #include "trainer/weights/state_dict.h"
 #include "trainer/weights/torch_file.h"
@@ -27,7 +28,7 @@ bool looks_like_hdf5(const std::string& path) { return file_start(path, 8) == "\
 
 bool is_checkpoint(const fs::path& folder) {
   std::error_code unknown;
-  return fs::exists(folder / "manifest.json", unknown) || fs::exists(folder / "checkpoints", unknown);
+  return fs::exists(folder / "manifest.json", unknown) || fs::exists(folder / kCheckpointsDirectory, unknown);
 }
 
 /// The files with one of the endings, sorted. Shards are represented by their index.

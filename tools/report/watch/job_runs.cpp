@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "core/system/input_file.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/report/run_files.h"
 
 namespace lockstep::report::watch {
@@ -39,7 +40,7 @@ std::vector<std::string> logged_runs(const Path& log) {
 
 bool belongs_to(const Path& run, const std::string& job) {
   std::error_code unknown;
-  return std::filesystem::exists(run / ("job-" + job + ".yaml"), unknown) ||
+  return std::filesystem::exists(run / trainer::job_config_name(job), unknown) ||
          trainer::read_outcome(run).job == job;
 }
 

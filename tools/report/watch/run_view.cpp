@@ -1,5 +1,7 @@
 #include "tools/report/watch/run_view.h"
 
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 #include <sys/stat.h>
 
 #include <algorithm>
@@ -9,7 +11,9 @@
 #include <sstream>
 
 #include "core/system/input_file.h"
-#include "tools/report/run_record.h"
+#include "tools/report/statistics.h"
+#include "tools/report/stored_run.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::report::watch {
 
@@ -44,7 +48,7 @@ std::vector<std::string> last_lines(const std::string& path, std::streamoff byte
 /// What a terminal would show of each line: progress bars overwrite theirs.
 std::vector<std::string> last_output(const std::string& directory) {
   std::vector<std::string> output;
-  for (std::string line : last_lines(directory + "/rank-0.log", kOutputBytes)) {
+  for (std::string line : last_lines(directory + "/" + trainer::rank_log_name(0), kOutputBytes)) {
     line.erase(line.find_last_not_of(" \r") + 1);
     line.erase(0, line.rfind('\r') + 1);
     if (!line.empty()) output.push_back(line);
@@ -57,7 +61,7 @@ LiveStatus logged_status(const std::string& directory, std::optional<RunEvent>& 
   LiveStatus status;
   std::vector<double> times;
   double batch = trainer::kNotRecorded;
-  for (const std::string& text : last_lines(directory + "/metrics.jsonl", kEventBytes)) {
+  for (const std::string& text : last_lines(directory + "/" + trainer::kMetricsFile, kEventBytes)) {
     RunEvent line;
     trainer::JsonFields::read(parse_json<trainer::JsonFields::Json>(text), line);
     if (line.event == "evaluation" && !line.eval.empty()) evaluation = line;
@@ -97,29 +101,20 @@ void add_summary(const trainer::RunSummary& summary, RunView& view) {
   if (std::isfinite(summary.phases_ms.other)) status.phases_ms = summary.phases_ms;
 }
 
-/// Returns whether it is the run of a script.
-bool add_origin(const std::string& directory, RunView& view) {
-  const auto script = trainer::read_json_file(directory + "/script.json");
-  if (script.is_object()) {
-    std::vector<std::string> command;
-    trainer::JsonFields::read(script.value("command", trainer::JsonFields::Json()), command);
-    for (const std::string& word : command) view.name += (view.name.empty() ? "" : " ") + word;
-    return true;
-  }
-  if (view.status.total_steps) return false;
+/// Returns train.steps of the run's config, or 0.
+std::int64_t configured_steps(const std::string& directory) {
   const std::string text = trainer::read_settings(directory)["train.steps"];
   std::int64_t steps = 0;
   std::from_chars(text.data(), text.data() + text.size(), steps);
-  view.status.total_steps = steps;
-  return false;
+  return steps;
 }
 
 /// `began_s` is the start of this launch, and `stepped_s` the time of its last known step.
 void add_state(double began_s, double stepped_s, RunView& view) {
   const std::string& status = view.outcome.status;
-  const double alive_s =
-      std::max({began_s, stepped_s, modified_s(view.directory + "/.claim"),
-                modified_s(view.directory + "/status.json"), modified_s(view.directory + "/.starts")});
+  const double alive_s = std::max({began_s, stepped_s, modified_s(view.directory + "/" + trainer::kClaimFile),
+                                   modified_s(view.directory + "/" + trainer::kStatusFile),
+                                   modified_s(view.directory + "/" + trainer::kStartsFile)});
   const double patience_s = std::fmax(kStalledAfter_s, kStalledAfterSteps * view.status.step_ms / 1e3);
   if (status == "done" || status == "stopped" || status == "failed") {
     view.state = status == "done"     ? RunState::done
@@ -148,26 +143,31 @@ RunView read_view(const std::string& directory, std::int64_t total_steps) {
   RunView view{.directory = directory};
   view.now_s = std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
   if (directory.empty()) return view;
-  view.outcome = trainer::read_outcome(directory);
+  const StoredRun stored = read_stored_run(directory);
+  view.outcome = stored.outcome;
   view.job = view.outcome.job;
-  view.restarts = restarts_of(directory);
+  view.restarts = stored.restarts;
   view.output = last_output(directory);
   view.usage = trainer::read_node_usage(directory);
   const LiveStatus logged = logged_status(directory, view.evaluation);
-  view.status = merged(trainer::read_status(directory).value_or(LiveStatus()), logged);
+  view.status = merged(stored.status, logged);
   view.ranks = static_cast<int>(view.status.ranks.size());
-  view.of_script = add_origin(directory, view);
+  view.of_script = stored.script.has_value();
+  if (stored.script)
+    view.name = fmt::format("{}", fmt::join(stored.script->command, " "));
+  else if (!view.status.total_steps)
+    view.status.total_steps = configured_steps(directory);
   const bool is_running = view.outcome.status == "running";
-  if (const auto summary = trainer::read_summary(directory); summary && !is_running)
-    if (view.outcome.status != "failed") add_summary(*summary, view);  // else it is that of an earlier launch
+  // A launch that runs or has failed has written no summary, so the file is from an earlier launch.
+  if (stored.summary && !is_running && view.outcome.status != "failed") add_summary(*stored.summary, view);
   if (total_steps > 0) view.status.total_steps = total_steps;
   if (view.status.total_steps < 1) view.status.total_steps.reset();
   view.status.step = std::max<std::int64_t>(view.status.step, 0);
 
   // The supervisor of a script updates status.json even if the script hangs.
-  const double stepped_s = std::max(modified_s(directory + "/metrics.jsonl"),
-                                    view.of_script ? 0 : modified_s(directory + "/status.json"));
-  const double began_s = is_running ? modified_s(directory + "/outcome.json") : 0;
+  const double stepped_s = std::max(modified_s(directory + "/" + trainer::kMetricsFile),
+                                    view.of_script ? 0 : modified_s(directory + "/" + trainer::kStatusFile));
+  const double began_s = is_running ? modified_s(directory + "/" + trainer::kOutcomeFile) : 0;
   add_state(began_s, stepped_s, view);
   if (view.state == RunState::running) view.eta_s = eta_s(view.status, view.now_s - began_s);
   return view;

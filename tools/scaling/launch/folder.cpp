@@ -17,7 +17,9 @@
 #include "tools/scaling/study_report.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/generated_data.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/metric/target.h"
+#include "trainer/run/exit_codes.h"
 
 namespace lockstep::scaling {
 
@@ -61,8 +63,8 @@ void publish_report(const Study& study, const std::string& folder) {
 void open_study_folder(const std::string& folder) {
   std::error_code failure;
   fs::create_directories(folder, failure);
-  if (!failure && (fs::exists(folder + "/scaling.json") || fs::exists(folder + "/jobs/.claim") ||
-                   fs::is_empty(folder, failure)))
+  if (!failure && (fs::exists(folder + "/scaling.json") ||
+                   fs::exists(folder + "/jobs/" + trainer::kClaimFile) || fs::is_empty(folder, failure)))
     return;
   throw Error(Fault::config,
               "'" + folder + "' cannot be used for a scaling study: " +

@@ -24,6 +24,7 @@
 #include "tools/scaling/plan.h"
 #include "tools/scaling/study_report.h"
 #include "tools/scaling/tables.h"
+#include "trainer/run/exit_codes.h"
 
 namespace lockstep::scaling {
 

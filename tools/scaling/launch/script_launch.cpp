@@ -7,7 +7,7 @@
 #include <map>
 
 #include "tools/report/diagnosis_text.h"
-#include "tools/report/script_record.h"
+#include "tools/report/stored_run.h"
 #include "tools/scaling/machine.h"
 #include "tools/scaling/run_times.h"
 
@@ -66,8 +66,9 @@ std::string note_start(const Point& point) {
   return "On " + ranks_text(point.ranks) + settings_text(point.settings, " with ");
 }
 
-void describe_script_launch(const std::string& folder, Point& point, Study& study) {
-  const report::ScriptRecord record = report::read_script_record(folder).value_or(report::ScriptRecord());
+void describe_script_launch(const std::string& folder, const report::ScriptRecord& record, Point& point,
+                            Study& study) {
+  const std::vector<std::string> warnings = report::logged_warnings(folder);
   const bool on_cpu = record.device.empty() || record.device == "cpu";
   // NCCL refuses ranks that share a GPU.
   const GpuSharing sharing{.allowed = record.backend.find("nccl") == std::string::npos};
@@ -75,10 +76,10 @@ void describe_script_launch(const std::string& folder, Point& point, Study& stud
       read_placement(folder + "/ranks", on_cpu ? std::max(1, record.threads) : 0, point, sharing));
   if (!record.torch.empty()) study.add_facts({"PyTorch: " + record.torch});
   if (point.launches.empty())  // a warning may contain numbers that differ in each launch
-    for (const std::string& warning : record.warnings)
-      study.add_note(note_start(point) + ": " + warning + ".");
+    for (const std::string& warning : warnings) study.add_note(note_start(point) + ": " + warning + ".");
   point.algorithm = record.backend;
-  point.script.alone = point.script.alone || record.alone;
+  for (const std::string& warning : warnings)
+    if (warning.find("ranks trains alone") != std::string::npos) point.script.alone = true;
   if (!record.parameter_shapes.empty()) point.script.shapes = record.parameter_shapes;
   for (const double inputs : record.input_elements) {
     ScriptFindings& found = point.script;
@@ -87,12 +88,12 @@ void describe_script_launch(const std::string& folder, Point& point, Study& stud
   }
 }
 
-void add_script_diagnosis(const std::string& folder, Point& point, Launch& launch) {
-  const trainer::LiveStatus status = trainer::read_status(folder).value_or(trainer::LiveStatus());
+void add_script_diagnosis(const report::StoredRun& run, Point& point, Launch& launch) {
+  const trainer::LiveStatus& status = run.status;
   if (std::ssize(status.ranks) != point.ranks) return;
   add_diagnosis(status, launch);
   for (RankWork& rank : launch.ranks) rank.last = 0;
-  for (const auto& late : trainer::read_summary(folder).value_or(trainer::RunSummary()).stragglers)
+  for (const auto& late : run.summary.value_or(trainer::RunSummary()).stragglers)
     if (late.rank >= 0 && late.rank < std::ssize(launch.ranks))
       launch.ranks[static_cast<std::size_t>(late.rank)].last = late.last_in;
   if (point.ranks > 1 && status.wire_bytes_per_step > 0)  // of a ring
@@ -142,9 +143,10 @@ Launch read_script_launch(const std::string& folder, int wanted_steps, Point& po
   if (made < wanted_steps)
     study.add_note(
         fmt::format("{}, the script ended after {} of {} steps.", note_start(point), made, wanted_steps));
-  describe_script_launch(folder, point, study);
+  const report::StoredRun run = report::read_stored_run(folder);
+  describe_script_launch(folder, run.script.value_or(report::ScriptRecord()), point, study);
   Launch launch = launch_of_steps(steps);
-  add_script_diagnosis(folder, point, launch);
+  add_script_diagnosis(run, point, launch);
   launch.wire_bytes = -1;
   launch.mean_ms = 0;
   for (const RunEvent& step : std::span(steps).subspan(static_cast<std::size_t>(launch.left_out)))

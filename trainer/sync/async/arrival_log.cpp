@@ -12,6 +12,7 @@
 #include "core/excerpt.h"
 #include "core/json_text.h"
 #include "core/system/log.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -57,7 +58,7 @@ bool can_be_served(const std::vector<Ticket>& tickets, const AsyncPlan& plan) {
 
 std::string arrival_log_path(const std::string& path) {
   std::error_code unknown;
-  return std::filesystem::is_directory(path, unknown) ? path + "/arrivals.jsonl" : path;
+  return std::filesystem::is_directory(path, unknown) ? path + "/" + kArrivalsFile : path;
 }
 
 ArrivalWriter::ArrivalWriter(const std::string& path, std::int64_t step) {

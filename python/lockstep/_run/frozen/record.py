@@ -14,7 +14,7 @@ from ..._base.kept.access import OWNER
 from ..._base.kept.code import Snapshot, keep_version, write_file, write_json
 
 KEY = "lockstep run"  # of the script's entry in the encoded code
-ENCODED = ".submission.code"  # kSubmittedCodeFile in slurm/job.h
+ENCODED = ".submission.code"  # kSubmittedCodeFile in trainer/files/run_file_names.h
 MOST_NAMED = 8
 RECORD, PATCH, PACKAGES = "code.json", "code.patch", "packages.json"
 

@@ -33,7 +33,7 @@ from ..patches import UNKNOWN, BuiltIn
 from . import record
 from .project import CONFIG_SUFFIXES, key_of
 
-SUBMISSION = ".submission.yaml"  # kSubmissionFile in slurm/job.h
+SUBMISSION = ".submission.yaml"  # kSubmissionFile in trainer/files/run_file_names.h
 # next to it: an empty file for each frozen file that the run or its sweep has changed
 WRITTEN = ".written"
 NOT_FROZEN = "warning: {} has changed since the submission, and is not frozen: using the new file"
