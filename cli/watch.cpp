@@ -65,6 +65,19 @@ class WatchedRun {
   }
 
   watch::RunView view() {
+    watch::RunView view = view_with_job();
+    // The logs of all ranks are read rarely, to spare a shared file system.
+    constexpr double kLogsEvery_s = 30;
+    if (view.of_script && (now_s() >= next_logs_s_ || watch::has_ended(view))) {
+      mistakes_ = report::logged_mistakes(directory_);
+      next_logs_s_ = now_s() + kLogsEvery_s;
+    }
+    view.mistakes = mistakes_;
+    return view;
+  }
+
+ private:
+  watch::RunView view_with_job() {
     watch::RunView view = watch::read_view(directory_, total_steps_);
     const std::string job = given_job_.empty() ? view.job : given_job_;
     if (!watch::is_job_id(job)) return view;
@@ -78,7 +91,6 @@ class WatchedRun {
     return view;
   }
 
- private:
   void ask_slurm(const std::string& job) {
     record_ = query_slurm_job(job).value_or(job == asked_job_ ? record_ : SlurmRecord());
     asked_job_ = job;
@@ -90,6 +102,8 @@ class WatchedRun {
   std::string directory_, given_job_, asked_job_;
   SlurmRecord record_;
   double asked_s_ = 0;
+  std::vector<report::ScriptMistake> mistakes_;
+  double next_logs_s_ = 0;
 };
 
 /// Returns the last view.

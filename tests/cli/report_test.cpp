@@ -104,6 +104,22 @@ TEST_F(ReportCommand, replaces_its_own_page_and_nothing_else) {
   EXPECT_EQ(text_of(file("mine.html")), "<!DOCTYPE html><p>mine");
 }
 
+TEST_F(ReportCommand, and_watch_show_a_mistake_that_any_rank_has_logged) {
+  run("mkdir " + file("run"));
+  write_text(file("run/script.json"), R"({"command": ["train.py"]})");
+  write_text(file("run/outcome.json"), R"({"status": "done"})");
+  write_text(file("run/rank-0.log"), "epoch 1\n");
+  const std::string warning =
+      "10%\rlockstep: warning: ranks repeat batches\n  at train.py:7: step()\n  hint: use a sampler\n";
+  write_text(file("run/rank-1.log"), warning + "lockstep: warning: a slow disk\n" + warning);
+  const std::string screen = run("$L watch --once " + file("run"));
+  for (const char* part : {"ranks repeat batches", "at train.py:7: step()", "Hint: use a sampler"})
+    EXPECT_PRED2(holds, screen, part);
+  EXPECT_EQ(screen.find("Warning"), screen.rfind("Warning")) << screen;
+  run("$L report " + file("run"));
+  EXPECT_PRED2(holds, text_of(file("run/report.html")), "ranks repeat batches");
+}
+
 TEST_F(ReportCommand, says_what_is_no_run) {
   expect_refused(shell("$L report"), 2, {"run directory"});
   expect_refused(shell("$L report " + file(".")), 2, {"is not a run directory"});

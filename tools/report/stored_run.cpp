@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <fstream>
 #include <set>
+#include <sstream>
 
 #include "core/excerpt.h"
 #include "core/system/input_file.h"
@@ -12,6 +13,41 @@
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::report {
+
+namespace {
+
+/// Returns the paths of the ranks' logs, sorted.
+std::set<std::filesystem::path> rank_logs(const std::string& directory) {
+  std::set<std::filesystem::path> logs;
+  std::error_code none;
+  for (const auto& entry : std::filesystem::directory_iterator(directory, none))
+    if (entry.path().filename().string().starts_with(trainer::kRankLogPrefix)) logs.insert(entry.path());
+  return logs;
+}
+
+/// Returns the text of the warning in a line of a log, if the line has one.
+std::optional<std::string> warning_in(const std::string& line) {
+  constexpr std::string_view kMark = "lockstep: warning: ";  // a progress bar may precede it
+  const std::size_t at = line.find(kMark);
+  if (at == std::string::npos) return std::nullopt;
+  return readable(line.substr(at + kMark.size()));
+}
+
+/// Returns the warnings in `log` whose next two lines give a place in the script and a hint.
+std::vector<ScriptMistake> mistakes_in(const std::string& log) {
+  constexpr std::string_view kPlace = "  at ", kHint = "  hint: ";
+  std::vector<ScriptMistake> mistakes;
+  std::istringstream lines(log);
+  for (std::string first, second, third; std::getline(lines, third); first = second, second = third) {
+    if (!second.starts_with(kPlace) || !third.starts_with(kHint)) continue;
+    if (const auto problem = warning_in(first))
+      mistakes.push_back(
+          {*problem, readable(second.substr(kPlace.size())), readable(third.substr(kHint.size()))});
+  }
+  return mistakes;
+}
+
+}  // namespace
 
 // Static because argument-dependent lookup does not search anonymous namespaces.
 static void list_fields(trainer::JsonFields& field, ScriptRecord& self) {
@@ -47,17 +83,24 @@ StoredRun read_stored_run(const std::string& directory) {
 }
 
 std::vector<std::string> logged_warnings(const std::string& directory) {
-  constexpr std::string_view kMark = "lockstep: warning: ";  // a progress bar may precede it
   std::set<std::string> warnings;
-  std::error_code none;
-  for (const auto& entry : std::filesystem::directory_iterator(directory, none)) {
-    if (!entry.path().filename().string().starts_with(trainer::kRankLogPrefix)) continue;
-    std::ifstream log = open_if_regular(entry.path());
+  for (const std::filesystem::path& path : rank_logs(directory)) {
+    std::ifstream log = open_if_regular(path);
     for (std::string line; read_line(log, line);)
-      if (const std::size_t at = line.find(kMark); at != std::string::npos)
-        warnings.insert(readable(line.substr(at + kMark.size())));
+      if (const auto warning = warning_in(line)) warnings.insert(*warning);
   }
   return {warnings.begin(), warnings.end()};
+}
+
+std::vector<ScriptMistake> logged_mistakes(const std::string& directory) {
+  constexpr std::size_t kBytesOfAllLogs = std::size_t{16} << 20;
+  const std::set<std::filesystem::path> logs = rank_logs(directory);
+  std::vector<ScriptMistake> mistakes;
+  std::set<std::string> problems;  // each launch repeats its warnings
+  for (const std::filesystem::path& log : logs)
+    for (const ScriptMistake& mistake : mistakes_in(file_start(log, kBytesOfAllLogs / logs.size())))
+      if (problems.insert(mistake.problem).second) mistakes.push_back(mistake);
+  return mistakes;
 }
 
 }  // namespace lockstep::report

@@ -40,4 +40,15 @@ struct StoredRun {
 /// Returns the distinct warnings that `lockstep run` has printed on any rank, sorted.
 [[nodiscard]] std::vector<std::string> logged_warnings(const std::string& directory);
 
+/// A warning about a common mistake of a script (python/lockstep/_run/supervision/mistakes.py).
+struct ScriptMistake {
+  std::string problem;
+  std::string place;  ///< "train.py:12: torch.save(state, path)"
+  std::string hint;
+};
+
+/// Returns the distinct mistakes that any rank has logged. Scripts make their mistakes early, so it reads
+/// only the start of each log, and 16 MiB in total.
+[[nodiscard]] std::vector<ScriptMistake> logged_mistakes(const std::string& directory);
+
 }  // namespace lockstep::report

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "core/system/slurm_queue.h"
+#include "tools/report/stored_run.h"
 #include "trainer/report/run_files.h"
 #include "trainer/usage/usage_record.h"
 
@@ -39,6 +40,8 @@ struct RunView {
   std::optional<trainer::RunEvent> evaluation;  ///< the newest
   std::vector<std::string> output;              ///< the last lines of rank 0's log, unescaped
   std::optional<trainer::UsageRecord> usage;    ///< of the node of rank 0
+  /// read_view() leaves this empty, because finding the mistakes opens a file per rank.
+  std::vector<ScriptMistake> mistakes;
   std::string job;
   SlurmRecord slurm;  ///< its state is empty if it is unknown
 };

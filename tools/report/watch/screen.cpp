@@ -65,6 +65,7 @@ class Overview {
         display_(display),
         columns_(std::max(display.columns, 2 * kLabelColumns) - kLabelColumns) {
     add_run();
+    add_mistakes();
     if (status_.step > 0) {
       add_progress();
       add_loss(curve_rows);
@@ -111,6 +112,17 @@ class Overview {
     if (view_.state == RunState::done || view_.outcome.status == "running") return;
     add(view_.state == RunState::queued ? "Last exit" : "Reason", words_of(view_.outcome.reason), " ");
     add("Hint", words_of(view_.outcome.hint), " ");
+  }
+
+  void add_mistakes() {
+    constexpr std::size_t kMostMistakes = 3;
+    for (std::size_t i = 0; i < std::min(kMostMistakes, view_.mistakes.size()); ++i) {
+      const ScriptMistake& mistake = view_.mistakes[i];
+      std::vector<Text> words = words_of(mistake.problem + ".", Style::yellow);
+      std::ranges::move(words_of("Hint: " + mistake.hint), std::back_inserter(words));
+      add("Warning", words, " ");
+      add("", {{"at " + mistake.place, Style::dim}});
+    }
   }
 
   void add_progress() {
