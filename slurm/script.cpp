@@ -33,6 +33,18 @@ default_cpus='' requested_gpus=0 rank_variables=()
 supervisor=("${program[@]}") wrapper=("${program[@]}") program=('') container_runtime='' relay=1
 )bash";
 
+/// srun parses its options before it acts on --version, and exits with 255 if it rejects one. Without this
+/// check, the supervisor would relaunch the ranks as after a node failure.
+constexpr auto kCheckSrunOptions =
+    R"bash(if ((${#srun_options[@]} > 1)); then # the first option is Lockstep's own
+  srun "${srun_options[@]}" --version </dev/null >/dev/null || [ $? != 255 ] || {
+    echo "lockstep: config error: srun rejects one of these options: ${srun_options[*]:1}"
+    echo "  hint: correct --srun-options, or srun_options in the config or the batch script"
+    exit 2
+  } >&2
+fi
+)bash";
+
 constexpr auto kTrainCommands = R"bash(
 # The arguments of lockstep for training, and for checking the nodes.
 train=(train "$recipe" --run-dir "$run" --resume "${settings[@]}")
@@ -160,6 +172,7 @@ void add_program(const Job& job, Script& script) {
 
 void add_srun_options(const Job& job, Script& script) {
   script.line("srun_options=(--job-name=lockstep" + quoted_arguments(job.srun_options) + ")");
+  if (!job.srun_options.empty()) script.raw(kCheckSrunOptions);
   if (job.pyxis.empty()) return;
   script.line(
       R"(pyxis=(--container-image="$image" --container-mounts="$mounts" --container-workdir="$PWD"))");
@@ -341,6 +354,7 @@ std::string template_runtime(const launch::JobLauncher& launcher) {
   script.raw(kCopyRecipe);
   script.raw(kTrainCommands);
   script.line(R"(mpirun=${mpirun:-mpirun} srun_options=(--job-name=lockstep "${srun_options[@]}"))");
+  if (launcher.kind == launch::JobLauncher::Kind::srun) script.raw(kCheckSrunOptions);
   script.line("mpi=${mpi:-${SLURM_MPI_TYPE:-" + launch::shell_quote(launcher.mpi) + "}}");
   add_supervision(launcher.kind, script);
   return script.text();

@@ -23,10 +23,12 @@ class BatchScript : public testing::Test {
   /// A launch evaluates $MEANWHILE and exits with $CODE. A probe that includes a node of the file `dead`
   /// fails as a whole, as does a short one with the node $SLOW. Each scontrol request times out $BUSY times.
   /// scontrol refuses to requeue, so that the script exits by itself. An overlapping step gets the GPUs
-  /// $OVERLAPPING_GPUS, and $SMT gives the machine several threads per core.
+  /// $OVERLAPPING_GPUS, and $SMT gives the machine several threads per core. srun rejects the option --typo.
   BatchScript() {
     tool("launch", kLaunch);
     tool("srun", R"sh([[ $2 != true && $1 != *sentinel ]] || exit 0
+[[ $* != *--typo* ]] || { echo "srun: unrecognized option '--typo'" >&2; exit 255; }
+[ "${*: -1}" != --version ] || exit 0
 [[ $1 != *supervisor ]] || { echo "$*" >../supervisor; while [[ $1 == -* ]]; do shift; done; exec "$@"; }
 [ "$1" != --job-name=gpus ] || SLURM_STEP_GPUS=$OVERLAPPING_GPUS exec "${@: -4}"
 if [ "$1" = --job-name=probe ]; then

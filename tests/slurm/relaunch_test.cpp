@@ -43,6 +43,15 @@ TEST_F(Relaunch, only_a_gpu_fault_retires_a_node_that_responds) {
   EXPECT_TRUE(read_all(place("lockstep/bad-nodes")).starts_with("n2 "));
 }
 
+TEST_F(Relaunch, an_option_that_srun_rejects_ends_the_job_at_once) {
+  EXPECT_EQ(run({.name = "q", .srun_options = {"--typo"}}, "CODE=0", "record done 0"), 2);
+  EXPECT_TRUE(has("log", "srun rejects one of these options: --typo"));
+  EXPECT_TRUE(has("log", "hint: correct --srun-options"));
+  EXPECT_FALSE(has("log", "relaunch"));
+  EXPECT_EQ(calls(), "");
+  EXPECT_EQ(run({.name = "q", .srun_options = {"--label"}}, "CODE=0", "record done 0"), 0);
+}
+
 TEST_F(Relaunch, a_hanging_launcher_is_killed_after_the_survivor_has_saved) {
   const std::string rescue =
       "touch runs/q-7/.rescue-1; record failed 4; /bin/sleep 0.5; save; rm runs/q-7/.rescue-1; exec "
