@@ -12,8 +12,10 @@ prepare_launch() {
   fi
   # On a single node, torchrun needs no job step, and so sees all GPUs of a whole node. A step gets only the requested ones.
   # A job with shards or MPS has only parts of its GPUs, and cannot ask for whole ones.
-  local parts=${SLURM_SHARDS_ON_NODE:-}${CUDA_MPS_ACTIVE_THREAD_PERCENTAGE:-}
-  if [[ -n $checkpoints && -z $parts ]] && ((SLURM_JOB_NUM_NODES == 1 && ${SLURM_GPUS_ON_NODE:-0} > requested_gpus)); then
+  # If srun_options has a GPU request, that request applies alone, because srun would combine the two.
+  local parts=${SLURM_SHARDS_ON_NODE:-}${CUDA_MPS_ACTIVE_THREAD_PERCENTAGE:-} gpu_request=' (--gpus|-G|--(gres|tres-per-task)[= ][^ ]*gpu)'
+  if [[ -n $checkpoints && -z $parts && ! " ${srun_options[*]}" =~ $gpu_request ]] &&
+    ((SLURM_JOB_NUM_NODES == 1 && ${SLURM_GPUS_ON_NODE:-0} > requested_gpus)); then
     launch+=(--gpus-per-node="$SLURM_GPUS_ON_NODE")
   fi
   launch+=(--kill-on-bad-exit=0 --wait=0 --no-kill "${srun_options[@]}") # after a failure, the other ranks must live on to save

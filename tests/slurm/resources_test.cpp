@@ -65,5 +65,18 @@ TEST_F(Resources, a_script_on_one_whole_node_gets_all_its_gpus) {
             std::string::npos);
 }
 
+TEST_F(Resources, a_gpu_request_in_the_srun_options_replaces_that_for_a_whole_node) {
+  job_.script = {"train.py"};
+  const std::string whole = "SLURM_GPUS_ON_NODE=8 SLURM_JOB_NUM_NODES=1";
+  for (const char* option : {"--gpus-per-node=4", "--gpus=4", "-G4", "--gres=gpu:4", "--gpus-per-task=1"}) {
+    job_.srun_options = {option};
+    const std::string line = launch_with(whole);
+    EXPECT_NE(line.find(option), std::string::npos) << line;
+    EXPECT_EQ(line.find("--gpus-per-node=8"), std::string::npos) << line;
+  }
+  job_.srun_options = {"--gres-flags=enforce-binding"};
+  EXPECT_NE(launch_with(whole).find("--gpus-per-node=8"), std::string::npos);
+}
+
 }  // namespace
 }  // namespace lockstep::slurm::resources_test
