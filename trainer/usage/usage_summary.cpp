@@ -23,7 +23,7 @@ constexpr double kRequestExtra_s = 300;
 
 struct JobTotals {
   double seconds = 0, cpu_s = 0, core_s = 0, gpu_s = 0, gpu_j = 0, cpu_j = 0;
-  double busy_cores_per_rank = 0;  ///< in the longest launch
+  double busy_cores_per_rank = 0;  ///< in the longest launch that has measured it; 0 if none has
   std::int64_t peak_bytes = 0;
   std::size_t starts = 0;
   bool ran_out = false;  ///< of memory
@@ -49,7 +49,7 @@ JobTotals job_totals(const std::vector<UsageRecord>& launches) {
       totals.ran_out = true;
       totals.peak_bytes = std::max(totals.peak_bytes, launch.job.empty() ? 0 : launch.available_bytes);
     }
-    if (launch.seconds > longest_s) {
+    if (launch.busy_cores > 0 && launch.seconds > longest_s) {
       longest_s = launch.seconds;
       totals.busy_cores_per_rank = launch.busy_cores / std::max(1, launch.ranks);
     }
@@ -85,14 +85,21 @@ std::string job_energy_text(const JobTotals& totals) {
   return text;
 }
 
+/// Returns the advice for --cpus-per-task, which never exceeds what the job had.
+double cores_to_request(const JobTotals& totals, const UsageRecord& last, bool is_done) {
+  const int ranks = std::max(1, last.ranks);
+  const double has_cores = std::max(1, last.cores / ranks);
+  double busy = totals.busy_cores_per_rank;
+  // Training of less than a second is not measured separately. If the run is done, its mean applies.
+  if (busy <= 0 && is_done && totals.seconds > 0) busy = totals.cpu_s / totals.seconds / ranks;
+  return busy > 0 ? std::min(std::ceil(kRequestMargin * busy), has_cores) : has_cores;
+}
+
 std::string request_text(const JobTotals& totals, const UsageRecord& last, bool is_done) {
   constexpr double kMiB = 1 << 20, kSmallStep_mib = 256, kSmall_mib = 4096;
-  const double has_cores = std::max(1, last.cores / std::max(1, last.ranks));
-  const double cores = std::clamp(std::ceil(kRequestMargin * totals.busy_cores_per_rank), 1.0, has_cores);
   // How much a killed job would have needed is unknown.
   const double mib = (totals.ran_out ? 2 : kRequestMargin) * static_cast<double>(totals.peak_bytes) / kMiB;
-  std::string text =
-      fmt::format("--cpus-per-task={:.0f} --mem=", totals.busy_cores_per_rank > 0 ? cores : has_cores);
+  std::string text = fmt::format("--cpus-per-task={:.0f} --mem=", cores_to_request(totals, last, is_done));
   text += mib < kSmall_mib ? fmt::format("{:.0f}M", kSmallStep_mib * std::ceil(mib / kSmallStep_mib))
                            : fmt::format("{:.0f}G", std::ceil(mib / 1024));
   if (!is_done) return text;

@@ -55,6 +55,20 @@ TEST(UsageLines, ask_for_more_memory_after_a_kill_and_for_no_time_before_the_end
   EXPECT_EQ(usage_lines({killed}, {}).back().second, "--cpus-per-task=2 --mem=128G for the next job");
 }
 
+TEST(UsageLines, advise_the_same_cores_if_a_launch_has_not_measured_its_training) {
+  const auto cores = [](const std::vector<UsageRecord>& launches, bool is_done) {
+    const std::string request = usage_lines(launches, {.is_done = is_done}).back().second;
+    return request.substr(0, request.find(' '));
+  };
+  const UsageRecord measured = node("7", 1, 1);
+  UsageRecord unmeasured = node("7", 0, 1);
+  unmeasured.busy_cores = 0;
+  EXPECT_EQ(cores({measured}, true), "--cpus-per-task=2");
+  EXPECT_EQ(cores({unmeasured}, true), "--cpus-per-task=2");
+  EXPECT_EQ(cores({unmeasured, measured}, false), "--cpus-per-task=2");
+  EXPECT_EQ(cores({unmeasured}, false), "--cpus-per-task=8") << "the job may have failed before training";
+}
+
 TEST(UsageLines, omit_the_energy_without_a_counter_and_the_request_without_slurm) {
   UsageRecord plain = node("", 0, 1);
   plain.gpu_energy_j = kNotRecorded;
