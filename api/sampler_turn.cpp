@@ -19,11 +19,12 @@ struct GilFunctions {
   void (*restore_thread)(void*);
 };
 
-/// A pending call that runs sooner has not waited for a long call. Python's switch interval is 5 ms.
+/// A pending call that runs within kLateTurn was not delayed by a long call, because Python's switch interval
+/// is 5 ms.
 constexpr std::chrono::milliseconds kLateTurn{4}, kLongestTurn{20};
 constexpr std::chrono::microseconds kTurnPoll{50};
 
-// No mutex, because the script may fork at any time.
+// These are atomics instead of being guarded by a mutex, because the script may fork at any time.
 std::atomic<TurnClock::time_point> sample_due{TurnClock::time_point::max()};
 std::atomic<bool> turn_pending{false};
 
@@ -42,8 +43,8 @@ int yield_to_sampler(void* functions) {
 }  // namespace
 }  // namespace lockstep::api
 
-/// Ends the sampler's turn, sleeps, and asks for the next one. One thread calls it, without the GIL.
-/// `functions` is a GilFunctions that is never freed.
+/// Ends the sampler's turn, sleeps for `seconds`, and requests the next turn. Only one thread calls it,
+/// without the GIL. `functions` points to a GilFunctions that is never freed.
 extern "C" void lockstep_private_await_sample(double seconds, void* functions) {
   using namespace lockstep::api;
   sample_due = TurnClock::time_point::max();

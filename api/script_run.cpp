@@ -90,7 +90,7 @@ extern "C" const char* lockstep_private_lost_host(const lockstep_context* contex
   return host.c_str();
 }
 
-/// NcclNetworkWatch, for the main thread of a script. The first call creates it.
+/// Returns the NcclNetworkWatch of the script's main thread. The first call creates it.
 static lockstep::NcclNetworkWatch& nccl_watch() {
   static auto& watch = *new lockstep::NcclNetworkWatch;
   return watch;
@@ -103,8 +103,9 @@ extern "C" const char* lockstep_private_nccl_warning() {
   return warning.c_str();
 }
 
-/// For a DataLoader worker. SIGTERM then ends it only if `rank` sends it, as PyTorch's own handler does.
-/// Unlike a blocked or ignored signal, this is not inherited by the programs that a dataset starts.
+/// Makes a DataLoader worker ignore SIGTERM unless the process `rank` sends it, as PyTorch's own handler
+/// does. Unlike a blocked or ignored signal, a handler is not inherited by the programs that a dataset
+/// starts.
 extern "C" void lockstep_private_shield_worker(int rank) {
   static volatile std::sig_atomic_t owner = 0;
   owner = rank;

@@ -17,7 +17,8 @@ struct StagedData {
   std::string place, text, failure;
 };
 
-/// Never destroyed: a forked child must not remove the copies when it exits.
+/// Returns the staging state of this process. It is never destroyed, because a forked child must not remove
+/// the copies when it exits.
 StagedData& staged_data() {
   static auto& data = *new StagedData;
   return data;
@@ -26,8 +27,9 @@ StagedData& staged_data() {
 }  // namespace
 }  // namespace lockstep::api
 
-/// For the first rank of a node. `listing` is that of read_sources(). Reserves space for the files in a new
-/// folder below `place`, under their paths without the first `prefix` bytes. Calls `on_folder` first.
+/// Reserves space for the listed files in a new directory below `place`. The first rank of each node calls
+/// it. `listing` has the format of read_sources(), and a copy's path omits the first `prefix` bytes of its
+/// source's path. `on_folder` is called with the directory before it has any file.
 extern "C" int lockstep_private_reserve_copies(const char* listing, std::int64_t size, std::int64_t prefix,
                                                const char* place, void (*on_folder)(const char*)) {
   using namespace lockstep;
@@ -43,7 +45,8 @@ extern "C" int lockstep_private_reserve_copies(const char* listing, std::int64_t
   });
 }
 
-/// Collective. `nodes` have reserved space. `failure` is empty unless the copies of this rank are incomplete.
+/// Collective. Copies the listed files into the reserved space. `nodes` is the number of nodes that have
+/// reserved space. `failure` is empty unless the copies of this rank are incomplete.
 extern "C" int lockstep_private_fill_copies(const lockstep_context* context, const char* listing,
                                             std::int64_t size, int nodes, double deadline_s,
                                             void (*before_round)(), const char** text, const char** failure) {

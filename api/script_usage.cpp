@@ -27,7 +27,8 @@ class ScriptUsage {
     monitor_.record_in(directory, control_);
   }
 
-  /// Collective if the request has "gpu" or "end".
+  /// Applies a request from Python to the monitor, and returns the reply. Collective if the request has the
+  /// key "gpu" or "end".
   UsageJson update(const UsageJson& request) {
     monitor_.set_progress(request.at("step"), request.at("saves"));
     if (request.contains("gpu")) monitor_.share_gpu(request.at("gpu"), control_);
@@ -83,7 +84,8 @@ extern "C" int lockstep_private_open_usage(const lockstep_context* context, cons
   });
 }
 
-/// `request` and `reply` are JSON objects. A request with "end" frees `usage`.
+/// Passes a request to the monitor `usage`. `request` and `reply` are JSON objects. A request with the key
+/// "end" frees the monitor.
 extern "C" int lockstep_private_update_usage(void* usage, const char* request, const char** reply) {
   using namespace lockstep;
   return api::guarded([&] {
@@ -95,8 +97,8 @@ extern "C" int lockstep_private_update_usage(void* usage, const char* request, c
   });
 }
 
-/// `facts` is a JSON object with the key "path", "worker" or "device". The text is empty if the resource is
-/// not known to be exhausted.
+/// Sets `text` to an explanation of a full disk, a killed worker or a full GPU. `facts` is a JSON object with
+/// the key "path", "worker" or "device". The text is empty if the resource is not known to be exhausted.
 extern "C" int lockstep_private_explain(const char* facts, const char** text) {
   using namespace lockstep;
   return api::guarded([&] {

@@ -26,7 +26,7 @@ class Context {
   [[nodiscard]] char** argv() const noexcept { return argv_; }
   /// All arguments from the command's name on, whatever shift() has taken.
   [[nodiscard]] const std::vector<std::string>& arguments() const noexcept { return arguments_; }
-  /// For the ranks that this process starts. argv() stays.
+  /// Replaces the arguments for the ranks that this process starts. argv() does not change.
   void replace_arguments(std::vector<std::string> arguments) { arguments_ = std::move(arguments); }
   /// Takes the first word away: what follows belongs to a command of the command.
   void shift() {

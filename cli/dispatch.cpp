@@ -79,7 +79,7 @@ int run_in_container(Context& context) {
   launch::exec_deferred(program_path(), {context.argv() + 1, context.argv() + context.argc()});
 }
 
-/// Lockstep starts these itself, so the help does not list them.
+/// Lockstep starts these commands itself, so the help does not list them.
 const Command kInternalCommands[] = {{launch::kWrapperCommand, "", run_wrapper},
                                      {slurm::kSupervisorCommand, "", run_job_supervisor},
                                      {launch::kContainerCommand, "", run_in_container}};

@@ -32,10 +32,11 @@ std::string malloc_tunables(int heap_block_mib) {
 
 constexpr const char* kDefaultPython = "python3";
 
-/// Those that python/lockstep/_launch.py tries if `python` lacks PyTorch. A user's own mpirun may have put
-/// its prefix before the active environment in PATH, and pip's commands also work without activation.
+/// Returns the interpreters that python/lockstep/_launch.py tries if `python` lacks PyTorch. They are needed
+/// because a user's own mpirun may put its prefix before the active environment in PATH, and because pip's
+/// commands also work without activating their environment.
 std::vector<std::string> other_interpreters(const std::string& python) {
-  // In a container, those would be the host's.
+  // In a container, the other interpreters would be those of the host.
   if (python != kDefaultPython || environment_variable(launch::kInContainerVariable) != nullptr) return {};
   std::vector<std::string> found;
   for (const char* name : {"VIRTUAL_ENV", "CONDA_PREFIX"})

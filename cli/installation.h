@@ -14,15 +14,16 @@ namespace lockstep::cli {
 /// The `lockstep` executable, even if the process is Python.
 [[nodiscard]] std::filesystem::path program_path();
 
-/// `name`, such as "share/lockstep/configs", below the prefix or the build directory; empty if it is missing.
+/// Returns the path of `name`, such as "share/lockstep/configs", below the installation prefix or the build
+/// directory. The path is empty if the file is missing.
 [[nodiscard]] std::filesystem::path find_installed(const std::string& name);
-/// The same, but throws Fault::config if it is missing.
+/// Like find_installed(), but throws Fault::config if the file is missing.
 [[nodiscard]] std::filesystem::path require_installed(const std::string& name);
 
-/// Adds --python, for exec_python().
+/// Adds the option --python, which selects the interpreter for exec_python().
 void add_python_option(cxxopts::Options& options, const std::string& group);
 
-/// The interpreters to try, in order, for work that needs no PyTorch. `python` may be empty.
+/// Returns the interpreters to try, in order, for work that needs no PyTorch. `python` may be empty.
 [[nodiscard]] std::vector<std::string> candidate_interpreters(const std::string& python);
 
 struct PythonCommand {
@@ -34,10 +35,11 @@ struct PythonCommand {
 };
 
 /// Replaces this process with Python, and passes on a stop signal that has arrived. Every command starts
-/// Python in this way. The default interpreter is the python3 on PATH. If that one lacks PyTorch, it is that
-/// of the active virtual or conda environment, or of the one that holds Lockstep. Throws Fault::config.
+/// Python in this way. The default interpreter is the python3 on PATH. If it lacks PyTorch, the interpreter
+/// of the active virtual or conda environment is used, or that of the environment in which Lockstep is
+/// installed. Throws Fault::config.
 [[noreturn]] void exec_python(const PythonCommand& command);
-/// exec_python() with the interpreter and the environment of the config's model file.
+/// Calls exec_python() with the interpreter and the environment for the config's model file.
 [[noreturn]] void exec_model_python(const Config& config, std::vector<std::string> arguments);
 
 /// Does nothing for built-in models. Otherwise replaces the process with Python, which runs the command again

@@ -8,7 +8,7 @@
 
 namespace lockstep::cli {
 
-/// The names of the bundled configs, sorted.
+/// Returns the names of the bundled configs, sorted.
 [[nodiscard]] std::vector<std::string> recipe_names();
 
 struct Recipe {

@@ -125,7 +125,8 @@ void undo_default_binding() {
     ::sched_setaffinity(0, sizeof of_launcher, &of_launcher);
 }
 
-/// One rank of each node reports.
+/// Makes all GPUs of the job step visible, and warns if some are missing. Only local rank 0 warns, so that
+/// each node does so once.
 void check_gpus() {
   reveal_step_gpus();
   for (const char* name : {"OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "SLURM_LOCALID"}) {
@@ -204,7 +205,7 @@ int run_script(Context& context) {
   std::optional<launch::RankRequest> request = script_ranks(*words, given);
   enter_container(context, *words, container_needs(*words, command), request);
   const trainer::SignalWatch signals;  // a batch system may ask to stop while Python starts
-  // Otherwise the job or the image may have it.
+  // A job with frozen code, or a container image, may have the script even if it does not exist here.
   if (environment_variable(slurm::kCodeVariable) == nullptr && (!request || request->container.empty()))
     command.require_file();
   std::vector<std::string> arguments{"run", script_run_options(*words, command).dump()};

@@ -117,7 +117,8 @@ watch::RunView follow(WatchedRun& run, watch::RunView view, double interval_s) {
   return view;
 }
 
-/// The directory of the sweep that `word` names, as a directory or as the ID of its job array; or empty.
+/// Returns the directory of the sweep that `word` names, as a directory or as the ID of its job array; or
+/// empty.
 std::string named_sweep(const std::string& word) {
   if (!slurm::sweep_members(word).empty()) return word;
   if (word.find('_') != std::string::npos || !watch::is_job_id(word)) return "";
@@ -128,7 +129,8 @@ std::string named_sweep(const std::string& word) {
   return "";
 }
 
-/// Tasks that have no directory yet are queued. It does not ask Slurm, which would take a query per task.
+/// Shows the tasks of a sweep. A task that has no run directory yet counts as queued, because asking Slurm
+/// would take one query per task.
 void watch_sweep(const std::string& sweep, std::int64_t total_steps, double interval_s, bool follows) {
   const std::vector<std::string> members = slurm::sweep_members(sweep);
   const auto read_tasks = [&] {

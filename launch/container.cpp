@@ -29,7 +29,8 @@ namespace fs = std::filesystem;
 
 constexpr std::string_view kMountPlaceholder = "{mount}";
 
-/// With the symbolic links through which the shell has reached it.
+/// Returns the working directory for the container. The default keeps the symbolic links through which the
+/// shell has reached the current directory.
 fs::path working_directory_of(const Container& container) {
   if (!container.working_directory.empty()) return container.working_directory;
   const std::unique_ptr<char, void (*)(void*)> name(::get_current_dir_name(), std::free);
@@ -45,7 +46,7 @@ bool is_below(const fs::path& path, const fs::path& directory) {
   return std::ranges::mismatch(directory, path).in1 == directory.end();
 }
 
-/// The fewest directories whose mounts make all of `wanted` visible, also through symbolic links.
+/// Returns the fewest directories whose mounts make all of `wanted` visible, also through symbolic links.
 std::vector<fs::path> covering_directories(const std::vector<std::string>& wanted, const fs::path& base) {
   std::vector<fs::path> all, fewest;
   for (const std::string& each : wanted) {
@@ -82,8 +83,9 @@ void add_pmix_directories(const fs::path& file, int includes_left, std::vector<s
   }
 }
 
-/// Open MPI crashes if it cannot write to the session directory that Slurm assigns. No variable names that
-/// directory, and `scontrol` would query the controller once per rank.
+/// Returns the directories in which Slurm may create the PMIx session directory. Open MPI crashes if it
+/// cannot write there. They come from Slurm's configuration files, because no variable names the directory
+/// and `scontrol` would query the controller once per rank.
 std::vector<std::string> pmix_directories() {
   if (!is_under_slurm_pmix()) return {};
   std::vector<std::string> directories{variable_or_empty("SLURM_PMIX_TMPDIR")};
@@ -94,7 +96,8 @@ std::vector<std::string> pmix_directories() {
   return directories;
 }
 
-/// Each is SOURCE:TARGET.
+/// Returns all mounts of the container, each as SOURCE:TARGET. `wheel` is the prefix of the binary wheel, or
+/// empty.
 std::vector<std::string> mounts_of(const Container& container, const std::string& wheel) {
   std::vector<std::string> wanted = container.paths, mounts, moved;
   wanted.insert(wanted.end(), {".", "/tmp", variable_or_empty("TMPDIR"), variable_or_empty("SLURM_TMPDIR")});
@@ -120,7 +123,7 @@ std::vector<std::string> mounts_of(const Container& container, const std::string
   return mounts;
 }
 
-/// The command prefix, with its placeholder.
+/// Returns the runtime's command up to the program. The placeholder {mount} is not yet expanded.
 std::vector<std::string> runtime_words(const Container& container) {
   if (!container.apptainer.empty()) {
     std::vector<std::string> words = apptainer_gpu_options();

@@ -15,13 +15,13 @@ program=$3 python=$4 prefix=${3%/bin/lockstep}
 shift 4
 export LOCKSTEP_IN_CONTAINER=1
 
-# PyTorch loads this library before Lockstep can choose one, and a process cannot use two.
+# Prints the MPI library that PyTorch is linked with. PyTorch loads it before Lockstep can choose one, and a process cannot use two.
 mpi_of_pytorch() {
   torch=$("$python" -c 'import importlib.util as u; print(u.find_spec("torch").submodule_search_locations[0])') &&
     ldd "$torch/lib/libtorch_global_deps.so" | sed -En 's/^\s*libmpi(ch|_gnu\w*|_cray)?\.so\S* => (\/.*) \(0x.*/\2/p' | head -n 1
 } 2>/dev/null
 
-# The image's LD_LIBRARY_PATH would replace these dependencies of the mounted MPI library with other versions.
+# Preloads the given dependencies of the mounted MPI library if the image's LD_LIBRARY_PATH would replace them with other versions.
 preload_shadowed() {
   for library; do
     if (IFS=: && for each in ${LD_LIBRARY_PATH:-}; do [ ! -e "$each/${library##*/}" ] || exit 0; done && exit 1); then
@@ -30,7 +30,8 @@ preload_shadowed() {
   done
 }
 
-# use_mounted LIBRARY PACKAGE. The image keeps its libfabric and UCX if they fit, because NCCL's plugins need those.
+# use_mounted LIBRARY PACKAGE selects a mounted MPI library.
+# The image keeps its libfabric and UCX if they fit, because NCCL's plugins need those.
 use_mounted() {
   LOCKSTEP_LIBMPI=$prefix/lib/$1 bundled=$prefix/lib/$2
   if [ "$2" = openmpi ]; then
@@ -44,13 +45,13 @@ use_mounted() {
   esac
 }
 
-# Leaves the choice to the wheel's loader if the environment has no library for this launcher.
+# Sets LOCKSTEP_LIBMPI. If the mounted environment has no MPI library for this launcher, the wheel's loader chooses one.
 choose_mpi() {
   [ ! -e "${LOCKSTEP_LIBMPI:-}" ] || return 0
   LOCKSTEP_LIBMPI=$(mpi_of_pytorch)
   export LOCKSTEP_LIBMPI
   [ -z "$LOCKSTEP_LIBMPI" ] || return 0
-  if [ -e "$prefix/lib/libmpi.so.12" ] && [ -z "${PMIX_RANK:-}" ]; then # first, because pip has replaced the other's mpirun
+  if [ -e "$prefix/lib/libmpi.so.12" ] && [ -z "${PMIX_RANK:-}" ]; then # MPICH is first, because pip has replaced Open MPI's mpirun
     use_mounted libmpi.so.12 mpich
   elif [ -e "$prefix/lib/libmpi.so.40" ] && [ -z "${PMI_RANK:-}" ]; then
     use_mounted libmpi.so.40 openmpi

@@ -44,12 +44,12 @@ struct MpiSite {
 /// left to the launcher.
 struct RankLayout {
   std::string ranks = {};
-  std::string nodes = {};  ///< for srun; the others fill nodes with `ranks_per_node`
+  std::string nodes = {};  ///< only for srun; mpirun fills each node with `ranks_per_node` ranks
   std::string ranks_per_node = {};
   std::string cpus_per_rank = {};  ///< Open MPI binds each rank to that many cores, and otherwise not at all
 };
 
-/// The launcher and its options, up to the program. An empty `launcher.mpi` omits srun's --mpi.
+/// Returns the launcher and its options, up to the program. An empty `launcher.mpi` omits srun's --mpi.
 [[nodiscard]] std::vector<std::string> launcher_words(const JobLauncher& launcher, const RankLayout& layout);
 
 /// Open MPI's mpirun puts its own prefix first in these variables, which could select another Python. Each

@@ -51,7 +51,8 @@ std::int64_t job_gpus(const Job& job) {
                   training_nodes(job) * std::max(gpus_in(job, "gpus-per-node"), gpus_in(job, "gres")));
 }
 
-/// Removes an option that is converted into others. A script may still read the variable that it would set.
+/// Removes an sbatch option that is converted into others. The variable that Slurm would set for the option
+/// is kept for the ranks, because a script may read it.
 void drop_option(Job& job, const std::string& name) {
   const auto value = sbatch_value(job.options, name);
   if (!value) return;
@@ -62,7 +63,7 @@ void drop_option(Job& job, const std::string& name) {
   std::erase_if(job.options, [&](const std::string& option) { return sbatch_name(option) == name; });
 }
 
-/// The partition's nodes with the type of GPU that the job requests.
+/// Returns the size of the partition's nodes that have the requested type of GPU.
 PartitionShape shape_for(const Job& job) {
   if (!effective_value(job, "clusters").empty()) return {};
   std::string type;
@@ -72,7 +73,8 @@ PartitionShape shape_for(const Job& job) {
   return inspect_partition(effective_value(job, "partition"), type);
 }
 
-/// If the nodes cannot have equal numbers, the job requests the larger one, and keeps its number of ranks.
+/// Converts --gpus into GPUs per node. If the total cannot be divided equally, the job requests the larger
+/// share on every node and keeps its number of ranks.
 void translate_total_gpus(Job& job) {
   const std::string value = effective_value(job, "gpus");
   const int nodes = training_nodes(job);

@@ -16,13 +16,13 @@ struct Allocation {
 /// For an elastic job, at its full size and without the spares.
 [[nodiscard]] Allocation allocation_of(const Job& job);
 
-/// For a job that does not set its nodes: the fewest that hold its --ntasks or its total of GPUs.
-/// Asks Slurm if that depends on the size of the nodes.
+/// Returns the node count for a job that does not set one: the fewest nodes that hold its --ntasks or its
+/// total of GPUs. Asks Slurm if the answer depends on the size of the nodes.
 [[nodiscard]] int default_nodes(const Job& job);
 
-/// Sets `nodes` and `fewer_nodes` from "4" or "2-4", after `spare_nodes` and `options`. Throws Fault::config
-/// for other text, and for sbatch options that fix the total size of an elastic job. Converts --gpus into
-/// GPUs per node, because Slurm may divide a total unequally.
+/// Sets `nodes` and `fewer_nodes` from "4" or "2-4". Set `spare_nodes` and `options` first. Throws
+/// Fault::config for other text, and for sbatch options that fix the total size of an elastic job. Converts
+/// --gpus into GPUs per node, because Slurm may divide a total unequally.
 void set_nodes(Job& job, const std::string& range);
 
 /// For a job that does not set its ranks per node: enough for --ntasks, else one per GPU, else 1.
@@ -33,8 +33,8 @@ void set_nodes(Job& job, const std::string& range);
 /// Fault::config for an invalid count or a job without GPUs.
 void translate_per_gpu_options(Job& job);
 
-/// For a GPU job that does not set its CPUs per rank: `wanted`, or the site's default for its GPUs if that is
-/// more, but at most what a node has. Asks Slurm.
+/// Returns the CPUs per rank for a GPU job that does not set them: `wanted`, or the site's default for its
+/// GPUs if that is more, but at most what a node has. Asks Slurm.
 [[nodiscard]] int default_cpus_per_rank(const Job& job, int wanted);
 
 }  // namespace lockstep::slurm

@@ -9,14 +9,16 @@
 namespace lockstep::slurm {
 namespace {
 
-/// As checkpoint_directory(), but each task of a sweep has its own value.
+/// Adds the checkpoint directory to the mounts. This repeats launch::checkpoint_directory() in bash, because
+/// each task of a sweep has its own value.
 constexpr const char* kSavesLines = R"bash(saves=${checkpoints%%[*?[]*}
 [ "$saves" = "$checkpoints" ] || saves=$(dirname -- "${saves}x")
 mkdir -p -- "$saves" && saves=$(realpath -ms -- "$saves") || exit 2
 [ "$saves" = / ] || directories+=("$saves")
 )bash";
 
-/// Sets the job's own `directories` and the user's `mounts`. The job expands `~` and variables.
+/// Returns the lines that set `directories`, which the job itself needs, and the user's `mounts`. The job
+/// expands `~` and variables when it runs.
 std::string mount_lines(const Job& job) {
   std::string lines = "directories=(\"$(realpath -ms -- \"$run\")\") mounts=''\n";
   if (!job.sweep.empty()) lines += "directories=(\"${directories[0]%/*}\") # that of the whole sweep\n";
@@ -39,7 +41,8 @@ std::string mount_lines(const Job& job) {
   return lines;
 }
 
-/// pyxis puts the whole task into the container, so the wrapper runs there too.
+/// Returns the lines that set up pyxis. It puts the whole task into the container, so the rank's wrapper runs
+/// there too.
 std::string pyxis_lines(const Job& job) {
   const std::string wheel = launch::wheel_prefix(job.program);
   std::string lines = "temporary=${SLURM_TMPDIR:-${TMPDIR:-/tmp}}\nmounts=$temporary:$temporary,$mounts\n";

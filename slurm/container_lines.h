@@ -7,8 +7,8 @@
 
 namespace lockstep::slurm {
 
-/// Lines of a batch script that set `program`, `wrapper` and `container_runtime` for a job's container. They
-/// read `run`.
+/// Returns the lines of a batch script that set the shell variables `program`, `wrapper` and
+/// `container_runtime` for the job's container. The lines read the variable `run`.
 [[nodiscard]] std::string container_lines(const Job& job);
 
 }  // namespace lockstep::slurm

@@ -8,17 +8,19 @@
 
 namespace lockstep::slurm {
 
-/// Names the file to which a job has written Job::code (python/lockstep/_base/kept/code.py).
+/// The environment variable with the path of the file to which a job has written Job::code
+/// (python/lockstep/_base/kept/code.py).
 inline constexpr const char* kCodeVariable = "LOCKSTEP_SUBMITTED_CODE";
 
-/// In the words of a SweepTask, it stands for the task's run directory. No argument can hold it.
+/// Stands for the task's run directory in the arguments of a SweepTask. A real argument cannot contain this
+/// character.
 inline constexpr char kRunMark = '\0';
 
 /// One member of a sweep.
 struct SweepTask {
   std::string folder;                 ///< run directory, relative to the sweep's directory
   std::vector<std::string> settings;  ///< "rate.peak=0.1"
-  /// For a PyTorch script, these replace those of the Job.
+  /// For a PyTorch script, these fields replace the Job's fields of the same names.
   std::vector<std::string> script = {}, run_options = {};
   std::string checkpoints = {};
 };
@@ -45,7 +47,8 @@ struct Job {
   std::string partition = {};
   std::vector<std::string> exclude = {};  ///< nodes
   std::vector<std::string> options = {};  ///< extra sbatch options, one per entry: "--qos=high"
-  /// For the ranks: what Slurm would have set for the options that were converted, as "SLURM_GPUS=8".
+  /// The variables that Slurm would have set for the converted sbatch options, such as "SLURM_GPUS=8". The
+  /// ranks get them.
   std::vector<std::string> variables = {};
   std::vector<std::string> srun_options = {};  ///< for the job steps of the ranks, one argument per entry
   int lead_s = 120;                            ///< seconds between the warning signal and the time limit

@@ -1,5 +1,5 @@
 // Generates the batch script: #SBATCH lines, variables that describe this job, then the parts in script/,
-// which are the same for all jobs. They only call Slurm; supervisor/ makes the decisions.
+// which are the same for all jobs. Those parts only call Slurm; supervisor/ makes the decisions.
 #include <script_parts.h>
 
 #include "launch/shell_text.h"
@@ -233,7 +233,8 @@ void add_run(const Job& job, Script& script) {
   script.line("esac");
 }
 
-/// `quote` is applied to the text around each kRunMark.
+/// Returns `text` as one shell word, with each kRunMark replaced by the task's run directory. `quote` is
+/// applied to the text around the marks.
 std::string task_word(const std::string& text, std::string (*quote)(const std::string&)) {
   const std::size_t mark = text.find(kRunMark);
   if (mark == std::string::npos) return quote(text);
@@ -288,7 +289,8 @@ std::string study_script(const Job& job, Script& script) {
   add_setup(job, script);
   script.line("run=" + launch::shell_quote(job.run_directory));
   script.line("cpus=${SLURM_CPUS_PER_TASK:-1}");
-  // Elsewhere the CPUs per rank are part of what the study measures.
+  // Only a script on GPUs gets all CPUs of the job. In other studies, the CPUs per rank are part of what is
+  // measured.
   if (!job.script.empty() && allocation_of(job).gpus_per_node > 0) {
     add_resources(job, script);
     script.line("export SLURM_CPUS_PER_TASK=$cpus; unset SLURM_TRES_PER_TASK");
@@ -331,7 +333,8 @@ void add_launcher_words(launch::JobLauncher::Kind kind, Script& script) {
   script.line("add_search_paths() { launch+=(env" + paths + "); }", "mpirun puts its own prefix first");
 }
 
-/// The launcher's part defines prepare_launch(), which sets `launch` to the command that starts the ranks.
+/// Adds the part of the script that launches and supervises the ranks. The launcher's own part defines
+/// prepare_launch(), which sets `launch` to the command that starts the ranks.
 void add_supervision(launch::JobLauncher::Kind launcher, Script& script) {
   script.raw(embedded::kSteps);
   add_launcher_words(launcher, script);

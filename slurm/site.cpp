@@ -37,8 +37,8 @@ std::string job_number(const std::string& text) {
   return "";
 }
 
-/// Whether Slurm sets this variable to describe a job or a step, as in sbatch(1) and srun(1). Those that only
-/// sites and users set, such as SLURM_CONF and SLURM_MPI_TYPE, are not among them.
+/// Returns whether Slurm sets this variable to describe a job or a step (see sbatch(1) and srun(1)).
+/// Variables that only sites and users set, such as SLURM_CONF and SLURM_MPI_TYPE, do not count.
 bool describes_job(const std::string& name) {
   static const std::regex kNames(
       "SLURM_(ARRAY_|CPU_BIND|CPUS_|DIST|GPU|GTIDS|HET_|JOB|LAUNCH_NODE|LOCALID|MEM_|NNODES|NODE|NPROCS|"
@@ -49,8 +49,8 @@ bool describes_job(const std::string& name) {
   return std::regex_match(name, kNames);
 }
 
-/// Within a job, sbatch would pass on that job's variables, and the new job's srun would read them as
-/// options.
+/// Returns a command that runs sbatch without the variables of a surrounding job. sbatch would pass them on,
+/// and the new job's srun would read them as options.
 std::vector<std::string> sbatch_command() {
   std::vector<std::string> words{"env", "-u", "SLURM_NTASKS", "-u", "SLURM_NPROCS"};
   const bool is_in_job = std::getenv("SLURM_JOB_ID") != nullptr;
@@ -61,7 +61,7 @@ std::vector<std::string> sbatch_command() {
   return words;
 }
 
-/// From the output of `scontrol show`; 0 if it has none.
+/// Runs the `scontrol show` command `query`, and returns DefCpuPerGPU from its output, or 0.
 int default_cpus_per_gpu(const std::vector<std::string>& query) {
   constexpr std::string_view kKey = "DefCpuPerGPU=";
   const std::string text = ask(query).text;

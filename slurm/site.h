@@ -17,7 +17,8 @@ struct PartitionShape {
   int cpus = 0;
   int cpus_per_gpu = 0;  ///< DefCpuPerGPU
 };
-/// An empty `partition` is the default one, and an empty `gpu_type` stands for all types.
+/// Asks Slurm for the size of the partition's largest GPU node. An empty `partition` is the default
+/// partition, and an empty `gpu_type` stands for all types.
 [[nodiscard]] PartitionShape inspect_partition(const std::string& partition, const std::string& gpu_type);
 
 /// Submits a batch script with the sbatch arguments `flags` and returns the job ID. Throws Fault::config with

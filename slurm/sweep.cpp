@@ -51,7 +51,8 @@ std::vector<std::string> values_of(const std::string& list, SweepValues kind) {
   return values;
 }
 
-/// Other values must never lead to the same directory, not even in a later sweep.
+/// Appends a hash of `settings` to the directory name if the name does not show their values exactly.
+/// Different values must never share a directory, not even in a later sweep.
 std::string with_hash_if_lossy(const std::string& name, const std::vector<std::string>& settings) {
   constexpr std::size_t kDigits = 8;
   std::string exact;
@@ -64,8 +65,8 @@ std::string with_hash_if_lossy(const std::string& name, const std::vector<std::s
   return name.substr(0, kLongestFolder - kDigits - 1) + "-" + hash_text(hash).substr(0, kDigits);
 }
 
-/// Names that differ only in what a folder cannot hold get a number. A script receives its name in an
-/// argument, where Hydra would not accept `=` and `,`.
+/// Sets the directory name of each task. Names that would collide get a number. A script receives the name in
+/// an argument, where Hydra would not accept `=` and `,`.
 void name_folders(std::vector<SweepTask>& tasks, SweepValues kind) {
   std::set<std::string> taken;
   for (std::size_t number = 0; number < tasks.size(); ++number) {

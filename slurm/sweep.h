@@ -14,8 +14,8 @@ namespace lockstep::slurm {
 [[nodiscard]] std::string folder_name(const std::string& text);
 
 enum class SweepValues : std::uint8_t {
-  settings,   ///< YAML, which keeps its quotes
-  arguments,  ///< of a script: quotes around a whole value are removed, and others are ordinary characters
+  settings,   ///< YAML values, which keep their quotes
+  arguments,  ///< a script's arguments: quotes around a whole value are removed, and others are kept
 };
 
 /// The tasks of a sweep over `keys`, each "rate.peak=0.1,0.2"; commas inside brackets and quotes belong to a
@@ -23,8 +23,8 @@ enum class SweepValues : std::uint8_t {
 [[nodiscard]] std::vector<SweepTask> sweep_tasks(const std::vector<std::string>& keys,
                                                  SweepValues values = SweepValues::settings);
 
-/// The names of the tasks' run directories, also of those that have not started. Empty unless a sweep was
-/// submitted to `directory`.
+/// Returns the names of the tasks' run directories, also of those that have not started. Empty unless a sweep
+/// was submitted to `directory`.
 [[nodiscard]] std::vector<std::string> sweep_members(const std::string& directory);
 
 }  // namespace lockstep::slurm

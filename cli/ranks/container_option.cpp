@@ -13,7 +13,8 @@
 namespace lockstep::cli {
 namespace {
 
-/// An image's own Lockstep may not know these options. A script's arguments, which follow, may have the same.
+/// Returns `arguments` without the container options, which a Lockstep in the image may not know. The
+/// script's own arguments are kept, even if they have the same names.
 std::vector<std::string> without_container_options(std::vector<std::string> arguments,
                                                    const cxxopts::ParseResult& words) {
   for (const std::string name : {"apptainer", "container-command", "mounts"}) {

@@ -20,9 +20,10 @@ struct ContainerNeeds {
   std::string python = "python3";
 };
 
-/// Does nothing without those options. Otherwise it replaces this process with the same command in the
-/// container, where -n starts its ranks. Only if `request` needs srun, each rank gets its own container: the
-/// call then returns, with `context` and `request` prepared for start_ranks(). Throws Fault::config.
+/// Enters the container that --apptainer or --container-command names, if one is given. It replaces this
+/// process with the same command in the container, where -n then starts the ranks. If `request` needs srun,
+/// each rank gets its own container instead, and the call returns with `context` and `request` prepared for
+/// start_ranks(). Throws Fault::config.
 void enter_container(Context& context, const cxxopts::ParseResult& words, const ContainerNeeds& needs,
                      std::optional<launch::RankRequest>& request);
 

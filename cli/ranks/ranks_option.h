@@ -28,8 +28,8 @@ void add_ranks_option(cxxopts::Options& options, bool with_short_name = true);
 /// Adds --max-restarts.
 void add_restarts_option(cxxopts::Options& options);
 
-/// start_ranks() for a command that handles the stop signals, and has the options --run-dir and
-/// --max-restarts. With the latter, even a single rank gets a supervisor.
+/// Like start_ranks(), for a command that handles the stop signals and has the options --run-dir and
+/// --max-restarts. With --max-restarts, even a single rank gets a supervisor.
 [[nodiscard]] std::optional<int> start_training(const Context& context,
                                                 const std::optional<launch::RankRequest>& request,
                                                 const cxxopts::ParseResult& words,

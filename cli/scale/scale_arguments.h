@@ -18,7 +18,7 @@ namespace lockstep::cli {
 /// The functions below throw Fault::config for invalid arguments.
 /// How launches are started and repeated; `name` is the name of the config.
 [[nodiscard]] scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
-/// The number at the start of that variable of Slurm; 0 if it is not set.
+/// Returns the number at the start of Slurm's environment variable `variable`, or 0 if it is not set.
 [[nodiscard]] int slurm_count(const char* variable);
 
 /// "mpirun --hostfile hosts": the launcher with the options that were given.

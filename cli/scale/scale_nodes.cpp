@@ -155,7 +155,7 @@ slurm::SlurmRequest slurm_request_for(const SlurmArguments& arguments, int nodes
   ours.push_back("--nodes=" + std::to_string(nodes));
   slurm::SlurmRequest request =
       read_request(*parse_arguments(slurm_usage(), ours), arguments.sbatch, arguments.script);
-  slurm::Job asked;  // before --gpus was converted
+  slurm::Job asked;  // the job as requested, before --gpus was converted
   asked.options = slurm::single_options(request.runs.front().config.section("slurm").texts("options"));
   for (const std::string name : {"ntasks", "gpus", "nodelist"})
     if (name == "gpus" ? !slurm::effective_value(asked, name).empty()

@@ -109,7 +109,8 @@ Known look_up(const std::string& word) {
   return {false, separate};
 }
 
-/// The setting slurm.gpus_per_node is a count, so sbatch gets the form TYPE:COUNT.
+/// Returns whether the argument `word`, followed by `next`, is --gpus-per-node TYPE:COUNT. The setting
+/// slurm.gpus_per_node is only a count, so this form must be passed on to sbatch.
 bool has_gpu_type(const std::string& word, const std::string& next) {
   const std::string option = "--gpus-per-node";
   const std::string value = word == option ? next : word.starts_with(option + "=") ? word : "";

@@ -144,7 +144,7 @@ std::string script_submission_in(const std::string& run) {
   return text;
 }
 
-/// The directory that has the submission of `run`: its own, or that of the sweep that it is a task of.
+/// Returns the directory with the submission file of `run`: `run` itself, or the directory of its sweep.
 std::string submitted_directory(const std::string& run) {
   if (run.empty() || !last_submission(run).empty()) return run;
   const std::filesystem::path task = (std::filesystem::path(run) / "").lexically_normal().parent_path();
@@ -154,7 +154,7 @@ std::string submitted_directory(const std::string& run) {
   return is_task ? sweep : run;
 }
 
-/// Resubmits one task of a sweep.
+/// Reduces the sweep in `job` to the task whose directory is `run`, so that only this task is resubmitted.
 void keep_only_task(const std::string& run, slurm::Job& job) {
   const std::filesystem::path name =
       (std::filesystem::path(run) / "").lexically_normal().parent_path().filename();

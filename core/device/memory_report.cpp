@@ -32,7 +32,7 @@ std::string gpu_size(std::int64_t bytes) {
   return bytes_text(static_cast<std::size_t>(std::max<std::int64_t>(bytes, 0)));
 }
 
-/// `needed` includes the request that failed.
+/// Returns advice for an out-of-memory error on a GPU. `needed` includes the allocation that failed.
 std::string gpu_remedy(const GpuShortage& gpu, const BytesByPurpose& needed, std::int64_t others) {
   const auto [weights, gradients, optimizer, rest] = needed;
   // A CUDA context takes up to about a tenth of a small GPU.

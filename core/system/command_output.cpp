@@ -53,7 +53,8 @@ std::optional<CommandOutput> command_output(const std::vector<std::string>& word
   const std::optional<int> code = whole ? child.wait_for(milliseconds_until(deadline) / 1e3) : std::nullopt;
   if (!code) {
     child.signal(SIGKILL);
-    static_cast<void>(child.wait_for(1));  // a process that is stuck in a driver does not die
+    // The wait is limited, because a process that is stuck in a driver does not die.
+    static_cast<void>(child.wait_for(1));
     return std::nullopt;
   }
   output.exit_code = *code;

@@ -13,12 +13,12 @@ namespace lockstep {
 /// The GPUs that this process should see in its Slurm job, after binding. 0 outside a job.
 [[nodiscard]] int allocated_gpus();
 
-/// ParaStation's psslurm shows each task only its nearest GPU, whereas torchrun shows each rank all of them.
-/// Undoes that in this process's environment. Call it before CUDA starts.
+/// Makes all GPUs of the job step visible to this process, as under torchrun. ParaStation's psslurm shows
+/// each task only its nearest GPU. Call it before CUDA starts.
 void reveal_step_gpus();
 
-/// In a job of `lockstep slurm`, a warning if this process sees fewer GPUs than the job has requested for its
-/// node. Otherwise empty.
+/// Returns a warning if this process belongs to a job of `lockstep slurm` and sees fewer GPUs than the job
+/// has requested for its node. Otherwise the result is empty.
 [[nodiscard]] std::string missing_job_gpus();
 
 struct GpuListing {

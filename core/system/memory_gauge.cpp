@@ -23,8 +23,9 @@ KernelCounters read_kernel_counters(const std::string& path, std::initializer_li
 
 std::int64_t oom_kill_count() { return read_kernel_counters("/proc/vmstat", {"oom_kill"})["oom_kill"]; }
 
-/// Shared memory is on the lists of anonymous pages. The kernel's own memory is left out under v1, where it
-/// cannot be told from the caches of directory entries and inodes.
+/// Reads the memory in use, without the page cache. The anonymous page lists include shared memory. Under
+/// cgroup v1, kernel memory is omitted, because it cannot be separated from the caches of directory entries
+/// and inodes.
 GaugeReading MemoryGauge::read() const {
   KernelCounters counters = read_kernel_counters(file);
   if (kind == Kind::machine) return {counters["MemTotal"] - counters["MemAvailable"], counters["Shmem"]};
@@ -36,7 +37,8 @@ GaugeReading MemoryGauge::read() const {
   return reading;
 }
 
-/// In a container, the mount point may be the process's own cgroup. The walk upwards then finds it last.
+/// In a container, the mount point may be the process's own cgroup. The search through the parent directories
+/// then finds that cgroup last.
 std::vector<MemoryGauge> cgroup_gauges(const std::string& root) {
   constexpr std::int64_t kNoLimit = std::int64_t{1} << 60;  // v1 reports a number near 2^63
   std::vector<MemoryGauge> gauges;
@@ -60,7 +62,8 @@ std::vector<MemoryGauge> cgroup_gauges(const std::string& root) {
 MemoryGauge tightest_gauge(const std::string& root) {
   MemoryGauge tightest{.file = root + "/proc/meminfo"};
   tightest.limit = read_kernel_counters(tightest.file)["MemTotal"];
-  // Slurm gives a job and its step the same limit. The job's cgroup comes later, and counts more.
+  // Slurm gives a job and its step the same limit. The job's cgroup comes later in the list, and is preferred
+  // because it counts the memory of all steps.
   for (const MemoryGauge& gauge : cgroup_gauges(root))
     if (gauge.limit == tightest.limit || gauge.headroom() < tightest.headroom()) tightest = gauge;
   return tightest;

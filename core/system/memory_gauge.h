@@ -1,5 +1,5 @@
 // The memory limit that applies to this process, and how much of it is in use. The candidates are the limits
-// of its cgroup and that one's ancestors (v1 or v2), and the machine's memory.
+// of its cgroup (v1 or v2) and of the cgroup's ancestors, and the machine's memory.
 //
 // Page cache never counts as used, because the kernel reclaims it before it kills a process.
 #pragma once
@@ -19,7 +19,7 @@ using KernelCounters = std::map<std::string, std::int64_t>;
 [[nodiscard]] KernelCounters read_kernel_counters(const std::string& path,
                                                   std::initializer_list<std::string_view> keys = {});
 
-/// The processes that the kernel has killed on this machine for lack of memory, since it was booted.
+/// Returns the number of processes that the out-of-memory killer has killed since this machine was booted.
 [[nodiscard]] std::int64_t oom_kill_count();
 
 struct GaugeReading {
@@ -30,7 +30,7 @@ struct GaugeReading {
 struct MemoryGauge {
   enum class Kind : std::uint8_t { machine, cgroup_v1, cgroup_v2 };
   Kind kind = Kind::machine;
-  std::string file;  ///< with its counters
+  std::string file;  ///< the file with the kernel's counters
   std::int64_t limit = 0;
 
   [[nodiscard]] GaugeReading read() const;
@@ -38,9 +38,9 @@ struct MemoryGauge {
   bool operator==(const MemoryGauge&) const = default;
 };
 
-/// The cgroups of this process that have a limit. `root` stands for "/".
+/// Returns a gauge for each cgroup of this process that has a memory limit. `root` replaces "/" in paths.
 [[nodiscard]] std::vector<MemoryGauge> cgroup_gauges(const std::string& root = "");
-/// Of those and the machine, the one with the least headroom.
+/// Returns the gauge with the least headroom, among those of the cgroups and that of the machine.
 [[nodiscard]] MemoryGauge tightest_gauge(const std::string& root = "");
 
 }  // namespace lockstep

@@ -39,7 +39,8 @@ std::string first_line_of(const std::filesystem::path& file) {
   return line;
 }
 
-/// The environment comes first, then the user's file, then the site's (initEnv() in NCCL's misc/param.cc).
+/// Returns NCCL's settings. The environment takes precedence over the user's file, and that over the site's
+/// file (initEnv() in NCCL's misc/param.cc).
 std::map<std::string, std::string> nccl_settings(const std::string& root) {
   std::map<std::string, std::string> settings;
   const auto add = [&](const std::string& line) {
@@ -56,13 +57,15 @@ std::map<std::string, std::string> nccl_settings(const std::string& root) {
   return settings;
 }
 
-/// A library whose dependencies are missing here may still load in a process that has PyTorch's.
+/// Returns whether the library itself is missing. A missing dependency does not count, because a process with
+/// PyTorch may have it.
 bool is_library_missing(const std::string& name) {
   if (::dlopen(name.c_str(), RTLD_LAZY) != nullptr) return false;
   return std::string_view(::dlerror()).starts_with(name + ": cannot open");
 }
 
-/// NCCL keeps each device open that it may use (transport/net_ib/init.cc). So may MPI.
+/// Returns whether this process has an InfiniBand verbs device open. NCCL keeps open each device that it may
+/// use (transport/net_ib/init.cc), but MPI may open one too.
 bool has_open_verbs_device(const std::string& root) {
   return std::ranges::any_of(entries_of("/proc/self/fd"), [&](const std::filesystem::path& descriptor) {
     std::error_code closed;
@@ -71,7 +74,8 @@ bool has_open_verbs_device(const std::string& root) {
   });
 }
 
-/// The name in the first line "... NCCL INFO Using network IB" (commAlloc() in NCCL's init.cc), or empty.
+/// Returns the network's name from the first line such as "... NCCL INFO Using network IB" (commAlloc() in
+/// NCCL's init.cc), or an empty string.
 std::string network_in_log(const std::string& path) {
   constexpr std::string_view kMark = "NCCL INFO Using network ";
   std::ifstream log = open_if_regular(path);
@@ -124,7 +128,7 @@ NcclNetworkWatch::NcclNetworkWatch(std::string root)
   if (!network_ || std::ranges::any_of(nccl_settings(root_), is_debug)) return;
   const int memory = ::memfd_create("nccl-log", MFD_CLOEXEC);  // never closed: NCCL may open it at any time
   if (memory < 0) return;
-  // Not /proc/self, which a child that inherits the variable would resolve to one of its own files.
+  // The path avoids /proc/self, which a child that inherits the variable would resolve to its own files.
   log_ = "/proc/" + std::to_string(::getpid()) + "/fd/" + std::to_string(memory);
   if (::access(log_.c_str(), W_OK) != 0) return;  // NCCL would print to the terminal instead
   ::setenv("NCCL_DEBUG", "INFO", 1);

@@ -13,16 +13,18 @@ struct FastNetwork {
   std::string kind;    ///< "InfiniBand", "RoCE" or "Slingshot"
   std::string device;  ///< "mlx5_0"
 };
-/// An adapter of this node with an active port, if it has one.
+/// Returns an adapter of this node with an active port, if it has one.
 [[nodiscard]] std::optional<FastNetwork> find_fast_network(const std::string& root = "");
 
-/// A setting or a missing file that certainly keeps NCCL from using the network. Empty if none is found.
+/// Returns the setting or missing file that certainly keeps NCCL from using `network`, or an empty string if
+/// none is found.
 [[nodiscard]] std::string nccl_obstacle(const FastNetwork& network, const std::string& root = "");
-/// The usual causes, as advice.
+/// Returns a hint with the usual reasons why NCCL does not use `network`.
 [[nodiscard]] std::string nccl_network_hint(const FastNetwork& network);
 
-/// Create it before this process first calls NCCL. If the node has a fast network and the user has no
-/// NCCL_DEBUG settings, it directs NCCL's log to memory. Otherwise it changes nothing.
+/// Finds out which network NCCL chooses. Create it before this process first calls NCCL. If the node has a
+/// fast network and the user has no NCCL_DEBUG settings, it redirects NCCL's log to a file in memory.
+/// Otherwise it changes nothing.
 class NcclNetworkWatch {
  public:
   explicit NcclNetworkWatch(std::string root = "");
@@ -30,9 +32,10 @@ class NcclNetworkWatch {
   NcclNetworkWatch& operator=(const NcclNetworkWatch&) = delete;
   ~NcclNetworkWatch() { withdraw(); }
 
-  /// Removes its variables from the environment, as before the user sets their own.
+  /// Removes the NCCL_DEBUG variables that the constructor has set, so that the user can set their own.
   void withdraw();
-  /// Call it once NCCL has a communicator. Empty unless NCCL uses sockets in place of a fast network.
+  /// Returns a warning if NCCL uses sockets instead of a fast network, and otherwise an empty string. Call it
+  /// after NCCL has created a communicator.
   [[nodiscard]] std::string warning() const;
 
  private:

@@ -28,7 +28,7 @@ inline constexpr std::uint32_t kAtPowerLimit = 0x04;
 [[nodiscard]] double gpu_energy_j(const std::string& bus);
 /// The same for every GPU that has a counter, by its gpu_name().
 [[nodiscard]] std::map<std::string, double> gpu_energies_j();
-/// NVML's form of a UUID: "GPU-01234567-89ab-cdef-0123-456789abcdef". Empty if it is invalid.
+/// Returns NVML's form of a UUID: "GPU-01234567-89ab-cdef-0123-456789abcdef". Empty if it is invalid.
 [[nodiscard]] std::string gpu_name(const std::string& uuid);
 
 }  // namespace lockstep

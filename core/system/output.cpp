@@ -25,7 +25,7 @@ void check_replaceable(const std::string& path, Fault fault) {
 
 namespace {
 
-/// Returns 0, or the number of the error.
+/// Calls fsync() on the file. Returns 0, or the errno of the failure.
 int sync_error(const std::string& path) {
   const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
   const int reason = file < 0 || ::fsync(file) != 0 ? errno : 0;
@@ -33,7 +33,7 @@ int sync_error(const std::string& path) {
   return reason;
 }
 
-/// Some file systems cannot sync, and say so with EINVAL. Sets errno.
+/// Syncs the file, and returns whether that succeeded or is not supported (EINVAL). Sets errno.
 bool is_synced(const std::string& path) {
   errno = sync_error(path);
   return errno == 0 || errno == EINVAL;

@@ -27,7 +27,8 @@ struct ArchivedImage {
   std::size_t member;
 };
 
-/// Images are read by their paths, wherever those were listed. So the index belongs to the process.
+/// The images in all open archives, by path. There is one index per process, because readers of an image know
+/// only its path.
 struct ArchiveIndex {
   std::shared_mutex mutex;
   std::unordered_map<std::string, ArchivedImage> images;
@@ -37,12 +38,13 @@ ArchiveIndex& archive_index() {
   return index;
 }
 
-/// WebDataset's key of a sample: the name up to the first dot of its last part.
+/// Returns WebDataset's key of a sample: the name up to the first dot of its last part.
 std::string_view sample_key(std::string_view name) {
   return name.substr(0, name.find('.', name.rfind('/') + 1));
 }
 
-/// Without empty parts and ".". Empty for a hidden file, and for a name with "..".
+/// Splits a member's name into its path components, without empty ones and ".". Returns none for a hidden
+/// file, or for a name that contains "..".
 std::vector<std::string> visible_parts(const std::string& name) {
   std::vector<std::string> parts;
   for (const std::filesystem::path& part : std::filesystem::path(name).relative_path()) {
@@ -57,7 +59,8 @@ std::string why_invisible(const std::string& name) {
   return ("/" + name).find("/../") == std::string::npos ? "hidden" : "name with '..'";
 }
 
-/// Its name would otherwise become a class.
+/// Throws if the archive is a WebDataset shard without labels, because the shard's name would otherwise
+/// become a class.
 void reject_unlabelled_shard(const std::string& path, const FileArchive& archive) {
   const auto pair = std::ranges::adjacent_find(archive.members, [](const auto& first, const auto& second) {
     return sample_key(first.name) == sample_key(second.name) &&
@@ -135,7 +138,7 @@ class ArchiveLister {
     return name;
   }
 
-  /// By the keys of the samples.
+  /// Returns the class of each WebDataset sample in the archive, by the sample's key.
   static std::unordered_map<std::string_view, std::string> classes_of(const FileArchive& archive) {
     std::unordered_map<std::string_view, std::string> classes;
     for (const ArchiveMember& member : archive.members) {
@@ -148,7 +151,8 @@ class ArchiveLister {
     return classes;
   }
 
-  /// A later member replaces an earlier one of the same name, as it would if the archive were extracted.
+  /// Adds an image to the tree. A later member replaces an earlier one of the same name, as it would if the
+  /// archive were extracted.
   void add_image(const std::vector<std::string>& parts, const ArchivedImage& image) {
     Folder* folder = &top_;
     std::string path = root_;

@@ -11,13 +11,15 @@
 
 namespace lockstep::data {
 
-/// `archives` is `root` itself, or the files in the directory `root`. WebDataset shards are merged, by the
-/// split in their names; any other of those files stands for a subdirectory. The archives stay open for
-/// read_archived_image(). Throws Fault::data if one is no archive, or is damaged.
+/// Returns the tree of the images in `archives`, which is either `root` itself or the files in the directory
+/// `root`. WebDataset shards are merged by the split in their names, and any other archive stands for a
+/// subdirectory. The archives stay open for read_archived_image(). Throws Fault::data for a file that is
+/// damaged or is not an archive.
 [[nodiscard]] ImageTree read_archive_tree(const std::string& root, const std::vector<std::string>& archives,
                                           SkippedFiles& left_out);
 
-/// Nothing unless `path` is that of an image in a tree of read_archive_tree(). Thread-safe.
+/// Returns the bytes of an image in a tree of read_archive_tree(), or nothing if `path` is not such an image.
+/// Thread-safe.
 [[nodiscard]] std::optional<std::vector<std::byte>> read_archived_image(const std::string& path);
 
 }  // namespace lockstep::data

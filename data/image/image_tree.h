@@ -30,11 +30,11 @@ struct ImageTree {
 /// Number of skipped files by kind: "Thumbs.db", "*.csv", ...
 using SkippedFiles = std::map<std::string, std::int64_t>;
 
-/// The key in SkippedFiles for a file that is no image.
+/// Returns the key in SkippedFiles for a file that is no image.
 [[nodiscard]] std::string kind_of_file(const std::filesystem::path& path);
 
-/// The archives that stand for `path`: itself if it is a file, or its files if it is a directory that has
-/// only archives and no subdirectories or images.
+/// Returns `path` if it is a file. For a directory that has archives but no subdirectories or images, returns
+/// those archives.
 [[nodiscard]] std::vector<std::string> archives_at(const std::string& path);
 
 /// Follows symbolic links unless they form a cycle. Lists the content of archives_at(), if there are any.

@@ -32,8 +32,8 @@ struct SplitFolders {
 /// True for names such as "images", "masks" and "annotations", which denote a file type, not a class.
 [[nodiscard]] bool names_a_kind_of_file(const std::string& folder);
 
-/// "train", "test", "validation" or "eval" if a word of the name means that, as in "cats-val-001.tar"; else
-/// empty.
+/// Returns "train", "test", "validation" or "eval" if a word in `name` means that split, as in
+/// "cats-val-001.tar". Otherwise the result is empty.
 [[nodiscard]] std::string split_word_in(const std::string& name);
 
 }  // namespace lockstep::data

@@ -41,7 +41,7 @@ class ZipFiles final : public FileArchive {
 
 std::string_view tar_text(std::string_view field) { return field.substr(0, field.find('\0')); }
 
-/// Octal, or big-endian after a first byte of 0x80.
+/// Parses a numeric field of a tar header. It is octal, or big-endian binary if its first byte is 0x80.
 std::optional<std::uint64_t> tar_number(std::string_view field) {
   std::uint64_t number = 0;
   if (field.front() == '\x80') {
@@ -54,7 +54,7 @@ std::optional<std::uint64_t> tar_number(std::string_view field) {
   return number;
 }
 
-/// The checksum counts its own field as blanks.
+/// Returns whether `block` has the checksum of a tar header. The checksum counts its own field as spaces.
 bool is_tar_header(std::string_view block) {
   constexpr std::size_t kAt = 148, kSize = 8;
   if (block.size() < kTarBlock) return false;
@@ -66,7 +66,7 @@ bool is_tar_header(std::string_view block) {
   return tar_number(field) == sum(block.substr(0, kTarBlock)) - sum(field) + kSize * ' ';
 }
 
-/// The value of `key` among records such as "30 path=a/very/long/name.png\n".
+/// Returns the value of `key` among records such as "30 path=a/very/long/name.png\n".
 std::optional<std::string> pax_value(std::string_view records, std::string_view key) {
   for (std::size_t length = 0;
        std::from_chars(records.data(), records.data() + records.size(), length).ec == std::errc();
@@ -113,7 +113,8 @@ class TarFiles final : public FileArchive {
             "copy or download the file again"};
   }
 
-  /// Small members put many headers into one read.
+  /// Returns the header block at offset `at`. It reads ahead, so that one read covers the headers of many
+  /// small members.
   std::string_view header_at(std::uint64_t at) {
     if (at + kTarBlock > ahead_at_ + ahead_.size()) {
       ahead_ =
@@ -126,7 +127,7 @@ class TarFiles final : public FileArchive {
   void list() {
     std::optional<std::string> long_name, long_size;
     for (std::uint64_t at = 0;
-         ;) {  // an archive ends with zeros, so one that is cut between members is noticed too
+         ;) {  // a complete archive ends with zeros, so truncation between two members is detected too
       const std::string_view header = header_at(at);
       if (header.find_first_not_of('\0') == std::string_view::npos) break;
       const auto size = tar_number(header.substr(124, 12));

@@ -11,7 +11,7 @@ namespace {
 
 using OrderedJson = nlohmann::ordered_json;
 
-constexpr std::size_t kLongestJsonRow = std::size_t{16} << 20;  ///< as that of a CSV file
+constexpr std::size_t kLongestJsonRow = std::size_t{16} << 20;  ///< the same limit as for a row of a CSV file
 constexpr int kDeepestJsonRow = 32;
 
 void add_json_fields(const OrderedJson& object, const std::string& prefix, JsonRows::Fields& fields) {
@@ -25,7 +25,8 @@ void add_json_fields(const OrderedJson& object, const std::string& prefix, JsonR
   }
 }
 
-/// Python writes NaN for a missing number, which JSON does not have.
+/// Returns `line` with NaN replaced, outside strings. Python writes NaN for a missing number, but JSON does
+/// not allow it.
 std::string without_nan(std::string line) {
   bool in_string = false;
   for (std::size_t at = 0; at < line.size(); ++at) {

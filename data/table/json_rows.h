@@ -21,7 +21,7 @@ class JsonRows {
   /// Reads the next line that is not blank; false at the end. Throws Fault::data, with file and line, unless
   /// it is a JSON object.
   [[nodiscard]] bool next(Fields& fields);
-  /// The 1-based number of the line last returned by next().
+  /// Returns the 1-based number of the line last returned by next().
   [[nodiscard]] std::int64_t row() const noexcept { return row_; }
 
  private:
@@ -34,7 +34,7 @@ class JsonRows {
   std::int64_t row_ = 0;
 };
 
-/// Whether the file begins like a JSON object, or like an array of them.
+/// Returns whether the file begins like a JSON object, or like an array of them.
 [[nodiscard]] bool begins_as_json(const std::string& path, const std::string& encoding);
 
 }  // namespace lockstep::data

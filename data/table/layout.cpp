@@ -158,7 +158,7 @@ std::size_t find_header(const std::string& path, const TableFormat& form, const 
   return first_row_names(path, sight, first) ? first + 1 : 0;
 }
 
-/// A record may omit any key, so all are read.
+/// Returns the columns of a JSON Lines file. It reads all records, because any record may omit a key.
 TableLayout json_layout(const std::string& path, const TableFormat& form) {
   TableLayout layout{.header_row = 1, .is_json = true};
   std::set<std::string> seen;

@@ -20,7 +20,7 @@ struct TableFormat {
   std::string delimiter = "auto";   ///< or comma, semicolon, tab, pipe
   std::string header = "auto";      ///< or yes, no
   std::string decimal = "auto";     ///< or point, comma
-  std::string last_row = "sample";  ///< or totals, auto
+  std::string last_row = "sample";  ///< what the last rows hold: "sample", "totals" or "auto"
 };
 
 struct TableLayout {

@@ -20,9 +20,10 @@ constexpr std::array kTotalLabels{"total", "totals", "grand total", "sum",
 constexpr std::array kMeanLabels{"average", "avg", "mean", "mittelwert", "durchschnitt", "moyenne"};
 constexpr std::array kStatisticLabels{"median", "min", "minimum", "max",     "maximum",
                                       "count",  "std", "stdev",   "std dev", "standard deviation"};
-constexpr std::int64_t kFewestTerms = 4;  // with fewer, a sum or a mean can be a coincidence
+constexpr std::int64_t kFewestTerms = 4;  // with fewer rows, a matching sum or mean can be a coincidence
 
-/// Whether the cell is the sum of those above it, or their mean. A spreadsheet shows rounded values.
+/// Returns whether `cell` is the sum of the cells above it, or with `as_mean` their mean. The comparison has
+/// a tolerance, because spreadsheets show rounded values.
 bool summarises(const ColumnSurvey& column, std::string_view cell, bool as_mean) {
   const auto matches = [&](const NumberSurvey& above, char decimal) {
     const auto number = number_in(cell, decimal);
@@ -30,18 +31,18 @@ bool summarises(const ColumnSurvey& column, std::string_view cell, bool as_mean)
       return false;
     if (as_mean)
       return std::abs(*number - above.sum / static_cast<double>(above.count)) <= 5e-3 * above.largest;
-    // With both signs, a sum can be as small as its terms.
+    // A sum must be much larger than its terms. With mixed signs, an ordinary value could match it by chance.
     return std::abs(above.sum) > 2 * above.largest &&
            std::abs(*number - above.sum) <= (above.whole ? 0 : 1e-3 * std::abs(above.sum));
   };
   return matches(column.point, '.') || matches(column.comma, ',');
 }
 
-/// What suggests that a row is part of the summary. A label counts only if no sample has it.
+/// The evidence that a row is part of the summary. A label counts only if no sample has the same label.
 struct SummarySigns {
   std::string label;
-  bool is_total = false, is_mean = false;  ///< by its label
-  std::vector<std::string> sums;           ///< the names of the columns
+  bool is_total = false, is_mean = false;  ///< the label says so
+  std::vector<std::string> sums;           ///< the columns in which the row has the sum
   std::size_t means = 0, numbers = 0;
 
   [[nodiscard]] bool certain() const {
@@ -70,9 +71,10 @@ SummarySigns summary_signs(const TableSurvey& survey, const std::vector<std::str
   return signs;
 }
 
-/// Empty if the signs are too weak to ask the user.
+/// Returns why a row may be a summary, or an empty string if the evidence is too weak to ask the user.
 std::string reason_for_doubt(const TableSurvey& survey, const SummarySigns& signs) {
-  constexpr std::int64_t kRowsAgainstChance = 20;  // above a sum without a label
+  // The fewest rows for which an unlabelled sum is not a coincidence.
+  constexpr std::int64_t kRowsAgainstChance = 20;
   if (signs.is_total) return fmt::format("it is labelled '{}', but holds no sums", excerpt(signs.label));
   if (signs.sums.empty() || survey.rows < kRowsAgainstChance) return "";
   return fmt::format("its '{}' is the sum of that column", signs.sums.front());

@@ -12,7 +12,7 @@
 
 namespace lockstep::data {
 
-/// One row for each statistic that people put below a table.
+/// A summary has at most this many rows: one for each statistic that is commonly put below a table.
 inline constexpr std::size_t kMostSummaryRows = 8;
 
 struct NumberedRow {
@@ -20,8 +20,8 @@ struct NumberedRow {
   std::vector<std::string> cells;
 };
 
-/// Whether all of `rows`, which end the table, are its summary. `survey` has the rows above them. Throws
-/// Fault::data if that is unclear, and `survey.form.last_row` does not decide it.
+/// Returns whether all of `rows`, the last rows of the table, are its summary. `survey` covers the rows above
+/// them. Throws Fault::data if the answer is unclear and `survey.form.last_row` does not decide it.
 [[nodiscard]] bool is_summary(const TableSurvey& survey, const std::deque<NumberedRow>& rows);
 
 }  // namespace lockstep::data

@@ -132,7 +132,7 @@ TableSurvey survey_table(const std::string& path, const TableFormat& form,
   for (const std::string& name : survey.layout.names) survey.columns.push_back({.name = name});
   const std::size_t needed = target.empty() ? survey.columns.size() : survey.column_index(target);
   if (survey.layout.is_json && form.decimal == "auto") survey.form.decimal = "point";
-  std::deque<NumberedRow> last;  // these may be the summary
+  std::deque<NumberedRow> last;  // the last rows are held back, because they may be the summary
   const auto add_first = [&] {
     const auto& [row, cells] = last.front();
     ++survey.rows;

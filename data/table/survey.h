@@ -18,7 +18,7 @@ struct NumberSurvey {
   std::int64_t count = 0;
   std::int64_t measured = 0;     ///< cells included in `mean` and `squares`
   double mean = 0, squares = 0;  ///< squares: the sum of (x - mean)^2
-  double sum = 0, largest = 0;   ///< of all cells; the latter in magnitude
+  double sum = 0, largest = 0;   ///< the sum of all cells, and the largest absolute value
   std::int64_t nonzero = 0;
   bool whole = true;
   double first = 0, last = 0;

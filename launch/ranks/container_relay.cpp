@@ -14,7 +14,7 @@
 namespace lockstep::launch {
 namespace {
 
-/// To which launch/container.sh writes its process ID.
+/// The file descriptor to which launch/container.sh writes its process ID.
 constexpr int kEntryReport = 9;
 
 bool is_terminal_job() {
@@ -25,7 +25,8 @@ bool is_terminal_job() {
   return is_foreground;
 }
 
-/// Until the entry has reported, signals go to the runtime. Returns its wait status.
+/// Forwards signals until the runtime exits, and returns its wait status. Signals go to the runtime until the
+/// entry script has reported its process ID, and then to that process.
 int relay_until_exit(pid_t runtime, int report, const sigset_t& signals) {
   pid_t target = runtime;
   for (int status = 0;;) {
@@ -34,7 +35,7 @@ int relay_until_exit(pid_t runtime, int report, const sigset_t& signals) {
     if (::sigwaitinfo(&signals, &signal) < 0 || signal.si_signo == SIGCHLD) continue;
     if (signal.si_code == SI_KERNEL) continue;  // the terminal has signalled the whole group
     if (std::array<char, 16> text{}; ::read(report, text.data(), text.size() - 1) > 0) {
-      // The group differs if the number is from another PID namespace.
+      // A process ID from another PID namespace is useless. It is recognised by its different process group.
       const auto entry = static_cast<pid_t>(std::strtol(text.data(), nullptr, 10));
       if (entry > 0 && ::getpgid(entry) == ::getpgrp()) target = entry;
     }

@@ -4,8 +4,9 @@
 
 namespace lockstep::launch {
 
-/// Call before executing a container runtime. In the foreground of a terminal, it returns only in a child
-/// process. The parent passes signals on to the command in the container, and exits as the child does.
+/// Keeps stop signals working for a container in the foreground of a terminal. Call it before executing the
+/// runtime. In that case it forks and returns only in the child. The parent forwards signals to the command
+/// in the container, and exits with the child's status.
 void relay_signals_from_terminal_job();
 
 }  // namespace lockstep::launch

@@ -28,7 +28,8 @@ namespace lockstep::launch {
 namespace {
 
 constexpr std::string_view kBindingModes[] = {"auto", "off", "node", "socket", "exclusive", "core-complex"};
-/// Binding gains a few percent, and a data loader that lacks CPUs loses more.
+/// A rank is bound only if it keeps this fraction of its CPUs. Binding gains a few percent, but a data loader
+/// that lacks CPUs loses more.
 constexpr double kLeastCpuShare = 0.75;
 
 std::vector<std::string> fields_in(const std::string& text, char separator) {
@@ -46,7 +47,7 @@ std::string line_in(const std::string& path) {
   return line;
 }
 
-/// Of a file with "0-2,4".
+/// Returns the numbers in a file that holds a list such as "0-2,4".
 Cpus list_in(const std::string& path) {
   Cpus numbers;
   for (const std::string& range : fields_in(line_in(path), ','))
@@ -55,12 +56,12 @@ Cpus list_in(const std::string& path) {
   return numbers;
 }
 
-/// The CPUs of a site's pool, by their place in the machine.
+/// Groups the CPUs that the ranks of a node may use by their place in the machine's topology.
 class CpuTopology {
  public:
   explicit CpuTopology(const BindingSite& site) : site_(site) {}
 
-  /// A machine with one NUMA node may report -1.
+  /// Returns the NUMA node of the GPU with this PCI address. A machine with one NUMA node may report -1.
   [[nodiscard]] int node_of(const std::string& gpu) const {
     return std::max(0, integer_in(line_in(site_.root + "/sys/bus/pci/devices/" + gpu + "/numa_node")));
   }
@@ -75,7 +76,8 @@ class CpuTopology {
     return where([&](int cpu) { return line_in(path_of(cpu, "topology/physical_package_id")) == socket; });
   }
 
-  /// One of `parts` shares of whole cores. The first ones get the remainder.
+  /// Divides the cores of `cpus` into `parts` shares, and returns share number `part`. The first shares get
+  /// the remaining cores.
   [[nodiscard]] Cpus share_of(const Cpus& cpus, std::size_t part, std::size_t parts) const {
     const std::vector<Cpus> cores = grouped(cpus, "topology/thread_siblings_list");
     if (cores.size() < parts) return {};
@@ -87,10 +89,10 @@ class CpuTopology {
       share.insert(cores[core].begin(), cores[core].end());
     return share;
   }
-  /// The CPUs that share a last-level cache. The largest groups come first.
+  /// Groups `cpus` by their last-level cache, the largest group first, and returns the group for `part`.
   [[nodiscard]] Cpus core_complex_of(const Cpus& cpus, std::size_t part) const {
     if (cpus.empty()) return {};
-    std::string cache;  // Linux lists them by level
+    std::string cache;  // Linux lists the caches by level
     for (int i = 0; !line_in(path_of(*cpus.begin(), "cache/index" + std::to_string(i) + "/level")).empty();
          ++i)
       cache = "cache/index" + std::to_string(i);
@@ -111,7 +113,7 @@ class CpuTopology {
     std::ranges::copy_if(site_.pool, std::inserter(found, found.end()), holds);
     return found;
   }
-  /// By the list of CPUs that each has in `file`.
+  /// Groups `cpus` by the CPU list that each of them has in its topology file `file`.
   [[nodiscard]] std::vector<Cpus> grouped(const Cpus& cpus, const std::string& file) const {
     std::map<Cpus, Cpus> by_list;
     for (const int cpu : cpus) by_list[list_in(path_of(cpu, file))].insert(cpu);
@@ -124,7 +126,8 @@ class CpuTopology {
   const BindingSite& site_;
 };
 
-/// All ranks of the node come to the same decision.
+/// Returns this rank's CPUs in the mode `auto`, or none if the rank should not be bound. All ranks of the
+/// node reach the same decision.
 Cpus automatic_cpus(const BindingSite& site) {
   const auto ranks = static_cast<std::size_t>(site.local_ranks);
   if (ranks > site.gpus.size()) return {};
@@ -157,7 +160,7 @@ Cpus affinity_of(pid_t process) {
   return cpus;
 }
 
-/// Of "0x0F,0xF0".
+/// Parses a list of hexadecimal CPU masks such as "0x0F,0xF0".
 std::vector<Cpus> masks_in(const std::string& list) {
   std::vector<Cpus> masks;
   for (const std::string& mask : fields_in(list, ',')) {
@@ -171,7 +174,8 @@ std::vector<Cpus> masks_in(const std::string& list) {
   return masks;
 }
 
-/// Without the GPUs. srun lists the masks of all tasks of the node.
+/// Returns the BindingSite of this process, without its GPUs. srun's variable lists the masks of all tasks of
+/// the node.
 BindingSite own_site() {
   const auto text = [](const char* name) {
     return std::string(environment_variable(name) != nullptr ? environment_variable(name) : "");

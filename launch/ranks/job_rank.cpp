@@ -29,7 +29,7 @@ namespace lockstep::launch {
 
 namespace {
 
-/// Does nothing if the file exists.
+/// Creates the file with `text`, unless it already exists.
 void create_file_once(const std::string& path, const std::string& text) {
   const int file = ::open(path.c_str(), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
   if (file < 0) return;
@@ -44,8 +44,8 @@ bool counts_oom_kill(const std::filesystem::path& file) {
   return false;
 }
 
-/// The run directory may still hold the sample of an earlier launch. A script whose worker was killed has
-/// already reported that, and exits with the same code.
+/// Prints the node's last memory sample for a rank that died of SIGKILL. It prints nothing if the sample is
+/// from an earlier launch, or if a script has already reported a killed worker and exited with the same code.
 void explain_killed_rank(const std::string& run, int rank) {
   const auto node = trainer::read_node_usage(run, this_host());
   const trainer::RunOutcome outcome = trainer::read_outcome(run);
@@ -67,10 +67,10 @@ std::vector<std::string> job_wrapper_arguments(const std::string& exit_file,
 
 void JobRank::prepare_rank() const {
   ::setenv(trainer::kStopFileVariable, (exit_file_ + ".stop").c_str(), 1);
-  // The rank ignores the stop signals until it has handlers, and so does a container runtime that would die
-  // of them. SIGPIPE from the socket of a dead peer must not kill it either.
+  // The rank ignores the stop signals until it has installed handlers. A container runtime inherits this, and
+  // would otherwise die of them. SIGPIPE from the socket of a dead peer must not kill the rank either.
   for (const int number : {SIGTERM, SIGUSR1, SIGUSR2, SIGPIPE}) std::signal(number, SIG_IGN);
-  // The batch script has ignored these, and the rank would then install no handlers.
+  // The batch script ignores these signals, and a rank installs no handler for a signal that is ignored.
   for (const int number : {SIGINT, SIGQUIT, SIGHUP}) std::signal(number, SIG_DFL);
 }
 
@@ -117,7 +117,7 @@ bool JobRank::another_rank_may_save(int ranks) const {
   return has_token && ended < ranks;
 }
 
-/// The files are those that Slurm's plugins for cgroup v1 and v2 read.
+/// Reads the same files as Slurm's plugins for cgroup v1 and v2.
 bool exceeded_memory_limit(std::istream& groups, const std::filesystem::path& root) {
   for (std::string line; std::getline(groups, line);) {
     if (line.find("/step_") == std::string::npos) continue;

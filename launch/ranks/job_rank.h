@@ -11,7 +11,7 @@
 
 namespace lockstep::launch {
 
-/// The arguments of `lockstep` that run `command` in such a wrapper.
+/// Returns the arguments of `lockstep` that run `command` in such a wrapper.
 [[nodiscard]] std::vector<std::string> job_wrapper_arguments(const std::string& exit_file,
                                                              const std::vector<std::string>& command);
 
@@ -19,22 +19,23 @@ class JobRank {
  public:
   explicit JobRank(std::string exit_file) : exit_file_(std::move(exit_file)) {}
 
-  /// Call in the child, before it executes the rank.
+  /// Sets the signal dispositions and the stop file of the rank. Call it in the child process, before exec().
   void prepare_rank() const;
-  /// With proctrack/cgroup, Slurm signals only the wrapper, and a container runtime may not pass the signal
-  /// on to the rank. So it is also written to the stop file, which rank 0 polls.
+  /// Writes a stop signal to the stop file, which rank 0 polls. With proctrack/cgroup, Slurm signals only the
+  /// wrapper, and a container runtime may not forward the signal to the rank.
   void record_signal(int number) const;
-  /// Records the rank's exit code, and returns the one for the launcher. May wait for other ranks to save.
+  /// Records the rank's exit code, and returns the code that the wrapper should exit with. May wait for other
+  /// ranks to save.
   [[nodiscard]] int finish(int code) const;
-  /// Whether a checkpoint can still be rescued, and fewer than `ranks` wrappers have finished.
+  /// Returns whether a checkpoint can still be rescued, and fewer than `ranks` wrappers have finished.
   [[nodiscard]] bool another_rank_may_save(int ranks) const;
 
  private:
   std::string exit_file_;
 };
 
-/// Whether the kernel has killed a process of this job step for lack of memory. `groups` is the content of
-/// /proc/self/cgroup, and `root` is where cgroups are mounted.
+/// Returns whether the kernel has killed a process of this job step for lack of memory. `groups` is the
+/// content of /proc/self/cgroup, and `root` is where cgroups are mounted.
 [[nodiscard]] bool exceeded_memory_limit(std::istream& groups, const std::filesystem::path& root);
 
 }  // namespace lockstep::launch

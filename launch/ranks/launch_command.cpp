@@ -99,13 +99,14 @@ int most_cpus_per_rank(const std::vector<int>& cpus, int ranks) {
   return each;
 }
 
-/// Every rank must see all GPUs of its node. A step would inherit a number per task from the job, and an
-/// overlapping step gets only one of the job's --gpus on each node but the last.
+/// Returns whether the job step must request its GPUs explicitly, so that every rank sees all GPUs of its
+/// node. Otherwise a step inherits the job's GPUs per task, and an overlapping step gets only one of the
+/// job's --gpus on each node but the last.
 bool needs_gpu_count(const Allocation& allocation) {
   return allocation.gpus_per_task || (allocation.has_gpus && allocation.step_tasks > 0);
 }
 
-/// The words that run the next ones with these changes.
+/// Returns an `env` command prefix that applies `changes`, or nothing if there are none.
 std::vector<std::string> env_command(const Environment& changes) {
   if (changes.empty()) return {};
   std::vector<std::string> words{"env"};

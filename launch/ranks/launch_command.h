@@ -21,8 +21,9 @@ void change_environment(const Environment& changes);
 struct RankRequest {
   std::string count;                         ///< a number, "gpu", "cpu", or "auto": GPUs if there are any
   bool one_node = false;                     ///< as for torchrun, even in an allocation of several nodes
-  std::optional<JobLauncher> launcher = {};  ///< in an allocation, instead of that of the library
-  std::vector<std::string> container = {};   ///< for job steps: the command that stands for `lockstep`
+  std::optional<JobLauncher> launcher = {};  ///< in an allocation, it replaces the automatic choice
+  /// For job steps: the command that runs `lockstep` in the container.
+  std::vector<std::string> container = {};
 };
 
 struct LaunchCommand {
@@ -34,7 +35,7 @@ struct LaunchCommand {
   std::vector<std::string> container = {};  ///< as in RankRequest
 };
 
-/// Whether -n starts its ranks through Slurm, and perhaps on other nodes.
+/// Returns whether -n starts its ranks through Slurm, and perhaps on other nodes.
 [[nodiscard]] bool starts_job_steps();
 
 /// May run nvidia-smi, scontrol and `srun --mpi=list`. `library` is comm::mpi_library(). Throws Fault::config
@@ -46,18 +47,19 @@ struct LaunchCommand {
 [[nodiscard]] LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocation, int gpus,
                                          const std::string& mpi_type);
 
-/// An mpirun also works as root, without ssh and with more ranks than cores, and its ranks get the search
-/// paths of this process.
+/// Returns the launcher's command and environment for `ranks` ranks. An mpirun is set up to work as root,
+/// without ssh and with more ranks than cores, and its ranks get the search paths of this process.
 [[nodiscard]] LaunchCommand launch_command(const JobLauncher& launcher, int ranks, RankLayout layout = {});
 
 /// If the ranks outnumber the cores of this node, makes waiting ranks yield instead of polling.
 void share_cores(LaunchCommand& command);
 
-/// One command line that starts `program` on the ranks, for a caller that waits for the launcher itself.
+/// Returns a single command line that starts `program` on the ranks, for a caller that waits for the launcher
+/// itself.
 [[nodiscard]] std::vector<std::string> command_line(const LaunchCommand& launch,
                                                     const std::vector<std::string>& program);
 
-/// Whether execvp() would find it.
+/// Returns whether execvp() would find `program`.
 [[nodiscard]] bool is_installed(const std::string& program);
 
 }  // namespace lockstep::launch

@@ -40,7 +40,8 @@ class TrainingLaunches {
     });
   }
 
-  /// The launcher's nodes count as one, which always responds. So only launches need an action.
+  /// Launches the ranks until the state machine ends the run, and returns the exit code. All nodes count as
+  /// one node that always responds, so only the actions `train` and `exit` need handling.
   int launch_until_the_end() {
     JobMachine machine({.is_script = training_.is_script, .max_restarts = training_.max_restarts}, {"local"});
     for (Event event;;) {
@@ -69,14 +70,15 @@ class TrainingLaunches {
     }
     if (!files_) continue_in(find_run());
     LaunchResult result = run_.empty() ? LaunchResult() : recorded_result(run_);
-    // Unlike a launcher's exit code, that of the supervisor is reliable.
+    // The supervisor's exit code is reliable, so it overrides the result that the ranks have recorded.
     if (result.code != end.code) result = {.code = end.code, .status = end.code == 0 ? "done" : "running"};
     if (end.code == 0) result.status = "done";
     result.failed_host.clear();
     return {.stop_requested = end.was_signalled, .launch = result};
   }
 
-  /// The run directory in which the ranks have recorded this command; empty if they did not get that far.
+  /// Returns the run directory in which the ranks have recorded this command, or an empty string if they did
+  /// not get that far.
   [[nodiscard]] std::string find_run() const {
     const auto is_own = [&](const std::string& run) {
       const auto usage = trainer::read_node_usage(run);
@@ -91,7 +93,8 @@ class TrainingLaunches {
     return "";
   }
 
-  /// Until there is a run to continue, the command is repeated unchanged.
+  /// Changes the command so that later launches resume the run in `run`. If `run` is empty, they repeat the
+  /// command unchanged.
   void continue_in(const std::string& run) {
     if (run.empty()) return;
     run_ = run;
@@ -101,7 +104,8 @@ class TrainingLaunches {
     if (!training_.is_script) command_.insert(command_.begin() + 2, "--resume");
   }
 
-  /// Ranks that end in order print their usage themselves.
+  /// Prints the job's resource usage after a failure, and returns `code`. Ranks that finish or stop normally
+  /// print the usage themselves.
   [[nodiscard]] int end(int code) const {
     if (code != 0 && code != trainer::kStoppedExitCode && !run_.empty())
       for (const std::string& line : trainer::failed_job_usage(run_, "")) print_restart_line(line);

@@ -13,12 +13,12 @@ struct TrainingCommand {
   int max_restarts = 0;
   std::string run_directory = {};  ///< empty: the ranks create one in runs/
   bool is_script = false;          ///< `lockstep run` instead of `lockstep train`
-  std::string checkpoints = {};    ///< of a script
+  std::string checkpoints = {};    ///< the --checkpoints value of a script
 };
 
-/// As supervise(). The second word of `command` is "train" or "run". After a rank was killed, it prints the
-/// last sample of that node's memory. Returns the exit code of the last launch, or 78 if a script does not
-/// resume.
+/// Like supervise(), for a command whose second word is "train" or "run". After a rank was killed, it prints
+/// the last memory sample of that node. Returns the exit code of the last launch, or kGaveUpExitCode if a
+/// script does not resume.
 [[nodiscard]] int supervise_training(LaunchCommand launch, std::vector<std::string> command,
                                      const TrainingCommand& training);
 

@@ -45,7 +45,8 @@ std::vector<int> supervised_signals() {
   return signals;
 }
 
-/// In a container, the wrapper runs inside too, and starts its own executable.
+/// Returns the command that starts the wrapper of a rank. In a container, the wrapper runs inside too, and
+/// starts its own executable as the rank.
 std::vector<std::string> wrapper_command(const LaunchCommand& launch, RankOrder order) {
   std::vector<std::string> words = launch.container;
   if (words.empty())
@@ -219,7 +220,8 @@ class Supervisor {
     if (ended_by_ != 0) return 128 + ended_by_;
     if (status_.all_ended() || status_.patience_s()) return status_.exit_code();
     const int code = launcher_.exit_code().value_or(0);
-    if (launch_.words.empty()) return code != 0 ? code : static_cast<int>(Fault::internal);  // of the wrapper
+    // Without a launcher, `code` is the exit code of the only wrapper.
+    if (launch_.words.empty()) return code != 0 ? code : static_cast<int>(Fault::internal);
     throw Error(Fault::communication,
                 fmt::format("'{}' exited with code {} before the ranks had {}", launch_.words.front(), code,
                             status_.all_started() ? "finished" : "started"),
@@ -261,7 +263,8 @@ LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>&
   trainer::hand_over_signals();
   Environment of_ranks = launch.of_ranks;
   const std::chrono::duration<double> now = std::chrono::system_clock::now().time_since_epoch();
-  of_ranks["LOCKSTEP_LAUNCH_TIME"] = fmt::format("{:.3f}", now.count());  // for the log of a script's start
+  // A script logs how long its start has taken since this time.
+  of_ranks["LOCKSTEP_LAUNCH_TIME"] = fmt::format("{:.3f}", now.count());
   return Supervisor(launch, {socket, handles_stops, of_ranks, command}, explain).run();
 }
 

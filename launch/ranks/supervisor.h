@@ -23,13 +23,13 @@ struct LaunchEnd {
   bool was_signalled = false;  ///< the supervisor has received a signal that stops or ends the ranks
 };
 
-/// Returns what is known about a rank that has died of SIGKILL, or nothing.
+/// A function that returns what is known about a rank that died of SIGKILL, or an empty string.
 using ExplainKill = std::function<std::string(const RankReport&)>;
 
 /// Runs `command`, whose first word is the `lockstep` executable, on the ranks of `launch`. Returns their
-/// exit code, or dies of SIGINT if they did. `handles_stops`: the command has a SignalWatch. Throws
+/// exit code, or dies of SIGINT if they did. Set `handles_stops` if the command has a SignalWatch. Throws
 /// Fault::config if the launcher cannot be executed, and Fault::communication if it fails. The process must
-/// have no other threads. Without the words of a launcher, it runs one rank.
+/// have no other threads. If `launch` has no launcher, it runs one rank directly.
 [[nodiscard]] LaunchEnd supervise(const LaunchCommand& launch, const std::vector<std::string>& command,
                                   bool handles_stops, const ExplainKill& explain = nullptr);
 

@@ -44,7 +44,7 @@ void prepare_supervised_rank(const std::optional<Attachment>& attachment, int ra
   std::signal(SIGPIPE, SIG_DFL);
 }
 
-/// In the child.
+/// Replaces the wrapper's child process with the rank.
 [[noreturn]] void become_rank(const RankOrder& order) {
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   change_environment(order.environment);

@@ -19,7 +19,7 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Without the line breaks at its end.
+/// Returns the content of the file without trailing line breaks.
 std::string file_text(const fs::path& file) {
   std::ostringstream content;
   content << open_if_regular(file).rdbuf();
@@ -38,7 +38,8 @@ std::vector<std::pair<std::string, std::string>> key_value_pairs(const fs::path&
   return pairs;
 }
 
-/// Changes whenever the file is replaced or written.
+/// Returns a string that changes whenever the file is replaced or written. It is empty if the file cannot be
+/// opened.
 std::string file_version(const fs::path& file) {
   const int descriptor = ::open(file.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
   if (descriptor < 0) return "";
@@ -63,7 +64,8 @@ void remove_files(const std::vector<fs::path>& files) {
   for (const fs::path& file : files) fs::remove(file, ignored);
 }
 
-/// The progress of `lockstep train` is the step of its latest checkpoint, plus one because step 0 counts.
+/// Returns the state of a run of `lockstep train`. Its progress is the step of its latest checkpoint plus
+/// one, so that a checkpoint of step 0 counts.
 RunState trainer_state(const fs::path& checkpoints) {
   const std::string prefix = "step-";
   std::vector<fs::path> candidates = entries_named(checkpoints, prefix);
@@ -79,7 +81,7 @@ RunState trainer_state(const fs::path& checkpoints) {
   return state;
 }
 
-/// Relative to `directory` if it is below it.
+/// Returns `path` relative to `directory` if it is below that directory, and otherwise unchanged.
 std::string short_path(const fs::path& path, const fs::path& directory) {
   std::error_code unknown;
   const fs::path relative = fs::relative(path.parent_path(), directory, unknown);
@@ -87,7 +89,7 @@ std::string short_path(const fs::path& path, const fs::path& directory) {
   return (relative / path.filename()).lexically_normal();
 }
 
-/// The ranks of `lockstep run` find a script's checkpoints, and record them.
+/// Returns the state of a script's run, from the record of saves that the ranks of `lockstep run` keep.
 RunState script_state(const fs::path& run, const std::string& checkpoints) {
   const auto saves = nlohmann::json::parse(file_text(run / trainer::kSavesFile), nullptr, false);
   RunState state;
@@ -98,7 +100,7 @@ RunState script_state(const fs::path& run, const std::string& checkpoints) {
   return state;
 }
 
-/// `code` applies unless the ranks have recorded one.
+/// Converts the fields of .outcome into a result. `code` is the exit code if the ranks have recorded none.
 LaunchResult result_from(std::map<std::string, std::string> fields, std::int64_t code) {
   return {.code = static_cast<int>(natural_number(fields["exit_code"]).value_or(code)),
           .status = fields["status"],
@@ -148,7 +150,7 @@ LaunchCount JobFiles::read_count() const {
   return fields >> count.launches >> count.progress ? count : LaunchCount();
 }
 
-/// In place, which may succeed even on a full disk.
+/// Overwrites the file in place, which may succeed even on a full disk.
 void JobFiles::write_count(const LaunchCount& count) const {
   std::ofstream(run_ / trainer::kStartsFile) << count.launches << ' ' << count.progress << '\n';
 }
@@ -203,7 +205,8 @@ void LaunchFiles::repeat_stop_request(const std::string& signal) const {
 
 LaunchResult LaunchFiles::result(int launcher_code) const {
   std::int64_t code = launcher_code;
-  // The launcher may return 0, or the code of a rank that it killed. So may a wrapper, with a code above 128.
+  // The wrapper's code is preferred, because the launcher may return 0 or the code of a rank that it killed.
+  // A wrapper's code above 128 may also be from such a kill, so it only replaces 0.
   const auto of_wrapper = natural_number(file_text(exit_file_));
   if (of_wrapper && (code == 0 || *of_wrapper < 128)) code = *of_wrapper;
   return result_from(outcome(), code);

@@ -13,21 +13,23 @@
 
 namespace lockstep::launch {
 
-/// The part of a --checkpoints value before its first component with a wildcard; "." if there is none.
+/// Returns the part of a --checkpoints value before its first component with a wildcard; "." if there is
+/// none.
 [[nodiscard]] std::string checkpoint_directory(const std::string& pattern);
 
 /// The files that outlive a launch.
 class JobFiles {
  public:
   /// `checkpoints` is where a script saves; it is empty for `lockstep train`. Creates the directory, and
-  /// forgets that an earlier job repeated itself. Throws Fault::config.
+  /// removes an earlier job's record that a launch repeated the previous one. Throws Fault::config.
   JobFiles(std::filesystem::path run, std::string checkpoints);
 
   [[nodiscard]] RunState state() const;
   [[nodiscard]] LaunchCount read_count() const;
   void write_count(const LaunchCount& count) const;
   void remove_rescue_tokens() const;
-  /// Removes the last verdict, and returns the options with which `lockstep doctor` writes the next.
+  /// Removes the result of the last health check, and returns the options with which `lockstep doctor` writes
+  /// a new one.
   [[nodiscard]] std::vector<std::string> prepare_check() const;
   void read_verdict(LaunchResult& result) const;
 
@@ -36,7 +38,8 @@ class JobFiles {
   std::string checkpoints_;
 };
 
-/// The files of one launch. Those of the ranks' wrappers (launch/ranks/job_rank.h) are removed with it.
+/// The files of one launch. The destructor removes the files of the ranks' wrappers
+/// (launch/ranks/job_rank.h).
 class LaunchFiles {
  public:
   LaunchFiles(const std::filesystem::path& run, const std::string& job, const std::string& launch);
@@ -46,25 +49,26 @@ class LaunchFiles {
 
   [[nodiscard]] const std::string& exit_file() const noexcept { return exit_file_; }
   [[nodiscard]] LaunchSigns signs() const;
-  /// Only a change of the stop file counts, so call this repeatedly for ranks that are still starting.
-  /// `signal` is "TERM", "USR1", or empty to repeat only what a wrapper has requested.
+  /// Writes `signal` to the stop file, or touches the file if it already has a request. Ranks react only to a
+  /// change of the file, so call this repeatedly while they may still be starting. `signal` is "TERM",
+  /// "USR1", or empty to repeat only a request that a wrapper has written.
   void repeat_stop_request(const std::string& signal) const;
   [[nodiscard]] LaunchResult result(int launcher_code) const;
 
  private:
-  /// Empty until this launch has written .outcome.
+  /// Returns the fields of .outcome, or none until this launch has written the file.
   [[nodiscard]] std::map<std::string, std::string> outcome() const;
 
   std::filesystem::path run_;
-  std::string prefix_;  ///< of the names of the wrappers' files
+  std::string prefix_;  ///< the start of the names of the wrappers' files
   std::string exit_file_, stop_file_;
   std::string old_outcome_;  ///< the version of the file before the launch
 };
 
-/// What the last launch has written to .outcome. The code is 0 if it has recorded none.
+/// Returns the result that the last launch has written to .outcome. The exit code is 0 if none was recorded.
 [[nodiscard]] LaunchResult recorded_result(const std::filesystem::path& run);
 
-/// Empty unless all of `text` is a non-negative integer.
+/// Parses a non-negative integer. Returns nothing if `text` has any other content.
 [[nodiscard]] std::optional<std::int64_t> natural_number(std::string_view text);
 
 }  // namespace lockstep::launch

@@ -109,7 +109,7 @@ Action JobMachine::after_launch() {
 
 Action JobMachine::after_failure_probe() {
   const Nodes& silent = event_.nodes;
-  // If no node responds, the controller is busy.
+  // If no node responds, the cause is a busy controller and not a lost node.
   const bool has_lost_node = !silent.empty() && silent.size() < active_.size();
   if (retry_ == Retry::if_node_lost && !has_lost_node) return exit_with(result_.code);
   add_nodes(lost_, silent);
@@ -164,8 +164,9 @@ Action JobMachine::requeue() {
 
 // ---- The search for further nodes.
 
-/// Tries the spares first, then the nodes that may only be slow. Waits for dead nodes only if the job would
-/// be requeued without them.
+/// Looks for nodes until `wanted` are active, and continues in the state `then`. It tries the spares first,
+/// then the nodes that may only be slow. It waits for dead nodes only if the job would be requeued without
+/// them.
 Action JobMachine::search_nodes(std::size_t wanted, State then) {
   searches_ = {{wanted, Kind::probe, lost_}, {wanted, Kind::long_probe, dead_}};
   if (!dead_.empty())
@@ -212,7 +213,8 @@ JobMachine::Retry JobMachine::retry_rule() {
   if (result_.needs_memory) return Retry::always;
   if (reported && result_.script_exit) return after_error;
   if (code == code_of(Fault::device)) {
-    // A lost CUDA context is a passing hardware fault, or a wrong kernel that fails again at the same step.
+    // A lost CUDA context comes from a transient hardware fault, or from a faulty kernel. The job relaunches
+    // once, because a faulty kernel fails again before the next checkpoint.
     if (!result_.context_lost) return after_error;
     const bool recurs = std::exchange(context_lost_at_, event_.run.progress) == event_.run.progress;
     return recurs ? after_error : Retry::always;
@@ -228,8 +230,9 @@ JobMachine::Retry JobMachine::retry_rule() {
   return is_code_among(code, {Fault::communication, Fault::busy, Fault::unfit}) ? Retry::always : after_error;
 }
 
-/// Also if training has stopped cleanly, unless new processes are all that it needs, or if another job uses
-/// the run directory.
+/// Returns whether this start of the job should end without a relaunch. That is the case if a stop was
+/// requested, if another job uses the run directory, or if the ranks have stopped by themselves. A stop near
+/// the memory limit does not count, because new processes release the memory.
 bool JobMachine::is_stopping() const {
   return event_.stop_requested || (result_.code == trainer::kStoppedExitCode && !result_.needs_memory) ||
          result_.code == code_of(Fault::busy);
@@ -240,7 +243,8 @@ std::optional<int> JobMachine::logs_reason_to_give_up() {
     log_.push_back("not restarting: --max-restarts is " + std::to_string(*policy_.max_restarts));
     return result_.code;
   }
-  // A script that restarts from the beginning may still succeed, but not if it always runs out of memory.
+  // A launch has repeated the previous one. With --max-restarts, a script that restarts from the beginning
+  // may still succeed, unless it ran out of memory.
   if (!event_.run.repeated.empty() && (!policy_.max_restarts || result_.needs_memory)) {
     log_.push_back((policy_.max_restarts ? "not restarting: " : "not requeuing: ") + event_.run.repeated);
     return trainer::kGaveUpExitCode;
@@ -257,7 +261,8 @@ void JobMachine::count_launch() {
   count_.progress = event_.run.progress;
 }
 
-/// Keeps as many active nodes as the largest possible count. Returns false if there are too few.
+/// Reduces the active nodes to the largest count in the policy that they can fill. Returns false if there are
+/// too few for any count.
 bool JobMachine::trim_to_node_count() {
   for (const int count : policy_.node_counts) {
     if (count > std::ssize(active_)) continue;
@@ -283,7 +288,8 @@ void JobMachine::drop_silent(const Nodes& silent) {
   active_ = without(active_, silent);
 }
 
-/// A host that has never answered a probe is assumed to have its node's name, perhaps with a domain.
+/// Returns the node name of `host`. A host that has never answered a probe is assumed to have its node's
+/// name, perhaps with a domain.
 std::string JobMachine::node_of(const std::string& host) const {
   const auto known = event_.node_of_host.find(host);
   if (known != event_.node_of_host.end()) return known->second;

@@ -21,46 +21,46 @@ namespace lockstep::launch {
 inline constexpr int kMaxLaunchesWithoutProgress = 3;
 
 struct JobPolicy {
-  std::vector<int> node_counts = {1};  ///< that the job can train on, descending
+  std::vector<int> node_counts = {1};  ///< the numbers of nodes that the job can train on, descending
   bool check_first = false;            ///< check the nodes before training
   bool is_script = false;              ///< the ranks run a user's script, whose exit codes may mean anything
   std::string no_progress_hint = {};
-  /// Set for -n, which cannot be requeued. As under torchrun, it limits all relaunches, with or without
-  /// progress, and a script is relaunched after its own errors too.
+  /// The value of --max-restarts under -n, where nothing can be requeued. As under torchrun, it limits all
+  /// relaunches, with or without progress, and a script is relaunched after its own errors too.
   std::optional<int> max_restarts = {};
 };
 
 /// The state that survives a requeue.
 struct LaunchCount {
-  int launches = 0;           ///< consecutive ones that began with the same progress, including the latest
-  std::int64_t progress = 0;  ///< with which the latest one began
+  int launches = 0;  ///< consecutive launches that began with the same progress, including the latest
+  std::int64_t progress = 0;  ///< the progress with which the latest launch began
   bool operator==(const LaunchCount&) const = default;
 };
 
 struct RunState {
   std::int64_t progress = 0;
   std::string latest = {};    ///< the newest checkpoint, for the log; empty if there is none
-  std::string repeated = {};  ///< not empty: why the ranks found that a launch repeated the previous one
+  std::string repeated = {};  ///< if not empty, the ranks' evidence that a launch repeated the previous one
 };
 
 struct LaunchResult {
   int code = 0;
-  std::string status = {};  ///< of outcome.json; empty if the ranks have not connected
+  std::string status = {};  ///< the status in outcome.json; empty if the ranks have not connected
   std::string failed_host = {};
   bool context_lost = false;     ///< a CUDA error has destroyed the context
   bool script_exit = false;      ///< the script called sys.exit() with an error
-  bool needs_memory = false;     ///< it has stopped near the memory limit, or a worker was killed
-  Nodes lost = {};               ///< that stopped responding before the ranks had connected
-  std::optional<bool> fit = {};  ///< the verdict of a check, if it reached one
-  Nodes unfit_hosts = {};        ///< that failed the check
+  bool needs_memory = false;     ///< the ranks stopped near the memory limit, or a worker was killed
+  Nodes lost = {};               ///< nodes that stopped responding before the ranks had connected
+  std::optional<bool> fit = {};  ///< whether the nodes passed the health check, if it reached a result
+  Nodes unfit_hosts = {};        ///< hosts that failed the health check
 };
 
 /// The state of the run after an action, and the result of that action.
 struct Event {
   RunState run = {};
   bool stop_requested = false;
-  LaunchResult launch = {};                              ///< of `check` and `train`
-  Nodes nodes = {};                                      ///< of `list_nodes`, `find_lost` and the probes
+  LaunchResult launch = {};  ///< the result of `check` or `train`
+  Nodes nodes = {};          ///< the result of `list_nodes`, `find_lost` or a probe
   std::map<std::string, std::string> node_of_host = {};  ///< for all nodes that have ever answered a probe
 };
 
@@ -70,7 +70,7 @@ struct Action {
     train,       ///< launch the training on `nodes`
     list_nodes,  ///< report the nodes that the job still has
     probe,       ///< report those of `nodes` that do not respond soon
-    long_probe,  ///< the same, with more patience
+    long_probe,  ///< like `probe`, with a longer timeout
     find_lost,   ///< report those of `nodes` that miss both probes while another one responds
     requeue,     ///< final: continue later, but not on `nodes`
     exit,        ///< final: end with `code`
@@ -88,21 +88,24 @@ class JobMachine {
   /// `earlier` is count() of the previous start, if the job was requeued.
   JobMachine(JobPolicy policy, Nodes allocated, LaunchCount earlier = {});
 
-  /// The first event has only the state of the run. Must not be called after a final action.
+  /// Returns the next action, given the result of the previous one. The first event has only the state of the
+  /// run. Do not call it after a final action.
   [[nodiscard]] Action next(Event event);
 
-  /// The driver must store it before each action, because the job may be killed at any time.
+  /// Returns the count of launches. The driver must store it before each action, because the job may be
+  /// killed at any time.
   [[nodiscard]] const LaunchCount& count() const noexcept { return count_; }
-  /// The number of relaunches so far.
+  /// Returns the number of relaunches so far.
   [[nodiscard]] int relaunches() const noexcept { return relaunches_; }
-  /// The nodes that failed in the last launch, and have not responded since.
+  /// Returns the nodes that failed in the last launch, and have not responded since.
   [[nodiscard]] const Nodes& lost() const noexcept { return lost_; }
 
  private:
   /// A state is the function that handles the next event.
   using State = Action (JobMachine::*)();
   enum class Retry : std::uint8_t { never, if_node_lost, always };
-  /// While fewer than `wanted` nodes are active, adds all that answer `probe`, except those in `skipped`.
+  /// A step of the search for nodes. If fewer than `wanted` nodes are active, it adds all nodes that answer
+  /// `probe`, except those in `skipped`.
   struct Search {
     std::size_t wanted;
     Action::Kind probe;
@@ -128,7 +131,7 @@ class JobMachine {
 
   Action ask(Action::Kind kind, Nodes nodes, State then);
   Retry retry_rule();
-  /// Returns the exit code.
+  /// If the job should give up, logs the reason and returns the exit code.
   std::optional<int> logs_reason_to_give_up();
   bool trim_to_node_count();
   void count_launch();
@@ -143,24 +146,24 @@ class JobMachine {
   JobPolicy policy_;
   State state_ = &JobMachine::begin;
   Event event_;
-  std::vector<std::string> log_;  ///< for the next action
-  Nodes gpu_faults_;              ///< likewise
+  std::vector<std::string> log_;  ///< lines for the next action
+  Nodes gpu_faults_;              ///< nodes for the next action
 
   LaunchCount count_;
   int relaunches_ = 0;
   bool needs_check_;
-  LaunchResult result_;  ///< of the last launch
+  LaunchResult result_;  ///< the result of the last launch
   Retry retry_ = Retry::always;
-  std::optional<std::int64_t> context_lost_at_;  ///< the progress at that time
+  std::optional<std::int64_t> context_lost_at_;  ///< the progress when the CUDA context was last lost
 
   Nodes active_, lost_, retired_;
-  Nodes dead_;           ///< missed a long probe at startup, or a short one after the ranks reported them
-  Nodes flaky_;          ///< retired only until the job is requeued
+  Nodes dead_;  ///< nodes that missed a long probe at startup, or a short probe after the ranks reported them
+  Nodes flaky_;          ///< nodes that are retired only until the job is requeued
   std::string suspect_;  ///< the node that the ranks reported last
   std::size_t retired_before_launch_ = 0;
 
   std::deque<Search> searches_;
-  Nodes candidates_;  ///< that the first search is probing
+  Nodes candidates_;  ///< the nodes that the current search is probing
   std::size_t active_before_search_ = 0;
   State after_search_ = nullptr;
 };

@@ -5,7 +5,7 @@
 namespace lockstep::launch {
 namespace {
 
-/// How long the launcher may run on after the first sign of the end.
+/// Returns how long the launcher may run on after the first sign of the end.
 int grace_s(const std::string& status) {
   if (status == "failed") return 2;  // to print the error
   if (status.empty()) return 5;      // a rank has exited during startup

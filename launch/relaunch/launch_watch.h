@@ -1,5 +1,5 @@
-// Decides when a launch is over. The launcher cannot: it keeps running after a failure so that the other
-// ranks can save, and it may hang on a dead node.
+// Decides when a launch is over. The launcher's exit cannot show that, because the launcher keeps running
+// after a failure so that the other ranks can save, and it may hang on a dead node.
 #pragma once
 
 #include <cstdint>
@@ -9,8 +9,8 @@ namespace lockstep::launch {
 
 /// What the ranks have written to the run directory.
 struct LaunchSigns {
-  std::string status = {};      ///< of outcome.json; empty until the ranks have connected
-  bool rank_has_ended = false;  ///< with an error or a stop
+  std::string status = {};      ///< the status in outcome.json; empty until the ranks have connected
+  bool rank_has_ended = false;  ///< a rank has failed or stopped
   bool may_save = false;        ///< a survivor may still save a checkpoint
 };
 
@@ -22,7 +22,7 @@ class LaunchWatch {
     kill,
   };
 
-  /// Call it once per second while the launcher runs.
+  /// Returns what the supervisor should do next. Call it once per second while the launcher runs.
   [[nodiscard]] Advice tick(const LaunchSigns& signs);
 
  private:

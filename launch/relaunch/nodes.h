@@ -14,7 +14,7 @@ using Nodes = std::vector<std::string>;
   return std::ranges::find(nodes, node) != nodes.end();
 }
 
-/// Keeps the order of `nodes`.
+/// Returns `nodes` without those in `omitted`, in the same order.
 [[nodiscard]] inline Nodes without(Nodes nodes, const Nodes& omitted) {
   const std::set<std::string> names(omitted.begin(), omitted.end());
   std::erase_if(nodes, [&](const std::string& node) { return names.contains(node); });
@@ -27,7 +27,7 @@ inline void add_nodes(Nodes& nodes, const Nodes& added) {
   nodes.insert(nodes.end(), fresh.begin(), fresh.end());
 }
 
-/// "n1,n2"
+/// Joins the names with commas: "n1,n2".
 [[nodiscard]] inline std::string comma_separated(const Nodes& nodes) {
   std::string text;
   for (const std::string& node : nodes) text += (text.empty() ? "" : ",") + node;

@@ -25,7 +25,7 @@ void reject_trainer_components(const Config& config) {
   }
 }
 
-/// `setting` is KEY=VALUE, and does not apply to a training loop of the user.
+/// Returns the hint for a KEY=VALUE setting that does not apply to a user's own training loop.
 std::string hint_for_rejected(const std::string& setting) {
   const std::string section = setting.substr(0, setting.find_first_of(".="));
   if (section != "sync" && section != "preset")

@@ -17,8 +17,8 @@ namespace lockstep::launch {
 /// The same for a script under `lockstep run`, which also accepts run.sinks=tensorboard.
 [[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
 
-/// The compression settings for python/lockstep/_run/distributed/device_exchange.py. "on_device" has those of
-/// each compressor that it can run.
+/// Returns the compression settings for python/lockstep/_run/distributed/device_exchange.py. The key
+/// "on_device" has the settings of each compressor that this module implements.
 [[nodiscard]] nlohmann::json compression_plan(const Config& config);
 
 }  // namespace lockstep::launch

@@ -42,7 +42,7 @@ void check_stage(const std::string& stage, const std::vector<std::string>& comma
 /// Splits the value of --on-restart at blanks outside quotes, and removes the quotes. Throws Fault::config
 /// for an unclosed quote.
 [[nodiscard]] std::vector<std::string> split_restart_text(const std::string& text);
-/// The same, but it also throws for a placeholder other than {checkpoint}.
+/// Like split_restart_text(), but also throws for a placeholder other than {checkpoint}.
 [[nodiscard]] std::vector<std::string> restart_arguments(const std::string& text);
 
 /// Throws Fault::config if --start-from is given without --on-restart, which it needs to take effect.

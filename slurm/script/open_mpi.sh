@@ -9,7 +9,7 @@ if [[ $("$mpirun" --version) == *') '[1-4].* ]]; then
 else
   recovery=(--runtime-options "recoverable,error-nonzero-status=false") agent="PRTE_MCA_prte_launch_agent=${shield[*]} $(daemon prted)"
 fi
-# mpirun binds ranks to whole cores, of which the job has fewer than CPUs if they have several threads. torchrun binds nothing.
+# Ranks are not bound for a script, as under torchrun. Nor are they with SMT, because mpirun binds to cores while Slurm counts threads.
 if [ -n "$checkpoints" ] || grep -qsx 1 /sys/devices/system/cpu/smt/active; then cpus_are_pooled=1; fi
 prepare_launch() {
   launch=("${shield[@]}" "$agent")

@@ -7,10 +7,11 @@ prepare_launch() {
   if [ -n "$cpus_are_pooled" ]; then
     [ -n "${SLURM_CPU_BIND:-}" ] || launch+=(--cpu-bind=none)
   elif [[ -n ${SLURM_GPUS_ON_NODE:-} && -z ${SLURM_DISTRIBUTION:-} ]] && ((cpus * node_ranks >= node_cpus)); then
-    # By default, tasks alternate between the sockets, while consecutive GPUs share one. Fewer CPUs would crowd the first socket.
+    # By default, tasks alternate between the sockets, while consecutive GPUs share one, so block distribution keeps ranks near their GPUs.
+    # It is used only if the ranks fill the node, because they would otherwise crowd the first socket.
     launch+=('--distribution=*:block')
   fi
-  # On a single node, torchrun needs no job step, and so sees all GPUs of a whole node. A step gets only the requested ones.
+  # A script on one whole node gets all its GPUs, as under torchrun, which needs no job step. A step would get only the requested GPUs.
   # A job with shards or MPS has only parts of its GPUs, and cannot ask for whole ones.
   # If srun_options has a GPU request, that request applies alone, because srun would combine the two.
   local parts=${SLURM_SHARDS_ON_NODE:-}${CUDA_MPS_ACTIVE_THREAD_PERCENTAGE:-} gpu_request=' (--gpus|-G|--(gres|tres-per-task)[= ][^ ]*gpu)'

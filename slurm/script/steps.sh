@@ -10,7 +10,7 @@ for name in SLURM_GPUS{,_PER_NODE,_PER_SOCKET,_PER_TASK} SLURM_MEM_PER_{CPU,GPU,
   unset "$name"
 done
 rank_variables+=("SLURM_CPUS_PER_TASK=$cpus")
-# The GPUs that each rank must see. A job may have some without a request, from a default of the site or on whole nodes.
+# node_gpus is the number of GPUs that each rank must see. A job may have GPUs without a request, from a default of the site or on whole nodes.
 node_gpus=$requested_gpus
 ((node_gpus > 0)) || node_gpus=$((${SLURM_GPUS_ON_NODE:-0} < node_ranks ? ${SLURM_GPUS_ON_NODE:-0} : node_ranks))
 export LOCKSTEP_NODE_GPUS=$node_gpus

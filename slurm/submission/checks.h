@@ -23,7 +23,7 @@ struct SlurmRequest {
   std::string mpi;       ///< auto, or a plugin of srun
   std::vector<RequestedRun> runs;
   std::vector<std::string> notes;
-  /// For a script.
+  /// How the code of a script is frozen for the job.
   struct Freezing {
     bool enabled = false;
     std::string python = {};   ///< the job's interpreter; empty: the default

@@ -20,9 +20,10 @@
 namespace lockstep::slurm {
 namespace {
 
-constexpr double kFreezeWithin_s = 600;  // a large project on a busy shared file system
+constexpr double kFreezeWithin_s = 600;  // long enough for a large project on a busy shared file system
 
-/// The reply of the first interpreter that gives one. Prints its warnings.
+/// Sends `request` to the freezer script under each interpreter in turn, and returns the first reply. Prints
+/// the warnings in that reply.
 nlohmann::json ask_freezer(const std::string& script, const std::vector<std::string>& interpreters,
                            const nlohmann::json& request) {
   std::error_code unusable;

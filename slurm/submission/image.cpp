@@ -15,7 +15,8 @@
 namespace lockstep::slurm {
 namespace {
 
-/// Apptainer may have to extract the image, and a login node imports PyTorch slowly.
+/// The timeout is long because Apptainer may have to extract the image, and a login node imports PyTorch
+/// slowly.
 constexpr double kImagePatience_s = 300;
 
 /// What `inspect-image` of launch/container.sh prints.
@@ -23,7 +24,7 @@ struct ImageReport {
   std::string unchecked = {};  ///< why the container was not started
   std::string text = {};
 
-  /// The rest of the line that begins with `start`; empty if there is none.
+  /// Returns the rest of the line that begins with `start`; empty if there is none.
   [[nodiscard]] std::string field(const std::string& start) const {
     std::istringstream lines(text);
     for (std::string line; std::getline(lines, line);)
@@ -31,7 +32,7 @@ struct ImageReport {
         return line.substr(std::min(line.find_first_not_of(' ', start.size()), line.size()));
     return "";
   }
-  /// The last lines, which usually have the cause of a failure.
+  /// Returns the last lines, which usually have the cause of a failure.
   [[nodiscard]] std::string ending() const {
     std::string last, before;
     std::istringstream lines(text);
@@ -42,17 +43,20 @@ struct ImageReport {
     return before.empty() ? last : before + " " + last;
   }
   [[nodiscard]] bool has_own_lockstep() const { return field("origin: ") == "image"; }
-  /// "Open MPI 5.0.8 (FILE, REASON)"; empty if Lockstep did not start.
+  /// Returns the MPI library that Lockstep loads in the image, as "Open MPI 5.0.8 (FILE, REASON)". The result
+  /// is empty if Lockstep did not start.
   [[nodiscard]] std::string mpi() const { return field("  MPI "); }
 };
 
-/// Throws Fault::config for a variable that only the job sets.
+/// Returns the job's container, with its paths expanded. Throws Fault::config for a variable that only the
+/// job sets.
 launch::Container container_of(const Job& job) {
   launch::Container container{.apptainer = expand_path(job.apptainer),
                               .command = job.container_command,
                               .working_directory = job.folder,
                               .python = expand_path(job.python)};
-  for (const std::string& mount : job.mounts) {  // the others may exist only on compute nodes
+  // A mount that is missing here may exist on the compute nodes.
+  for (const std::string& mount : job.mounts) {
     std::error_code unknown;
     if (const std::string path = expand_path(mount);
         std::filesystem::exists(path.substr(0, path.find(':')), unknown))
@@ -74,9 +78,10 @@ ImageReport inspect_image(const Job& job) {
   if (!container.apptainer.empty() && !container.apptainer.starts_with('/'))
     return {.unchecked = "it would have to be downloaded"};
   std::vector<std::string> words = launch::container_command(container, job.program);
-  words.insert(words.begin() + 1, {"-C", job.folder});  // for env
+  words.insert(words.begin() + 1, {"-C", job.folder});  // env changes to the job's directory
   words.emplace_back("inspect-image");
-  static std::map<std::vector<std::string>, ImageReport> known;  // a scaling study has several jobs
+  // Reports are cached, because a scaling study has several jobs.
+  static std::map<std::vector<std::string>, ImageReport> known;
   if (!known.contains(words)) {
     const auto output = command_output(words, kImagePatience_s);
     known[words] = output ? ImageReport{.text = output->text}
@@ -85,7 +90,7 @@ ImageReport inspect_image(const Job& job) {
   return known[words];
 }
 
-/// Whether `text` begins with at least this version.
+/// Returns whether `text` begins with at least this version.
 bool is_at_least(const std::string& text, int major, int minor) {
   std::istringstream stream(text);
   std::pair version{0, 0};
@@ -123,7 +128,8 @@ std::optional<Error> misfit_of(const ImageReport& image, const Job& job) {
   return std::nullopt;
 }
 
-/// The MPI libraries in the environment of the wheel, in the order of the entry.
+/// Returns the MPI libraries in the wheel's environment, in the order in which launch/container.sh tries
+/// them.
 std::vector<launch::MpiSite> mounted_libraries(const std::string& program, const launch::MpiSite& host) {
   std::vector<launch::MpiSite> sites;
   const std::string prefix = launch::wheel_prefix(program);
@@ -136,14 +142,16 @@ std::vector<launch::MpiSite> mounted_libraries(const std::string& program, const
   return sites;
 }
 
-/// The mpirun is that on PATH, because this process may itself be in the image.
+/// Returns the MpiSite of the host. It uses the mpirun on PATH, because this process may itself run in the
+/// image.
 launch::MpiSite host_site() {
   launch::MpiSite site = launch::inspect_mpi_site(comm::mpi_library());
   site.library_file.clear();
   return site;
 }
 
-/// The first that srun can start, or else the first. SLURM_MPI_TYPE is meant for the site's library.
+/// Returns the launcher for the first of `sites` that srun can start, or else for the first site.
+/// SLURM_MPI_TYPE is meant for the cluster's own MPI library.
 launch::JobLauncher launcher_for_any(const std::vector<launch::MpiSite>& sites, const std::string& launcher,
                                      const std::string& mpi) {
   const auto has_plugin = [](const launch::MpiSite& site) {
@@ -156,7 +164,7 @@ launch::JobLauncher launcher_for_any(const std::vector<launch::MpiSite>& sites, 
   return chosen;
 }
 
-/// Whether the ranks load a library of the image, such as the one that its PyTorch is linked with.
+/// Returns whether the ranks load a library of the image, such as the one that its PyTorch is linked with.
 bool loads_mpi_of_image(const ImageReport& image, const Job& job) {
   const std::string wheel = launch::wheel_prefix(job.program), mpi = image.mpi();
   const auto is_below = [&](const std::string& prefix) {
@@ -165,7 +173,8 @@ bool loads_mpi_of_image(const ImageReport& image, const Job& job) {
   return !wheel.empty() && !mpi.empty() && !is_below(launch::kMountedPrefix) && !is_below(wheel);
 }
 
-/// Without a library for the plugin, each rank would run on its own.
+/// Returns an error if no mounted MPI library supports the job's srun plugin. Each rank would then run on its
+/// own.
 std::optional<Error> plugin_misfit(const SlurmRequest& request, const ImageReport& image) {
   if (image.has_own_lockstep() || loads_mpi_of_image(image, request.job)) return std::nullopt;
   const auto sites = mounted_libraries(request.job.program, {});

@@ -21,7 +21,7 @@ constexpr const char* kOwnDirectoryHint =
     "pass the script an output directory below {run}, the task's run directory; or give --checkpoints a "
     "directory that differs for all tasks, as in 'out/lr{lr}'";
 
-/// Replaces the placeholders of one task, and notes which it has met.
+/// Replaces the placeholders in the arguments of one task, and records which were used.
 class Placeholders {
  public:
   explicit Placeholders(const SweepTask& task) : values_{{"run", {kRunMark}}} {
@@ -37,7 +37,8 @@ class Placeholders {
     }
   }
 
-  /// ${NAME} is an interpolation of Hydra or a variable. `convert` is applied to each value.
+  /// Returns `text` with its placeholders replaced, after applying `convert` to each value. ${NAME} is left
+  /// alone, because it is a Hydra interpolation or a variable.
   std::string fill(const std::string& text, const std::function<std::string(std::string)>& convert = {}) {
     std::string filled;
     for (std::size_t at = 0; at < text.size(); ++at) {
@@ -75,7 +76,7 @@ std::string literal_path(std::string value) {
   return value;
 }
 
-/// As restart_arguments() splits it.
+/// Joins `arguments` into a value of --on-restart that restart_arguments() splits into the same arguments.
 std::string restart_text(const std::vector<std::string>& arguments) {
   std::string text;
   for (const std::string& argument : arguments) {
@@ -94,7 +95,7 @@ std::string filled_option(const std::string& option, Placeholders& placeholders)
   return std::string(kOnRestart) + restart_text(arguments);
 }
 
-/// Whether the checkpoints at `inner` would be found at `outer`.
+/// Returns whether the checkpoints at `inner` would be found at `outer`.
 bool covers(const std::string& outer, const std::string& inner) {
   return inner.starts_with(outer + "/") || inner == outer ||
          ::fnmatch(outer.c_str(), inner.c_str(), FNM_LEADING_DIR | FNM_PATHNAME) == 0;
@@ -124,7 +125,8 @@ void require_separate_checkpoints(const std::vector<SweepTask>& tasks) {
                     kOwnDirectoryHint);
 }
 
-/// The directory that holds the checkpoints of all tasks; empty for those in the run directories.
+/// Returns the directory that holds the checkpoints of all tasks, or an empty string if they are in the run
+/// directories.
 std::string common_directory(const std::string& checkpoints) {
   if (checkpoints.empty() || checkpoints.starts_with("{run}")) return "";
   const std::size_t slash = checkpoints.rfind('/', checkpoints.find_first_of("{*?["));
@@ -152,7 +154,9 @@ void add_sweep(const std::vector<std::string>& keys, Job& job) {
       task.script[i] = placeholders.fill(task.script[i]);
     for (const std::string& option : job.run_options)
       task.run_options.push_back(filled_option(option, placeholders));
-    Placeholders only_for_paths = placeholders;  // a value that only names a directory changes no training
+    // A copy fills the paths, because a value that appears only in a path does not affect training and must
+    // not count as used.
+    Placeholders only_for_paths = placeholders;
     task.checkpoints = only_for_paths.fill(job.checkpoints, literal_path);
     placeholders.require_all_used();
   }

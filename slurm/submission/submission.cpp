@@ -94,7 +94,7 @@ void hide_from_other_users(int descriptor) {
 void write_script(const std::string& file, const std::string& script) {
   check_replaceable(file, Fault::config);
   if (const int descriptor = ::open(file.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0600); descriptor >= 0) {
-    hide_from_other_users(descriptor);  // it may have existed
+    hide_from_other_users(descriptor);  // an existing file would keep its mode
     ::close(descriptor);
   }
   if (!(std::ofstream(file) << script).flush())

@@ -23,11 +23,11 @@ void leave_out_bad_nodes(Job& job);
 /// Throws Fault::config for a launcher that cannot start the container.
 [[nodiscard]] launch::JobLauncher launcher_of(const SlurmRequest& request);
 
-/// For a file that is about to get a batch script, which may hold private code and arguments. Leaves a
-/// terminal or a pipe alone. A failure is a warning.
+/// Makes the file private to its owner, because a batch script may hold private code and arguments. Does
+/// nothing for a terminal or a pipe. A failure is a warning.
 void hide_from_other_users(int descriptor);
 
-/// Only its owner can read the file. Throws Fault::config if it cannot be written.
+/// Writes a batch script that only its owner can read. Throws Fault::config if the file cannot be written.
 void write_script(const std::string& file, const std::string& script);
 
 }  // namespace lockstep::slurm

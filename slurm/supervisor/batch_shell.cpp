@@ -13,7 +13,8 @@ namespace {
 
 constexpr std::string_view kShellMark = ">> ";
 
-/// scontrol exits with 1 after any error, so only its message shows whether a retry can help.
+/// Returns whether an error of scontrol is transient. scontrol exits with 1 after any error, so only its
+/// message shows whether a retry can help.
 bool is_passing_error(std::string message) {
   for (char& letter : message) letter = static_cast<char>(std::tolower(static_cast<unsigned char>(letter)));
   constexpr const char* kSigns[] = {"timed out", "unable to contact", "zero bytes", "communication",
@@ -52,7 +53,7 @@ ShellReply BatchShell::scontrol(const std::vector<std::string>& arguments, int p
       return reply;
     }
     for (const std::string& line : reply.lines) std::cerr << line << '\n';
-    const bool was_signalled = reply.code > 128;  // before scontrol had started
+    const bool was_signalled = reply.code > 128;  // a signal arrived before scontrol had started
     const bool may_pass = was_signalled || std::ranges::any_of(reply.lines, is_passing_error);
     patience_s -= pause_s;
     if (!may_pass || patience_s < 0) return {.code = reply.code, .is_unanswered = may_pass};
@@ -70,7 +71,8 @@ void BatchShell::log(const std::string& text) {
 
 void BatchShell::exit(int code) {
   requests_ << kShellMark << "exit " << code << '\n' << std::flush;
-  // Bash discards the unread output of a coprocess that has ended.
+  // This process waits until the script ends, because bash discards the unread output of a coprocess that has
+  // exited.
   replies_.ignore(std::numeric_limits<std::streamsize>::max());
 }
 

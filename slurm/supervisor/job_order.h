@@ -21,8 +21,9 @@ struct JobOrder {
   std::string run;                   ///< the run directory
   std::string checkpoints;           ///< where a PyTorch script saves; empty for `lockstep train`
   std::vector<std::string> program;  ///< `lockstep`, and any command that runs it
-  std::vector<std::string> train;    ///< its arguments
-  std::vector<std::string> check;    ///< those for `lockstep doctor`; empty: no check
+  std::vector<std::string> train;    ///< the arguments of `program` for training
+  /// The arguments for `lockstep doctor`; empty if the nodes are not checked.
+  std::vector<std::string> check;
 };
 
 /// Throws Fault::config for a missing or invalid value.

@@ -16,7 +16,7 @@
 namespace lockstep::slurm {
 namespace {
 
-/// From the output of `scontrol show job`; empty if it is not set.
+/// Returns the value of `key` in the output of `scontrol show job`, or an empty string if it is not set.
 std::string job_field(const ShellReply& job, const std::string& key) {
   for (const std::string& line : job.lines) {
     std::istringstream fields(line);
@@ -50,7 +50,7 @@ class JobSupervisor {
         machine_(policy_of(order), expand(order.node_list),
                  order.restart > 0 ? files_.read_count() : launch::LaunchCount()) {}
 
-  /// Returns the exit code of the job.
+  /// Performs the actions of the state machine until a final one, and returns the exit code of the job.
   int run() {
     check_name();
     log_launch("job " + order_.id + " on " + order_.node_list + ", restart " +
@@ -130,7 +130,7 @@ class JobSupervisor {
     if (!is_rigid()) start_sentinel(nodes);
   }
 
-  /// Returns when the launcher has exited or must be killed, with the nodes that were lost at startup.
+  /// Waits until the launcher has exited or must be killed. Returns the nodes that were lost during startup.
   launch::Nodes watch(const launch::LaunchFiles& files, const launch::Nodes& nodes) {
     for (launch::LaunchWatch watch; shell_.launcher_runs();) {
       shell_.sleep(1);
@@ -144,14 +144,15 @@ class JobSupervisor {
     return {};
   }
 
-  /// A launcher would kill the ranks on SIGTERM. SIGUSR1 also travels as a signal, in case the file system is
-  /// full or slow.
+  /// Forwards a stop request to the ranks through the stop file, because a launcher would kill them on
+  /// SIGTERM. SIGUSR1 is also sent as a signal, in case the file system is full or slow.
   void pass_on_stop(const launch::LaunchFiles& files) {
     files.repeat_stop_request(shell_.terminated() ? "TERM" : shell_.warned() ? "USR1" : "");
     if (shell_.warned() && !std::exchange(has_warned_, true)) shell_.call("warn");
   }
 
-  /// Prefers an active node, because those have just responded.
+  /// Starts a task on another node that requeues the job if the batch script's node dies. It prefers an
+  /// active node, because active nodes have just responded.
   void start_sentinel(const launch::Nodes& active) {
     launch::Nodes candidates = launch::without(active, {order_.batch_node});
     if (candidates.empty())
@@ -161,11 +162,13 @@ class JobSupervisor {
     shell_.call("sentinel", arguments);
   }
 
-  /// Does nothing if the job was cancelled, or if Slurm is already requeueing it.
+  /// Requeues the job without the nodes in `excluded`. Does nothing if the job was cancelled, or if Slurm is
+  /// already requeueing it.
   void requeue(const launch::Nodes& excluded) {
     const std::string remedy =
         "to continue it, run: lockstep slurm --run-dir " + launch::shell_quote(order_.run) + " --submit";
-    constexpr int kOutage_s = 1800;  // a controller that is down starts no other job on these nodes either
+    // Waiting wastes nothing, because a controller that is down starts no other job on these nodes.
+    constexpr int kOutage_s = 1800;
     ShellReply job = show_job();
     if (job.is_unanswered) {
       shell_.log("Slurm's controller does not respond, so the job keeps trying for 30 minutes. If it ends " +
@@ -174,7 +177,7 @@ class JobSupervisor {
     }
     const bool is_over = job_field(job, "JobState") != "RUNNING" && job_field(job, "Reason") != "TimeLimit";
     if (job.code == 0 && is_over) return;
-    // Without the job's state, only a SIGTERM shows that it may have been cancelled.
+    // If Slurm did not report the job's state, only a SIGTERM shows that the job may have been cancelled.
     const bool may_requeue = job.code == 0 || (!job.is_unanswered && !shell_.terminated());
     if (!may_requeue || shell_.scontrol({"requeue", name_}, kOutage_s).code != 0)
       return shell_.log("Slurm did not requeue the job; " + remedy);
@@ -188,19 +191,19 @@ class JobSupervisor {
       shell_.sleep(1);
   }
 
-  /// Whether every launch uses the whole allocation.
+  /// Returns whether every launch uses the whole allocation.
   [[nodiscard]] bool is_rigid() const { return order_.node_counts == std::vector{order_.nodes}; }
 
   [[nodiscard]] int ranks_on(const launch::Nodes& nodes) const {
     const int count = static_cast<int>(nodes.size());
     const int most = count * order_.tasks_per_node;
-    // With a node range Slurm does not set SLURM_NTASKS, so it may be that of the job that submitted this
-    // one.
+    // With a range of nodes, Slurm does not set SLURM_NTASKS, so its value may be left over from the job that
+    // submitted this job.
     const bool tasks_fit = order_.tasks >= count && order_.tasks < most;
     return is_rigid() && tasks_fit ? order_.tasks : most;
   }
 
-  /// Slurm removes nodes that are down.
+  /// Returns the nodes that the job still has. Slurm removes nodes that are down.
   launch::Nodes remaining_nodes() {
     const std::string list = job_field(show_job(), "NodeList");
     return expand(list.empty() ? order_.node_list : list);
@@ -210,7 +213,8 @@ class JobSupervisor {
   }
   ShellReply show_job() { return shell_.scontrol({"show", "job", name_}); }
 
-  /// The name of an array task is that of another job if this one was submitted from such a task.
+  /// Uses the plain job ID for scontrol if the array task name refers to another job. That happens if this
+  /// job was submitted from an array task, whose variables it inherits.
   void check_name() {
     if (name_ == order_.id) return;
     const std::string named = job_field(show_job(), "JobId");
@@ -225,8 +229,8 @@ class JobSupervisor {
     }
   }
 
-  /// `lockstep watch` reads the run directory from this line. Until a script's ranks have looked for its
-  /// checkpoints, the job knows of none.
+  /// Logs the start of a launch. `lockstep watch` reads the run directory from this line. The checkpoint of a
+  /// script is unknown until its ranks have looked for one.
   void log_launch(const std::string& launch) {
     const std::string latest = files_.state().latest;
     const char* const unknown =
@@ -252,7 +256,8 @@ void supervise_job(const std::vector<std::string>& arguments, BatchShell& shell,
   try {
     const JobOrder order = parse_job_order(arguments);
     const int code = JobSupervisor(order, shell, wrap).run();
-    if (code != 0 && code != trainer::kStoppedExitCode)  // ranks that end in order print it themselves
+    // Ranks that finish or stop normally print the usage themselves.
+    if (code != 0 && code != trainer::kStoppedExitCode)
       for (const std::string& line : describe_usage(order.run, order.id)) shell.log(line);
     shell.exit(code);
   } catch (const Error& error) {

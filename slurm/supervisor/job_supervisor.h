@@ -13,11 +13,13 @@ namespace lockstep::slurm {
 /// The hidden command of `lockstep`. Without arguments it only exits with 0, which shows that it can run.
 inline constexpr std::string_view kSupervisorCommand = "job-supervisor";
 
-/// Returns the arguments of `lockstep`, without white space, that run `command` in a rank's wrapper.
+/// A function that returns the arguments of `lockstep` that run `command` in a rank's wrapper. The arguments
+/// contain no white space.
 using WrapCommand = std::function<std::vector<std::string>(const std::string& exit_file,
                                                            const std::vector<std::string>& command)>;
 
-/// Returns lines on what the job has used in all its starts, or none if it has left no record in `run`.
+/// A function that returns lines on the resources that the job has used in all its starts, or none if the job
+/// has left no record in `run`.
 using DescribeUsage = std::function<std::vector<std::string>(const std::string& run, const std::string& job)>;
 
 /// Runs one start of the job that `arguments` describe (job_order.h), and ends the batch script.

@@ -15,7 +15,8 @@ launch::Nodes NodeProber::find_lost(const launch::Nodes& nodes) {
   return silent.size() < nodes.size() ? long_probe(silent) : launch::Nodes();
 }
 
-/// A dead node can block a whole job step, so each round divides the silent nodes among several steps.
+/// Returns the nodes in `silent` that do not respond within `timeout_s`. A dead node can block a whole job
+/// step, so each round divides the remaining nodes among several steps.
 launch::Nodes NodeProber::probe(launch::Nodes silent, int timeout_s) {
   constexpr std::ptrdiff_t kStepsPerRound = 16;
   while (!silent.empty()) {

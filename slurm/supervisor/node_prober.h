@@ -16,9 +16,11 @@ class NodeProber {
   NodeProber(BatchShell& shell, int probe_s) : shell_(shell), short_s_(probe_s), long_s_(5 * probe_s) {}
 
   [[nodiscard]] launch::Nodes short_probe(const launch::Nodes& nodes) { return probe(nodes, short_s_); }
-  /// For nodes that missed a short probe. If one responds, later short probes wait longer.
+  /// Probes nodes that missed a short probe, with a longer timeout. If one of them responds, later short
+  /// probes wait longer.
   [[nodiscard]] launch::Nodes long_probe(const launch::Nodes& nodes);
-  /// The nodes that miss both. None if no node responds, because then the controller is busy.
+  /// Returns the nodes that miss both the short and the long probe. Returns none if no node responds, because
+  /// the cause is then a busy controller.
   [[nodiscard]] launch::Nodes find_lost(const launch::Nodes& nodes);
 
   [[nodiscard]] int short_s() const noexcept { return short_s_; }

@@ -26,7 +26,7 @@ using torch::jit::Stack;
 
 auto& exit_mutex = *new std::shared_mutex;  // PyTorch must not be destroyed under a running operator
 bool has_exited = false;
-/// On a stream's thread, it replaces the default generator, which belongs to the script.
+/// On a stream's thread, this generator replaces the default generator, which belongs to the script.
 thread_local const at::Generator* stream_generator = nullptr;
 
 bool is_generator(const c10::Argument& argument) {
@@ -42,7 +42,8 @@ void each_tensor(const Stack& values, const Visit& visit) {
   }
 }
 
-/// A CPU tensor on the same memory. A CPU argument is passed by value.
+/// Returns a CPU tensor on the same memory as a CUDA tensor. A CPU tensor is copied, because kernels receive
+/// it by value.
 at::Tensor alias(const at::Tensor& tensor) {
   if (!tensor.defined() || tensor.unsafeGetTensorImpl()->is_wrapped_number()) return tensor;
   if (!tensor.is_cuda()) return tensor.clone();
@@ -69,7 +70,8 @@ Stack on_cpu(const Stack& values) {
   return converted;
 }
 
-/// A function of the CUDA generator's seed and offset, so that its state repeats a run.
+/// Returns a seed that depends only on the CUDA generator's seed and offset, so that restoring the
+/// generator's state repeats a run.
 std::uint64_t seed_of(const Stack& arguments, c10::Device device) {
   at::Generator generator = at::globalContext().defaultGenerator(device);
   for (const c10::IValue& each : arguments)
@@ -77,7 +79,8 @@ std::uint64_t seed_of(const Stack& arguments, c10::Device device) {
   return generator.current_seed() * 0x9e3779b97f4a7c15 + generator.get_offset();
 }
 
-/// Returns the results. `arguments` are aliases, so an operator that works in place does so here too.
+/// Runs the operator's CPU kernel and returns the results. `arguments` are aliases, so an in-place operator
+/// changes the device memory.
 std::vector<at::Tensor> run_on_cpu(const c10::OperatorHandle& op, Stack arguments, std::uint64_t seed) {
   const at::AutoDispatchBelowADInplaceOrView plain;
   const at::Generator generator = at::detail::createCPUGenerator(seed);
@@ -93,7 +96,8 @@ std::vector<at::Tensor> run_on_cpu(const c10::OperatorHandle& op, Stack argument
   return results;
 }
 
-/// For operators such as nonzero(), whose CUDA code has read the size of its results from the device.
+/// Corrects the size of the results of operators such as nonzero(), whose CUDA code has read that size from
+/// the device.
 void resize_results(const c10::OperatorHandle& op, const Stack& arguments, const Stack& results) {
   if (op.schema().is_mutable()) unsupported(c10::toString(op.operator_name()));
   const DeviceAccess access;
@@ -126,14 +130,16 @@ void enqueue_on_cpu(const c10::OperatorHandle& op, const Stack& arguments, const
   });
 }
 
-/// Makes `operation` point to its own, and restores it also when the operator throws.
+/// Points `operation` to a new Operation while it lives, and restores the outer one even if the operator
+/// throws.
 struct Scope {
   Operation own;
   Operation* outer = std::exchange(operation, &own);
   ~Scope() { operation = outer; }
 };
 
-/// The innermost operator that launches a kernel and has a CPU kernel is the one that is computed.
+/// Runs an operator's CUDA code, and then computes its values. Of nested operators, the innermost one that
+/// launches a kernel and has a CPU kernel is computed.
 void intercept(const c10::OperatorHandle& op, c10::DispatchKeySet keys, Stack* stack) {
   const auto& parameters = op.schema().arguments();
   const auto first = static_cast<std::ptrdiff_t>(stack->size() - parameters.size());
@@ -154,7 +160,8 @@ void intercept(const c10::OperatorHandle& op, c10::DispatchKeySet keys, Stack* s
     return;
   }
   const Stack results(stack->begin() + first, stack->end());
-  if (results.size() == 1 && results[0].isBool()) {  // as of equal(), which has waited for the stream
+  // An operator such as equal(), which has waited for the stream.
+  if (results.size() == 1 && results[0].isBool()) {
     const DeviceAccess access;
     Stack computed = on_cpu(arguments);
     op.callBoxed(computed);
@@ -165,7 +172,8 @@ void intercept(const c10::OperatorHandle& op, c10::DispatchKeySet keys, Stack* s
   enqueue_on_cpu(op, arguments, results);
 }
 
-/// BackendSelect is the last dispatch key before the devices, and is active on all threads.
+/// Registers intercept() for the operators at BackendSelect, which is the last dispatch key before the
+/// devices and is active on all threads.
 bool install() {
   auto& library =
       *new torch::Library(torch::Library::IMPL, "aten", DispatchKey::BackendSelect, __FILE__, __LINE__);
@@ -178,7 +186,7 @@ bool install() {
       continue;
     library.impl(c10::toString(name).c_str(), torch::CppFunction::makeFromBoxedFunction<&intercept>());
   }
-  // These paths call operators that have no CPU kernel.
+  // These features are disabled because they call operators that have no CPU kernel.
   at::globalContext().setUserEnabledCuDNN(false);
   at::globalContext().setSDPUseFlash(false);
   at::globalContext().setSDPUseMemEfficient(false);

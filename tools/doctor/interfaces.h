@@ -45,9 +45,9 @@ struct NcclNode {
   std::optional<FastNetwork> network = {};
   std::string obstacle = {};
 };
-/// `nodes` by node.
+/// Assesses whether NCCL can use the fast network. `nodes` has one entry per node.
 [[nodiscard]] Finding assess_nccl_network(const std::vector<NcclNode>& nodes, const Places& places);
-/// Does not start NCCL, which only PyTorch may have.
+/// Checks NCCL's network without starting NCCL, because only PyTorch may have that library.
 [[nodiscard]] Finding check_nccl_network(Job& job);
 
 }  // namespace lockstep::doctor

@@ -31,7 +31,8 @@ double ranked_value(const RunRecord& run, const std::string& name) {
                                                                            : kUnknown;
 }
 
-/// A run that selected its best checkpoint by this result knows its direction. None if it is unknown.
+/// Returns whether higher values of the result `name` are better, or nothing if that is unknown. A run that
+/// selected its best checkpoint by this result has recorded the direction.
 std::optional<bool> higher_is_better(const std::string& name, const std::vector<RunRecord>& runs) {
   for (const RunRecord& run : runs)
     if (!run.evaluations.empty() && run.evaluations.back().metric == name &&
@@ -41,7 +42,8 @@ std::optional<bool> higher_is_better(const std::string& name, const std::vector<
   return name.ends_with("/s") ? true : trainer::known_direction(name);
 }
 
-/// Removes "=max" or "=min" from `by`, and returns whether it was the former.
+/// Removes a suffix "=max" or "=min" from `by`. Returns whether it was "=max", or nothing if there is no
+/// suffix.
 std::optional<bool> take_direction(std::string& by) {
   if (!by.ends_with("=max") && !by.ends_with("=min")) return std::nullopt;
   const bool higher = by.ends_with("=max");
@@ -144,8 +146,8 @@ Ranking rank_runs(std::vector<RunRecord> runs, std::string by) {
   std::optional<bool> direction = take_direction(by);
   const std::vector<std::string> criteria = ranking_criteria(runs, by);
   if (!direction) direction = higher_is_better(criteria.front(), runs);
-  const bool is_guess =
-      !direction && !by.empty();  // otherwise the runs have kept their highest value as the best
+  // Without `by`, the direction is known: the runs have kept their highest value as the best.
+  const bool is_guess = !direction && !by.empty();
   for (RunRecord& run : runs)
     for (const auto& [name, value] : run.facts)
       if (name == "ranks") run.settings[name] = value;

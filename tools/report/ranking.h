@@ -16,10 +16,10 @@ struct Ranking {
   std::vector<std::string> summary;  ///< the best run, and the number of runs in each state
 };
 
-/// `by` is an evaluation metric, "samples/s" or "seconds". Empty: the time to the target if all runs have the
-/// same one, then the primary metric of the last evaluation, or else the training loss. Throws Fault::config
-/// if no run has the result `by`. It may end with "=max" or "=min"; with an unknown direction, no run is
-/// best.
+/// Ranks the runs by `by`, which is an evaluation metric, "samples/s" or "seconds". If it is empty, they are
+/// ranked by the time to the target if all runs have the same one, then the primary metric of the last
+/// evaluation, or else the training loss. Throws Fault::config if no run has the result `by`. `by` may end
+/// with "=max" or "=min"; with an unknown direction, no run is best.
 [[nodiscard]] Ranking rank_runs(std::vector<RunRecord> runs, std::string by = "");
 
 /// For a terminal of 100 columns.

@@ -173,7 +173,7 @@ void add_script_results(const ScriptRecord& script, const RunSummary& summary, R
 void add_task_results(const std::string& directory, RunRecord& run) {
   run.in_sweep = !slurm::sweep_members(directory + "/..").empty();
   for (const char* file :
-       {"/all_results.json", "/results.json"})  // the first is that of Hugging Face's Trainer
+       {"/all_results.json", "/results.json"})  // Hugging Face's Trainer writes the first file
     if (const auto results = trainer::read_json_file(directory + file); results.is_object())
       for (const auto& [name, value] : results.items())
         if (value.is_number()) run.results.emplace(name, value.get<double>());
@@ -200,7 +200,8 @@ void add_usage(const std::string& directory, RunRecord& run) {
   for (const auto& [label, text] :
        trainer::usage_lines(trainer::launches_of_last_job(run.usage), {.is_done = run.status == "done"}))
     add_fact(label, text, run);
-  if (run.usage.empty() || run.usage.back().ended) return;  // otherwise it runs, has failed or was killed
+  // The last sample matters only for a launch that is running, has failed or was killed.
+  if (run.usage.empty() || run.usage.back().ended) return;
   const trainer::UsageRecord& launch = run.usage.back();
   add_fact("last memory sample",
            fmt::format("{} on {}, after step {}", trainer::memory_use_text(launch.last), launch.host,

@@ -146,7 +146,8 @@ std::string memory_figure(const std::vector<RunRecord>& runs) {
   for (const RunRecord& run : runs) {
     Line line{.name = run.name, .dots = false}, limit{.name = "limit", .ideal = true, .dots = false};
     double earlier_s = 0;
-    bool is_near_limit = false;  // a distant limit would flatten the curve
+    // The limit is drawn only if it is near, because a distant limit would flatten the curve.
+    bool is_near_limit = false;
     for (const trainer::UsageRecord& launch : run.usage) {
       for (const auto& [seconds, bytes] : launch.history) {
         const double minutes = (earlier_s + seconds) / 60;

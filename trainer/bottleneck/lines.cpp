@@ -14,7 +14,8 @@ namespace {
 
 using LinePlaces = std::map<LineSamples::Place, LineSamples::Weight>;
 
-/// Fewer samples may have hit a line by chance. A gain needs more, for an error below a quarter.
+/// The fewest samples for which a line is reported, because fewer may have hit it by chance. Predicting a
+/// gain needs more samples, to keep the error below a quarter.
 constexpr double kSamplesToName = 3, kSamplesToPredict = 16;
 
 /// The slowest lines of one activity on one rank.
@@ -26,7 +27,7 @@ struct PackedLines {
     bool outside_model = false;
     LineSamples::Weight weight;
   };
-  double seconds = 0;  ///< including all other lines
+  double seconds = 0;  ///< the time of the whole activity, including lines that are not listed
   std::array<Line, 5> lines = {};
 };
 
@@ -53,7 +54,8 @@ PackedLines packed_lines(const LinePlaces& places) {
   return packed;
 }
 
-/// Adds up the samples of a line inside and outside the model, unless `only_outside`.
+/// Divides `ms` among the sampled lines. It adds a line's samples from inside and outside the model, unless
+/// `only_outside` is set.
 std::vector<SlowLine> lines_of(const LinePlaces& places, double ms, double fewest_samples,
                                bool only_outside) {
   double all_s = 0;

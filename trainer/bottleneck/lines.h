@@ -18,7 +18,7 @@ namespace lockstep::trainer {
 
 struct LineSamples {
   struct Place {
-    std::string file;  ///< empty: no line of the user's
+    std::string file;  ///< empty if the sample was not in the user's code
     int line = 0;
     std::string function;
     bool outside_model = false;  ///< neither in the call of a module nor in PyTorch's own Python code
@@ -35,23 +35,24 @@ struct LineSamples {
 
   void add(Activity activity, const Place& place, Weight weight);
   LineSamples& operator+=(const LineSamples& more);
-  /// The lines among which `ms` of this activity are divided, the slowest first.
+  /// Divides `ms` of this activity among its sampled lines, and returns them, the slowest first.
   [[nodiscard]] std::vector<SlowLine> divide(Activity activity, double ms) const;
-  /// The same for the forward pass, but only lines outside the model, with enough samples to predict a gain.
+  /// Like divide() for the forward pass, but returns only lines outside the model that have enough samples to
+  /// predict a gain.
   [[nodiscard]] std::vector<SlowLine> outside_model(double forward_ms) const;
 };
 
 /// What Python has observed on one rank.
 struct ObservedCode {
-  LineSamples lines;                  ///< since it was last asked
-  std::vector<std::string> settings;  ///< the costly ones; see setting_advice()
+  LineSamples lines;                  ///< the samples since the previous report
+  std::vector<std::string> settings;  ///< the costly settings in use; see setting_advice()
 };
 
 /// Reads the JSON object of report() in lines.py.
 [[nodiscard]] ObservedCode read_observed_code(const std::string& json);
 
-/// Collective. For each activity, the slowest lines of the rank that has spent most time on it, because the
-/// others wait for that rank. The other ranks send no lines.
+/// Collective. Returns, for each activity, the slowest lines of the rank that has spent most time on it,
+/// because the other ranks wait for that rank.
 [[nodiscard]] LineSamples combine_lines(const LineSamples& own, comm::Control& control);
 
 }  // namespace lockstep::trainer

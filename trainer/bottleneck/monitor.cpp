@@ -129,7 +129,8 @@ Verdict Monitor::judge(const Totals& totals, JobFacts& facts) {
   facts.hosts = hosts_;
   facts.settings = settings_;
   Verdict verdict = verdict_on(totals, facts);
-  // A trial on a GPU would disturb the training, and without one the cost of compressing is unknown.
+  // Compressors are not measured on a GPU, where the trial would disturb training, so none can be recommended
+  // there.
   if (verdict.cause != "communication" || facts.gradient_values == 0 || facts.gpu) return verdict;
   if (!compressors_) compressors_ = measured_compressors(control_.size());
   facts.compressors = *compressors_;

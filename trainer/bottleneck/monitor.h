@@ -25,7 +25,8 @@ class Monitor {
   /// Either all ranks pass `code`, or none.
   Totals exchange(RankSetup setup, const std::string& gpu, const std::optional<ObservedCode>& code = {});
 
-  // The others are for rank 0. They fill in `hosts`, `settings` and `compressors` of the facts.
+  // The following methods are only for rank 0. They fill in `hosts`, `settings` and `compressors` of the
+  // facts.
 
   /// Sets the times, the ranks and the verdict of `status`, from the recent steps.
   void describe(LiveStatus& status, JobFacts facts);

@@ -33,7 +33,7 @@ void RankProbe::measure(RankSetup& setup, const std::string& gpu) {
   }
   threads_ = std::move(threads);
   const double last_s = std::exchange(measured_s_, now_s());
-  if (substitute_clock != nullptr) busiest = {};  // the kernel's times are real
+  if (substitute_clock != nullptr) busiest = {};  // the kernel's times do not follow a test's clock
   setup.preempted =
       static_cast<float>(std::clamp(1e-9 * busiest.ready_ns / (measured_s_ - last_s), 0.0, 1.0));
   setup.cores = CPU_COUNT(&cores);

@@ -59,7 +59,8 @@ struct Totals {
   Totals& operator+=(const Totals& more);
   /// The first that has stopped measuring.
   [[nodiscard]] std::optional<int> failed_rank() const;
-  /// By rank, see GpuLoad. The power limit counts only if most other ranks are not at theirs.
+  /// Returns each rank's GPU throttling reasons (see GpuLoad). The power limit counts only if most other
+  /// ranks are not at their own limit.
   [[nodiscard]] std::vector<std::uint32_t> throttling() const;
 };
 

@@ -26,7 +26,8 @@ constexpr double kOthersAtMost = 0.25;
 /// AdamW on one CPU core takes about half of these. A GPU takes longer per tensor than per value.
 constexpr double kUpdatePerValue_s = 12e-9, kGpuUpdatePerValue_s = 0.1e-9, kUpdatePerTensor_s = 100e-6;
 
-/// A verdict lists at most so many lines, each with at least this fraction of the time that it explains.
+/// A verdict lists at most kMostLines lines. Each must account for kLineShare of the time that the verdict
+/// explains.
 constexpr std::size_t kMostLines = 3;
 constexpr double kLineShare = 0.10;
 
@@ -124,14 +125,15 @@ class Diagnosis {
     return verdict;
   }
 
-  /// Those of `lines` that matter for `explained_s`.
+  /// Returns the slowest of `lines` that account for a notable share of `explained_s`.
   [[nodiscard]] std::vector<SlowLine> notable(std::vector<SlowLine> lines, double explained_s) const {
     std::erase_if(lines, [&](const SlowLine& line) { return line.ms < kLineShare * ms(explained_s); });
     std::ranges::stable_sort(lines, std::greater(), &SlowLine::ms);
     lines.resize(std::min(lines.size(), kMostLines));
     return lines;
   }
-  /// While a GPU computes, the line at which the host waits for it is not the one that takes the time.
+  /// Returns the slow lines of an activity that takes `seconds`. On a GPU, only activities of the host have
+  /// lines, because the line at which the host waits for the GPU is not the one that takes the time.
   [[nodiscard]] std::vector<SlowLine> lines_in(Activity activity, double seconds) const {
     using enum Activity;
     const bool on_host =
@@ -139,7 +141,7 @@ class Diagnosis {
     if (facts_.gpu && !on_host) return {};
     return notable(totals_.lines.divide(activity, ms(seconds)), seconds);
   }
-  /// For a verdict that blames no activity.
+  /// Returns the slowest lines over several activities, for a verdict that blames no single activity.
   [[nodiscard]] std::vector<SlowLine> slowest_lines() const {
     std::vector<SlowLine> lines;
     for (const Activity activity : {Activity::data, Activity::forward, Activity::other})
@@ -147,7 +149,8 @@ class Diagnosis {
     return notable(lines, totals_.seconds);
   }
 
-  /// `does` is what the ranks spend the time on. Ranks that take turns at it cost more than each one spends.
+  /// Returns a verdict that blames `activity`. `does` describes it in the text, as in "evaluates". If the
+  /// ranks spend the time in different steps, the cost exceeds the time of each rank.
   [[nodiscard]] Verdict spent_on(Activity activity, const char* cause, const char* does,
                                  std::optional<double> avoidable_s = {}) const {
     const double cost_s = avoidable_s.value_or(removable_s(activity));
@@ -216,7 +219,8 @@ class Diagnosis {
                    .lines = facts_.gpu ? std::vector<SlowLine>() : verdict.lines};
   }
 
-  /// The forward pass lasts until backward(), and so includes a metric, or the loading of the next batch.
+  /// Finds slow code outside the model that is measured as part of the forward pass. That pass lasts until
+  /// backward(), so it may include a metric or the loading of the next batch.
   [[nodiscard]] Finding code_in_forward() const {
     if (facts_.gpu) return {};
     const double forward_s =

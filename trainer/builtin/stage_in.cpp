@@ -18,7 +18,7 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// What rank 0 found, for read_sources().
+/// Returns the listing of the data files, in the format of read_sources(). Rank 0 calls it.
 std::string find_sources(const Options& section, data::GlobOrder order) {
   std::string found;
   for (const std::string& path : data::expand_globs(section.texts("files"), order)) {

@@ -24,7 +24,7 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Adds to an error of `work` which file system is full, if that of `directory` is.
+/// Runs `work`. If it throws and the file system of `directory` is full, the error says so.
 void naming_full_disk(const fs::path& directory, const std::function<void()>& work) {
   try {
     work();

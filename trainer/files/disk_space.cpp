@@ -28,7 +28,7 @@ std::string disk_size(std::int64_t bytes) {
   return bytes_text(static_cast<std::size_t>(std::max<std::int64_t>(bytes, 0)));
 }
 
-/// `path` or its nearest ancestor that exists, without symlinks.
+/// Returns `path` or its nearest ancestor that exists, without symlinks.
 fs::path existing_place(const std::string& path) {
   std::error_code unknown;
   fs::path place = fs::weakly_canonical(fs::absolute(path, unknown), unknown);
@@ -36,7 +36,7 @@ fs::path existing_place(const std::string& path) {
   return place;
 }
 
-/// "/scratch (lustre)"
+/// Returns the mount point and the type of the file system that holds `place`: "/scratch (lustre)".
 std::string file_system_name(const fs::path& place) {
   std::string name = "/", type;
   std::ifstream mounts = open_if_regular("/proc/self/mounts");
@@ -50,9 +50,11 @@ std::string file_system_name(const fs::path& place) {
   return type.empty() ? name : name + " (" + type + ")";
 }
 
-/// What this user and this group may still write. Needs Linux 5.14; NFS and Lustre have their own tools.
+/// Returns the bytes that the quotas of this user and this group still allow, if they are known. This needs
+/// Linux 5.14, and does not work on NFS and Lustre.
 std::optional<std::int64_t> quota_left(const fs::path& place) {
-  constexpr long kQuotactlFd = 443;  // on all architectures; older headers lack it
+  // The system call has this number on all architectures, and older headers lack it.
+  constexpr long kQuotactlFd = 443;
   const int file = ::open(place.c_str(), O_PATH | O_CLOEXEC);
   std::optional<std::int64_t> left;
   for (const auto& [kind, id] :
@@ -67,7 +69,7 @@ std::optional<std::int64_t> quota_left(const fs::path& place) {
   return left;
 }
 
-/// The errno of a write at `place`, or 0. A device gets no data.
+/// Tries a small write at `place`, and returns its errno, or 0. No data is written to a device.
 int error_of_test_write(const fs::path& place) {
   std::error_code unknown;
   const bool is_device = fs::is_character_file(place, unknown);
@@ -77,7 +79,8 @@ int error_of_test_write(const fs::path& place) {
   if (file < 0) return errno;
   if (!is_device) ::unlink(name.c_str());
   const std::vector<char> piece(is_device ? 0 : 1 << 20, 'x');
-  // The first write may be short instead of failing. NFS reports errors only when it flushes.
+  // It writes twice, because the first write may be short instead of failing. It syncs, because NFS reports
+  // errors only then.
   bool fits = true;
   for (int i = 0; i < 2 && fits; ++i) fits = ::write(file, piece.data(), piece.size()) >= 0;
   const int error = fits && (is_device || ::fsync(file) == 0) ? 0 : errno;

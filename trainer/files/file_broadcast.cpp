@@ -30,10 +30,10 @@ struct FilePiece {
   std::size_t file = 0;
   std::int64_t offset = 0;
   std::int64_t bytes = 0;
-  std::int64_t in_part = 0;  ///< its offset there
+  std::int64_t in_part = 0;  ///< the offset of the piece in its FilePart
 };
 
-/// Read by one node, and passed on to the others.
+/// A group of pieces that one node reads and sends to the other nodes.
 struct FilePart {
   std::vector<FilePiece> pieces;
   std::int64_t bytes = 0;
@@ -139,7 +139,7 @@ class Relay {
                                           comm::schedules().create("recursive_doubling", Options()));
   }
 
-  /// Ranks that are not in the ring only keep pace.
+  /// Copies the files around the ring of nodes. Ranks that are not in the ring only synchronise with it.
   FileBroadcast run(const std::vector<SourceFile>& sources, const ScratchFiles* copies,
                     const std::function<void()>& before_round) {
     const std::vector<FilePart> parts = file_parts_of(sources);

@@ -18,20 +18,21 @@ struct SourceFile {
   std::int64_t bytes = 0;
 };
 
-/// `listing` has "BYTES PATH" and a null character for each file.
+/// Parses a listing that has "BYTES PATH" and a null character for each file.
 [[nodiscard]] std::vector<SourceFile> read_sources(std::string_view listing);
 
 /// What a node does if it cannot write its copy, or finds it corrupt.
 enum class OnBadCopy : std::uint8_t { fail, report };
 
 struct FileBroadcast {
-  std::int64_t bytes_read = 0;  ///< from the sources, by this rank
+  std::int64_t bytes_read = 0;  ///< the bytes that this rank has read from the sources
   std::string failure = {};     ///< with OnBadCopy::report: why the copies of this rank are incomplete
 };
 
-/// Collective. The first rank of each node passes `copies`, or null if it only forwards the files; the other
-/// ranks pass null. Each copy is read back and verified by hash. Throws Fault::data for an unreadable source.
-/// `before_round` is called each time before every node reads at most 8 MiB. It may block to halt the copy.
+/// Collective. Copies `sources` to every node. The first rank of each node passes `copies`, or null if it
+/// only forwards the files; the other ranks pass null. Each copy is read back and verified by hash. Throws
+/// Fault::data for an unreadable source. `before_round` is called before each round, in which every node
+/// reads at most 8 MiB. It may block to pause the copy.
 [[nodiscard]] FileBroadcast broadcast_files(const std::vector<SourceFile>& sources,
                                             const ScratchFiles* copies, comm::World& world, double deadline_s,
                                             OnBadCopy on_bad_copy = OnBadCopy::fail,

@@ -94,8 +94,8 @@ void ScratchFiles::check_space() const {
   const char* kind = " of free space";
   struct statfs system {};
   if (::statfs(place_.c_str(), &system) == 0 && system.f_type == TMPFS_MAGIC) {
-    // Its pages count towards the job's memory limit. A script has yet to allocate its own memory, and can
-    // read the original instead.
+    // The pages of a tmpfs count towards the job's memory limit. A script's copy may use only half of the
+    // headroom, because the script has not yet allocated its own memory and can read the original instead.
     const std::int64_t headroom = std::max<std::int64_t>(0, tightest_gauge().headroom());
     const auto spare = static_cast<std::uintmax_t>(is_tree_ ? headroom / 2 : headroom);
     if (spare < available) kind = " of memory to spare, since it is a tmpfs";

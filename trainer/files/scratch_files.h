@@ -21,11 +21,12 @@ class ScratchFiles {
     std::string name;
     std::int64_t bytes = 0;
   };
-  /// `kept`: the files have names from the start and hold no descriptors, so there can be any number of them.
-  /// `tree`: the same, but each name is a path relative to the directory.
+  /// With `kept`, the files have names from the start and hold no descriptors, so there can be any number of
+  /// them. `tree` is like `kept`, but each name is a path relative to the directory.
   enum class Names : std::uint8_t { lent, kept, tree };
   /// Reserves the space. Throws Fault::data if `place` is not a writable directory or has too little space.
-  /// `on_folder` gets the path of the directory before it has any file. It is never created again.
+  /// `on_folder` gets the path of the directory before it has any file. The directory is not created again if
+  /// it is removed.
   ScratchFiles(std::string place, std::vector<File> files, Names names = Names::lent,
                std::function<void(const char*)> on_folder = {});
   ScratchFiles(const ScratchFiles&) = delete;

@@ -91,7 +91,8 @@ class TerminalLog final : public RunLog {
       losses_.push_back(result.loss);
     }
     const bool due = result.step + 1 == facts_.steps || elapsed_s() >= shown_s_ + kLiveEvery_s;
-    const bool overdue = elapsed_s() + record.seconds >= shown_s_ + kSilentAtMost_s;  // after the next step
+    // The next step would end too late to report progress.
+    const bool overdue = elapsed_s() + record.seconds >= shown_s_ + kSilentAtMost_s;
     if (live_ ? due : logged || overdue) show_progress(record);
   }
 

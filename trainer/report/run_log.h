@@ -31,7 +31,7 @@ struct RunFacts {
   int ranks = 1;
   std::int64_t parameters = 0;
   std::int64_t global_batch = 0;
-  bool batch_varies = false;      ///< `global_batch` and `microbatch` are then averages
+  bool batch_varies = false;      ///< the batch size varies, so `global_batch` and `microbatch` are averages
   std::int64_t more_samples = 0;  ///< see Progress
   std::int64_t microbatch = 0;
   std::int64_t microbatches_per_step = 0;
@@ -57,7 +57,7 @@ struct StepRecord {
   double seconds = 0;
   double data_wait_s = 0;
   double job_left_s = std::numeric_limits<double>::infinity();  ///< until the batch system ends the job
-  std::int64_t more_samples = 0;  ///< beyond RunFacts::global_batch; negative for a smaller batch
+  std::int64_t more_samples = 0;  ///< samples beyond RunFacts::global_batch; negative for a smaller batch
 };
 
 /// What became of the target that a run trained to (trainer/metric/target.h).

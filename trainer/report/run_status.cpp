@@ -51,7 +51,8 @@ void list_fields(JsonFields& field, LiveStatus& self) {
 std::string slow_lines_text(const Verdict& verdict) {
   std::string text;
   for (const SlowLine& each : verdict.lines) {
-    const bool named = !each.function.empty() && !each.function.starts_with('<');  // as in "<module>"
+    // Python's "<module>" is not a function name.
+    const bool named = !each.function.empty() && !each.function.starts_with('<');
     text += fmt::format("{}{}:{}{}, {:.1f} ms per step", text.empty() ? "" : "; ", each.file, each.line,
                         named ? " in " + each.function + "()" : "", each.ms);
   }

@@ -118,11 +118,12 @@ void list_fields(JsonFields& field, Verdict& self);
 void list_fields(JsonFields& field, StragglerCost& self);
 void list_fields(JsonFields& field, LiveStatus& self);
 
-/// "train.py:4 in get_batch(), 50.1 ms per step; ...". Empty if the verdict has no lines.
+/// Returns a text such as "train.py:4 in get_batch(), 50.1 ms per step; ...", which is empty if the verdict
+/// has no lines.
 [[nodiscard]] std::string slow_lines_text(const Verdict& verdict);
-/// The observations in one sentence, which may be empty.
+/// Returns the verdict's observations as one sentence, or an empty string.
 [[nodiscard]] std::string observations_text(const Verdict& verdict);
-/// The two with their labels, each as ". Label: text".
+/// Returns the slow lines and the observations, each in the form ". Label: text".
 [[nodiscard]] std::string verdict_details(const Verdict& verdict);
 /// "data: rank 1 on n2 waits ... Possible gain: 31 % of the run time. Remedy: ...".
 [[nodiscard]] std::string verdict_line(const Verdict& verdict);

@@ -44,7 +44,7 @@ class StepStatistics {
   [[nodiscard]] double exposed_ms() const { return usual_of(exposed_); }
   /// Typical bytes sent per step by this rank. Steps that sample the compression error send extra bytes, so
   /// the median excludes them. The mean includes them, because they may be the only steps that synchronise.
-  /// `unreported`: the bytes of the last steps, whose exchanges no later step has awaited.
+  /// `unreported` is the bytes of the last steps, whose exchanges no later step has awaited.
   [[nodiscard]] double wire_bytes(std::int64_t unreported) const;
 
  private:

@@ -33,7 +33,8 @@ void Terminal::write(const std::string& line, bool replaceable) {
 }
 
 void Terminal::report_silence(Watchdog& self) {
-  constexpr std::chrono::seconds kLongestSilence(29);  // a second is left for waking up
+  // One second less than 30 s, to allow for the thread's wake-up.
+  constexpr std::chrono::seconds kLongestSilence(29);
   for (Clock::duration left = kLongestSilence; self.sleep(left);) {
     const std::scoped_lock lock(mutex_);
     const Clock::time_point now = Clock::now();

@@ -16,13 +16,14 @@ class Terminal {
   void print(const std::string& line);
   /// Prints a line that the next one replaces.
   void overwrite(const std::string& line);
-  /// Call it before the first step and after each step. The reports begin with the first call.
+  /// Sets the progress that the thread reports. Call it before the first step and after each step. The
+  /// reports begin with the first call.
   void set_progress(std::int64_t done, std::int64_t steps);
 
  private:
   using Clock = std::chrono::steady_clock;
 
-  /// The caller holds `mutex_`.
+  /// Prints a line. The caller must hold `mutex_`.
   void write(const std::string& line, bool replaceable);
   void report_silence(Watchdog& self);
 

@@ -24,15 +24,17 @@ namespace {
 /// Appended by core/cuda/check.cpp and by the Python package, whose errors cross the C API as text.
 constexpr auto kContextLostMark = "(the CUDA context is lost)";
 
-/// From python/lockstep/_train/data/workers.py. The cause is usually the out-of-memory killer.
+/// The error text of python/lockstep/_train/data/workers.py for a killed worker. The cause is usually the
+/// out-of-memory killer.
 constexpr auto kKilledWorkerMark = "a data worker was killed by SIGKILL";
 
 /// The launch ID until the ranks have connected and agreed on one. python/lockstep/_launch.py knows it too.
 constexpr auto kStartingLaunch = "starting";
 
-/// The fields on which a Slurm job acts. The batch scripts of earlier releases cannot parse JSON.
+/// Returns the fields that a Slurm job acts on, as KEY=VALUE lines. The batch scripts of earlier releases
+/// cannot parse JSON.
 std::string key_value_lines(const RunOutcome& outcome) {
-  // The job takes a status as the sign that the ranks have connected.
+  // The status is omitted during startup, because the job takes it as the sign that the ranks have connected.
   if (outcome.status == "running" && outcome.launch == kStartingLaunch) return "launch=starting\n";
   std::string lines = "status=" + outcome.status + "\n";
   if (outcome.exit_code) lines += "exit_code=" + std::to_string(*outcome.exit_code) + "\n";
@@ -98,7 +100,7 @@ void write_outcome_files(const std::string& directory, RunOutcome outcome, RunSt
   if (outcome.host.empty()) outcome.host = this_host();
   store_outcome(directory + "/" + kOutcomeFile,
                 [&](std::size_t room) { return outcome_json(outcome, room); });
-  // Second, because the job may end the launch as soon as it sees this file.
+  // This file is written last, because the job may end the launch as soon as it sees the file.
   store_outcome(directory + "/" + kOutcomeLinesFile,
                 [&](std::size_t /*room*/) { return key_value_lines(outcome); });
 }

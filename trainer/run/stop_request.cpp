@@ -69,7 +69,7 @@ void StopRequest::save_if_the_loop_is_slow(Watchdog& self) {
   constexpr std::chrono::milliseconds kPollEvery{50};
   // With short steps the loop gets there within this time, and a second save would only delay it.
   constexpr std::chrono::milliseconds kGracePeriod{150};
-  // This save copies the model, for which there is no room near the memory limit.
+  // A stop for lack of memory does not trigger a save during the step, because such a save copies the model.
   const auto is_urgent = [](const std::string& reason) {
     return !reason.empty() && reason != kMemoryStopReason;
   };

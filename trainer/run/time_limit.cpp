@@ -36,7 +36,8 @@ Clock::time_point at_wall_clock(std::int64_t second) {
   return host_time() + std::chrono::duration_cast<Clock::duration>(left);
 }
 
-/// A restart under -n does not extend the limit.
+/// Returns when the command began. A restart under -n counts from the first launch, so that it does not
+/// extend the time limit.
 Clock::time_point command_start() {
   const char* const command = environment_variable(kCommandVariable);
   return command != nullptr && relaunch_count() > 0 ? at_wall_clock(std::strtoll(command, nullptr, 10))

@@ -43,7 +43,8 @@ class TrainingLoop {
 
     while (progress_.done < run_.plan.steps && !stop_.agreed() && early_stopping_.reason(progress_).empty()) {
       const std::int64_t boundary = next_boundary();
-      // A checkpoint in the background must not see what the model changes between epochs.
+      // A background checkpoint must finish first, so that it does not store what the model's hooks change
+      // between epochs.
       if (progress_.due(run_.plan.steps_per_epoch) && run_.workload->acts_between_epochs())
         checkpointer_.finish_writing();
       run_steps(boundary);

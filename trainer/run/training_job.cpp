@@ -57,7 +57,8 @@ class JobLog final : public RunLog {
     if (rank_ != 0) return;
     const std::string place = options_.training.run_directory + "/" + path;
     if (checkpoint_bytes_ == 0)
-      checkpoint_bytes_ = bytes_in_directory(place);  // once: it has a file per rank
+      // Measured only once, because a checkpoint has a file per rank.
+      checkpoint_bytes_ = bytes_in_directory(place);
     if (const std::string warning = disk_.after_save(place, checkpoint_bytes_); !warning.empty())
       note("warning: " + warning);
   }

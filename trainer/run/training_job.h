@@ -22,7 +22,7 @@ struct JobOptions {
   std::string name;
   TrainingOptions training;     ///< the job sets `run_directory` and `status`
   bool quiet = false;           ///< nothing is printed
-  bool monitors_usage = false;  ///< with a UsageMonitor, which takes the whole process for the job
+  bool monitors_usage = false;  ///< run a UsageMonitor, which attributes the whole process to the job
   std::function<void()> after_setup = [] {};
   /// Called on every rank with the number of finished steps.
   std::function<void(std::int64_t)> after_step = [](std::int64_t) {};

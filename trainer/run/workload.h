@@ -58,13 +58,14 @@ class Workload {
   virtual void set_step(std::int64_t /*step*/) {}
   /// Called with the newest evaluation, also with the one that a checkpoint records.
   virtual void evaluated(std::int64_t /*step*/, const NamedValues& /*values*/) {}
-  /// Whether the model's own code may change the weights before the first step of an epoch.
+  /// Returns whether the model's own code may change the weights before the first step of an epoch.
   [[nodiscard]] virtual bool acts_between_epochs() const { return false; }
-  /// Whether the model has itself discarded the gradients of the last step that had NaN or Inf.
+  /// Returns whether the model has itself discarded the gradients of the last step that had NaN or Inf.
   [[nodiscard]] virtual bool discarded_gradients() { return false; }
   /// Collective. Called after the last checkpoint of a run that was not stopped, with its last evaluation.
   virtual void finish(std::int64_t /*step*/, const NamedValues& /*values*/) {}
-  /// For the diagnosis, see read_observed_code(). Empty on all ranks if the user has no Python code.
+  /// Returns the JSON for read_observed_code(), which the diagnosis uses. It is empty on all ranks if the
+  /// user has no Python code.
   [[nodiscard]] virtual std::string observed_code() { return {}; }
   /// Selects examples for the report from an evaluation of so many microbatches; null: none.
   [[nodiscard]] virtual std::unique_ptr<ExampleObserver> observe_examples(

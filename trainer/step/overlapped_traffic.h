@@ -19,7 +19,7 @@ class OverlappedTraffic {
   OverlappedTraffic(const comm::Collectives& collectives, Stream& stream)
       : collectives_(collectives), stream_(stream) {}
 
-  /// These two enclose the enqueuing of one step.
+  /// Call begin_step() before a step is enqueued, and end_step() after it.
   void begin_step();
   void end_step();
   /// Call once per completed step. Returns the bytes of the step `lag` steps before it, whose exchange has
@@ -37,7 +37,7 @@ class OverlappedTraffic {
   const comm::Collectives& collectives_;
   Stream& stream_;
   std::deque<Count> counts_;    ///< one per unreported step, the oldest first
-  std::int64_t collected_ = 0;  ///< how many of these steps have completed
+  std::int64_t collected_ = 0;  ///< how many of the steps in `counts_` have completed
 };
 
 }  // namespace lockstep::trainer

@@ -76,7 +76,7 @@ class Synchroniser {
   [[nodiscard]] virtual std::int64_t sent_bytes() const noexcept { return 0; }
   /// Maximum steps between a gradient and its update. Its all-reduce stays in flight, even between steps.
   [[nodiscard]] virtual std::int64_t delay() const noexcept { return 0; }
-  /// The number of later steps with which the exchange of `step` may overlap: 0 or one constant.
+  /// Returns the number of later steps with which the exchange of `step` may overlap: 0 or one constant.
   [[nodiscard]] virtual std::int64_t overlap_in(std::int64_t /*step*/) const noexcept { return 0; }
   /// For the last enqueued update: the number of updates between computing and applying its gradients.
   [[nodiscard]] virtual std::int64_t staleness() const noexcept { return 0; }

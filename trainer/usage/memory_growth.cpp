@@ -9,7 +9,8 @@ namespace {
 constexpr double kShortestPeriod_s = 0.5;
 constexpr std::size_t kComparedPeriods = 4;
 constexpr std::int64_t kRisesToLimit = 3;
-/// Each floor must add this fraction of the whole rise. Equal parts would add a third.
+/// Growth is steady if each floor adds at least this fraction of the whole rise. With linear growth, each
+/// adds a third.
 constexpr double kSteadyShare = 0.1;
 
 }  // namespace

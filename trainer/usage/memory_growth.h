@@ -18,23 +18,25 @@ namespace lockstep::trainer {
 enum class MemoryOwner : std::uint8_t { ranks, workers, shared, other };
 
 struct MemoryGrowth {
-  MemoryOwner owner = MemoryOwner::other;  ///< of most of the increase
+  MemoryOwner owner = MemoryOwner::other;  ///< the owner of most of the increase
   double bytes_per_s = 0;
   double bytes_per_step = 0;
 };
 
 class GrowthDetector {
  public:
-  /// Samples from before the end of the first step, which allocates the optimizer's state, are ignored.
+  /// Adds a sample. Samples from before the end of the first step are ignored, because that step allocates
+  /// the optimizer's state.
   void add(const MemorySample& sample);
-  /// From the longest scale that shows it. `headroom` is in bytes.
+  /// Returns the growth at the longest time scale that shows any, or nothing. `headroom` is the number of
+  /// bytes left until the limit.
   [[nodiscard]] std::optional<MemoryGrowth> growth(std::int64_t headroom) const;
 
  private:
   struct Period {
     double began_s = 0, floor_s = 0;
     std::int64_t first_step = 0, last_step = 0, floor_step = 0, floor = 0;
-    std::array<std::int64_t, 4> parts = {};  ///< of the floor, by MemoryOwner
+    std::array<std::int64_t, 4> parts = {};  ///< the bytes of the floor, indexed by MemoryOwner
   };
   using Periods = std::deque<Period>;  ///< the last one is incomplete
 

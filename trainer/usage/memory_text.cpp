@@ -23,7 +23,7 @@ struct OwnerText {
   const char* advice;
 };
 
-/// By MemoryOwner.
+/// The name of each MemoryOwner, and the usual cause of its growth.
 constexpr OwnerText kOwnerTexts[] = {
     {"the ranks", "Look for tensors that are kept across steps, such as losses stored without .item()"},
     {"the loader workers",
@@ -100,7 +100,8 @@ std::string kill_text(const UsageRecord& node, KilledProcess killed) {
 std::string explain_kill(const std::string& run, const std::string& host, KilledProcess killed) {
   std::optional<UsageRecord> node = read_node_usage(run, host);
   if (!node) return "";
-  // The monitor may have died with the process.
+  // The kernel's counter is read again, because the monitor may have died with the process before recording
+  // the kill.
   if (host == this_host() && oom_kill_count() > node->oom_kills_before) node->oom_killed = true;
   return kill_text(*node, killed);
 }

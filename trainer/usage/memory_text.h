@@ -7,27 +7,30 @@
 
 namespace lockstep::trainer {
 
-/// "1.2 GiB of 4.0 GiB (the cgroup's limit)"
+/// Returns a text such as "1.2 GiB of 4.0 GiB (the cgroup's limit)".
 [[nodiscard]] std::string memory_use_text(const MemorySample& sample);
-/// "ranks 1.0 GiB, loader workers 200.0 MiB, shared memory 8.0 MiB, other 20.0 MiB"
+/// Returns a text such as "ranks 1.0 GiB, loader workers 200.0 MiB, shared memory 8.0 MiB, other 20.0 MiB".
 [[nodiscard]] std::string memory_parts_text(const MemorySample& sample);
 
-/// "a loader worker of rank 1 (process 12), with 680.0 MiB"; empty without processes.
+/// Returns a text such as "a loader worker of rank 1 (process 12), with 680.0 MiB". It is empty if the sample
+/// lists no processes.
 [[nodiscard]] std::string largest_process_text(const MemorySample& sample);
 
-/// What grows, how fast, when it will reach the limit, and the usual cause.
+/// Returns a warning that says what grows, how fast, when it will reach the limit, and the usual cause.
 [[nodiscard]] std::string growth_text(const std::string& host, const MemorySample& now,
                                       const MemoryGrowth& growth);
 
-/// A process that has died of SIGKILL. A negative number means that it is unknown.
+/// A process that has died of SIGKILL. A negative field is unknown.
 struct KilledProcess {
   int rank = -1;
-  int worker = -1;  ///< its process ID
+  int worker = -1;  ///< the worker's process ID
 };
 
-/// Whether memory was the cause, and what the last sample of `node` shows. It always mentions memory.
+/// Returns a text that says whether memory was the cause of the kill, and what the last sample of `node`
+/// shows. The text always mentions memory.
 [[nodiscard]] std::string kill_text(const UsageRecord& node, KilledProcess killed = {});
-/// The same from the files of the run. Empty if `host` has left no sample.
+/// Returns kill_text() for the record that `host` has left in the run directory, or an empty string if there
+/// is none.
 [[nodiscard]] std::string explain_kill(const std::string& run, const std::string& host, KilledProcess killed);
 
 }  // namespace lockstep::trainer

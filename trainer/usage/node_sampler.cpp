@@ -16,13 +16,16 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Of the time, for the regular walks and again for the early ones. A walk blocks the mmap() calls of a rank,
-/// and all nodes wait for that rank, so the nodes divide these budgets.
+/// The fraction of the time that regular page table walks may take. Early walks have a second budget of the
+/// same size. A walk blocks the mmap() calls of a rank, and all nodes wait for that rank, so the nodes share
+/// these budgets.
 constexpr double kWalkShare = 0.001;
 constexpr double kFreeEarlyWalks_s = 0.25;
-/// A walk is early if a worker has started, or if memory use has reached a peak higher by this fraction.
+/// An early walk is made if a worker has started, or if memory use exceeds its previous peak by this
+/// fraction.
 constexpr double kWalkAfterRise = 0.02;
-/// Above this fraction of its limit, a node has the whole budget for early walks, which decide about a stop.
+/// Above this fraction of its limit, a node may use the whole budget for early walks, because they decide
+/// whether the run stops.
 constexpr double kNearLimit = 0.8;
 constexpr double kChooseLimitEvery_s = 30;
 constexpr double kKeepAfterKill_s = 60;
@@ -59,8 +62,9 @@ NodeSampler::NodeSampler(const std::map<int, int>& ranks, std::int64_t declared_
   record_.oom_kills_before = oom_kill_count();
 }
 
-/// Other jobs come and go, so another limit may become the tightest. Only a clear difference counts, because
-/// a change interrupts the series of samples.
+/// Reads the gauge of the tightest memory limit. The limit is chosen again periodically, because other jobs
+/// come and go. Only a clearly tighter limit replaces the current one, because a change interrupts the series
+/// of samples.
 GaugeReading NodeSampler::read_gauge() {
   if (now_s() >= next_choice_s_) {
     const bool is_first = next_choice_s_ == 0;
@@ -71,7 +75,7 @@ GaugeReading NodeSampler::read_gauge() {
     if (const MemoryGauge other = tightest_gauge(); is_tighter(other.headroom(), gauge_.headroom()))
       gauge_ = other;
     const std::int64_t declared_headroom = declared_bytes_ - record_.last.ranks - record_.last.workers;
-    // At first, nothing is known of the job's own use.
+    // The first choice compares whole limits, because the job's own memory use is not known yet.
     const std::int64_t headroom =
         is_first && gauge_.kind != MemoryGauge::Kind::machine ? gauge_.limit : gauge_.headroom();
     uses_declared_ = declared_bytes_ > 0 && (uses_declared_ ? !is_tighter(headroom, declared_headroom)
@@ -98,7 +102,8 @@ MemorySample NodeSampler::combine(const FamilyReading& family, const GaugeReadin
   const bool is_machine = gauge_.kind == MemoryGauge::Kind::machine;
   sample.limited_by = uses_declared_ ? "run.memory_gib" : is_machine ? "machine" : "cgroup";
   sample.limit = uses_declared_ ? declared_bytes_ : gauge_.limit;
-  sample.shared = uses_declared_ || is_machine ? family.shared : gauge.shared;  // not that of other users
+  // The machine's figure would include the shared memory of other users.
+  sample.shared = uses_declared_ || is_machine ? family.shared : gauge.shared;
   sample.used = uses_declared_ ? sample.ranks + sample.workers + sample.shared : gauge.used;
   std::ranges::sort(sample.processes, std::greater(), &ProcessMemory::bytes);
   sample.processes.resize(std::min(sample.processes.size(), kMostRecordedProcesses));
@@ -117,7 +122,7 @@ void NodeSampler::record_times(const FamilyReading& family, std::int64_t step) {
 }
 
 void NodeSampler::record_memory(const FamilyReading& family, const MemorySample& sample) {
-  // After a kill, the sample from before it is the one that explains it.
+  // After a kill, the previous sample is kept, because it shows the memory use that caused the kill.
   const bool has_dropped =
       record_.last.fraction() > 0.8 && sample.fraction() < 0.95 * record_.last.fraction();
   if (family.has_lost_rank || family.has_lost_worker || has_dropped) {
@@ -129,7 +134,8 @@ void NodeSampler::record_memory(const FamilyReading& family, const MemorySample&
   if (now_s() >= keep_last_until_s_) {
     record_.last = sample;
     record_.last.time_s = record_.began_s + record_.seconds;
-    if (std::exchange(record_.oom_killed, false)) record_.oom_kills_before = oom_kill_count();  // it survived
+    // The job has survived the kill.
+    if (std::exchange(record_.oom_killed, false)) record_.oom_kills_before = oom_kill_count();
   }
   const std::int64_t bytes =
       sample.limited_by == "machine" ? sample.ranks + sample.workers + family.shared : sample.used;
@@ -138,7 +144,7 @@ void NodeSampler::record_memory(const FamilyReading& family, const MemorySample&
   record_.available_bytes =
       requested_bytes_ > 0 && sample.limited_by == "machine" ? requested_bytes_ : sample.limit;
 
-  auto& history = record_.history;  // the highest value in each interval
+  auto& history = record_.history;  // keeps the highest value of each interval
   if (history.empty() || record_.seconds >= history.back().first + history_step_s_)
     history.emplace_back(std::round(10 * record_.seconds) / 10, bytes);
   history.back().second = std::max(history.back().second, bytes);
@@ -150,7 +156,8 @@ void NodeSampler::record_memory(const FamilyReading& family, const MemorySample&
 }
 
 MemorySample NodeSampler::sample(std::int64_t step) {
-  constexpr double kWeightOfNewCost = 0.1;  // the first sample reads every process of the machine
+  // The cost is smoothed, because the first sample reads every process of the machine.
+  constexpr double kWeightOfNewCost = 0.1;
   const double start_s = thread_cpu_s();
   FamilyReading family = family_.read();
   GaugeReading gauge = read_gauge();

@@ -1,7 +1,8 @@
 // Samples the memory, CPU time and energy of one node's ranks into a UsageRecord.
 //
-// The cost of a sample grows with the processes of the node, and that of a walk (process_family.h) with their
-// memory. So both are timed, and repeated only as often as a fixed share of one core allows.
+// The cost of a sample grows with the processes of the node, and the cost of a page table walk
+// (process_family.h) with their memory. So both are timed, and repeated only as often as a fixed share of one
+// core allows.
 #pragma once
 
 #include <map>
@@ -19,11 +20,11 @@ class NodeSampler {
   /// `ranks` maps process IDs to ranks. `declared_bytes` is the limit run.memory_gib, or 0.
   NodeSampler(const std::map<int, int>& ranks, std::int64_t declared_bytes, const std::string& launch);
 
-  /// Updates record(). The sample's time is on the clock of now_s().
+  /// Takes a sample, updates record(), and returns the sample. Its time is on the clock of now_s().
   [[nodiscard]] MemorySample sample(std::int64_t step);
-  /// Updates the energy in record(), which is slower. `gpus` are those that the ranks use.
+  /// Updates the energy in record(). This is slower than sample(). `gpus` are the GPUs that the ranks use.
   void read_energy(const std::set<std::string>& gpus);
-  /// The CPU time of a recent sample, without a walk.
+  /// Returns the CPU time that a recent sample took, without a page table walk.
   [[nodiscard]] double cost_s() const noexcept { return cost_s_; }
   [[nodiscard]] const UsageRecord& record() const noexcept { return record_; }
 
@@ -35,9 +36,9 @@ class NodeSampler {
   void record_memory(const FamilyReading& family, const MemorySample& sample);
 
   ProcessFamily family_;
-  int nodes_;  ///< of the job, estimated from the ranks
+  int nodes_;  ///< the nodes of the job, estimated from the ranks
   std::int64_t declared_bytes_;
-  std::int64_t requested_bytes_;  ///< from Slurm, which may not enforce it
+  std::int64_t requested_bytes_;  ///< the memory requested from Slurm, which may not enforce it
   MemoryGauge gauge_ = tightest_gauge();
   bool uses_declared_ = false;
   UsageRecord record_;
@@ -46,7 +47,7 @@ class NodeSampler {
 
   double cost_s_ = 0;
   double next_walk_s_ = 0, early_walks_s_ = 0;
-  std::int64_t used_at_walk_ = 0;  ///< the most
+  std::int64_t used_at_walk_ = 0;  ///< the highest memory use at any walk
 
   double training_began_s_ = 0, cpu_before_training_s_ = 0;
   double keep_last_until_s_ = 0;

@@ -25,11 +25,11 @@ std::string process_file(int process, const char* name) {
 
 struct ProcessStat {
   int parent = 0;
-  double cpu_s = 0;    ///< with that of the children for which it has waited
+  double cpu_s = 0;    ///< including the children that the process has waited for
   double began_s = 0;  ///< since the machine was booted
 };
 
-/// The fields are numbered as in proc(5).
+/// Reads /proc/PID/stat. The fields are numbered as in proc(5).
 ProcessStat read_process_stat(int process) {
   constexpr int kParent = 4, kFirstTime = 14, kLastTime = 17, kStart = 22;
   std::ifstream file = open_if_regular(process_file(process, "stat"));
@@ -66,7 +66,8 @@ ProcessFamily::ProcessFamily(const std::map<int, int>& ranks) {
   for (const auto& [process, rank] : ranks) members_[process] = {.rank = rank};
 }
 
-/// Not every kernel has /proc/PID/task/TID/children, which would also take a read per thread.
+/// Finds new descendants of the ranks by listing /proc. Not every kernel has /proc/PID/task/TID/children, and
+/// using it would take one read per thread.
 void ProcessFamily::find_workers() {
   const std::unique_ptr<DIR, int (*)(DIR*)> directory(::opendir("/proc"), ::closedir);
   if (!directory) return;
@@ -89,7 +90,7 @@ void ProcessFamily::find_workers() {
   while (std::erase_if(fresh, adopt) > 0) continue;  // a child may be listed before its parent
 }
 
-/// Returns false if the process has ended.
+/// Reads the counters of one process and adds them to `reading`. Returns false if the process has ended.
 bool ProcessFamily::update(int process, Member& member, FamilyReading& reading) {
   KernelCounters status =
       read_kernel_counters(process_file(process, "status"), {"VmHWM", "VmRSS", "RssAnon", "RssShmem"});
@@ -123,11 +124,13 @@ FamilyReading ProcessFamily::read() {
   return reading;
 }
 
-/// A worker's proportional size (PSS) includes shares of pages with which its rank is already charged. These
-/// are deducted. Before Linux 5.3, PSS is not divided by kind, and only a worker's private pages count.
+/// Measures how much memory each worker adds to its rank. A worker's proportional set size (PSS) includes
+/// shares of pages that are already charged to its rank, so these are deducted. Before Linux 5.3, PSS is not
+/// divided by kind, and only a worker's private pages count.
 void ProcessFamily::walk() {
-  std::map<int, double> shares_of_workers, lent_by_rank;   // by rank
-  std::map<int, std::pair<std::int64_t, double>> workers;  // their private bytes, and their shares of others
+  std::map<int, double> shares_of_workers, lent_by_rank;  // by rank
+  // Each worker's private bytes, and its share of shared pages.
+  std::map<int, std::pair<std::int64_t, double>> workers;
   for (auto& [process, member] : members_) {
     KernelCounters sizes = read_kernel_counters(process_file(process, "smaps_rollup"));
     if (sizes.empty()) continue;

@@ -16,21 +16,21 @@ namespace lockstep::trainer {
 
 struct FamilyReading {
   std::vector<ProcessMemory> processes;
-  std::int64_t shared = 0;  ///< the shared memory that they have mapped
-  std::int64_t spike = 0;   ///< how much more one of them has used for a moment, since the last reading
-  double cpu_s = 0;         ///< including that of workers that have ended
+  std::int64_t shared = 0;  ///< the shared memory that the processes have mapped
+  std::int64_t spike = 0;   ///< the largest short peak of one process since the last reading
+  double cpu_s = 0;         ///< including workers that have ended
   bool has_new_worker = false, has_lost_worker = false, has_lost_rank = false;
 };
 
 class ProcessFamily {
  public:
-  /// Maps process IDs to ranks.
+  /// `ranks` maps the process IDs of the node's ranks to their ranks.
   explicit ProcessFamily(const std::map<int, int>& ranks);
 
   [[nodiscard]] FamilyReading read();
-  /// Corrects the following readings.
+  /// Walks the page tables, which makes the following readings exact again.
   void walk();
-  /// The processors on which any rank may run.
+  /// Returns the processors on which any rank may run.
   [[nodiscard]] int cores() const;
 
  private:
@@ -45,12 +45,13 @@ class ProcessFamily {
   [[nodiscard]] bool update(int process, Member& member, FamilyReading& reading);
 
   std::map<int, Member> members_;
-  std::map<int, int> parents_;  ///< of all processes of the machine, so that each is read only once
+  /// The parent of every process of the machine, so that each is read only once.
+  std::map<int, int> parents_;
 };
 
-/// The seconds since this process was created, which an exec() does not reset.
+/// Returns the seconds since this process was created, which an exec() does not reset.
 [[nodiscard]] double process_age_s();
-/// That moment as a Unix time.
+/// Returns the Unix time at which this process was created.
 [[nodiscard]] double process_start_s();
 
 }  // namespace lockstep::trainer

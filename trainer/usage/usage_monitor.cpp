@@ -22,9 +22,10 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// A run that levels off at 90 % of its limit must not be stopped.
+/// A stop is requested at this fraction of the limit. A run that levels off at 90 % must not be stopped.
 constexpr double kStopAtFraction = 0.92;
-/// The previous launch has shown that this was too late, for example because saving needs memory too.
+/// The fraction if an earlier launch was killed, which shows that kStopAtFraction was too late, for example
+/// because saving needs memory too.
 constexpr double kStopAfterKillAtFraction = 0.75;
 
 /// Samples take at most this share of one core, except in the last seconds before a stop.
@@ -34,14 +35,16 @@ constexpr double kSampleEvery_s = 0.25, kFastestSampling_s = 0.05;
 constexpr double kWriteEvery_s = 5, kWritesPerSecond = 10;
 constexpr double kReadEnergyEvery_s = 20;  // a counter can wrap around within minutes
 
-/// Ranks in different containers may not see each other's processes.
+/// Returns the ID of this process's PID namespace. Ranks in different containers may not see each other's
+/// processes.
 std::int64_t process_namespace_id() {
   struct stat space {};
   ::stat("/proc/self/ns/pid", &space);
   return static_cast<std::int64_t>(name_hash(this_host() + " " + std::to_string(space.st_ino)));
 }
 
-/// A Slurm job does not set kMaxRestartsVariable.
+/// Returns whether a supervisor would relaunch the ranks after a stop. A Slurm job sets LOCKSTEP_RELAUNCH,
+/// but not kMaxRestartsVariable.
 bool would_be_relaunched() {
   const char* const most = environment_variable(kMaxRestartsVariable);
   if (most != nullptr) return relaunch_count() < std::strtol(most, nullptr, 10);
@@ -83,7 +86,8 @@ void UsageMonitor::record_in(const std::string& run, comm::Control& control) {
   }
   const double fatal_limit = control.maximum(static_cast<double>(killed_at));
   const std::lock_guard lock(mutex_);
-  monitored_run() = run_ = std::filesystem::absolute(run);  // the user's code may change the directory
+  // The path is absolute because the user's code may change the working directory.
+  monitored_run() = run_ = std::filesystem::absolute(run);
   if (!sampler_) return;
   if (static_cast<double>(sampler_->record().last.limit) <= fatal_limit) stop_at_ = kStopAfterKillAtFraction;
   write(false);
@@ -115,10 +119,10 @@ double UsageMonitor::check_growth(const MemorySample& sample) {
   if (std::exchange(limit_, sample.limit) != sample.limit) detector_ = {};
   detector_.add(sample);
   if (sample.step >= 1 && first_fraction_ == 0) first_fraction_ = sample.fraction();
-  // Close to the limit, the smallest rise would otherwise count as growth.
+  // The headroom has a lower bound, because close to the limit the smallest rise would count as growth.
   const std::int64_t headroom = std::max(sample.limit - sample.used, sample.limit / 32);
   const std::optional<MemoryGrowth> growth = detector_.growth(headroom);
-  // On a shared machine, other people's processes grow all the time.
+  // Growth of other processes is ignored if the limit is the whole machine, which other users may share.
   if (!growth || (growth->owner == MemoryOwner::other && sample.limited_by == "machine")) return kNoHurry_s;
   if (!std::exchange(has_warned_, true)) options_.warn(growth_text(this_host(), sample, *growth));
   if (has_decided_ && (wants_stop_ || saves_ == StopSaves::nothing)) return kNoHurry_s;
@@ -154,7 +158,8 @@ void UsageMonitor::request_stop(const MemorySample& sample, const MemoryGrowth& 
   wants_stop_ = true;
 }
 
-/// Near the limit, each rise is written at once, since the next sample may never come.
+/// Writes the node's record if it is due. Near the limit, each rise is written at once, because the process
+/// may be killed before the next sample.
 void UsageMonitor::write_if_due(const MemorySample& sample) {
   const bool has_risen = sample.fraction() >= std::max(0.5, written_fraction_ + 0.02);
   const bool is_kill = sampler_->record().oom_killed;

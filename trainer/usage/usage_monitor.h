@@ -28,7 +28,7 @@ struct UsageOptions {
   std::function<void(const std::string&)> warn;  ///< called on the monitor's thread
 };
 
-/// What a stop would save.
+/// The state from which the run would resume after a stop.
 enum class StopSaves : std::uint8_t {
   nothing,
   earlier_step,  ///< the script has saved in this launch, but does not save on request
@@ -44,20 +44,21 @@ class UsageMonitor {
   void record_in(const std::string& run, comm::Control& control);
   /// Collective. `gpu` is the UUID or another unique name of this rank's GPU, or empty.
   void share_gpu(const std::string& gpu, comm::Control& control);
-  /// Thread-safe, like wants_stop().
+  /// Records the current step and what a stop would save. Thread-safe, like wants_stop().
   void set_progress(std::int64_t step, StopSaves saves) noexcept {
     step_ = step;
     saves_ = saves;
   }
   [[nodiscard]] bool wants_stop() const noexcept { return wants_stop_; }
 
-  /// Collective. Ends the sampling, and returns the lines for the end of the run on rank 0. There are none
-  /// if the job is going to relaunch the ranks, because it has stopped for lack of memory.
+  /// Collective. Ends the sampling. On rank 0, it returns the usage lines for the end of the run. There are
+  /// none if the ranks have stopped for lack of memory and will be relaunched.
   [[nodiscard]] UsageLines finish(comm::Control& control, const JobEnd& end, const std::string& stop_reason);
 
  private:
   void watch(Watchdog& self);
-  /// Returns the seconds within which the next sample is needed.
+  /// Warns once if memory grows towards the limit. Returns the seconds within which the next sample is
+  /// needed.
   [[nodiscard]] double check_growth(const MemorySample& sample);
   void request_stop(const MemorySample& sample, const MemoryGrowth& growth);
   void write_if_due(const MemorySample& sample);
@@ -76,15 +77,16 @@ class UsageMonitor {
   std::optional<NodeSampler> sampler_;  ///< only on the lowest rank of a node
   std::set<std::string> gpus_;
   GrowthDetector detector_;
-  std::int64_t limit_ = 0;     ///< to which the detector's samples refer
-  double stop_at_;             ///< a fraction of it
-  double first_fraction_ = 0;  ///< of the limit, in the first sample after a step
+  std::int64_t limit_ = 0;     ///< the memory limit to which the detector's samples refer
+  double stop_at_;             ///< the fraction of the limit at which a stop is requested
+  double first_fraction_ = 0;  ///< the used fraction of the limit in the first sample after a step
   bool has_warned_ = false, has_decided_ = false, has_written_kill_ = false;
   double next_write_s_ = 0, next_energy_s_ = 0, written_fraction_ = 0;
   std::optional<Watchdog> thread_;
 };
 
-/// Of the run that this process monitors: explain_kill() for a worker on this node. Waits for a sample.
+/// Returns explain_kill() for a worker on this node, in the run that this process monitors. It waits for the
+/// next sample.
 [[nodiscard]] std::string explain_killed_worker(int process);
 
 }  // namespace lockstep::trainer

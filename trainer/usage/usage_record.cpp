@@ -44,7 +44,7 @@ std::optional<UsageRecord> read_usage_file(const std::string& path) {
   return std::nullopt;
 }
 
-/// Including the temporary files of killed writers.
+/// Returns the paths of the nodes' records, including temporary files that killed writers have left.
 std::vector<std::string> node_usage_files(const std::string& run) {
   std::vector<std::string> files;
   std::error_code failure;
@@ -74,7 +74,8 @@ void add_node_usage(const UsageRecord& node, UsageRecord& all) {
   all.cpu_energy_j += node.cpu_energy_j;
 }
 
-/// A node that was cut off may still write the record of an earlier launch.
+/// Returns the merged record of all nodes in the last launch. Records of other launches are skipped, because
+/// a node that was cut off may still write one.
 std::optional<UsageRecord> last_launch_usage(const std::string& run) {
   const std::string first = node_usage_file(run, 0);
   std::optional<UsageRecord> all = read_usage_file(first);
@@ -104,7 +105,8 @@ std::optional<UsageRecord> read_node_usage(const std::string& run, const std::st
 
 std::vector<UsageRecord> read_usage(const std::string& run) {
   std::vector<UsageRecord> launches;
-  const auto add = [&](UsageRecord launch) {  // a kill may have interrupted archive_usage()
+  // A launch may be stored twice, if a kill has interrupted archive_usage().
+  const auto add = [&](UsageRecord launch) {
     if (launches.empty() || launches.back().launch != launch.launch) launches.push_back(std::move(launch));
   };
   const std::string log = usage_directory(run) + "/" + kLaunchesFile;

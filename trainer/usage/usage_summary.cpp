@@ -16,7 +16,8 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// For the variation between runs, and for what the samples have missed.
+/// The advice exceeds the measured use by this factor, to allow for variation between runs and for peaks
+/// between samples.
 constexpr double kRequestMargin = 1.25;
 /// Slurm may signal a job three minutes before its limit, and the job needs time to start.
 constexpr double kRequestExtra_s = 300;
@@ -26,7 +27,7 @@ struct JobTotals {
   double busy_cores_per_rank = 0;  ///< in the longest launch that has measured it; 0 if none has
   std::int64_t peak_bytes = 0;
   std::size_t starts = 0;
-  bool ran_out = false;  ///< of memory
+  bool ran_out = false;  ///< a launch ran out of memory
 };
 
 JobTotals job_totals(const std::vector<UsageRecord>& launches) {
@@ -34,7 +35,8 @@ JobTotals job_totals(const std::vector<UsageRecord>& launches) {
   double longest_s = -1;
   for (std::size_t i = 0; i < launches.size(); ++i) {
     const UsageRecord& launch = launches[i];
-    // A job keeps its nodes between two launches, but not between two starts.
+    // The time between two launches counts, because the job keeps its nodes then. The time in the queue
+    // between two starts does not.
     const bool continues = i + 1 < launches.size() && launches[i + 1].start == launch.start;
     const double seconds = std::max(launch.seconds, continues ? launches[i + 1].began_s - launch.began_s : 0);
     totals.starts += continues ? 0 : 1;
@@ -57,7 +59,7 @@ JobTotals job_totals(const std::vector<UsageRecord>& launches) {
   return totals;
 }
 
-/// With three significant digits, and never with an exponent.
+/// Formats `value` with three significant digits, and never with an exponent.
 std::string usage_amount(double value) {
   const int decimals = value > 0 ? std::clamp(2 - static_cast<int>(std::floor(std::log10(value))), 0, 5) : 0;
   return fmt::format("{:.{}f}", value, decimals);
@@ -97,7 +99,7 @@ double cores_to_request(const JobTotals& totals, const UsageRecord& last, bool i
 
 std::string request_text(const JobTotals& totals, const UsageRecord& last, bool is_done) {
   constexpr double kMiB = 1 << 20, kSmallStep_mib = 256, kSmall_mib = 4096;
-  // How much a killed job would have needed is unknown.
+  // After a kill, the advice is twice the peak, because the memory that the job needed is unknown.
   const double mib = (totals.ran_out ? 2 : kRequestMargin) * static_cast<double>(totals.peak_bytes) / kMiB;
   std::string text = fmt::format("--cpus-per-task={:.0f} --mem=", cores_to_request(totals, last, is_done));
   text += mib < kSmall_mib ? fmt::format("{:.0f}M", kSmallStep_mib * std::ceil(mib / kSmallStep_mib))
@@ -107,7 +109,8 @@ std::string request_text(const JobTotals& totals, const UsageRecord& last, bool 
   return text + fmt::format(" --time={}:{:02}:00", minutes / 60, minutes % 60);
 }
 
-/// Slurm exports both variables since 23.02, but does not update them if the limit is changed.
+/// Returns the time limit of the job in seconds, or 0 if it is unknown. It asks Slurm first, because the
+/// variables that Slurm exports since 23.02 are not updated if the limit is changed.
 double slurm_time_limit_s(const SlurmJob& job) {
   if (const auto record = query_slurm_job(job.id); record && record->start && record->end)
     return static_cast<double>(*record->end - *record->start);

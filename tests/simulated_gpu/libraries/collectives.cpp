@@ -54,11 +54,11 @@ void reduce(std::span<const T> all, std::span<T> result, ncclRedOp_t op) {
   }
 }
 
-/// What a rank does in an operation.
+/// The transfers and the reduction that one rank performs in an operation.
 struct Plan {
   std::vector<Transfer> transfers;
   std::size_t link_bytes = 0;
-  std::span<std::byte> reduced;  ///< from one piece of this size per rank
+  std::span<std::byte> reduced;  ///< the result; each rank contributes one piece of this size
   ncclDataType_t type = ncclUint8;
   ncclRedOp_t op = ncclSum;
 
@@ -97,7 +97,8 @@ void execute(Plan plan, Fabric& fabric) {
     std::this_thread::sleep_until(began + std::chrono::microseconds(bytes / mb_s));
 }
 
-/// The operations of a communicator run in the order of their calls, also on different streams.
+/// Enqueues an operation on `stream`. The operations of a communicator run in the order of their calls, even
+/// on different streams.
 ncclResult_t launch(ncclComm_t comm, cudaStream_t stream, Plan plan) {
   if (hardware.nccl_call != 0) return static_cast<ncclResult_t>(hardware.nccl_call);
   if (std::cmp_greater_equal(static_cast<int>(plan.op), static_cast<int>(ncclNumOps)))
@@ -112,7 +113,7 @@ ncclResult_t launch(ncclComm_t comm, cudaStream_t stream, Plan plan) {
 thread_local int group_depth = 0;
 thread_local std::map<std::pair<ncclComm_t, cudaStream_t>, Plan> grouped;
 
-/// The sends and receives of a group progress together.
+/// Adds a send or a receive to the current group, whose transfers progress together.
 ncclResult_t point_to_point(const Transfer& transfer, ncclComm_t comm, cudaStream_t stream) {
   ncclGroupStart();
   Plan& plan = grouped[{comm, stream}];
@@ -121,7 +122,7 @@ ncclResult_t point_to_point(const Transfer& transfer, ncclComm_t comm, cudaStrea
   return ncclGroupEnd();
 }
 
-/// Sends `bytes` to each rank, from offsets that are `stride` apart.
+/// Returns a plan that sends `bytes` to each rank, from offsets that are `stride` apart.
 Plan to_all(ncclComm_t comm, const void* from, std::size_t bytes, std::size_t stride) {
   Plan plan;
   const auto ranks = static_cast<std::size_t>(comm->fabric->size);

@@ -28,7 +28,8 @@ std::vector<T> gathered(Fabric& fabric, T mine) {
 
 std::string variable(const char* name) { return std::getenv(name) == nullptr ? "" : std::getenv(name); }
 
-/// [NCCL, "Environment Variables": NCCL_DEBUG and NCCL_DEBUG_FILE]. The line is that of NCCL's src/init.cc.
+/// Writes the line of NCCL's src/init.cc that names the network to the debug log [NCCL, "Environment
+/// Variables": NCCL_DEBUG and NCCL_DEBUG_FILE].
 void log_network() {
   if (!std::regex_match(variable("NCCL_DEBUG"), std::regex("INFO|TRACE", std::regex::icase))) return;
   char host[64] = {};
@@ -44,7 +45,7 @@ void log_network() {
   std::fflush(kFile);
 }
 
-/// Two ranks of a communicator must not use one device [NCCL, "Creating a Communicator"].
+/// Creates a communicator. Two of its ranks must not use the same device [NCCL, "Creating a Communicator"].
 ncclResult_t create(ncclComm_t* comm, const std::string& name, int rank, int size) {
   *comm = nullptr;
   if (use_context() != cudaSuccess) return ncclUnhandledCudaError;
@@ -75,7 +76,7 @@ ncclResult_t ncclGetUniqueId(ncclUniqueId* id) {
 ncclResult_t ncclCommInitRank(ncclComm_t* comm, int size, ncclUniqueId id, int rank) {
   return create(comm, id.internal, rank, size);
 }
-/// It also blocks if the configuration allows it not to.
+/// This call blocks even if the configuration asks for a non-blocking communicator.
 ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int size, ncclUniqueId id, int rank,
                                     ncclConfig_t* /*config*/) {
   return ncclCommInitRank(comm, size, id, rank);
@@ -115,7 +116,8 @@ ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* error) {
   return ncclSuccess;
 }
 
-/// Both wait for the operations in flight. The memory stays, because other threads may still query it.
+/// Finalizing and destroying both wait for the operations in flight. The communicator is not freed, because
+/// other threads may still query it.
 ncclResult_t ncclCommFinalize(ncclComm_t comm) {
   cudaEventSynchronize(comm->last_operation);
   return ncclSuccess;
@@ -134,7 +136,7 @@ ncclResult_t ncclMemAlloc(void** address, std::size_t bytes) {
 ncclResult_t ncclMemFree(void* address) {
   return cudaFree(address) == cudaSuccess ? ncclSuccess : ncclUnhandledCudaError;
 }
-// Registering a buffer only makes operations faster.
+// Registering a buffer only makes operations faster, so these functions do nothing.
 LOCKSTEP_SUCCEEDS(ncclCommRegister)
 LOCKSTEP_SUCCEEDS(ncclCommDeregister)
 LOCKSTEP_SUCCEEDS(ncclCommWindowRegister)

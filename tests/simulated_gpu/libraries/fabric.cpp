@@ -36,7 +36,7 @@ bool with_address(const Call& call, int socket, const std::string& name, int ran
 
 int new_socket() { return socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0); }
 
-/// What a rank sends to itself is copied.
+/// Performs the transfers from this rank to itself as plain copies.
 void copy_own(std::vector<Transfer>& transfers, int rank) {
   const auto own = [&](bool sends) {
     return std::ranges::find_if(transfers, [&](const Transfer& each) {

@@ -9,7 +9,8 @@
 
 namespace simulated_gpu {
 
-/// Bytes to send to a peer, or room for bytes from it. Those of one peer and direction match in order.
+/// Bytes to send to a peer, or a buffer for bytes from it. Sends and receives between two ranks are matched
+/// in order.
 struct Transfer {
   int peer = 0;
   bool sends = false;
@@ -18,16 +19,16 @@ struct Transfer {
 
 class Fabric {
  public:
-  /// Collective. The name must be unique on this machine.
+  /// Collective. Connects the ranks. `name` must be unique on this machine.
   Fabric(const std::string& name, int rank, int size);
   ~Fabric();
   Fabric(const Fabric&) = delete;
   Fabric& operator=(const Fabric&) = delete;
 
-  /// Runs the transfers concurrently. Returns false if abort() has ended them. After an error, only that does
-  /// [NCCL, "Asynchronous errors and error handling"].
+  /// Runs the transfers concurrently. Returns false if abort() has ended them. After an error, it blocks
+  /// until abort() is called [NCCL, "Asynchronous errors and error handling"].
   [[nodiscard]] bool exchange(std::vector<Transfer> transfers);
-  /// Collective. The contributions of all ranks in rank order, or nothing after abort().
+  /// Collective. Returns the contributions of all ranks in rank order, or nothing after abort().
   [[nodiscard]] std::vector<std::byte> gather(std::span<std::byte> mine);
 
   /// Any thread may call these.

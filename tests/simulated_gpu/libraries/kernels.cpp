@@ -32,7 +32,8 @@ thread_local Configuration configuration;
 
 std::array<char, 64> contexts;  // a handle is the address of its device's element
 std::mutex names_mutex;
-auto& names = *new std::unordered_map<const void*, const char*>;  // threads may use it during the exit
+// Never destroyed, because threads may use it during exit.
+auto& names = *new std::unordered_map<const void*, const char*>;
 
 cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {
   std::unique_lock lock(names_mutex);
@@ -42,7 +43,8 @@ cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {
     const std::chrono::nanoseconds cycles(*static_cast<std::int64_t*>(arguments[0]));  // torch.cuda._sleep()
     enqueue(stream, [cycles] { std::this_thread::sleep_for(cycles); });
   } else if (std::strncmp(name, "_ZN8lockstep", 12) == 0 && std::strstr(name, "11open_kernel") != nullptr) {
-    // The trainer of the CUDA build reads the step's number back, to learn that the step has run.
+    // This kernel is run on the host, because the trainer reads the step number back to learn that the step
+    // has run.
     auto* const scalars = *static_cast<lockstep::StepScalars**>(arguments[0]);
     const auto opening = *static_cast<lockstep::trainer::StepOpening*>(arguments[1]);
     enqueue(stream, [=] { lockstep::trainer::open_step(*scalars, opening); });
@@ -52,7 +54,7 @@ cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {
   return cudaSuccess;
 }
 
-/// In a process that has loaded PyTorch.
+/// Loads the library that computes PyTorch's values (values.cpp), if this process has loaded PyTorch.
 void load_values() {
   if (hardware.values == 0 || dlopen("libtorch_cuda.so", RTLD_NOLOAD | RTLD_LAZY) == nullptr) return;
   Dl_info own{};

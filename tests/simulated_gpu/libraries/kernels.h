@@ -5,7 +5,8 @@
 
 namespace simulated_gpu {
 
-/// The kernel takes a place in the stream. If values are computed, an operator of PyTorch must be running.
+/// Enqueues a placeholder for a kernel, which takes its place in the stream's order. If values are computed,
+/// a PyTorch operator must be running.
 void skip_kernel(cudaStream_t stream, const char* name);
 
 }  // namespace simulated_gpu

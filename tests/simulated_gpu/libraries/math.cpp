@@ -15,7 +15,7 @@ struct Handle {
   cudaStream_t stream = nullptr;
 };
 
-// Of cudnnBackendAttributeType_t.
+// These are values of cudnnBackendAttributeType_t.
 constexpr int kInt64 = 3, kDescriptor = 15;
 
 }  // namespace
@@ -64,7 +64,7 @@ LOCKSTEP_COMPUTES(cublasDotEx)
 LOCKSTEP_COMPUTES(cublasDtrsm_v2)
 LOCKSTEP_COMPUTES(cublasDtrsmBatched)
 
-// Of cuSOLVER, only the Cholesky factorisation. It needs no workspace here.
+// The only simulated function of cuSOLVER is the Cholesky factorisation, which needs no workspace here.
 LOCKSTEP_HANDLE(cusolverDnCreate, cusolverDnSetStream, cusolverDnDestroy)
 LOCKSTEP_COMPUTES(cusolverDnDpotrfBatched)
 LOCKSTEP_COMPUTES(cusolverDnXpotrf)
@@ -123,7 +123,7 @@ int cudnnBackendGetAttribute(void* /*descriptor*/, int name, int type, std::int6
   return 0;
 }
 
-// No workspace is needed. The size is the last argument.
+// These functions report a workspace size of 0, in their last argument.
 using Any = void*;
 int cudnnGetBatchNormalizationTrainingExReserveSpaceSize(Any, int, int, Any, Any, std::size_t* bytes) {
   *bytes = 0;

@@ -14,7 +14,7 @@
 namespace simulated_gpu {
 namespace {
 
-enum Result { kSuccess = 0, kNotFound = 6 };  // of nvmlReturn_t
+enum Result { kSuccess = 0, kNotFound = 6 };  // values of nvmlReturn_t
 constexpr unsigned kWatts = 250;
 
 std::array<char, 64> handles;
@@ -54,7 +54,7 @@ Result nvmlDeviceGetHandleByIndex_v2(int index, Device* device) {
 Result nvmlDeviceGetHandleByUUID(const char* uuid, Device* device) {
   return find(device, [&](int i) { return uuid_of(i) == uuid; });
 }
-/// The domain may have four or eight digits.
+/// The PCI domain in `bus_id` may have four or eight digits.
 Result nvmlDeviceGetHandleByPciBusId_v2(const char* bus_id, Device* device) {
   return find(device, [&](int i) {
     return strcasecmp(bus_id, bus_id_of(i).c_str()) == 0 ||
@@ -74,7 +74,7 @@ Result nvmlDeviceGetCurrentClocksEventReasons(Device /*device*/, unsigned long l
   *reasons = static_cast<unsigned long long>(hardware.clock_reasons);
   return kSuccess;
 }
-/// Since the driver was loaded.
+/// Reports the energy since the driver was loaded, assuming constant power.
 Result nvmlDeviceGetTotalEnergyConsumption(Device /*device*/, unsigned long long* millijoules) {
   const auto uptime = std::chrono::steady_clock::now().time_since_epoch();
   *millijoules = kWatts * static_cast<unsigned long long>(uptime / std::chrono::milliseconds(1));

@@ -30,7 +30,8 @@ struct Rows {
   }
 };
 
-/// Pageable memory is copied to a staging buffer before the call returns.
+/// Returns the work for a copy from pageable memory. As in CUDA, the source is copied to a staging buffer
+/// before the call returns.
 Work staged(const Rows& rows) {
   const auto buffer = std::make_shared<std::vector<char>>(rows.width * rows.height);
   Rows{buffer->data(), rows.width, rows.from, rows.from_pitch, rows.width, rows.height}.copy();
@@ -79,7 +80,8 @@ cudaError_t cudaMemcpyPeerAsync(void* to, int /*to_device*/, const void* from, i
   return cudaMemcpyAsync(to, from, bytes, cudaMemcpyDefault, stream);
 }
 
-/// It does not wait between devices. From pageable memory it waits before the copy, not for it.
+/// A copy between devices does not block the host. A copy from pageable memory waits for earlier work, but
+/// not for the copy itself.
 cudaError_t cudaMemcpy(void* to, const void* from, std::size_t bytes, cudaMemcpyKind kind) {
   const cudaMemoryType target = type_of(to), source = type_of(from);
   const bool to_device = target == cudaMemoryTypeDevice;
@@ -97,7 +99,7 @@ cudaError_t cudaMemsetAsync(void* address, int value, std::size_t bytes, cudaStr
       stream, is_meaningless() || !moves(bytes) ? Work() : [=] { std::memset(address, value, bytes); });
   return cudaSuccess;
 }
-/// It waits only if the target is pinned host memory.
+/// The host waits only if the target is pinned host memory.
 cudaError_t cudaMemset(void* address, int value, std::size_t bytes) {
   if (const cudaError_t status = cudaMemsetAsync(address, value, bytes, nullptr)) return status;
   return type_of(address) == cudaMemoryTypeHost ? cudaStreamSynchronize(nullptr) : cudaSuccess;

@@ -24,8 +24,8 @@ struct Driver {
   std::vector<int> visible;
 };
 
-/// CUDA_VISIBLE_DEVICES is read once. It lists indices or UUIDs, up to the first invalid entry
-/// [Programming Guide, "CUDA Environment Variables"].
+/// Determines the visible devices. CUDA_VISIBLE_DEVICES is read only once. It lists indices or UUIDs, up to
+/// the first invalid entry [Programming Guide, "CUDA Environment Variables"].
 Driver start_driver() {
   Driver started;
   const char* listed = std::getenv("CUDA_VISIBLE_DEVICES");
@@ -41,11 +41,13 @@ Driver start_driver() {
 }
 
 const Driver& driver() {
-  static const Driver& kDriver = *new Driver(start_driver());  // threads may use it during the exit
+  // Never destroyed, because threads may use it during exit.
+  static const Driver& kDriver = *new Driver(start_driver());
   return kDriver;
 }
 
-/// A process that is forked after the driver has started cannot use it [PyTorch manual, "Poison fork"].
+/// Returns an error if `device` cannot be used. A process that is forked after the driver has started cannot
+/// use any device [PyTorch manual, "Poison fork"].
 cudaError_t check(int device) {
   static const bool kWatchesForks = pthread_atfork(nullptr, nullptr, [] { hardware.devices = 0; }) == 0;
   if (kWatchesForks && hardware.devices == 0 && getpid() != driver().process)
@@ -116,7 +118,7 @@ std::string bus_id_of(int physical_device) {
 
 bool has_context(int device) { return (counters.contexts >> physical(device) & 1) != 0; }
 
-/// [Programming Guide, "Initialization"]
+/// The context is created on first use [Programming Guide, "Initialization"].
 cudaError_t use_context() {
   if (const cudaError_t status = check(device_of_thread)) return status;
   if (!has_context(device_of_thread)) counters.contexts |= std::int64_t{1} << physical(device_of_thread);
@@ -161,7 +163,7 @@ cudaError_t cudaGetDevice(int* device) {
   *device = device_of_thread;
   return check(device_of_thread);
 }
-/// Since CUDA 12, it also creates the context.
+/// Since CUDA 12, this call also creates the context.
 cudaError_t cudaSetDevice(int device) {
   if (const cudaError_t status = check(device)) return status;
   device_of_thread = device;

@@ -7,9 +7,10 @@
 
 namespace simulated_gpu {
 
-/// The calling thread's, as an index into the visible devices.
+/// Returns the calling thread's device, as an index into the visible devices.
 [[nodiscard]] int current_device();
-/// Its index among all devices of the machine, which NVML and nvidia-smi use.
+/// Returns the index of a visible device among all devices of the machine. NVML and nvidia-smi use this
+/// index.
 [[nodiscard]] int physical(int device);
 [[nodiscard]] std::string uuid_of(int physical_device);
 [[nodiscard]] std::string bus_id_of(int physical_device);

@@ -14,18 +14,18 @@ struct CUgraph_st {
 };
 struct CUgraphExec_st {
   CUgraph_st graph;
-  std::vector<std::shared_ptr<simulated_gpu::Queue>> queues;  ///< by lane; 0 is unused
+  std::vector<std::shared_ptr<simulated_gpu::Queue>> queues;  ///< one per lane; that of lane 0 is unused
 };
 
 namespace simulated_gpu {
 namespace {
 
 thread_local cudaStreamCaptureMode mode_of_thread = cudaStreamCaptureModeGlobal;
-thread_local Capture* capture_of_thread = nullptr;  // unless it is relaxed
+thread_local Capture* capture_of_thread = nullptr;  // null for a capture in relaxed mode
 std::mutex global_mutex;
 Capture* global_capture = nullptr;
 
-/// Whether the end of lane 0 depends on all work.
+/// Returns whether the end of lane 0 depends on all captured work.
 bool is_joined(const Capture& capture) {
   std::vector<std::size_t> joined_below(capture.lanes, 0);
   joined_below[0] = capture.nodes.size();
@@ -99,7 +99,7 @@ cudaError_t cudaStreamIsCapturing(cudaStream_t stream, cudaStreamCaptureStatus* 
   return cudaSuccess;
 }
 
-#if CUDART_VERSION >= 13000  // only PyTorch calls it, and CUDA 12 has other parameters
+#if CUDART_VERSION >= 13000  // only PyTorch calls this function, and CUDA 12 has other parameters
 cudaError_t cudaStreamGetCaptureInfo(cudaStream_t stream, cudaStreamCaptureStatus* status,
                                      unsigned long long* id, cudaGraph_t* graph,
                                      const cudaGraphNode_t** /*dependencies*/,
@@ -132,7 +132,7 @@ cudaError_t cudaGraphInstantiateWithFlags(cudaGraphExec_t* executable, cudaGraph
 cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream) {
   const std::vector<Node>& nodes = executable->graph.nodes;
   if (resolve(stream).captured()) return report(cudaErrorStreamCaptureUnsupported);
-  enqueue(stream, nullptr);  // orders it with the legacy default stream
+  enqueue(stream, nullptr);  // orders the graph with the legacy default stream
   std::vector<Mark> marks(nodes.size());
   for (std::size_t i = 0; i < nodes.size(); ++i) {
     Queue& queue = nodes[i].lane == 0 ? *resolve(stream).queue : *executable->queues[nodes[i].lane];
@@ -153,7 +153,7 @@ cudaError_t cudaGraphDestroy(cudaGraph_t graph) {
   return cudaSuccess;
 }
 
-/// Their destructors never run, which is late but allowed.
+/// The destructor of a user object never runs here. CUDA allows it to be delayed.
 cudaError_t cudaUserObjectCreate(cudaUserObject_t* object, void* data, cudaHostFn_t /*destroy*/,
                                  unsigned /*count*/, unsigned /*flags*/) {
   *object = static_cast<cudaUserObject_t>(data);

@@ -25,27 +25,29 @@ struct Hardware {
   std::int64_t multiprocessors = 2;
   std::int64_t memory_mib = 8192;
   std::int64_t order = kImmediate;
-  std::int64_t values = 1;         ///< 0 skips the kernels of libraries, and all large transfers
-  std::int64_t link_mb_s = 0;      ///< that a rank sends in NCCL; 0 is unlimited, and -1 a link that hangs
-  std::int64_t infiniband = 0;     ///< the network that NCCL logs
-  std::int64_t fault = 0;          ///< a sticky cudaError_t, which queries and synchronisation return
-  std::int64_t nccl_init = 0;      ///< the ncclResult_t of creating a communicator
-  std::int64_t nccl_call = 0;      ///< of enqueuing an operation
-  std::int64_t nccl_async = 0;     ///< of ncclCommGetAsyncError(); operations then never complete
+  std::int64_t values = 1;      ///< 0 skips the kernels of libraries, and all large transfers
+  std::int64_t link_mb_s = 0;   ///< the bandwidth of a rank in NCCL; 0 is unlimited, and -1 a link that hangs
+  std::int64_t infiniband = 0;  ///< the network that NCCL logs
+  std::int64_t fault = 0;       ///< a sticky cudaError_t, which queries and synchronisation return
+  std::int64_t nccl_init = 0;   ///< the ncclResult_t of creating a communicator
+  std::int64_t nccl_call = 0;   ///< the ncclResult_t of enqueuing an operation
+  std::int64_t nccl_async = 0;  ///< the result of ncclCommGetAsyncError(); operations then never complete
   std::int64_t clock_reasons = 0;  ///< NVML's bits of nvmlClocksEventReasons
 };
 extern Hardware hardware;
 
-/// For this process. Each field is also a name for simulated_gpu_count().
+/// What this process has done. Each field is also a name for simulated_gpu_count().
 struct Counters {
-  std::atomic<std::int64_t> host_waits;    ///< for the newest work of a stream, which then runs empty
-  std::atomic<std::int64_t> pacing_waits;  ///< for an event with later work behind it
+  /// Waits for the newest work of a stream, which leave the stream idle.
+  std::atomic<std::int64_t> host_waits;
+  std::atomic<std::int64_t> pacing_waits;  ///< waits for an event that has later work after it
   std::atomic<std::int64_t> bytes_to_host, bytes_to_device, bytes_sent, kernels, events;
   std::atomic<std::int64_t> contexts;  ///< one bit per physical device
 };
 extern Counters counters;
 
-/// Whether a transfer of this size moves its bytes. Small ones always do, because they steer the host.
+/// Returns whether a transfer of this size really copies its bytes. Small transfers always do, because the
+/// host's control flow depends on them.
 [[nodiscard]] inline bool moves(std::size_t bytes) { return hardware.values != 0 || bytes <= (64U << 10); }
 
 /// Ends the process, for something that the simulation cannot do.

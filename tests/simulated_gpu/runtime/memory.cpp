@@ -23,7 +23,8 @@ struct Block {
 };
 
 std::mutex blocks_mutex;
-auto& blocks = *new std::map<std::uintptr_t, Block>;            // threads may use it during the exit
+// Never destroyed, because threads may use it during exit.
+auto& blocks = *new std::map<std::uintptr_t, Block>;
 const int kProtectionKey = pkey_alloc(0, PKEY_DISABLE_ACCESS);  // -1 if the CPU has none
 
 std::uintptr_t number_of(const void* address) { return reinterpret_cast<std::uintptr_t>(address); }
@@ -67,7 +68,8 @@ cudaError_t allocate(void** address, std::size_t bytes, cudaMemoryType type) {
   return cudaSuccess;
 }
 
-/// cudaFree() "may perform implicit synchronization", and must not take memory from work that uses it.
+/// Frees a block after waiting for the device. cudaFree() "may perform implicit synchronization", and must
+/// not take memory from work that uses it.
 cudaError_t release(void* address) {
   if (address == nullptr) return use_context();
   if (const cudaError_t status = wait_for_device()) return status;

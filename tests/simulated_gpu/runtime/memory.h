@@ -8,9 +8,10 @@
 
 namespace simulated_gpu {
 
-/// cudaMemoryTypeHost means pinned, and cudaMemoryTypeUnregistered pageable.
+/// Returns the kind of memory at `address`. cudaMemoryTypeHost means pinned, and cudaMemoryTypeUnregistered
+/// pageable.
 [[nodiscard]] cudaMemoryType type_of(const void* address);
-/// Of this process, on a physical device.
+/// Returns the bytes that this process has allocated on a physical device.
 [[nodiscard]] std::size_t allocated_bytes(int physical_device);
 
 /// While it lives, this thread may touch device memory. So may the threads that it starts meanwhile.

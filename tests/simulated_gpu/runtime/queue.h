@@ -14,32 +14,33 @@ namespace simulated_gpu {
 using Work = std::function<void()>;
 class Queue;
 
-/// A point in a queue. The default one has always been reached.
+/// A position in a queue. A default-constructed mark counts as reached.
 struct Mark {
   std::shared_ptr<Queue> queue;
   std::uint64_t position = 0;
 
-  /// Does not block, but lets deferred work run, so that polling makes progress.
+  /// Returns whether the mark has been reached. It does not block, but lets deferred work run, so that
+  /// polling makes progress.
   [[nodiscard]] bool poll() const;
   void wait() const;
 };
 
-/// Any thread may call it.
+/// All methods are thread-safe.
 class Queue : public std::enable_shared_from_this<Queue> {
  public:
-  /// Empty work stands for a skipped kernel. Blocks while the queue is full.
+  /// Appends work, and blocks while the queue is full. Empty work stands for a skipped kernel.
   void push(Work work);
-  /// Later work waits until that mark has been reached.
+  /// Makes later work wait until `mark` has been reached.
   void follow(const Mark& mark);
-  /// The point after all work so far.
+  /// Returns the position after all work so far.
   [[nodiscard]] Mark mark();
   [[nodiscard]] bool idle();
   /// Lets the work so far run after a short delay, even if nothing waits for it.
   void request_soon();
-  /// The thread ends after the remaining work.
+  /// Ends the queue's thread after the remaining work.
   void close();
 
-  std::atomic<std::uint64_t> launches = 0;  ///< of kernels and transfers, which enqueue() counts
+  std::atomic<std::uint64_t> launches = 0;  ///< the number of kernels and transfers, which enqueue() counts
 
  private:
   friend struct Mark;

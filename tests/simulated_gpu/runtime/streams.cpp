@@ -19,7 +19,7 @@ using Clock = std::chrono::steady_clock;
 struct Record {
   Mark mark;
   std::shared_ptr<Queue> queue;
-  std::uint64_t launches = 0;  ///< before it, on that queue
+  std::uint64_t launches = 0;  ///< the launches on that queue before the event
   std::shared_ptr<Clock::time_point> time;
   std::shared_ptr<Capture> capture;
   std::size_t node = 0;
@@ -27,8 +27,9 @@ struct Record {
 
 namespace {
 
-std::mutex registry_mutex;                           // guards the next two, and all events
-auto& all_streams = *new std::vector<cudaStream_t>;  // threads may use it during the exit
+std::mutex registry_mutex;  // guards the next two, and all events
+// Never destroyed, because threads may use it during exit.
+auto& all_streams = *new std::vector<cudaStream_t>;
 std::array<cudaStream_t, 64> default_streams{};
 std::atomic<int> blocking_streams = 0;
 
@@ -53,7 +54,8 @@ std::vector<Mark> marks_of(int device, const Predicate& wanted) {
   return marks;
 }
 
-/// The legacy default stream waits for all blocking streams, and they wait for it.
+/// Returns the queue of `stream`, after applying the rule that the legacy default stream waits for all
+/// blocking streams, and they wait for it.
 Queue& queue_of(cudaStream_t stream) {
   const CUstream_st& own = resolve(stream);
   if (own.blocking) own.queue->follow(resolve(nullptr).queue->mark());
@@ -65,7 +67,7 @@ Queue& queue_of(cudaStream_t stream) {
 
 cudaError_t sticky_fault() { return report(static_cast<cudaError_t>(hardware.fault)); }
 
-/// cudaErrorNotReady is not kept as the last error.
+/// Returns whether `mark` has been reached, as a status. cudaErrorNotReady is not kept as the last error.
 cudaError_t query(const Mark& mark) {
   if (const cudaError_t status = sticky_fault()) return status;
   return mark.poll() ? cudaSuccess : cudaErrorNotReady;
@@ -78,8 +80,8 @@ cudaError_t wait_for(const std::vector<Mark>& marks, bool is_newest = true) {
   return cudaSuccess;
 }
 
-/// The host can neither query nor wait for what is being captured [Programming Guide, "Prohibited and
-/// Unhandled Operations"].
+/// Returns `error` and invalidates the capture if it is still open. The host can neither query nor wait for
+/// work that is being captured [Programming Guide, "Prohibited and Unhandled Operations"].
 cudaError_t unless_open(const std::shared_ptr<Capture>& capture, cudaError_t error) {
   if (capture == nullptr || !capture->open) return cudaSuccess;
   capture->invalidated = true;
@@ -142,7 +144,7 @@ cudaError_t cudaStreamCreateWithFlags(cudaStream_t* stream, unsigned flags) {
   return cudaSuccess;
 }
 cudaError_t cudaStreamCreate(cudaStream_t* stream) { return cudaStreamCreateWithFlags(stream, 0); }
-/// Priorities are only hints.
+/// The priority is ignored, because CUDA treats it only as a hint.
 cudaError_t cudaStreamCreateWithPriority(cudaStream_t* stream, unsigned flags, int /*priority*/) {
   return cudaStreamCreateWithFlags(stream, flags);
 }
@@ -150,7 +152,7 @@ cudaError_t cudaStreamGetPriority(cudaStream_t /*stream*/, int* priority) {
   *priority = 0;
   return cudaSuccess;
 }
-/// It returns at once, and the remaining work still runs.
+/// The call returns at once, and the stream's remaining work still runs.
 cudaError_t cudaStreamDestroy(cudaStream_t stream) {
   const std::scoped_lock lock(registry_mutex);
   stream->queue->close();

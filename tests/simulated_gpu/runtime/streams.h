@@ -41,12 +41,13 @@ struct CUstream_st {
 
 namespace simulated_gpu {
 
-/// Also for the handles that stand for the default stream of the current device.
+/// Returns the stream of a handle, including the handles that stand for the default stream of the current
+/// device.
 [[nodiscard]] CUstream_st& resolve(cudaStream_t stream);
 /// Adds work to the stream, or to the graph that it is being captured into.
 void enqueue(cudaStream_t stream, Work work);
 
-/// For calls that a capture forbids. If one does, it is invalidated.
+/// Returns an error if a capture forbids the current call, and then invalidates that capture.
 [[nodiscard]] cudaError_t unless_capturing();
 /// Waits for all streams of the current device, whatever its faults.
 [[nodiscard]] cudaError_t wait_for_device();

@@ -27,7 +27,7 @@ enum class RunState : std::uint8_t {
 
 struct RunView {
   std::string directory;   ///< empty while a job has none
-  bool of_script = false;  ///< whose steps are counted from each launch
+  bool of_script = false;  ///< a script's steps are counted from the start of each launch
   std::string name;        ///< of the script or model
   RunState state = RunState::starting;
   double now_s = 0;    ///< Unix time
@@ -39,7 +39,7 @@ struct RunView {
   std::int64_t restarts = 0;
   std::optional<trainer::RunEvent> evaluation;  ///< the newest
   std::vector<std::string> output;              ///< the last lines of rank 0's log, unescaped
-  std::optional<trainer::UsageRecord> usage;    ///< of the node of rank 0
+  std::optional<trainer::UsageRecord> usage;    ///< the usage of rank 0's node
   /// read_view() leaves this empty, because finding the mistakes opens a file per rank.
   std::vector<ScriptMistake> mistakes;
   std::string job;

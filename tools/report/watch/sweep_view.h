@@ -9,7 +9,7 @@
 
 namespace lockstep::report::watch {
 
-/// `tasks` has a view of each of slurm::sweep_members().
+/// Returns the screen for a sweep. `tasks` has one view for each of slurm::sweep_members().
 [[nodiscard]] std::vector<ScreenLine> sweep_screen(const std::string& directory,
                                                    const std::vector<RunView>& tasks);
 

@@ -108,7 +108,7 @@ std::vector<std::string> command_line(const RankLauncher& launcher, int ranks,
   if (launcher.checkpoints && !launch.is_srun && std::getenv("SLURM_JOB_ID") != nullptr)
     words.insert(words.begin(), {"sh", "-c", kShieldLauncher, "sh"});
   launch.of_ranks["LOCKSTEP_ERROR_FILE"] = error_file;
-  // env would take a program with '=' in its path for a variable.
+  // The program starts through sh, because env would mistake a path that contains '=' for a variable.
   std::vector<std::string> program{"sh", "-c", R"(exec "$@")", "sh"};
   for (const auto& part : {launcher.prefix, launcher.command, arguments})
     program.insert(program.end(), part.begin(), part.end());

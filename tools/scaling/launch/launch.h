@@ -13,11 +13,11 @@ namespace lockstep::scaling {
 /// How the launches of a study start their ranks.
 struct RankLauncher {
   launch::JobLauncher launcher;
-  std::vector<std::string> options = {};  ///< the user's, which follow Lockstep's own
+  std::vector<std::string> options = {};  ///< the user's launcher options, which follow Lockstep's own
   /// In a Slurm job, nodes are filled one by one with this many ranks; 0 leaves placement to the launcher.
   int ranks_per_node = 0;
   bool fills_nodes = false;  ///< for --nodes: the launcher places exactly `ranks_per_node` ranks on each node
-  int cores_per_rank = 0;    ///< 0 leaves them to the launcher
+  int cores_per_rank = 0;    ///< 0 leaves the choice to the launcher
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
   std::vector<std::string> command = {};  ///< starts `lockstep`, perhaps in a container
   bool checkpoints = false;               ///< on a stop request, the ranks get time to save a checkpoint
