@@ -4,27 +4,23 @@
 #include <string>
 #include <vector>
 
-#include "slurm/launcher.h"
+#include "launch/launcher.h"
 
 namespace lockstep::slurm {
 
-/// In the directory of a run or sweep: the snapshot of its last job. Hidden, so that SWEEP/* lists only runs.
-inline constexpr const char* kSubmissionFile = ".submission.yaml";
-
-/// Next to it, for a script: its Job::code.
-inline constexpr const char* kSubmittedCodeFile = ".submission.code";
-
-/// Names the file to which a job has written Job::code (python/lockstep/_base/kept/code.py).
+/// The environment variable with the path of the file to which a job has written Job::code
+/// (python/lockstep/_base/kept/code.py).
 inline constexpr const char* kCodeVariable = "LOCKSTEP_SUBMITTED_CODE";
 
-/// In the words of a SweepTask, it stands for the task's run directory. No argument can hold it.
+/// Stands for the task's run directory in the arguments of a SweepTask. A real argument cannot contain this
+/// character.
 inline constexpr char kRunMark = '\0';
 
 /// One member of a sweep.
 struct SweepTask {
   std::string folder;                 ///< run directory, relative to the sweep's directory
   std::vector<std::string> settings;  ///< "rate.peak=0.1"
-  /// For a PyTorch script, these replace those of the Job.
+  /// For a PyTorch script, these fields replace the Job's fields of the same names.
   std::vector<std::string> script = {}, run_options = {};
   std::string checkpoints = {};
 };
@@ -51,11 +47,12 @@ struct Job {
   std::string partition = {};
   std::vector<std::string> exclude = {};  ///< nodes
   std::vector<std::string> options = {};  ///< extra sbatch options, one per entry: "--qos=high"
-  /// For the ranks: what Slurm would have set for the options that were converted, as "SLURM_GPUS=8".
+  /// The variables that Slurm would have set for the converted sbatch options, such as "SLURM_GPUS=8". The
+  /// ranks get them.
   std::vector<std::string> variables = {};
   std::vector<std::string> srun_options = {};  ///< for the job steps of the ranks, one argument per entry
   int lead_s = 120;                            ///< seconds between the warning signal and the time limit
-  JobLauncher launcher = {};
+  launch::JobLauncher launcher = {};
   std::string threads_key = {};            ///< setting that receives the cores per rank; may be empty
   std::vector<std::string> setup = {};     ///< shell commands, run first
   std::string apptainer = {}, pyxis = {};  ///< container image; at most one is set
@@ -84,6 +81,6 @@ struct Job {
 
 /// The part of that script which launches, supervises and requeues, for the templates slurm/*.sbatch to
 /// evaluate. Users keep copies of those, so the variables that it reads must not change.
-[[nodiscard]] std::string template_runtime(const JobLauncher& launcher);
+[[nodiscard]] std::string template_runtime(const launch::JobLauncher& launcher);
 
 }  // namespace lockstep::slurm

@@ -9,10 +9,10 @@
 #include <string>
 
 #include "core/system/command_output.h"
+#include "launch/shell_text.h"
 #include "slurm/job.h"
-#include "slurm/shell_text.h"
-#include "tests/slurm/read_file.h"
 #include "tests/support/paths.h"
+#include "tests/support/read_file.h"
 #include "tests/support/scratch_directory.h"
 #include "tests/support/slow_machine.h"
 
@@ -23,11 +23,13 @@ class BatchScript : public testing::Test {
   /// A launch evaluates $MEANWHILE and exits with $CODE. A probe that includes a node of the file `dead`
   /// fails as a whole, as does a short one with the node $SLOW. Each scontrol request times out $BUSY times.
   /// scontrol refuses to requeue, so that the script exits by itself. An overlapping step gets the GPUs
-  /// $OVERLAPPING_GPUS, and $SMT gives the machine several threads per core.
+  /// $OVERLAPPING_GPUS, and $SMT gives the machine several threads per core. srun rejects the option --typo.
   BatchScript() {
     tool("launch", kLaunch);
     tool("srun", R"sh([ "$1" != --job-name=sentinel ] || echo "${@: -3:1}" >../sentinel
 [[ $2 != true && $1 != *sentinel ]] || exit 0
+[[ $* != *--typo* ]] || { echo "srun: unrecognized option '--typo'" >&2; exit 255; }
+[ "${*: -1}" != --version ] || exit 0
 [[ $1 != *supervisor ]] || { echo "$*" >../supervisor; while [[ $1 == -* ]]; do shift; done; exec "$@"; }
 [ "$1" != --job-name=gpus ] || SLURM_STEP_GPUS=$OVERLAPPING_GPUS exec "${@: -4}"
 if [ "$1" = --job-name=probe ]; then
@@ -72,7 +74,7 @@ esac)sh");
                              ":$PATH SLURMD_NODENAME=n1 XDG_STATE_HOME=.. LOCKSTEP_PROBE_S=30 SLURM_JOB_ID=7 "
                              "SLURM_JOB_NODELIST=n1 "
                              "SLURM_NTASKS_PER_NODE=1 SLURM_JOB_NUM_NODES=" +
-                             std::to_string(nodes) + " MEANWHILE=" + shell_quote(meanwhile) + " " +
+                             std::to_string(nodes) + " MEANWHILE=" + launch::shell_quote(meanwhile) + " " +
                              variables + " bash -u ../job.sh >../log 2>&1";
     return command_output({"bash", "-c", line}, kHung_s).value().exit_code;
   }

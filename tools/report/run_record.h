@@ -57,19 +57,13 @@ struct RunRecord {
   std::vector<LoggedEvaluation> noise;  ///< the gradient noise scale; the metric is empty
   EvaluationRecord last;                ///< details of the last evaluation
   std::vector<std::string> notes;
-  bool of_script = false;                    ///< from `lockstep run`, which logs no epochs or evaluations
-  bool in_sweep = false;                     ///< a task of a script's sweep, whose name has its values
+  bool of_script = false;  ///< from `lockstep run`, which logs no epochs or evaluations
+  bool in_sweep = false;   ///< the run is a task of a script's sweep, so its name shows the swept values
   std::vector<LoggedEvaluation> throughput;  ///< of a script, in samples per second; the metric is empty
   /// From status.json. Its phases and its verdict are those of the summary, if there is one.
   trainer::LiveStatus live;
   std::vector<trainer::UsageRecord> usage;  ///< one per launch
 };
-
-/// The launches after the first.
-[[nodiscard]] std::int64_t restarts_of(const std::string& directory);
-
-/// Whether training, or a Slurm job for it, has started in `directory`.
-[[nodiscard]] bool is_run_directory(const std::string& directory);
 
 /// Throws Fault::config if `directory` is not a run directory.
 [[nodiscard]] RunRecord read_run(const std::string& directory);

@@ -14,6 +14,9 @@ namespace lockstep::trainer {
 /// Fewer steps give the verdict "unknown".
 inline constexpr double kFewestDiagnosedSteps = 8;
 
+/// Collating a batch, a message and a framework's hooks each take up to this long, however short the step is.
+inline constexpr double kFixedCost_s = 2e-3;
+
 /// What the diagnosis knows about a job besides its times.
 struct JobFacts {
   /// Selects the settings that remedies name.
@@ -36,7 +39,7 @@ struct JobFacts {
   bool own_collectives = false;              ///< most waiting is outside forward, backward and the optimizer
   std::vector<Compressor> compressors = {};  ///< that the job could switch to
   std::string balancing = {};                ///< how to give a slow rank fewer samples; may be empty
-  std::vector<std::string> settings = {};    ///< costly ones; see setting_advice()
+  std::vector<std::string> settings = {};    ///< the costly settings in use; see setting_advice()
   int slurm_cpus = 0;                        ///< per rank; 0 outside a Slurm job
 };
 

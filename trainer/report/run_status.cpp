@@ -6,6 +6,7 @@
 #include <cmath>
 
 #include "core/system/output.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/report/json_fields.h"
 
 namespace lockstep::trainer {
@@ -50,7 +51,8 @@ void list_fields(JsonFields& field, LiveStatus& self) {
 std::string slow_lines_text(const Verdict& verdict) {
   std::string text;
   for (const SlowLine& each : verdict.lines) {
-    const bool named = !each.function.empty() && !each.function.starts_with('<');  // as in "<module>"
+    // Python's "<module>" is not a function name.
+    const bool named = !each.function.empty() && !each.function.starts_with('<');
     text += fmt::format("{}{}:{}{}, {:.1f} ms per step", text.empty() ? "" : "; ", each.file, each.line,
                         named ? " in " + each.function + "()" : "", each.ms);
   }
@@ -77,11 +79,11 @@ std::string verdict_line(const Verdict& verdict) {
 bool write_status(const std::string& directory, const LiveStatus& status) {
   const std::string text =
       JsonFields::write(status).dump(-1, ' ', false, JsonFields::Json::error_handler_t::replace);
-  return !replace_file(directory + "/status.json", text + "\n");
+  return !replace_file(directory + "/" + kStatusFile, text + "\n");
 }
 
 std::optional<LiveStatus> read_status(const std::string& directory) {
-  const JsonFields::Json json = read_json_file(directory + "/status.json");
+  const JsonFields::Json json = read_json_file(directory + "/" + kStatusFile);
   if (!json.is_object() || json.empty()) return std::nullopt;
   LiveStatus status;
   JsonFields::read(json, status);

@@ -11,6 +11,7 @@
 #include "core/system/log.h"
 #include "trainer/files/disk_space.h"
 #include "trainer/files/rescue_token.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/metric/target.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
@@ -56,7 +57,8 @@ class JobLog final : public RunLog {
     if (rank_ != 0) return;
     const std::string place = options_.training.run_directory + "/" + path;
     if (checkpoint_bytes_ == 0)
-      checkpoint_bytes_ = bytes_in_directory(place);  // once: it has a file per rank
+      // Measured only once, because a checkpoint has a file per rank.
+      checkpoint_bytes_ = bytes_in_directory(place);
     if (const std::string warning = disk_.after_save(place, checkpoint_bytes_); !warning.empty())
       note("warning: " + warning);
   }
@@ -155,9 +157,8 @@ std::int64_t TrainingJob::finished_after(const RunContext& run) const {
 
 std::unique_ptr<RunLog> TrainingJob::open_log(const Config& config, int rank,
                                               std::chrono::system_clock::time_point data_opened) const {
-  log::configure({.rank = rank,
-                  .file = directory() + "/rank-" + std::to_string(rank) + ".log",
-                  .terminal = !options_.quiet});
+  log::configure(
+      {.rank = rank, .file = directory() + "/" + rank_log_name(rank), .terminal = !options_.quiet});
   comm::enable_flight_records(directory());
   if (rank != 0) return make_silent_log();
   const Options settings = config.section("run");

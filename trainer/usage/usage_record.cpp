@@ -7,6 +7,7 @@
 #include "core/system/output.h"
 #include "trainer/files/line_file.h"
 #include "trainer/files/line_reader.h"
+#include "trainer/files/run_file_names.h"
 
 namespace lockstep::trainer {
 
@@ -27,7 +28,7 @@ void list_fields(JsonFields& field, UsageRecord& self) {
 
 namespace {
 
-std::string usage_directory(const std::string& run) { return run + "/.usage"; }
+std::string usage_directory(const std::string& run) { return run + "/" + kUsageDirectory; }
 
 std::string node_usage_file(const std::string& run, int first_rank) {
   return usage_directory(run) + "/node-" + std::to_string(first_rank) + ".json";
@@ -43,7 +44,7 @@ std::optional<UsageRecord> read_usage_file(const std::string& path) {
   return std::nullopt;
 }
 
-/// Including the temporary files of killed writers.
+/// Returns the paths of the nodes' records, including temporary files that killed writers have left.
 std::vector<std::string> node_usage_files(const std::string& run) {
   std::vector<std::string> files;
   std::error_code failure;
@@ -73,7 +74,8 @@ void add_node_usage(const UsageRecord& node, UsageRecord& all) {
   all.cpu_energy_j += node.cpu_energy_j;
 }
 
-/// A node that was cut off may still write the record of an earlier launch.
+/// Returns the merged record of all nodes in the last launch. Records of other launches are skipped, because
+/// a node that was cut off may still write one.
 std::optional<UsageRecord> last_launch_usage(const std::string& run) {
   const std::string first = node_usage_file(run, 0);
   std::optional<UsageRecord> all = read_usage_file(first);
@@ -103,10 +105,12 @@ std::optional<UsageRecord> read_node_usage(const std::string& run, const std::st
 
 std::vector<UsageRecord> read_usage(const std::string& run) {
   std::vector<UsageRecord> launches;
-  const auto add = [&](UsageRecord launch) {  // a kill may have interrupted archive_usage()
+  // A launch may be stored twice, if a kill has interrupted archive_usage().
+  const auto add = [&](UsageRecord launch) {
     if (launches.empty() || launches.back().launch != launch.launch) launches.push_back(std::move(launch));
   };
-  for_each_line(usage_directory(run) + "/launches.jsonl", [&](const TextLine& line, std::size_t /*offset*/) {
+  const std::string log = usage_directory(run) + "/" + kLaunchesFile;
+  for_each_line(log, [&](const TextLine& line, std::size_t /*offset*/) {
     if (UsageRecord launch; JsonFields::read(parse_json<JsonFields::Json>(line.text), launch)) add(launch);
   });
   if (auto last = last_launch_usage(run)) add(std::move(*last));
@@ -117,7 +121,7 @@ std::optional<UsageRecord> archive_usage(const std::string& run) {
   std::optional<UsageRecord> last = last_launch_usage(run);
   if (last) {
     LineFile log;
-    log.open(usage_directory(run) + "/launches.jsonl");
+    log.open(usage_directory(run) + "/" + kLaunchesFile);
     static_cast<void>(log.put(usage_line(*last)));
   }
   std::error_code ignored;

@@ -17,7 +17,7 @@ class Options:
     name: str  # the script's name
     run_directory: str  # empty: create a new directory
     settings: dict[str, str]  # the values of --set
-    compression: dict[str, Any]  # compress.* with the defaults; see tools/script/loop_settings.h
+    compression: dict[str, Any]  # compress.* with the defaults; see launch/script/loop_settings.h
     deadline_s: float
     memory_gib: float
     memory_stop: bool
