@@ -12,6 +12,7 @@
 #include "cli/ranks/container_option.h"
 #include "cli/scale/scale_script.h"
 #include "core/system/path_text.h"
+#include "tools/check/report.h"
 #include "tools/check/trial.h"
 #include "tools/check/verdict.h"
 #include "trainer/builtin/generated_data.h"
@@ -51,14 +52,16 @@ cxxopts::Options check_usage() {
   options.add_options("lockstep check (internal)")                                              //
       ("trial", "only train the first steps in this directory", cxxopts::value<std::string>())  //
       ("record", "is ignored: `lockstep train` now runs the compared steps",
-       cxxopts::value<std::int64_t>())  //
-      ("compare", "compare the run that is recorded there with the reference");
+       cxxopts::value<std::int64_t>())                                          //
+      ("compare", "compare the run that is recorded there with the reference")  //
+      ("print-items", "print the results that the check of a script sends to standard input");
   options.parse_positional({"config"});
   return options;
 }
 
-/// The check starts MPI several times, but a launcher accepts only one connection per rank. `srun -n 1` is
-/// how many clusters provide a GPU, so there the processes are made to start on their own.
+/// The check starts MPI several times, but a launcher accepts only one connection per rank. Many clusters
+/// provide a GPU only through `srun -n 1`. In that case, this removes the launcher's variables, so that each
+/// process starts MPI on its own. Throws Fault::config under any other launcher.
 void detach_from_launcher() {
   const Launch launch = read_launch();
   if (launch.launcher == Launcher::none) return;
@@ -70,7 +73,8 @@ void detach_from_launcher() {
   unset_variables("SLURM_STEP");
 }
 
-/// `own` are the words before `--`.
+/// Parses `own`, the arguments before `--`. Returns nothing after --help. If they seem to contain a script,
+/// the error says where a script belongs.
 std::optional<cxxopts::ParseResult> parse_check_options(const Context& context,
                                                         std::span<const std::string> own, bool has_script) {
   try {
@@ -82,39 +86,51 @@ std::optional<cxxopts::ParseResult> parse_check_options(const Context& context,
   }
 }
 
+/// Returns the script or the config that is checked, or an empty string. `script` is what follows `--`.
+std::string checked_file(const cxxopts::ParseResult& words, const std::vector<std::string>& script) {
+  if (!script.empty()) return script.front();
+  return words.count("config") > 0 ? words["config"].as<std::string>() : "";
+}
+
+/// Runs one of the processes that the check starts with --trial: a trial, or the comparison.
+void run_trial_process(Context& context, const cxxopts::ParseResult& words, const Config& config, int ranks) {
+  const auto directory = words["trial"].as<std::string>();
+  if (words.count("compare") > 0) exec_model_python(config, {"check-reference", directory});
+  ::setenv("LOCKSTEP_CHECK_RANKS", std::to_string(ranks).c_str(), 1);
+  load_python_model(context, config, {.run = directory});
+  comm::World& world = context.world(config);
+  static_cast<void>(trainer::generate_missing_data(config, world));
+  check::run_trial(trainer::with_initial_normalisation(config, ""), ranks, world, directory);
+}
+
 int run_check(Context& context) {
   const std::vector<std::string> all(context.argv(), context.argv() + context.argc());
   auto separator = std::ranges::find(all, "--");
-  if (all.end() - separator == 2 && !is_script_command({all.back()})) separator = all.end();  // a config
+  const bool precedes_config = all.end() - separator == 2 && !is_script_command({all.back()});
+  if (precedes_config) separator = all.end();
   const auto words = parse_check_options(context, {all.begin(), separator}, separator != all.end());
   if (!words) return 0;
+  if (words->count("print-items") > 0) return check::print_received_items();
   const int ranks = (*words)["ranks"].as<int>();
   if (ranks < 1) throw Error(Fault::config, "--ranks must be at least 1", "omit it for a run on one rank");
   const auto time_limit_min = (*words)["time-limit"].as<double>();
   if (!(time_limit_min > 0))
     throw Error(Fault::config, "--time-limit must be positive", "pass a number of minutes, or omit it");
   std::optional<ranks::RankRequest> no_ranks;
-  const std::string file = all.end() - separator > 1    ? separator[1]
-                           : words->count("config") > 0 ? (*words)["config"].as<std::string>()
-                                                        : "";
+  const std::vector<std::string> script(separator == all.end() ? separator : separator + 1, all.end());
+  const std::string file = checked_file(*words, script);
   enter_container(context, *words, {.inputs = {file}, .python = path_word(*words, "python")}, no_ranks);
   if (separator != all.end()) {
     detach_from_launcher();
-    check_script(*words, {separator + 1, all.end()});
+    check_script(*words, script);
   }
-  if (words->count("config") > 0 && is_training_script((*words)["config"].as<std::string>()))
-    throw Error(Fault::config, "'" + (*words)["config"].as<std::string>() + "' is a script, not a model file",
+  if (is_training_script(file))
+    throw Error(Fault::config, "'" + file + "' is a script, not a model file",
                 "put the script and its arguments after `--`");
   reject_script_check_options(*words);
   const Config config = load_config(*words);
   if (words->count("trial") > 0) {
-    const auto directory = (*words)["trial"].as<std::string>();
-    if (words->count("compare") > 0) exec_model_python(config, {"check-reference", directory});
-    ::setenv("LOCKSTEP_CHECK_RANKS", std::to_string(ranks).c_str(), 1);
-    load_python_model(context, config, {.run = directory});
-    comm::World& world = context.world(config);
-    static_cast<void>(trainer::generate_missing_data(config, world));
-    check::run_trial(trainer::with_initial_normalisation(config, ""), ranks, world, directory);
+    run_trial_process(context, *words, config, ranks);
     return 0;
   }
   detach_from_launcher();

@@ -7,7 +7,7 @@
 #include "cli/config_file.h"
 #include "cli/installation.h"
 #include "core/system/input_file.h"
-#include "tools/check/verdict.h"
+#include "tools/check/report.h"
 #include "tools/ranks/launch_command.h"
 #include "tools/script/loop_settings.h"
 #include "tools/script/restart_advice.h"
@@ -17,7 +17,7 @@
 namespace lockstep::cli {
 
 void add_script_check_options(cxxopts::Options& options) {
-  // Periodic checkpoints and epochs seldom end at step 7.
+  // The default of --steps is 7, because an epoch or a checkpoint interval seldom ends there.
   options.add_options("Script")  //
       ("checkpoints",
        std::string(script::kCheckpointsHelp) + "; the check hides the existing ones (default: detected)",
@@ -53,7 +53,7 @@ bool is_training_script(const std::string& file) {
 }
 
 void check_script(const cxxopts::ParseResult& words, const std::vector<std::string>& script) {
-  const trainer::SignalWatch signals;  // for a signal that arrives while Python starts
+  const trainer::SignalWatch signals;  // keeps a signal that arrives while Python starts
   const script::ScriptCommand command(script);
   if (words.count("config") > 0)
     throw Error(Fault::config, "a check cannot have both a config and a script",
@@ -62,7 +62,7 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
   if (words["steps"].as<int>() < 1) throw Error(Fault::config, "--steps must be at least 1", "omit it");
   static_cast<void>(script::with_script_settings(script::default_loop_config(), overrides_of(words)));
   static_cast<void>(script::restart_arguments(words["on-restart"].as<std::string>()));
-  // The fields of Request in python/lockstep/_run/check/trial.py.
+  // These are the fields of Request in python/lockstep/_run/check/trial.py.
   const nlohmann::json request{{"program", program_path().string()},
                                {"redirect_library", redirect_library()},
                                {"has_mpirun", has_mpirun()},
@@ -77,7 +77,8 @@ void check_script(const cxxopts::ParseResult& words, const std::vector<std::stri
   std::vector<std::string> arguments{"check-script", request.dump()};
   arguments.insert(arguments.end(), command.words().begin(), command.words().end());
   check::print_if_unconfined();
-  ::setenv("LOCKSTEP_CHECK_DIRECTORY", "", 1);  // shows that the interpreter gets its environment
+  // If this variable is missing in _launch.py, a wrapper around Python has dropped the environment.
+  ::setenv("LOCKSTEP_CHECK_DIRECTORY", "", 1);
   exec_python({.python = path_word(words, "python"), .setting = "--python", .arguments = arguments});
 }
 

@@ -11,6 +11,7 @@ lockstep_library(
           bench/bench_step_report.cpp
           bench/bench_tables.cpp
           check/comparison.cpp
+          check/report.cpp
           check/trial.cpp
           check/verdict.cpp
           doctor/allreduce.cpp

@@ -80,6 +80,36 @@ def test_a_correct_file_passes(project, check):
     ).read_text() == "the user's" and "called 'sbatch job.sh'" in project.log
 
 
+def measured(log, subject):
+    """Returns the difference and the tolerance that follow `subject` in the log, in percent."""
+    found = re.search(rf"{subject} (\S+) %(?: \(|, )tolerance (\S+) %\)", log)
+    assert found, log
+    return float(found[1]), float(found[2])
+
+
+@pytest.mark.parametrize("weight", [0, 0.01])
+def test_each_comparison_prints_its_difference_and_its_tolerance(project, check, weight):
+    """A load-balancing loss depends on the split, because it squares a mean over the batch."""
+    project.write(f"""
+        def loss(model, batch):
+            logits = model(batch[0])
+            load = logits.softmax(1).mean(0)
+            return F.cross_entropy(logits, batch[1]) + {weight} * len(load) * load.square().sum()
+    """)
+    assert check() == only() and "the same gradient" not in project.log
+    rounding = 0.002  # percent
+    subjects = {
+        r"ok +loss: .* for a batch and for its parts differ by": 1,
+        "tensors differ by up to": 1,
+        "losses and other numbers by up to": 0.1,
+    }
+    for subject, expected in subjects.items():
+        difference, tolerance = measured(project.log, subject)
+        assert tolerance == expected and difference <= tolerance, project.log
+        assert (difference > rounding) == (weight > 0), project.log
+    assert measured(project.log, r"evaluates like the run \(difference")[1] == 0.01
+
+
 def test_a_file_may_import_its_model_after_fitting_something_and_load_with_workers(project, check):
     project.write()
     (project.path / "net.py").rename(project.path / "nets.py")
@@ -108,8 +138,8 @@ def test_the_first_departure_from_the_plain_loop_is_named(project, check):
     """)
     assert check(status=1) == only(comparison="FAILED")
     assert (
-        "the learning rate of step 9, the first of an epoch, is 0.025, but 0.05 in a plain loop"
-        in project.log
+        "the learning rate of step 9, the first of an epoch, is 0.025, but 0.05 in a plain loop "
+        "(difference 50 %, tolerance 0.1 %)" in project.log
     )
 
 

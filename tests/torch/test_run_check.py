@@ -77,7 +77,7 @@ def test_existing_checkpoint_is_neither_changed_nor_resumed(check, scripts, tmp_
 
 def test_periodic_checkpoint_is_tested_if_the_signal_saves_nothing(check):
     lines = check("--", "train.py", "optimizer", "--save-every", "12")
-    assert not lines["warning"] and "does not save on the stop signal" in lines["note"][0]
+    assert not lines["warning"] and "does not save on the stop signal" in lines["note"][-2]
     assert "resume: the restart loads the periodic checkpoint of step 12" in lines["ok"]
     assert "bit for bit" in lines["ok"][-1] and not lines["FAILED"]
     assert lines["log"].index("bit for bit") < lines["log"].index("stop signal")
@@ -95,6 +95,7 @@ def test_script_that_needs_an_argument_resumes_only_with_on_restart(check):
 def test_script_that_is_not_deterministic_is_not_blamed_but_still_verified(check):
     lines = check("--", "train.py", "optimizer", "--unseeded")
     assert "the script is not deterministic" in lines["skipped"][0]
+    assert lines["verdict"][0].startswith("incomplete: ")
     assert "equals that at the stop (weights, optimizer state, scheduler)" in lines["ok"][-1]
     for case in "optimizer", "scheduler":
         assert check("--", "train.py", case, "--unseeded", "--fault", status=1)["FAILED"] == [

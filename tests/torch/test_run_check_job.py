@@ -41,9 +41,28 @@ def test_single_process_script_with_periodic_saves_passes_in_one_job(check, tmp_
     write(tmp_path, IN_A_JOB + "assert os.environ['WORLD_SIZE'] == '1'")
     lines = check("--", "train.py")
     assert lines["script"] == ["train.py, on 1 rank"] and "give the job one rank" in lines["log"]
-    assert "does not save on the stop signal" in lines["note"][0]
+    assert "does not save on the stop signal" in lines["note"][-2]
     assert lines["note"][-1] == "the script resumes exactly, so a job can run"
     assert lines["verdict"] == ["no problem found"]
+
+
+def test_skipped_item_makes_the_verdict_incomplete_with_exit_code_0(check, tmp_path):
+    write(tmp_path, "scaler = torch.cuda.amp.GradScaler(enabled=False)")
+    lines = check("-n1", "--", "train.py", status=0)
+    assert lines["skipped"] == ["gradient scaler: it is disabled in this run"], lines["log"]
+    assert lines["verdict"] == ["incomplete: 1 item(s) could not be checked"]
+
+
+def test_result_is_printed_before_the_next_launch_starts(check, tmp_path):
+    """The check prints to a file, and the restart fails unless that already has the first
+    result."""
+    copy = tmp_path.parent / f"{tmp_path.name}.log"
+    wrapper = "bash", "-c", f'"$@" >{copy}; status=$?; cat {copy}; exit $status', "bash"
+    start = (
+        f"assert ('on 1 rank' in open('{copy}').read()) or 'SLURM_RESTART_COUNT' not in os.environ"
+    )
+    write(tmp_path, start)
+    assert check("-n1", "--", "train.py", wrapper=wrapper)["verdict"] == ["no problem found"]
 
 
 def test_script_that_refuses_the_directory_of_its_job_fails(check, tmp_path):

@@ -39,9 +39,9 @@ def test_restored_average_and_logs_raise_no_alarm_after_an_earlier_run(check, sc
     assert "bit for bit" in lines["ok"][-1] and lines["verdict"] == ["no problem found"]
     assert (
         "variables: a restart changes 'confusion', 'initial', 'losses', 'own' and 1 more"
-        in lines["note"][-2]
+        in lines["note"][-3]
     )
-    assert lines["skipped"][-1].startswith("other state: Python numbers")
+    assert lines["note"][-2].startswith("other state: Python numbers") and not lines["skipped"]
     assert any(each.startswith("launch 1, until the stop: ") for each in lines["running"])
 
 

@@ -101,7 +101,7 @@ def test_loss_that_cannot_be_corrected_gets_a_warning(project, expression, remed
     assert (
         "loss() " in warning
         and "depends on the microbatch size" in warning
-        and " %" in warning
+        and " % (tolerance 1 %)" in warning
         and remedy in warning
     )
 

@@ -18,11 +18,12 @@
 namespace lockstep::check {
 namespace {
 
-constexpr std::int64_t kEpochSteps = 4;  // at most; it allows two evaluations per epoch
+constexpr std::int64_t kEpochSteps = 4;  // the longest shortened epoch; it has room for two evaluations
 // Adam takes the place of Lockstep's optimizers. A large epsilon keeps it from amplifying rounding errors.
 constexpr double kAdamRate = 1e-3, kAdamEpsilon = 1e-3;
 
-/// They select the file's optimizer exactly if the real config does, and leave its learning rate as it is.
+/// Returns the overrides that replace the config's optimizer with Adam. If the real run uses the model file's
+/// optimizer, they are marked as automatic, so that the file's optimizer and learning rate still apply.
 std::vector<std::string> optimizer_settings(const Config& config) {
   const std::string automatic = std::string(" # ") + kAutomaticOrigin;
   const std::string origin = trainer::names_optimizer(config) ? "" : automatic;
@@ -34,6 +35,7 @@ std::vector<std::string> optimizer_settings(const Config& config) {
           fmt::format("rate.peak={}{}", kAdamRate, automatic)};
 }
 
+/// Returns the overrides that turn off all features that a plain PyTorch loop lacks.
 const std::vector<std::string>& plain_settings() {
   static const std::vector<std::string> kSettings{
       "batch.per_rank=0", "batch.balance=false", "checkpoint.best=false", "checkpoint.every_steps=0",
@@ -43,7 +45,7 @@ const std::vector<std::string>& plain_settings() {
       "run.log_every=1", "run.time_limit=''", "sync.name=bulk", "train.ema=0", "train.epochs=0",
       "train.gradients=f32", "train.patience=0", "train.precision=f32", "train.reproducible=false",
       "train.until=[]", "transport.name=mpi",
-      // With this origin it keeps the last partial batch.
+      // Marked as automatic, this setting keeps the last partial evaluation batch.
       std::string("eval.microbatches=2 # ") + kAutomaticOrigin};
   return kSettings;
 }
@@ -54,7 +56,8 @@ ComparedRun plan_compared_run(const Config& config, int ranks, const Trial& tria
                               const ComparisonOptions& options) {
   const trainer::BatchSize real = trainer::require_plan(config, {.ranks = ranks}).batch;
   const std::int64_t microbatches = real.global / real.microbatch;
-  // Two microbatches of the real size, unless the epoch would then be shorter than it has to be.
+  // Each rank gets a microbatch of the real size. It is halved if a small dataset would otherwise give fewer
+  // than kEpochSteps steps per epoch.
   const bool halves = microbatches < options.ranks && trial.epoch_steps < 2 * kEpochSteps;
   const std::int64_t size =
       std::max<std::int64_t>(real.microbatch / (halves ? 2 : 1) / options.smaller_by, 1);

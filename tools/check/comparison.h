@@ -9,9 +9,10 @@
 
 namespace lockstep::check {
 
-/// VARIABLE in python/lockstep/_train/checks/recorder.py.
+/// The environment variable that turns the recorder on: VARIABLE in
+/// python/lockstep/_train/checks/recorder.py.
 inline constexpr const char* kRecorderVariable = "LOCKSTEP_CHECK_RECORD";
-/// Is written to the directory of the record by the reference.
+/// The file in ComparisonOptions::directory to which the reference writes the result of the comparison.
 inline constexpr const char* kFindingFile = "/comparison.json";
 
 struct ComparedRun {
@@ -22,10 +23,10 @@ struct ComparedRun {
 struct ComparisonOptions {
   int ranks;              ///< 1 or 2
   int smaller_by;         ///< divides the size of a microbatch
-  std::string directory;  ///< for the record
+  std::string directory;  ///< where the recorder writes its files
 };
 
-/// `config`, `ranks` and `trial` describe the real run.
+/// Returns the settings of the compared run. `config`, `ranks` and `trial` describe the real run.
 [[nodiscard]] ComparedRun plan_compared_run(const Config& config, int ranks, const Trial& trial,
                                             const ComparisonOptions& options);
 

@@ -25,7 +25,7 @@ namespace {
 
 constexpr const char* kTrialFile = "/trial.json";
 
-/// Fills in the record, and decides when the trial stops.
+/// Writes what the run logs to a Trial record, and decides when the trial stops.
 class TrialLog final : public trainer::RunLog {
  public:
   TrialLog(std::string directory, std::int64_t last) : directory_(std::move(directory)), last_(last) {}
@@ -37,7 +37,8 @@ class TrialLog final : public trainer::RunLog {
     trial.epoch_steps = facts.steps_per_epoch;
     save();
   }
-  /// No step is in flight before a scheduled checkpoint, so every trial sees the request in the same step.
+  /// Requests the stop. No step is in flight before a scheduled checkpoint, so all trials stop in the same
+  /// step.
   void step(const trainer::StepRecord& record) override {
     if (record.result.step + 1 >= std::min(last_, trial.planned_steps)) stops = true;
   }
@@ -65,10 +66,10 @@ class TrialLog final : public trainer::RunLog {
 
  private:
   std::string directory_;
-  std::int64_t last_;  ///< the number of steps after which it asks to stop
+  std::int64_t last_;  ///< the number of steps after which the trial asks to stop
 };
 
-/// RunContext::evaluate(), for so many samples.
+/// Evaluates like RunContext::evaluate(), but only `samples` samples. Returns the results.
 trainer::NamedValues evaluate_samples(trainer::RunContext& run, std::int64_t samples) {
   const auto& ema = run.engine->ema();
   trainer::EvaluationOptions options = trainer::evaluation_options(run.config, run.plan.microbatch);
@@ -83,7 +84,8 @@ trainer::NamedValues evaluate_samples(trainer::RunContext& run, std::int64_t sam
       .values;
 }
 
-/// Evaluates whole microbatches first, so that a failure of the partial one is known to be due to its size.
+/// Evaluates the model, and records the results or the error in `trial`. Full microbatches come first, so
+/// that a failure of the last, partial microbatch is known to be due to its size.
 void evaluate_trial(trainer::RunContext& run, const Config& real, Trial& trial) {
   constexpr std::int64_t kMicrobatches = 8;  // enough for a metric such as AUROC to see every class
   const std::int64_t size = run.plan.microbatch;
@@ -111,7 +113,7 @@ Config trial_config(const Config& config, int ranks) {
                                     "batch.microbatch=" + std::to_string(batch.microbatch),
                                     "checkpoint.every_steps=" + std::to_string(kResumeStep),
                                     "checkpoint.keep=100", "checkpoint.best=false",
-                                    "device.cuda.tune=false"});  // or launches may choose different kernels
+                                    "device.cuda.tune=false"});  // tuning may choose other kernels each time
   const trainer::RunPlan plan = trainer::plan_run(trial, {.ranks = 1});
   if (plan.conflicts.empty() && !plan.sync.traits.asynchronous && plan.sync.interval() <= kLongestInterval)
     return trial;

@@ -17,25 +17,26 @@ inline constexpr std::int64_t kResumeStep = 2;
 
 struct Trial {
   std::string recipe, evaluation;     ///< as in the start-up summary; empty if the run did not start
-  std::vector<std::string> warnings;  ///< that the run has logged
+  std::vector<std::string> warnings;  ///< from the log of the run
   bool deterministic = true;          ///< whether the device's kernels promise repeatable results
   std::int64_t steps = 0, planned_steps = 0, epoch_steps = 0;
   std::string hashes;                  ///< of the parameters and buffers after `steps`
-  std::int64_t microbatches = 0;       ///< that were evaluated, without a partial one; 0: no evaluation
-  trainer::NamedValues values;         ///< their results
-  std::int64_t partial_samples = 0;    ///< in the last microbatch of the real evaluation, unless it is full
-  trainer::RunOutcome whole, partial;  ///< the errors of these two evaluations
+  std::int64_t microbatches = 0;       ///< the number of full ones that were evaluated; 0: no evaluation
+  trainer::NamedValues values;         ///< the results of that evaluation
+  std::int64_t partial_samples = 0;    ///< the size of the real evaluation's last microbatch; 0 if it is full
+  trainer::RunOutcome whole, partial;  ///< the errors in evaluating the full microbatches and the partial one
 };
 
-/// Makes one process train like `ranks` ranks, by gradient accumulation. A synchronisation rule is replaced
-/// with bulk if it needs several ranks, or many steps to stop. Throws Fault::config if the real run would.
+/// Returns a config with which one process trains like `ranks` ranks, by gradient accumulation. A
+/// synchronisation rule is replaced with bulk if it needs several ranks, or many steps to stop. Throws
+/// Fault::config if the real run would.
 [[nodiscard]] Config trial_config(const Config& config, int ranks);
 
 /// Trains in `directory`, and evaluates unless it has resumed from a checkpoint there. Throws the errors of
 /// training, and records those of evaluation. The model's code must be loaded.
 void run_trial(const Config& config, int ranks, comm::World& world, const std::string& directory);
 
-/// A trial that failed has recorded what it knew until then.
+/// Returns the record that run_trial() has left in `directory`. After a failure, it is filled in only partly.
 [[nodiscard]] Trial read_trial(const std::string& directory);
 
 }  // namespace lockstep::check

@@ -21,6 +21,7 @@
 #include "core/system/launcher.h"
 #include "core/system/subprocess.h"
 #include "tools/check/comparison.h"
+#include "tools/check/report.h"
 #include "tools/check/trial.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
 
@@ -30,17 +31,13 @@ namespace {
 namespace fs = std::filesystem;
 using trainer::NamedValues, trainer::RunOutcome;
 
-/// Exit code for a result that would be wrong although nothing fails.
-constexpr int kWrongExitCode = 1;
-constexpr int kSmallerBy = 8;  // the microbatch of a second attempt, after the device has run out of memory
+constexpr int kSmallerBy = 8;  // divides the microbatch size if the device has run out of memory
+/// Relative, for the results of an export. On a GPU, another process may choose other kernels.
+constexpr double kExportTolerance = 1e-4;
 constexpr double kProgressEveryS = 30;
 constexpr const char* kOutputsFile = "/outputs.json";  // python/lockstep/_train/checks/outputs.py
 
-void print_line(const std::string& level, const std::string& text) {
-  std::printf("%-9s %s\n", level.c_str(), text.c_str());
-  std::fflush(stdout);
-}
-
+/// The temporary directory of one check. The destructor removes it.
 class CheckDirectory {
  public:
   CheckDirectory() {
@@ -64,6 +61,7 @@ class CheckDirectory {
   std::string path_;
 };
 
+/// Returns the last line of `file` that is not empty.
 std::string final_line(const std::string& file) {
   std::ifstream lines = open_if_regular(file);
   std::string last;
@@ -72,19 +70,26 @@ std::string final_line(const std::string& file) {
   return last;
 }
 
-/// Describes the first result that differs by more than rounding; empty if none does.
-std::string differing_result(const NamedValues& actual, const NamedValues& expected) {
-  constexpr double kTolerance = 1e-4;  // on a GPU, another process may choose other kernels
+struct Difference {
+  std::string first;   ///< describes the first result beyond kExportTolerance; empty if there is none
+  double largest = 0;  ///< relative, among the results before that one
+};
+
+/// Compares each of the `expected` results with the one of the same name in `actual`.
+Difference difference_of(const NamedValues& actual, const NamedValues& expected) {
+  double largest = 0;
   for (const auto& [name, value] : expected) {
     const auto found = std::ranges::find(actual, name, &NamedValues::value_type::first);
-    if (found == actual.end()) return "no " + name;
-    if (std::isnan(value) != std::isnan(found->second) ||
-        std::abs(found->second - value) > kTolerance * std::max(std::abs(value), kTolerance))
-      return fmt::format("{} {:.6g} instead of {:.6g}", name, found->second, value);
+    if (found == actual.end()) return {"no " + name, largest};
+    const double relative = std::abs(found->second - value) / std::max(std::abs(value), kExportTolerance);
+    if (std::isnan(value) != std::isnan(found->second) || relative > kExportTolerance)
+      return {fmt::format("{} {:.6g} instead of {:.6g}", name, found->second, value), largest};
+    largest = std::fmax(largest, relative);
   }
-  return "";
+  return {"", largest};
 }
 
+/// Runs the items of one check in order, and adds their results to a Report.
 class Verdict {
  public:
   Verdict(const Request& request, const trainer::SignalWatch& signals)
@@ -109,33 +114,25 @@ class Verdict {
       line("skipped", "", "evaluation, export and resume need a trained model");
     }
     print_job_commands();
-    if (interrupted()) return trainer::kStoppedExitCode;
-    line("verdict", "",
-         problems_ > 0  ? fmt::format("{} problem(s)", problems_)
-         : skipped_ > 0 ? fmt::format("incomplete: {} item(s) could not be checked", skipped_)
-                        : "no problem found");
-    return error_code_ != 0 ? error_code_ : problems_ > 0 ? kWrongExitCode : 0;
+    return interrupted() ? trainer::kStoppedExitCode : report_.conclude();
   }
 
  private:
   [[nodiscard]] bool interrupted() const { return !signals_.name().empty(); }
 
+  /// After a stop signal, results are dropped, because they would only report the killed process.
+  void add(const Item& item) {
+    if (!interrupted()) report_.add(item);
+  }
   void line(const std::string& level, const std::string& topic, const std::string& text) {
-    if (interrupted()) return;
-    if (level == "warning" || level == "FAILED") ++problems_;
-    if (level == "skipped") ++skipped_;
-    print_line(level, topic.empty() ? text : topic + ": " + text);
+    add({level, topic, text});
   }
   void fail(const std::string& topic, const std::string& text, const std::string& hint) {
-    std::string lines;
-    for (const char c : hint.empty() ? text : text + "\nhint: " + hint)
-      lines += c == '\n' ? std::string("\n          ") : std::string(1, c);
-    line("FAILED", topic, lines);
+    add({"FAILED", topic, text, hint});
   }
-  /// Prints the error, if there is one.
+  /// Returns whether the launch has succeeded. Otherwise prints its error under `topic`.
   bool succeeded(const std::string& topic, const RunOutcome& outcome) {
     if (outcome.status != "failed") return true;
-    if (error_code_ == 0) error_code_ = outcome.exit_code.value_or(kWrongExitCode);
     // The training loop ends its hints with the newest checkpoint, which is about to be removed.
     std::string hint = outcome.hint;
     const std::size_t separator = hint.rfind("; "), last = separator == std::string::npos ? 0 : separator;
@@ -144,11 +141,12 @@ class Verdict {
          hint.find("no step was completed", last) != std::string::npos ||
          hint.ends_with("no checkpoint was written yet")))
       hint.resize(last);
-    fail(topic, outcome.reason, hint);
+    add({"FAILED", topic, outcome.reason, hint, outcome.exit_code.value_or(kWrongExitCode)});
     return false;
   }
 
-  /// All launches share one view (redirect/overlay.h). python/lockstep/_launch.py enters it.
+  /// Creates the copy-on-write view of the file system (redirect/overlay.h) that all launches share.
+  /// python/lockstep/_launch.py enters the view.
   void prepare_redirection() const {
     print_if_unconfined();
     const fs::path work = fs::canonical(directory_.path());
@@ -157,6 +155,7 @@ class Verdict {
     ::setenv("LOCKSTEP_CHECK_DIRECTORY", work.c_str(), 1);
   }
 
+  /// Prints the commands of a batch system that redirect/start.cpp has intercepted.
   void print_job_commands() {
     std::ifstream lines = open_if_regular(directory_.path() + "/commands");
     std::set<std::string> commands;
@@ -165,7 +164,7 @@ class Verdict {
       line("note", "jobs", "the model file called '" + each + "', which the check did not run");
   }
 
-  /// Returns false if the child was killed at the time limit.
+  /// Waits for the child, and shows the progress. Returns false if the child was killed at the time limit.
   bool await(Subprocess& child) const {
     const auto elapsed_s = [&] {
       return std::chrono::duration<double>(std::chrono::steady_clock::now() - began_).count();
@@ -173,7 +172,7 @@ class Verdict {
     bool in_time = true;
     for (double shown_s = elapsed_s(); !child.wait_for(0.05);) {
       in_time = elapsed_s() < 60 * request_.time_limit_min;
-      if (interrupted() || !in_time) child.signal(SIGKILL);  // it has nothing worth saving
+      if (interrupted() || !in_time) child.signal(SIGKILL);  // a trial has nothing worth saving
       if (elapsed_s() < shown_s + kProgressEveryS) continue;
       shown_s = elapsed_s();
       std::fprintf(stderr, "running   %.0f s of at most %g min\n", shown_s, request_.time_limit_min);
@@ -181,6 +180,7 @@ class Verdict {
     return in_time;
   }
 
+  /// Runs `lockstep` with `arguments` and waits for it. Its output goes to a log file.
   [[nodiscard]] RunOutcome launch(const std::vector<std::string>& arguments) const {
     if (interrupted()) return {.status = "failed"};
     const std::string log = directory_.path() + "/output.log", error = directory_.path() + "/error.json";
@@ -189,8 +189,9 @@ class Verdict {
         "sh",  "-c", R"(export LOCKSTEP_ERROR_FILE="$0"; log=$1; shift; exec "$@" >"$log" 2>&1)",
         error, log,  request_.program};
     command.insert(command.end(), arguments.begin(), arguments.end());
-    Subprocess child(command, {.redirects = {{STDIN_FILENO, Subprocess::kDevNull}},
-                               .own_group = arguments.front() == "train"});  // with its launcher
+    Subprocess child(command,
+                     {.redirects = {{STDIN_FILENO, Subprocess::kDevNull}},
+                      .own_group = arguments.front() == "train"});  // so that its ranks are killed too
     if (!await(child))
       return {.status = "failed",
               .reason = fmt::format("the check has not finished within {:g} min", request_.time_limit_min),
@@ -213,7 +214,7 @@ class Verdict {
     return launch(arguments);
   }
 
-  /// The results of the checks before step 1, then the other warnings of the run.
+  /// Prints the results of the checks before step 1, then the other warnings of the run.
   void print_findings() {
     std::vector<std::string> warnings = trial_.warnings;
     const auto checks = trainer::read_json_file(run_ + "/checks.json");
@@ -239,7 +240,8 @@ class Verdict {
     if (succeeded("evaluation", outcome)) line("ok", "evaluation", batch);
   }
 
-  /// Runs `lockstep eval` on as many samples as the trial has evaluated. Prints its error.
+  /// Runs `lockstep eval` on as many samples as the trial has evaluated, and returns the results. If the
+  /// command fails, prints its error and returns nothing.
   std::optional<NamedValues> evaluate(const std::string& weights) {
     const std::string shortened = fmt::format("eval.microbatches={}", trial_.microbatches);
     fs::remove(run_ + kOutputsFile);
@@ -250,7 +252,7 @@ class Verdict {
     return values;
   }
 
-  /// Checksums of the model's outputs in the last evaluate(); empty if they are unknown.
+  /// Returns checksums of the model's outputs in the last evaluate(); empty if they are unknown.
   [[nodiscard]] NamedValues evaluated_outputs() const {
     NamedValues sums;
     if (const auto stored = trainer::read_json_file(run_ + kOutputsFile); stored.is_object())
@@ -258,6 +260,7 @@ class Verdict {
     return sums;
   }
 
+  /// Exports the trained model, and checks that the file loads and gives the results of the run.
   void check_export() {
     const std::string name = "model" + request_.extension, file = directory_.path() + "/" + name;
     if (!succeeded("export", launch({"export", run_, file}))) return;
@@ -270,23 +273,30 @@ class Verdict {
     }
     const auto exported = evaluate(file);
     if (!exported) return;
-    std::string difference = differing_result(*exported, trial_.values);
-    if (!difference.empty()) {  // `eval` may see other samples than training, so compare like with like
+    Difference difference = difference_of(*exported, trial_.values);
+    if (!difference.first.empty()) {
+      // `lockstep eval` may see other samples than training did, so it evaluates the checkpoint too.
       const NamedValues exported_outputs = evaluated_outputs();
       const auto saved = evaluate(run_);
       if (!saved) return;
-      difference = differing_result(*exported, *saved);
+      difference = difference_of(*exported, *saved);
       const NamedValues outputs = evaluated_outputs();
-      if (!difference.empty() && !outputs.empty() && differing_result(exported_outputs, outputs).empty())
+      const bool same_outputs = !outputs.empty() && difference_of(exported_outputs, outputs).first.empty();
+      if (!difference.first.empty() && same_outputs)
         return line("ok", "export",
-                    name + " loads back, and computes the same outputs. It evaluates to " + difference +
+                    name + " loads back, and computes the same outputs. It evaluates to " + difference.first +
                         ", because it has no Python attributes");
     }
-    if (difference.empty()) return line("ok", "export", name + " loads back, and evaluates like the run");
-    fail("export", name + " loads back, but evaluates to " + difference,
+    const std::string tolerance = fmt::format("tolerance {:g} %", 100 * kExportTolerance);
+    if (difference.first.empty())
+      return line("ok", "export",
+                  fmt::format("{} loads back, and evaluates like the run (difference {:.2g} %, {})", name,
+                              100 * difference.largest, tolerance));
+    fail("export", fmt::format("{} loads back, but evaluates to {} ({})", name, difference.first, tolerance),
          "keep all state of the model in parameters and persistent buffers, and seed random evaluation data");
   }
 
+  /// Resumes the trial from kResumeStep in a new process, and compares the final hashes.
   void check_resume() {
     if (trial_.steps <= kResumeStep) return line("skipped", "resume", "the run is too short");
     const fs::path checkpoints = trainer::checkpoints_of(run_);
@@ -315,7 +325,8 @@ class Verdict {
          "use the global generators of torch, numpy.random or random instead of unseeded ones or the clock");
   }
 
-  /// An error of the compared run counts only if the reference can take the same steps.
+  /// Records a short run, and has python/lockstep/_reference compare it with a plain loop. An error of the
+  /// recorded run counts only if the reference can take the same steps.
   void check_against_reference() {
     const std::string compared = directory_.path() + "/compared";
     fs::remove_all(run_);
@@ -338,7 +349,8 @@ class Verdict {
     if (!request_.has_mpirun) line("skipped", "comparison", "two ranks need mpirun, which is not in PATH");
   }
 
-  /// Trains until the recorder stops the run, and then resumes it until the recorder does so again.
+  /// Trains until the recorder stops the run, and then resumes it until the recorder stops it again. Returns
+  /// the error of a launch that ends otherwise.
   RunOutcome record(const std::string& directory, int smaller_by) {
     const int ranks = request_.has_mpirun ? 2 : 1;
     fs::remove_all(directory);
@@ -363,19 +375,10 @@ class Verdict {
   CheckDirectory directory_;
   std::string run_ = directory_.path() + "/run";
   Trial trial_;
-  int problems_ = 0, skipped_ = 0, error_code_ = 0;
+  Report report_;
 };
 
 }  // namespace
-
-void print_if_unconfined() {
-  // As in python/lockstep/_run/check/confinement.py. Older headers lack these names.
-  constexpr long kCreateRuleset = 444, kQueryVersion = 1, kOldestVersion = 2;
-  if (::syscall(kCreateRuleset, nullptr, 0L, kQueryVersion) >= kOldestVersion) return;
-  print_line("note",
-             "files: Landlock (Linux 5.19) is not available, so statically linked programs and direct system "
-             "calls can change your files");
-}
 
 int print_verdict(const Request& request, const trainer::SignalWatch& signals) {
   return Verdict(request, signals).print();

@@ -1,4 +1,8 @@
-"""Compares a recorded run with the reference, and names the first value that differs."""
+"""Compares a recorded run with the reference, and reports the first value that differs.
+
+Each value has a Key (see trace.py), such as ("the loss of step", 0) or ("'fc.bias' before step",
+3). docs/reference/check.md explains the tolerances.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 
@@ -24,13 +28,17 @@ from .plan import Plan
 from .record import Record
 from .trace import Key, Trace
 
-TOLERANCE = 1e-3  # relative to a number
-# relative to how far training has moved it; rounding can switch a ReLU, and so change a gradient
+TOLERANCE = 1e-3  # for losses, metrics and learning rates, relative to their value
+# This is relative to how far training has moved a tensor. It is larger, because rounding can switch
+# a ReLU on or off, and so change a gradient.
 TENSOR_TOLERANCE = 1e-2
-MARGIN = 20  # a difference must be this much larger than what rounding causes in the reference
+MARGIN = (
+    20  # a difference counts only if it is this many times what rounding causes in the reference
+)
 FINDING = "comparison.json"  # kFindingFile in tools/check/comparison.h
 PLAIN = Variant()
-FIRST_LOSS = "the loss of step", 0
+LOSS = "the loss of step"
+FIRST_LOSS = LOSS, 0
 RESULT_HINT = (
     "training agrees; Lockstep computes a metric from the whole split, and a mean over batches "
     "may differ from that"
@@ -46,26 +54,30 @@ HINT = (
 
 
 class Outcome(NamedTuple):
-    """Of a run of the reference."""
+    """The result of one run of the reference."""
 
-    name: str
+    name: str  # of the loop that has trained the model, for messages
     trace: Trace
-    returns_pairs: bool = False
+    returns_pairs: bool = False  # whether the file's loss has returned a tuple or a list
     error: str = ""
 
 
 def run_reference(plan: Plan, variant: Variant = PLAIN) -> Outcome:
+    """Trains the model file in this process, with Lightning's Trainer or with the plain loop."""
     with one_process(), noise.fixed(None):
         run = Run(ModelFile(plan), variant)
-        package = trainer.lightning_package(run)
-        trainer.fit(run, package) if package else run.train()
-    return Outcome(
-        "Lightning's Trainer" if package else "a plain loop", run.trace, run.returns_pairs
-    )
+        if package := trainer.lightning_package(run):
+            trainer.fit(run, package)
+            return Outcome("Lightning's Trainer", run.trace, run.returns_pairs)
+        run.train()
+        return Outcome("a plain loop", run.trace, run.returns_pairs)
 
 
 def _in_new_process(plan: Plan, directory: Path, variant: Variant = PLAIN) -> Outcome:
-    """A run may change the variables of the file and of its modules."""
+    """Returns the outcome of run_reference() in a child process, including any error.
+
+    Each run needs its own process, because it may change global variables of the user's modules.
+    """
     path = directory / "reference.pickle"
     path.unlink(missing_ok=True)
     if (child := os.fork()) == 0:
@@ -77,11 +89,8 @@ def _in_new_process(plan: Plan, directory: Path, variant: Variant = PLAIN) -> Ou
             except Exception as error:
                 traceback.print_exc()
                 raise_if_own_bug(error, ValueError)
-                outcome = Outcome(
-                    "",
-                    Trace(),
-                    error=": ".join([type(error).__name__, *str(error).splitlines()[:1]]),
-                )
+                summary = ": ".join([type(error).__name__, *str(error).splitlines()[:1]])
+                outcome = Outcome("", Trace(), error=summary)
             path.write_bytes(pickle.dumps(outcome))
         finally:
             os._exit(0)
@@ -92,127 +101,188 @@ def _in_new_process(plan: Plan, directory: Path, variant: Variant = PLAIN) -> Ou
     return result
 
 
+def _is_tensor(key: Key) -> bool:
+    """Returns whether the key is that of a parameter, a buffer or a copy of the weights."""
+    return key[0].startswith("'")
+
+
+def _is_result(key: Key) -> bool:
+    """Returns whether the key is that of the loss or of a metric in an evaluation."""
+    return "the result '" in key[0]
+
+
+def _tolerance(key: Key) -> float:
+    return TENSOR_TOLERANCE if _is_tensor(key) else TOLERANCE
+
+
+def _percent(fraction: float) -> str:
+    return f"{100 * fraction:.3g} %"
+
+
+def _finite(values: torch.Tensor) -> torch.Tensor:
+    """Returns the values with 0 in place of NaN, and large numbers in place of infinities."""
+    return values.nan_to_num(0, 1e38, -1e38)
+
+
 def deviation(key: Key, value: torch.Tensor | None, trace: Trace) -> float:
-    """From the value in `trace`, relative. The f32 rounding of a tensor that has hardly moved does
-    not count."""
-    if (
-        value is None
-        or value.shape != trace.values[key].shape
-        or not value.isnan().equal(trace.values[key].isnan())
-    ):
+    """Returns the relative difference between `value` and the value of `key` in `trace`.
+
+    For a tensor, it is relative to the tensor's change since the start of training. It is infinite
+    if `value` is missing, has another shape, or has NaN in other places.
+    """
+    expected = trace.values[key]
+    if value is None or value.shape != expected.shape or not value.isnan().equal(expected.isnan()):
         return math.inf
-    expected = trace.values[key].nan_to_num(0, 1e38, -1e38)
+    change = expected = _finite(expected)
     name = re.match(r"'.*'", key[0])
     initial = trace.values.get((f"{name[0]} before step", 0)) if name else None
-    moved = (
-        expected
-        if initial is None or initial.shape != expected.shape
-        else expected - initial.nan_to_num(0, 1e38, -1e38)
-    )
+    if initial is not None and initial.shape == expected.shape:
+        change = expected - _finite(initial)
+    # The floor keeps the f32 rounding of a tensor that has hardly changed from counting.
     floor = 1e-3 * float(expected.norm()) + (1e-30 if "learning rate" in key[0] else 1e-4)
-    return float((value.nan_to_num(0, 1e38, -1e38) - expected).norm()) / (
-        float(moved.norm()) + floor
-    )
+    return float((_finite(value) - expected).norm()) / (float(change.norm()) + floor)
 
 
 class Comparison:
-    """Of the values that the reference has computed. A rank that evaluates nothing has no weights
-    of that."""
+    """Compares each value of the reference with the same value in every rank of the recorded
+    run."""
 
     def __init__(self, record: Record, reference: Outcome) -> None:
         self.record, self.reference, self.expected = record, reference, reference.trace
+        # Each key that exceeds its tolerance maps to the lowest such rank, and to that rank's
+        # value.
         self.differing: dict[Key, tuple[int, torch.Tensor | None]] = {}
-        for key, expected in self.expected.values.items():
-            if key[0].startswith("'") and key[1] == 0:
-                # a data-dependent initialisation precedes the run's first pass, but is a part of
-                # the reference's
-                continue
-            is_required = "the result '" in key[0] and (
-                key[1] < record.logged or key[1] in record.traces[0].results
-            )
-            is_required |= (
-                key[0] == "the loss of step"
-                and key[1] < record.logged
-                and bool(expected.isfinite())
-            )
-            for rank, trace in enumerate(record.traces):
-                value = trace.values.get(key)
-                if (value is not None or (is_required and rank == 0)) and not self._agrees(
-                    key, value
-                ):
-                    self.differing.setdefault(key, (rank, value))
+        self.measured: dict[Key, float] = {}  # the largest difference among the ranks
+        for key in self.expected.values:
+            # The initial weights are not compared. The run has already made any data-dependent
+            # initialisation, but the reference makes it in its first pass.
+            if not (_is_tensor(key) and key[1] == 0):
+                self._compare(key)
 
-    def _agrees(self, key: Key, value: torch.Tensor | None) -> bool:
-        """An evaluation reports a loss that is a sum over the samples for one global batch."""
+    def _compare(self, key: Key) -> None:
+        for rank, trace in enumerate(self.record.traces):
+            value = trace.values.get(key)
+            # A rank may lack a value. For example, a rank without evaluation batches records no
+            # weights at the evaluation.
+            if value is None and not (rank == 0 and self._must_be_logged(key)):
+                continue
+            difference = self._difference(key, value)
+            self.measured[key] = max(self.measured.get(key, 0), difference)
+            if difference > _tolerance(key):
+                self.differing.setdefault(key, (rank, value))
+
+    def _must_be_logged(self, key: Key) -> bool:
+        """Returns whether the key is a loss or a result that the log of the run must contain."""
+        what, step = key
+        is_completed = step < self.record.logged
+        if _is_result(key):
+            return is_completed or step in self.record.traces[0].results
+        return what == LOSS and is_completed and bool(self.expected.values[key].isfinite())
+
+    def _difference(self, key: Key, value: torch.Tensor | None) -> float:
+        """Returns the relative difference of a rank's value from the reference.
+
+        If the loss is a sum over samples, the run reports it per global batch, but the reference
+        for a whole evaluation set. An evaluation loss is therefore also tried at the scale of each
+        set.
+        """
+        if value is None:
+            return math.inf
         factors = [1.0]
         if re.match(r"the result '(.*/)?loss'", key[0]):
-            factors += [
-                len(each) / self.record.first.global_batch
-                for each in self.record.plan.evaluated.values()
-            ]
-        bound = TENSOR_TOLERANCE if key[0].startswith("'") else TOLERANCE
-        return value is not None and any(
-            deviation(key, value * each, self.expected) <= bound for each in factors
-        )
+            sets = self.record.plan.evaluated.values()
+            factors += [len(each) / self.record.first.global_batch for each in sets]
+        return min(deviation(key, value * each, self.expected) for each in factors)
 
     def describe(self, key: Key) -> str:
-        (what, step), (rank, actual), name = key, self.differing[key], self.reference.name
-        where = f"{what} {step + 1}{self.record.place_of(step)}" + f" on rank {rank}" * (rank > 0)
+        """Returns the text for a key that differs: where it is, and by how much it differs."""
+        what, step = key
+        rank, actual = self.differing[key]
+        name = self.reference.name
+        where = f"{what} {step + 1}{self.record.place_of(step)}"
+        if rank > 0:
+            where += f" on rank {rank}"
         if actual is None:
             return f"{where} is missing, but {name} has it"
-        if what.startswith("'"):
-            return (
-                f"{where} is off by {100 * deviation(key, actual, self.expected):.3g} % of its "
-                f"change in {name}"
+        difference = _percent(deviation(key, actual, self.expected))
+        tolerance = f"tolerance {_percent(_tolerance(key))}"
+        if _is_tensor(key):
+            return f"{where} is off by {difference} of its change in {name} ({tolerance})"
+        text = f"{where} is {_numbers(actual)}, but {_numbers(self.expected.values[key])} in {name}"
+        if what == LOSS and self._is_first_other_batch(step):
+            text += ", whose batch has other values"
+        return f"{text} (difference {difference}, {tolerance})"
+
+    def _is_first_other_batch(self, step: int) -> bool:
+        """Returns whether both sides have the same batches before a step, but not in it.
+
+        If earlier batches differ too, the cause may be harmless: a collate() that pads with a value
+        other than 0 changes the checksum of every batch that is split.
+        """
+        *earlier, same = (
+            math.isclose(
+                self.record.checksum(each), self.expected.batches.get(each, 0), rel_tol=1e-5
             )
-        pair = actual, self.expected.values[key]
-        text = "{} is {}, but {} in {}".format(where, *map(_numbers, pair), name)
-        # A collate() that pads with other values than 0 gives all batches other checksums.
-        checksums = (
-            (self.record.checksum(each), self.expected.batches.get(each, 0))
             for each in range(step + 1)
         )
-        *earlier, same = (math.isclose(*each, rel_tol=1e-5) for each in checksums)
-        return text + ", whose batch has other values" * (
-            what.startswith("the loss") and all(earlier) and not same
-        )
+        return all(earlier) and not same
 
     def _hint(self, key: Key) -> str:
-        if all("the result '" in each[0] for each in self.differing):
+        if all(map(_is_result, self.differing)):
             return RESULT_HINT
         return RESUME_HINT if key[1] == self.record.first.first_resumed > 0 else HINT
 
+    def _agreement(self) -> str:
+        """Returns the text for a run that agrees, with the largest differences that were
+        measured."""
+        tensors, numbers = [0.0], [0.0]
+        for key, difference in self.measured.items():
+            if key not in self.differing:
+                (tensors if _is_tensor(key) else numbers).append(difference)
+        text = (
+            f"{self.record.summary(self.expected)} agree with {self.reference.name}\n"
+            f"tensors differ by up to {_percent(max(tensors))} "
+            f"(tolerance {_percent(TENSOR_TOLERANCE)}), "
+            f"losses and other numbers by up to {_percent(max(numbers))} "
+            f"(tolerance {_percent(TOLERANCE)})"
+        )
+        if self.differing:
+            what, step = next(iter(self.differing))
+            text += (
+                f"\nrounding alone explains larger differences in {len(self.differing)} value(s), "
+                f"such as {what} {step + 1}"
+            )
+        return text
+
     def finding(self, repeat: Callable[..., Trace]) -> dict[str, str]:
-        """`repeat` runs the reference with the changes of a Variant."""
+        """Returns the level, the text and any hint of the result.
+
+        A difference is a failure only if it is much larger than the effect of rounding and of
+        random numbers. `repeat` measures these: it runs the reference again, with fields of Variant
+        changed.
+        """
         undecided = None
         for key, (_, value) in self.differing.items():
             difference = deviation(key, value, self.expected)
             rounding = deviation(key, repeat(nudged=True).values.get(key), self.expected)
-            if difference <= MARGIN * rounding < math.inf and (
-                key[0].startswith("'") or rounding < TOLERANCE
-            ):
-                # such as a bias before a normalisation, whose gradient is only a rounding error
+            is_rounding = difference <= MARGIN * rounding < math.inf
+            if is_rounding and (_is_tensor(key) or rounding < TOLERANCE):
+                # For example, the gradient of a bias before a normalisation is only a rounding
+                # error.
                 continue
-            if (
-                max(rounding, deviation(key, repeat(salt=1).values.get(key), self.expected))
-                < difference / MARGIN
-            ):
+            randomness = deviation(key, repeat(salt=1).values.get(key), self.expected)
+            if max(rounding, randomness) < difference / MARGIN:
                 return {"level": "FAILED", "text": self.describe(key), "hint": self._hint(key)}
             undecided = undecided or key
-            if "the result '" not in key[0]:
-                break  # it may cause all later differences
+            if not _is_result(key):
+                break  # a difference in training may cause all later differences
         if undecided:
             cause = "even two runs of it differ there, by rounding or by random numbers"
             return {"level": "skipped", "text": f"{self.describe(undecided)}, but {cause}"}
-        losses = [
-            each for key, each in self.expected.values.items() if key[0] == "the loss of step"
-        ]
+        losses = [each for key, each in self.expected.values.items() if key[0] == LOSS]
         if not any(each.isfinite().all() for each in losses):
             return {"level": "skipped", "text": "the loss is not finite with fixed random numbers"}
-        return {
-            "level": "ok",
-            "text": f"{self.record.summary(self.expected)} agree with {self.reference.name}",
-        }
+        return {"level": "ok", "text": self._agreement()}
 
 
 def _numbers(values: torch.Tensor) -> str:
@@ -220,7 +290,11 @@ def _numbers(values: torch.Tensor) -> str:
 
 
 def compare(directory: Path) -> dict[str, str]:
-    """The level, the text and the hint of a line of `lockstep check`."""
+    """Compares the run that is recorded in `directory`, and returns a result for `lockstep check`.
+
+    The result has a "level", which is "none" if the run has not started, a "text" and maybe a
+    "hint". Its entry "last" says where the run has ended, in case the run has failed.
+    """
     record = Record.read(directory)
     if record is None:
         return {"level": "none"}
@@ -228,20 +302,19 @@ def compare(directory: Path) -> dict[str, str]:
         return {"level": "skipped", "text": record.obstacle}
     reference = _in_new_process(record.plan, directory)
     if reference.error:
-        return {
-            "level": "skipped",
-            "text": f"on whole batches in short epochs, the reference fails: {reference.error}",
-        }
+        text = f"on whole batches in short epochs, the reference fails: {reference.error}"
+        return {"level": "skipped", "text": text}
     comparison, variant = Comparison(record, reference), PLAIN
     if reference.returns_pairs and FIRST_LOSS in comparison.differing:
-        # the first value may be a mean
+        # The first value of the pair may be a mean instead of a sum, which Lockstep accepts too.
         other = Comparison(record, _in_new_process(record.plan, directory, Variant(divides=False)))
         if not other.reference.error and FIRST_LOSS not in other.differing:
             comparison, variant = other, Variant(divides=False)
-    repeat = functools.cache(
-        lambda **changes: _in_new_process(record.plan, directory, variant._replace(**changes)).trace
-    )
-    # where a failed run has ended
+
+    @functools.cache
+    def repeat(**changes: Any) -> Trace:
+        return _in_new_process(record.plan, directory, variant._replace(**changes)).trace
+
     last = f"in step {record.steps}{record.place_of(record.steps - 1)} or after it"
     return {**comparison.finding(repeat), "last": last}
 

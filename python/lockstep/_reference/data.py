@@ -18,11 +18,13 @@ from .._base.nested import map_leaves
 from .conditions import Conditions, is_batch
 from .model_file import ModelFile, overrides
 
+# These samplers select every sample of their dataset.
 ALL_SAMPLES = data.SequentialSampler, data.RandomSampler, data.DistributedSampler
 
 
 def _set_epoch(value: Any, epoch: int) -> None:
-    """Also of what it wraps."""
+    """Calls set_epoch() on a dataset or a sampler, and on the datasets and samplers that it
+    wraps."""
     if callable(getattr(value, "set_epoch", None)):
         value.set_epoch(epoch)
     inner = [getattr(value, "__dict__", {}).get("sampler")]
@@ -38,21 +40,19 @@ def _is_stream(dataset: Any) -> bool:
 
 
 def _reads_batches(dataset: Any) -> bool:
+    """Returns whether the dataset has a __getitems__() that no subclass's __getitem__()
+    overrides."""
     if type(dataset) is data.Subset:
         return _reads_batches(dataset.dataset)
-    owner = next(
-        each
-        for each in type(dataset).__mro__
-        if vars(each).keys() & {"__getitem__", "__getitems__"}
-    )
-    return (
-        _reads_batches(dataset.dataset)
-        if owner is data.Subset
-        else callable(vars(owner).get("__getitems__"))
-    )
+    getters = {"__getitem__", "__getitems__"}
+    owner = next(each for each in type(dataset).__mro__ if vars(each).keys() & getters)
+    if owner is data.Subset:
+        return _reads_batches(dataset.dataset)
+    return callable(vars(owner).get("__getitems__"))
 
 
 def _as_key(index: Any) -> Any:
+    """Returns an integer index of NumPy or PyTorch as an int, and any other index unchanged."""
     return operator.index(index) if hasattr(index, "__index__") else index
 
 
@@ -62,13 +62,19 @@ def _chunks(items: Iterable[Any], size: int) -> Iterator[list[Any]]:
 
 
 def _joined(files: list[str]) -> tuple[torch.Tensor, ...]:
+    """Loads the microbatches in `files`, and returns them as one batch."""
     return tuple(
         torch.cat(parts) for parts in zip(*(torch.load(each, weights_only=True) for each in files))
     )
 
 
+def _parameter_names(function: Any) -> list[str]:
+    """Returns the names of a Python function's parameters, and none for any other object."""
+    return list(inspect.signature(function).parameters) if inspect.isfunction(function) else []
+
+
 class Split:
-    """A dataset, a stream or a DataLoader."""
+    """Reads and collates the samples of `given`, which is a dataset, a stream or a DataLoader."""
 
     def __init__(self, source: Source, given: Any, name: str, training: bool) -> None:
         self.source, self.conditions = source, source.conditions
@@ -76,21 +82,15 @@ class Split:
         self.loader: Any = given if isinstance(given, data.DataLoader) else None
         self.dataset = given if self.loader is None else given.dataset
         self.collate = source.file.function("collate") or data.default_collate
-        wanted = (
-            list(inspect.signature(self.collate).parameters)[1:]
-            if inspect.isfunction(self.collate)
-            else []
-        )
-        if options := {
-            key: value
-            for key, value in dict(training=training, split=name).items()
-            if key in wanted
-        }:
+        wanted = _parameter_names(self.collate)[1:]
+        offered = {"training": training, "split": name}
+        if options := {key: value for key, value in offered.items() if key in wanted}:
             self.collate = functools.partial(self.collate, **options)
         if self.loader is not None and given.collate_fn is not data.default_collate:
             self.collate = given.collate_fn
 
     def fetch(self, indices: list[Any], epoch: int) -> Any:
+        """Returns the samples of the dataset at `indices`, not yet collated."""
         _set_epoch(self.dataset, epoch)
         keys = list(map(_as_key, indices))
         if _reads_batches(self.dataset):
@@ -98,7 +98,8 @@ class Split:
         return [self.conditions.sample(self.dataset.__getitem__, each) for each in keys]
 
     def stream(self, epoch: int) -> Iterator[Any]:
-        if epoch and isinstance(self.dataset, Iterator):  # it is used up
+        """Returns the samples of a stream for one epoch."""
+        if epoch and isinstance(self.dataset, Iterator):  # the previous epoch has exhausted it
             self.dataset = self.source.open(self.name)
         _set_epoch(self.dataset, epoch)
         return self.conditions.epoch(self.dataset, epoch, is_sampler=False)
@@ -114,11 +115,12 @@ class Training(Split):
     def __init__(self, source: Source, given: Any, name: str) -> None:
         super().__init__(source, given, name, training=True)
         self.plan = source.file.plan
-        self.sampler = (
-            None if _is_stream(self.dataset) or self.plan.order is not None else self._sampler()
-        )
+        needs_no_sampler = _is_stream(self.dataset) or self.plan.order is not None
+        self.sampler = None if needs_no_sampler else self._sampler()
 
     def _sampler(self) -> Any:
+        """Returns the sampler from the file's sampler(), or else the DataLoader's batch sampler, or
+        None."""
         file = self.source.file
         if not (function := file.function("sampler")):
             return None if self.loader is None else self.loader.batch_sampler
@@ -129,22 +131,22 @@ class Training(Split):
         return made
 
     def _indices(self, epoch: int) -> Iterator[list[Any]]:
+        """Returns the indices of each batch of an epoch."""
         if self.sampler is None and self.plan.order is not None:
             assert self.plan.shortening
-            return iter(
-                self.plan.order[epoch * self.plan.shortening.steps :][: self.plan.shortening.steps]
-            )
+            steps = self.plan.shortening.steps
+            return iter(self.plan.order[epoch * steps :][:steps])
         sampler = range(len(self.dataset)) if self.sampler is None else self.sampler
         _set_epoch(sampler, epoch)
         items = list(self.conditions.epoch(sampler, epoch, is_sampler=True))
         return iter(items) if is_batch(items[0]) else self._full(items)
 
     def _full(self, items: Iterable[Any]) -> Iterator[list[Any]]:
+        """Groups the items into batches, and drops a last partial batch."""
         return (each for each in _chunks(items, self.plan.batch) if len(each) == self.plan.batch)
 
     def count_steps(self) -> int:
-        """Of the first epoch. Reading may change a sampler or a stream, so a second instance is
-        counted."""
+        """Returns the number of steps in the first epoch."""
         items = self.dataset if self.sampler is None else self.sampler
         most = self.plan.shortening.steps if self.plan.shortening else sys.maxsize
         if self.sampler is None and not _is_stream(items):
@@ -155,15 +157,13 @@ class Training(Split):
         ):
             with contextlib.suppress(TypeError):
                 return min(len(items), most)
+        # Reading may change a sampler or a stream, so the batches of a second instance are counted.
         other = Training(self.source, self.source.open(self.name), self.name)
-        return sum(
-            1
-            for _ in (
-                other._full(other.stream(0)) if _is_stream(other.dataset) else other._indices(0)
-            )
-        )
+        batches = other._full(other.stream(0)) if _is_stream(other.dataset) else other._indices(0)
+        return sum(1 for _ in batches)
 
     def epoch(self, epoch: int) -> Iterator[Any]:
+        """Returns the collated batches of an epoch, on the device."""
         if _is_stream(self.dataset):
             return map(self.batch, self._full(self.stream(epoch)))
         return (self.batch(self.fetch(each, epoch)) for each in self._indices(epoch))
@@ -179,48 +179,49 @@ class _Renewed:
         self.epoch = epoch
 
     def __iter__(self) -> Iterator[Any]:
-        _set_epoch(sampler := self.create(self.dataset, self.epoch), self.epoch)
+        sampler = self.create(self.dataset, self.epoch)
+        _set_epoch(sampler, self.epoch)
         return iter(sampler)
 
 
 class Evaluation(Split):
-    """An evaluation set."""
+    """One evaluation set. If its DataLoader's sampler selects a subset, only that subset is
+    evaluated."""
 
     def __init__(self, source: Source, given: Any, name: str, number: int) -> None:
         super().__init__(source, given, name, training=False)
         self.positions = source.file.plan.evaluated.get(number)
-        self.kept: list[Any] | None = None
-        sampler: Any = (
-            None if self.loader is None or _is_stream(self.dataset) else self.loader.batch_sampler
-        )
-        held_out = sampler is not None and source.file.plan.evaluation_split
-        if held_out and (
-            type(sampler) is not data.BatchSampler or type(sampler.sampler) not in ALL_SAMPLES
-        ):
+        self.kept: list[Any] | None = None  # the samples of a stream
+        if self.loader is None or _is_stream(self.dataset):
+            return
+        sampler = self.loader.batch_sampler
+        if sampler is None or not source.file.plan.evaluation_split:
+            return
+        selects_all = type(sampler) is data.BatchSampler and type(sampler.sampler) in ALL_SAMPLES
+        if not selects_all:
             source.file.seed()
-            self.dataset = data.Subset(
-                self.dataset, sorted(_as_key(each) for batch in sampler for each in batch)
-            )
+            indices = sorted(_as_key(each) for batch in sampler for each in batch)
+            self.dataset = data.Subset(self.dataset, indices)
 
     def batches(self, size: int | None) -> Iterator[tuple[Any, int]]:
-        """With their numbers of samples. A `size` of 0 gives one batch, and None those of the
-        DataLoader, if any."""
-        if streamed := _is_stream(self.dataset):
-            if self.kept is None or not isinstance(self.dataset, Iterator):
-                self.kept = list(self.stream(0))
+        """Yields each batch of at most `size` samples, together with its number of samples.
+
+        A `size` of 0 gives one batch. None gives the DataLoader's batch size, if there is one.
+        """
+        streamed = _is_stream(self.dataset)
+        if streamed and (self.kept is None or not isinstance(self.dataset, Iterator)):
+            self.kept = list(self.stream(0))
         samples = self.kept or []
         positions = self.positions or range(len(samples if streamed else self.dataset))
         size = getattr(self.loader, "batch_size", None) if size is None else size
         for part in _chunks(positions, size or len(positions)):
-            yield (
-                self.batch([samples[each] for each in part] if streamed else self.fetch(part, 0)),
-                len(part),
-            )
+            chosen = [samples[each] for each in part] if streamed else self.fetch(part, 0)
+            yield self.batch(chosen), len(part)
 
 
 class Stored:
-    """Replaces both splits if the file has no data: the microbatches of Lockstep's HDF5 loader,
-    joined."""
+    """Replaces Training and Evaluation for HDF5 data. It reads the microbatches that the run has
+    stored."""
 
     given = None
 
@@ -264,11 +265,9 @@ class Source:
             self.open(name)
         if plan.evaluation_split is not None:
             name = plan.evaluation_split or plan.training_split
-            given = (
-                self.open(name)
-                if plan.evaluation_split or _is_stream(self.training.dataset)
-                else self.training.given
-            )
+            given = self.training.given
+            if plan.evaluation_split or _is_stream(self.training.dataset):
+                given = self.open(name)
             named = enumerate(_sets_in(given).items())
             self.sets = {key: Evaluation(self, each, name, number) for number, (key, each) in named}
 
@@ -278,32 +277,37 @@ class Source:
         )
 
     def open(self, name: str) -> Any:
+        """Returns the dataset, the stream or the DataLoader that the file provides for the split
+        `name`."""
         file = self.file
-        stream = file.function("stream")
-        shards = inspect.isfunction(stream) and list(inspect.signature(stream).parameters)[1:3] == [
-            "index",
-            "count",
-        ]
+        is_sharded = _parameter_names(file.function("stream"))[1:3] == ["index", "count"]
+        prefers_stream = is_sharded and name == file.plan.training_split
         given = None
-        if (
-            self.module is None
-            and file.function("dataset")
-            and not (shards and name == file.plan.training_split)
-        ):
+        if self.module is None and file.function("dataset") and not prefers_stream:
             given = file.call("dataset", name)
-        if given is None and shards:
+        if given is None and is_sharded:
             given = file.call("stream", name, 0, 1)
             return iter(given) if isinstance(given, (list, tuple)) else given
         if given is not None and not hasattr(given, "train_dataloader"):
             return given
-        file.seed()
-        self.module = self._set_up(given) if self.module is None else self.module
+        return self._loader_of_module(name, given)
+
+    def _loader_of_module(self, name: str, given: Any) -> Any:
+        """Returns a data module's loader for the split `name`. `given` is the result of dataset(),
+        or None."""
+        self.file.seed()
+        if self.module is None:
+            self.module = self._set_up(given)
         stage = "val" if name in ("validation", "valid") else name
         if stage in ("test", "predict") and overrides(self.module, "setup"):
             self.module.setup(stage)
         return getattr(type(self.module), f"{stage}_dataloader")(self.module)
 
     def _set_up(self, module: Any) -> Any:
+        """Returns a data module after its prepare_data() and setup().
+
+        If `module` is None, this is the file's `datamodule`, or else its model.
+        """
         if module is None:
             module = getattr(self.file.module, "datamodule", None)
             if module is None:
@@ -319,6 +323,7 @@ class Source:
 
 
 def _sets_in(given: Any) -> dict[str, Any]:
+    """Returns the evaluation sets in `given` by name. A single set has the empty name."""
     if type(given) is dict:
         return given
     if type(given) in (list, tuple) and all(_is_dataset(each) for each in given):

@@ -20,6 +20,7 @@ from torch import nn
 from .plan import Task
 
 Sets = Mapping[str, Callable[[], Any]]  # each returns an evaluation set as one batch
+MOST_ELEMENTS = 1000  # a larger array among the metrics is not reported
 
 
 def train(
@@ -31,8 +32,12 @@ def train(
     every: int,
     clip: float,
 ) -> Iterator[dict[str, float]]:
-    """Yields the loss of each step, and the results of each evaluation. `every`, `clip`: see the
-    config."""
+    """Trains `model` with the functions of `net`. Yields the loss of each step, and each
+    evaluation's results.
+
+    It evaluates every `every` steps and at the end. Unless `clip` is 0, it limits the gradient's
+    norm.
+    """
     optimizers, schedulers = unpack(task.call(net.optimizer, model), "step")
     frozen = frozen_in_evaluation(model)
 
@@ -51,7 +56,7 @@ def train(
             for optimizer in optimizers:
                 try:
                     optimizer.step()
-                except Exception:  # it needs a closure, as L-BFGS and SAM do
+                except Exception:  # the optimizer needs a closure, as L-BFGS and SAM do
                     optimizer.step(lambda batch=batch: keeping_buffers(model, gradients, batch))
         task.step += 1
         yield {} if loss is None else {"training loss": loss.item()}
@@ -59,13 +64,15 @@ def train(
         results = None
         if sets and (task.step == task.steps or (every and task.step % every == 0)):
             set_mode(False, model, frozen, optimizers)
-            yield (results := evaluate(net, task, model, sets))
+            results = evaluate(net, task, model, sets)
+            yield results
         if task.step < task.steps:
             advance(schedulers, task, results)
 
 
 def mean(value: Any) -> Any:
-    """Of a loss or a metric, which may be a sum and a count. A count of 0 is like None."""
+    """Returns a loss or a metric as a mean. A pair is a sum and a count, and gives None for a count
+    of 0."""
     if not isinstance(value, (tuple, list)):
         return value
     return value[0] / value[1] if value[1] else None
@@ -74,6 +81,8 @@ def mean(value: Any) -> Any:
 def set_mode(
     training: bool, model: nn.Module, frozen: list[nn.Module], optimizers: list[Any]
 ) -> None:
+    """Puts the model and the optimizers into training or evaluation mode. `frozen` stay in the
+    latter."""
     model.train(training)
     for module in frozen:
         module.eval()
@@ -81,7 +90,8 @@ def set_mode(
 
 
 def frozen_in_evaluation(module: nn.Module) -> list[nn.Module]:
-    """Such as a teacher, which stays in that mode."""
+    """Returns the frozen submodules that are in evaluation mode, such as a teacher, and must stay
+    in it."""
     frozen = []
     for child in module.children() if module.training else ():
         if child.training:
@@ -92,15 +102,20 @@ def frozen_in_evaluation(module: nn.Module) -> list[nn.Module]:
 
 
 def set_optimizer_mode(training: bool, optimizers: list[Any]) -> None:
+    """Switches the mode of schedule-free optimizers, which have train() and eval() like a
+    module."""
     for optimizer in optimizers:
         if hasattr(optimizer, "eval") and vars(optimizer).get("in_training") != training:
-            # it is schedule-free
-            optimizer.train() if training else optimizer.eval()
+            if training:
+                optimizer.train()
+            else:
+                optimizer.eval()
             optimizer.in_training = training
 
 
 def keeping_buffers(model: nn.Module, function: Any, batch: Any) -> Any:
-    """Running statistics advance once per step."""
+    """Returns function(batch), and restores the buffers, so that a closure does not advance running
+    statistics again."""
     before = [each.clone() for each in model.buffers()]
     with torch.enable_grad():
         result = function(batch)
@@ -111,22 +126,27 @@ def keeping_buffers(model: nn.Module, function: Any, batch: Any) -> Any:
 
 @dataclass
 class Scheduler:
-    """With the keys of Lightning's lr_scheduler_config."""
+    """A learning-rate scheduler, with the settings that Lightning's lr_scheduler_config has."""
 
     scheduler: Any
     interval: str
     frequency: int = 1
     monitor: str = ""
-    pending: float | None = None  # the last result of this epoch
+    pending: float | None = None  # the monitored result with which a plateau scheduler steps next
 
     @property
     def is_plateau(self) -> bool:
-        inner = getattr(self.scheduler, "lr_scheduler", self.scheduler)  # timm wraps PyTorch's
+        """Whether the scheduler follows a metric, as ReduceLROnPlateau does."""
+        inner = getattr(self.scheduler, "lr_scheduler", self.scheduler)  # timm wraps the scheduler
         return hasattr(inner, "mode") and "metrics" in inspect.signature(inner.step).parameters
 
 
 def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
-    """The optimizers and schedulers in any of the forms of Lightning's configure_optimizers()."""
+    """Returns the optimizers and the schedulers in `made`, which has any form that Lightning's
+    configure_optimizers() may return.
+
+    `interval`, "step" or "epoch", applies to a scheduler that has none of its own.
+    """
     optimizers: list[Any] = []
     schedulers: list[Scheduler] = []
     pending: list[tuple[Any, Mapping[str, Any]]] = [(made, {"interval": interval})]
@@ -156,35 +176,45 @@ def unpack(made: Any, interval: str) -> tuple[list[Any], list[Scheduler]]:
 
 
 def advance(schedulers: list[Scheduler], task: Task, results: dict[str, float] | None) -> None:
-    epoch, offset = divmod(task.step, task.steps_per_epoch)
+    """Steps the schedulers that are due after a step. `results` are those of its evaluation, if
+    any."""
     for each in sorted(schedulers, key=lambda each: each.is_plateau):
-        is_due = (
-            task.step % (each.frequency * (task.steps_per_epoch if each.interval == "epoch" else 1))
-            == 0
-        )
         if each.is_plateau and results:
             each.pending = results[each.monitor or "loss"]
-        if hasattr(each.scheduler, "step_update"):  # those of timm know their own interval
-            if each.is_plateau and results:
-                each.scheduler.step(epoch, each.pending)
-            elif not each.is_plateau:
-                if offset == 0:
-                    each.scheduler.step(epoch)
-                each.scheduler.step_update(task.step)
-        elif not each.is_plateau:
-            if is_due:
-                each.scheduler.step()
-        elif is_due and each.pending is not None and (results or each.interval == "epoch"):
+        period = each.frequency * (task.steps_per_epoch if each.interval == "epoch" else 1)
+        is_due = task.step % period == 0
+        has_result = each.pending is not None and (results or each.interval == "epoch")
+        if hasattr(each.scheduler, "step_update"):
+            _advance_timm_scheduler(each, task, results)
+        elif is_due and not each.is_plateau:
+            each.scheduler.step()
+        elif is_due and has_result:
             each.scheduler.step(each.pending)
             each.pending = None
 
 
+def _advance_timm_scheduler(each: Scheduler, task: Task, results: dict[str, float] | None) -> None:
+    """Passes the epoch and the step to a scheduler of timm, which knows its own interval."""
+    epoch, offset = divmod(task.step, task.steps_per_epoch)
+    if not each.is_plateau:
+        if offset == 0:
+            each.scheduler.step(epoch)
+        each.scheduler.step_update(task.step)
+    elif results:
+        each.scheduler.step(epoch, each.pending)
+
+
 @torch.no_grad()
 def evaluate(net: Any, task: Task, model: nn.Module, sets: Sets) -> dict[str, float]:
-    """The results of the first set are also reported without its name."""
+    """Returns the loss and the metrics of all evaluation sets.
+
+    With several sets, each name begins with that of its set. The first set's results are also
+    returned without that prefix.
+    """
     results: dict[str, float] = {}
     for task.evaluation_set, (name, whole) in enumerate(sets.items()):
-        loss = mean(task.call(net.loss, model, batch := whole()))
+        batch = whole()
+        loss = mean(task.call(net.loss, model, batch))
         values = {} if loss is None else {"loss": float(loss)}
         if callable(getattr(net, "metrics", None)):
             values |= results_of(task.call(net.metrics, model, batch))
@@ -195,59 +225,68 @@ def evaluate(net: Any, task: Task, model: nn.Module, sets: Sets) -> dict[str, fl
 
 
 def is_metric(value: Any) -> bool:
-    """Of torchmetrics."""
+    """Returns whether the value has the interface of a torchmetrics object."""
     return isinstance(value, nn.Module) and all(
         hasattr(value, name) for name in ("update", "compute", "reset")
     )
 
 
 def results_of(value: Any, name: str = "") -> dict[str, float]:
-    """Of what metrics() returns for a whole set."""
+    """Returns named numbers for the value that the file's metrics() has returned for a whole set.
+
+    That value is a number, a sum and a count, a torchmetrics object or a function followed by its
+    arguments, or a dictionary of such values.
+    """
     if isinstance(value, Mapping) and not is_metric(value):
-        return {
-            path: x
-            for key, each in value.items()
-            for path, x in results_of(each, path_of(name, key)).items()
-        }
+        results: dict[str, float] = {}
+        for key, each in value.items():
+            results |= results_of(each, path_of(name, key))
+        return results
     first, *arguments = value if isinstance(value, (tuple, list)) else [value]
     if is_metric(first):
-        if arguments:
-            first.reset()
-            first.to(
-                next((each.device for each in arguments if isinstance(each, torch.Tensor)), "cpu")
-            )
-            first.update(*arguments)
-        value = first.compute()
-        first.reset()
-        return numbers_in(
-            value, name or ("" if isinstance(first, nn.ModuleDict) else type(first).__name__)
-        )
+        is_collection = isinstance(first, nn.ModuleDict)  # its members have their own names
+        default_name = "" if is_collection else type(first).__name__
+        return numbers_in(_computed(first, arguments), name or default_name)
     if callable(first):
-        return numbers_in(
-            first(*(each.cpu() if isinstance(each, torch.Tensor) else each for each in arguments)),
-            name,
-        )
+        on_host = (each.cpu() if isinstance(each, torch.Tensor) else each for each in arguments)
+        return numbers_in(first(*on_host), name)
     return numbers_in(mean(value) if len(arguments) == 1 else value, name)
 
 
+def _computed(metric: Any, arguments: list[Any]) -> Any:
+    """Returns the value of a torchmetrics object, for `arguments` if there are any, and resets
+    it."""
+    if arguments:
+        devices = (each.device for each in arguments if isinstance(each, torch.Tensor))
+        metric.reset()
+        metric.to(next(devices, "cpu"))
+        metric.update(*arguments)
+    value = metric.compute()
+    metric.reset()
+    return value
+
+
 def path_of(name: str, key: Any) -> str:
+    """Returns "name/key", or only the key if the name is empty or equal to it."""
     return f"{name}/{key}" if name and key != name else str(key)
 
 
 def numbers_in(value: Any, name: str) -> dict[str, float]:
-    """Entries of dicts and arrays get their key or index after a slash."""
+    """Returns the numbers in a nested value. The name of an entry has its key or index after a
+    slash."""
     if hasattr(value, "shape"):
         count = torch.Size(value.shape).numel()
-        value = value.item() if count == 1 else value.tolist() if count <= 1000 else None
-    value = value._asdict() if hasattr(value, "_asdict") else value
-    entries = (
-        value.items()
-        if isinstance(value, Mapping)
-        else enumerate(value)
-        if isinstance(value, (tuple, list))
-        else ()
-    )
-    found = {
-        path: x for key, each in entries for path, x in numbers_in(each, path_of(name, key)).items()
-    }
-    return {name: float(value)} if isinstance(value, (int, float)) else found
+        if count > MOST_ELEMENTS:
+            return {}
+        value = value.item() if count == 1 else value.tolist()
+    if isinstance(value, (int, float)):
+        return {name: float(value)}
+    if hasattr(value, "_asdict"):
+        value = value._asdict()
+    if isinstance(value, (tuple, list)):
+        value = dict(enumerate(value))
+    found: dict[str, float] = {}
+    if isinstance(value, Mapping):
+        for key, each in value.items():
+            found |= numbers_in(each, path_of(name, key))
+    return found

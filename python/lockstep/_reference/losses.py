@@ -1,4 +1,5 @@
-"""The loss of a batch: that of the file, or a default one in PyTorch's own functions."""
+"""Lockstep's default losses, for a model file without loss(), written with PyTorch's own
+functions."""
 
 from __future__ import annotations
 
@@ -11,7 +12,10 @@ from torch import nn
 
 
 def default_loss(model: nn.Module, batch: Any, settings: dict[str, Any]) -> Any:
-    """`settings` are those of `loss.name`."""
+    """Returns the loss of a batch as a mean, as a sum and a count, or as None if it has no labels.
+
+    `settings` has the config's `loss.name` and the options of that loss.
+    """
     if isinstance(batch, Mapping):
         output = model(**batch)
         return output["loss"] if isinstance(output, Mapping) else output.loss
@@ -23,7 +27,7 @@ def default_loss(model: nn.Module, batch: Any, settings: dict[str, Any]) -> Any:
     if settings["name"] == "softmax_cross_entropy":
         return _cross_entropy(output, target, settings, model.training)
     output, target = output.reshape(len(target), -1), target.float().reshape(len(target), -1)
-    present = ~target.isnan()  # the HDF5 loader marks missing values so
+    present = ~target.isnan()  # the HDF5 loader marks a missing value with NaN
     function: Any = {
         "mse": F.mse_loss,
         "binary_cross_entropy": F.binary_cross_entropy_with_logits,
@@ -40,12 +44,14 @@ def default_loss(model: nn.Module, batch: Any, settings: dict[str, Any]) -> Any:
 def _cross_entropy(
     output: torch.Tensor, target: torch.Tensor, settings: dict[str, Any], training: bool
 ) -> Any:
+    """Returns the mean cross-entropy for class indices or probabilities, or None if all are
+    ignored."""
     weights = output.new_tensor(settings["class_weights"]) if settings["class_weights"] else None
     smoothing = settings["label_smoothing"] if training else 0
     if target.is_floating_point():
         return F.cross_entropy(output, target.float(), weights, label_smoothing=smoothing)
     if output.ndim == 2 or (output.ndim == 3 and output.shape[:2] == target.shape):
-        # the classes are the last axis
+        # Here the classes are the last axis, but F.cross_entropy() expects them second.
         output, target = output.flatten(0, -2), target.flatten()
     if (target == settings["ignore_index"]).all():
         return None

@@ -22,11 +22,12 @@ from .plan import Arguments, Plan, Task
 def _own_value(
     value: Any, *_: Any, prescale_factor: float = 1, postscale_factor: float = 1, **__: Any
 ) -> Any:
+    """Replaces a collective in a job with one rank, where it only applies the scale factors."""
     factor = prescale_factor * postscale_factor
     return value if factor == 1 else value * factor
 
 
-# Lockstep's functions in a job with one rank.
+# These replace the functions of the `lockstep` package, and behave as in a job with one rank.
 ALONE = {
     **dict.fromkeys(
         ["allreduce", "allreduce_", "broadcast", "broadcast_", "broadcast_object"], _own_value
@@ -67,17 +68,14 @@ def one_process() -> Iterator[None]:
 
 
 class ModelFile:
-    """The file, and the task that its functions get."""
+    """The imported model file, together with the `task` argument that its functions get."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.task = Task(Arguments.of(plan.args), plan.seed)
         path = Path(plan.file)
-        name = (
-            path.stem
-            if path.stem.isidentifier() and path.stem not in sys.modules
-            else "lockstep_model_file"
-        )
+        is_free_name = path.stem.isidentifier() and path.stem not in sys.modules
+        name = path.stem if is_free_name else "lockstep_model_file"
         self.module = sys.modules[name] = types.ModuleType(name)
         self.module.__file__ = plan.file
         self.seed()
@@ -90,18 +88,19 @@ class ModelFile:
             sys.modules["numpy"].random.seed(self.plan.seed % 2**32)
 
     def function(self, name: str) -> Any:
-        """None if the file has no such function."""
+        """Returns the file's function `name`, or None if it has no such function."""
         value = getattr(self.module, name, None)
         return value if callable(value) and not isinstance(value, nn.Module) else None
 
     def call(self, name: str, *arguments: Any) -> Any:
+        """Seeds the global generators, and returns the result of the file's function `name`."""
         self.seed()
         return self.task.call(self.function(name), *arguments)
 
 
 def overrides(value: object, name: str) -> bool:
-    """Whether the method is the user's, rather than Lightning's or PyTorch's."""
-    package = (getattr(getattr(type(value), name, None), "__module__", None) or "torch").partition(
-        "."
-    )[0]
+    """Returns whether `value` has a method `name` that is the user's, not Lightning's or
+    PyTorch's."""
+    method = getattr(type(value), name, None)
+    package = (getattr(method, "__module__", None) or "torch").partition(".")[0]
     return package not in ("torch", "lightning", "pytorch_lightning", "lightning_fabric")

@@ -2,8 +2,8 @@
 norm.
 
 Both sides of a comparison run their passes with these replacements, so a sample has the same loss
-in any batch. Random tensors vary only along their last axis, and not at all if that is their only
-one, because it may be the batch.
+in any batch. A random tensor varies only along its last axis. If it has just one axis, it is
+constant, because that axis may be the batch.
 """
 
 from __future__ import annotations
@@ -23,15 +23,19 @@ from .._base.torch_private import VF, is_dynamo_imported
 
 DROPOUT = ("dropout", "feature_dropout", "alpha_dropout", "feature_alpha_dropout")
 RECURRENT = ("lstm", "gru", "rnn_tanh", "rnn_relu")
-MOST_DRAWS = 2000  # per pass. Rejection sampling would never end with the same numbers.
+# Later draws in a pass stay random, because rejection sampling would never end with fixed numbers.
+MOST_DRAWS = 2000
 GOLDEN_RATIO = (math.sqrt(5) - 1) / 2  # its multiples fill the unit interval evenly
 
 
 def _normal(uniform: Tensor, mean: Any = 0.0, std: Any = 1.0, *_: Any, **__: Any) -> Any:
+    """Maps numbers from the unit interval to a normal distribution."""
     return mean + std * math.sqrt(2) * (2 * uniform - 1).erfinv()
 
 
 def _integers(uniform: Tensor, *arguments: Any, **options: Any) -> Any:
+    """Maps numbers from the unit interval to the range in the arguments of randint() or
+    randint_like()."""
     bounds = [
         each
         for each in arguments
@@ -42,11 +46,13 @@ def _integers(uniform: Tensor, *arguments: Any, **options: Any) -> Any:
 
 
 def _between(uniform: Tensor, _: Tensor, low: float = 0, high: float = 1, **options: Any) -> Any:
+    """Maps numbers from the unit interval to the range in the arguments of Tensor.uniform_()."""
     low, high = options.get("from", low), options.get("to", high)
     return low + uniform * (high - low)
 
 
-# The values of each function, from uniform numbers and its own arguments.
+# Each of PyTorch's random functions maps to a function that computes its result from fixed numbers
+# in the unit interval, followed by the arguments of the original call.
 DISTRIBUTIONS: dict[tuple[Any, str], Callable[..., Any]] = {
     (torch, "rand"): lambda uniform, *_, **__: uniform,
     (torch, "rand_like"): lambda uniform, *_, **__: uniform,
@@ -67,7 +73,7 @@ DISTRIBUTIONS: dict[tuple[Any, str], Callable[..., Any]] = {
 
 
 class Noise:
-    """The replacements for one step."""
+    """Provides the deterministic replacements of PyTorch's functions for one step."""
 
     def __init__(self, step: int) -> None:
         self.step = step
@@ -75,20 +81,14 @@ class Noise:
         self.batch_norm = F.batch_norm
 
     def replacements(self) -> Iterator[tuple[Any, str, Any]]:
-        for name in DROPOUT:  # the factor shows whether the layer is in training mode
-            yield VF, name, lambda tensor, p, training: tensor * (1 - p / 8) if training else tensor
-            yield (
-                VF,
-                name + "_",
-                lambda tensor, p, training: tensor.mul_(1 - p / 8) if training else tensor,
-            )
+        """Yields the owner, the name and the replacement of each function."""
+        for name in DROPOUT:
+            yield VF, name, _dropout
+            yield VF, name + "_", _dropout_in_place
         for name in RECURRENT:
-            yield VF, name, functools.partial(_without_float_arguments, getattr(VF, name))
-        yield (
-            F,
-            "scaled_dot_product_attention",
-            functools.partial(_attend, F.scaled_dot_product_attention),
-        )
+            yield VF, name, functools.partial(_without_dropout, getattr(VF, name))
+        attention = functools.partial(_attend_without_dropout, F.scaled_dot_product_attention)
+        yield F, "scaled_dot_product_attention", attention
         yield F, "batch_norm", self._normalise_samples
         yield nn.SyncBatchNorm, "forward", self._with_batch_norm(nn.SyncBatchNorm.forward)
         for (owner, name), distribution in DISTRIBUTIONS.items():
@@ -97,20 +97,18 @@ class Noise:
     def _fixed(
         self, original: Callable[..., Tensor], distribution: Callable[..., Any]
     ) -> Callable[..., Tensor]:
+        """Returns a replacement for a random function, whose values depend only on the step and
+        column."""
+
         def draw(*arguments: Any, **options: Any) -> Tensor:
             drawn = original(*arguments, **options)
             self.draws += 1
             if self.draws <= MOST_DRAWS and drawn.numel():
-                columns = (
-                    torch.arange(drawn.shape[-1], device=drawn.device)
-                    if drawn.ndim > 1
-                    else drawn.new_zeros(())
-                )
-                uniform = (
-                    ((columns.real.double() + self.step + 1) * GOLDEN_RATIO)
-                    .frac()
-                    .clamp(0.01, 0.99)
-                )
+                columns = drawn.new_zeros(())
+                if drawn.ndim > 1:
+                    columns = torch.arange(drawn.shape[-1], device=drawn.device)
+                multiples = (columns.real.double() + self.step + 1) * GOLDEN_RATIO
+                uniform = multiples.frac().clamp(0.01, 0.99)
                 with torch.no_grad():
                     drawn.copy_(distribution(uniform.float(), *arguments, **options))
             return drawn
@@ -128,16 +126,21 @@ class Noise:
         momentum: float = 0.1,
         eps: float = 1e-5,
     ) -> Tensor:
+        """Replaces F.batch_norm(). In training, it normalises each sample with its own
+        statistics."""
         if not training:
             return self.batch_norm(
                 input, running_mean, running_var, weight, bias, False, momentum, eps
             )
-        # rejects a single value per channel
+        # This call keeps PyTorch's error for a batch with a single value per channel.
         self.batch_norm(input.detach(), None, None, training=True)
         return F.group_norm(input, 1, weight, bias, eps)
 
     def _with_batch_norm(self, forward: Callable[..., Tensor]) -> Callable[..., Tensor]:
-        """Synchronised statistics do not depend on the ranks, so they are compared as they are."""
+        """Returns a forward() for SyncBatchNorm that uses the real F.batch_norm().
+
+        Synchronised statistics do not depend on the number of ranks, so they need no replacement.
+        """
 
         def synchronised(module: nn.Module, input: Tensor) -> Tensor:
             with replaced(F, "batch_norm", self.batch_norm):
@@ -146,13 +149,26 @@ class Noise:
         return synchronised
 
 
-def _without_float_arguments(original: Callable[..., Any], *arguments: Any) -> Any:
-    """The only one of a recurrent kernel is its dropout probability."""
+def _dropout(tensor: Tensor, p: float, training: bool) -> Tensor:
+    """Replaces dropout with a constant factor, so that a layer in the wrong mode is still
+    noticed."""
+    return tensor * (1 - p / 8) if training else tensor
+
+
+def _dropout_in_place(tensor: Tensor, p: float, training: bool) -> Tensor:
+    return tensor.mul_(1 - p / 8) if training else tensor
+
+
+def _without_dropout(original: Callable[..., Any], *arguments: Any) -> Any:
+    """Calls an RNN kernel with a dropout probability of 0. That is the kernel's only float
+    argument."""
     return original(*(0.0 if isinstance(each, float) else each for each in arguments))
 
 
-def _attend(original: Callable[..., Tensor], *arguments: Any, **options: Any) -> Tensor:
-    """scaled_dot_product_attention without dropout_p, its fifth parameter."""
+def _attend_without_dropout(
+    original: Callable[..., Tensor], *arguments: Any, **options: Any
+) -> Tensor:
+    """Calls scaled_dot_product_attention() with 0 for dropout_p, its fifth parameter."""
     if len(arguments) > 4:
         return original(*arguments[:4], 0.0, *arguments[5:], **options)
     return original(*arguments, **{**options, "dropout_p": 0.0})
@@ -163,7 +179,7 @@ _step: int | None = None
 
 
 def fix(step: int | None) -> None:
-    """Installs the replacements for this step, or with None removes them."""
+    """Installs the replacements for a step, or removes them if `step` is None."""
     global _step
     _active.close()
     _step = step
@@ -176,7 +192,7 @@ def fix(step: int | None) -> None:
 
 @contextlib.contextmanager
 def fixed(step: int | None) -> Iterator[None]:
-    """fix() for a block."""
+    """Applies fix(step) within the block, and then restores the previous replacements."""
     before = _step
     fix(step)
     try:

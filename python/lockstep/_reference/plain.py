@@ -1,5 +1,8 @@
-"""Trains a model file with the plain loop. Without Lightning, a module's methods may replace its
-functions."""
+"""Connects a model file to the plain loop of loop.py, and records the trace of that run.
+
+A module that is no LightningModule may still have training_step(), configure_optimizers() and a few
+hooks, which then replace the file's functions.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,10 @@ from .losses import default_loss
 from .model_file import ModelFile, overrides
 from .trace import Trace
 
-# a relative change of the initial weights that is a few times as large as their rounding error
+# This relative change of the initial weights is a few times as large as their rounding error.
 NUDGE = 5e-7
+# The plain loop calls these hooks. It rejects a module with any other hook, or with one of
+# REPLACING.
 HOOKS = (
     "on_fit_start",
     "on_train_start",
@@ -42,12 +47,11 @@ REPLACING = (
 
 
 class Variant(NamedTuple):
-    """Of the reference. The first two show what rounding and random numbers can change."""
+    """How a run of the reference differs from the default run."""
 
-    nudged: bool = False
-    salt: int = 0
-    # whether a pair from loss() is a sum and a count, rather than a mean and something else
-    divides: bool = True
+    nudged: bool = False  # changes the initial weights by NUDGE, to show the effect of rounding
+    salt: int = 0  # changes the seeds, to show the effect of random numbers
+    divides: bool = True  # reads a pair from loss() as a sum and a count, instead of as a mean
 
 
 class Run:
@@ -77,32 +81,35 @@ class Run:
 
     @property
     def taken(self) -> int:
+        """The number of steps after which this run stops."""
         return self.plan.taken or self.plan.steps
 
     def prepare(self) -> None:
-        """Once the model is complete. The compared run uses neither TF32 nor cuDNN's tuning."""
+        """Sets the precision of the recorded run, and the initial weights. The model must be
+        complete."""
         torch.set_float32_matmul_precision("highest")
         torch.backends.cudnn.allow_tf32 = torch.backends.cudnn.benchmark = False
         if self.plan.weights:
-            self.model.load_state_dict(
-                torch.load(self.plan.weights, weights_only=False), strict=False
-            )
+            weights = torch.load(self.plan.weights, weights_only=False)
+            self.model.load_state_dict(weights, strict=False)
         for each in self.model.parameters() if self.nudged else ():
             if each.requires_grad:
-                each.data *= 1 + NUDGE * torch.arange(
-                    each.numel(), device=each.device
-                ).sin().sign().view(each.shape)
+                signs = torch.arange(each.numel(), device=each.device).sin().sign()
+                each.data *= 1 + NUDGE * signs.view(each.shape)
+
+    def _reject_unknown_hooks(self) -> None:
+        """Raises ValueError if the module has a hook that the plain loop would not call."""
+        for name in dir(self.module):
+            is_hook = name.startswith("on_") or name in REPLACING
+            if is_hook and name not in HOOKS and overrides(self.module, name):
+                raise ValueError(
+                    f"a plain loop has no place for {name}(), and the model is no LightningModule"
+                )
 
     def train(self) -> None:
-        hooks = (name for name in dir(self.module) if name.startswith("on_") or name in REPLACING)
-        if self.has_step and (
-            unknown := [
-                name for name in hooks if name not in HOOKS and overrides(self.module, name)
-            ]
-        ):
-            raise ValueError(
-                f"a plain loop has no place for {unknown[0]}(), and the model is no LightningModule"
-            )
+        """Trains with the plain loop, and fills in `trace`."""
+        if self.has_step:
+            self._reject_unknown_hooks()
         self.prepare()
         self.model.to(self.plan.device)
         net = SimpleNamespace(optimizer=self._optimizer, loss=self.loss, metrics=self.metrics)
@@ -115,7 +122,7 @@ class Run:
             if not self.model.training:
                 self.trace.add_results(self.task.step, results)
                 continue
-            self.task.step -= 1
+            self.task.step -= 1  # the loop has already counted the step that these calls belong to
             if results:
                 self.trace.add_loss(self.task.step, results["training loss"])
             outputs = {"loss": torch.tensor(results["training loss"])} if results else None
@@ -123,18 +130,24 @@ class Run:
             self.task.step += 1
 
     def whole(self, split: Any) -> Any:
+        """Returns an evaluation set as one batch, and makes it the current set."""
         self.evaluated = split
         return next(split.batches(0))[0]
 
     def _index(self) -> int:
+        """Returns the index of the current batch within its epoch."""
         return self.task.step % self.task.steps_per_epoch
 
     def _hook(self, name: str, *arguments: Any) -> Any:
+        """Returns the result of the module's method `name`, or None if the module does not define
+        it."""
         if not (self.has_step and overrides(self.module, name)):
             return None
         return call_with_leading(getattr(self.module, name), *arguments)
 
     def _batches(self) -> Iterator[Any]:
+        """Yields the training batches of all epochs, and calls the module's hooks between the
+        epochs."""
         self._hook("on_fit_start")
         self._hook("on_train_start")
         for epoch in itertools.count():
@@ -156,6 +169,8 @@ class Run:
             self._hook("on_train_epoch_end")
 
     def make_optimizers(self) -> tuple[list[Any], list[loop.Scheduler]]:
+        """Returns the optimizers and schedulers: the plan's Adam, or those of the file or of the
+        module."""
         file, model = self.file, self.model
         if self.plan.adam:
             return [torch.optim.Adam(model.parameters(), **self.plan.adam)], []  # type: ignore[arg-type]
@@ -174,17 +189,17 @@ class Run:
         return optimizers, schedulers
 
     def _optimizer(self, model: nn.Module) -> Any:
+        """Serves as optimizer() for the plain loop. Each optimizer seeds the generators before it
+        steps."""
         self.frozen = loop.frozen_in_evaluation(model)
         self.optimizers, schedulers = self.make_optimizers()
         self.schedulers = [each.scheduler for each in schedulers]
-        for each, monitor in zip(
-            (each for each in schedulers if each.is_plateau), self.plan.monitors
-        ):
+        plateaus = [each for each in schedulers if each.is_plateau]
+        for each, monitor in zip(plateaus, self.plan.monitors):
             each.monitor = each.monitor or monitor
-        for each in self.optimizers:
-            each.step = functools.update_wrapper(
-                functools.partial(self._step, each.step), each.step
-            )
+        for optimizer in self.optimizers:
+            seeded_step = functools.partial(self._step, optimizer.step)
+            optimizer.step = functools.update_wrapper(seeded_step, optimizer.step)
         return [*self.optimizers, *map(vars, schedulers)]
 
     def _step(self, step: Any, *closure: Any) -> Any:
@@ -192,16 +207,19 @@ class Run:
         return step(*closure)
 
     def begin_pass(self, training: bool) -> None:
+        """Records the state before a forward pass, seeds the generators, and fixes the noise."""
         if training:
-            self.trace.before_step(
-                self.task.step, self.model, self.optimizers * (not self.plan.adam), self.schedulers
-            )
+            # The run records learning rates only for the file's own optimizers.
+            optimizers = [] if self.plan.adam else self.optimizers
+            self.trace.before_step(self.task.step, self.model, optimizers, self.schedulers)
         else:
             self.trace.before_evaluation(self.task.step, self.model)
         self.conditions.seed_pass(self.model, "model", self.task.step)
         noise.fix(self.task.step)
 
     def loss(self, model: nn.Module, batch: Any) -> Any:
+        """Serves as loss() for the plain loop. Returns a mean in training, and a sum and a count in
+        an evaluation."""
         training = model.training
         if training:
             self.begin_pass(training)
@@ -209,11 +227,8 @@ class Run:
         for name in self.plan.detectors:
             model.get_submodule(name).training = True
         try:
-            parts = (
-                self.evaluated.batches(self.plan.microbatch)
-                if self.plan.microbatch
-                else [(batch, 1)]
-            )
+            size = self.plan.microbatch
+            parts = self.evaluated.batches(size) if size else [(batch, 1)]
             losses = [
                 (_with_autograd_if_needed(self._mean_loss, each), samples)
                 for each, samples in parts
@@ -228,6 +243,8 @@ class Run:
             model.eval()
 
     def _mean_loss(self, batch: Any) -> Any:
+        """Returns the mean loss of a batch, from the file's loss(), training_step() or the default
+        loss."""
         if not self.model.training:
             self.begin_pass(training=False)
         if function := self.file.function("loss"):
@@ -237,10 +254,13 @@ class Run:
             value = value.get("loss") if isinstance(value, Mapping) else value
         else:
             return loop.mean(default_loss(self.model, batch, self.plan.loss))
-        self.returns_pairs |= (is_pair := isinstance(value, (tuple, list)))
+        is_pair = isinstance(value, (tuple, list))
+        self.returns_pairs |= is_pair
         return value[0] if is_pair and not self.divides else loop.mean(value)
 
     def metrics(self, model: nn.Module, batch: Any) -> Any:
+        """Resets all torchmetrics objects, and returns the result of the file's metrics(), if it
+        has one."""
         if not (function := self.file.function("metrics")):
             return {}
         for each in (*model.modules(), *vars(self.file.module).values()):
@@ -250,7 +270,10 @@ class Run:
 
 
 def _with_autograd_if_needed(function: Any, batch: Any) -> Any:
-    """A physics-informed network differentiates its output in evaluation too."""
+    """Returns function(batch), and repeats the call with autograd enabled if it fails without.
+
+    For example, a physics-informed network differentiates its output in an evaluation too.
+    """
     try:
         return function(cloned(batch))
     except RuntimeError as error:

@@ -14,50 +14,55 @@ class Shortening(NamedTuple):
 
     steps: int
     batch: int  # the samples per step, unless a batch sampler defines them
-    # of the size of such a batch, because the real run may divide it into more microbatches
+    # A batch sampler's batches are cut by this factor, because the real run may have more
+    # microbatches.
     divisor: float
 
 
 @dataclass
 class Plan:
-    """A run. The defaults are those of a file that needs no settings, on unshuffled data."""
+    """The run that the reference repeats. The defaults are those of a file that needs no settings,
+    on unshuffled data."""
 
     file: str
     steps: int  # task.steps
     batch: int  # batch.global
-    # the steps between evaluations; 0: only the last step is followed by one; None: an epoch
+    # This is the number of steps between evaluations. 0 evaluates only at the end, and None each
+    # epoch.
     every: int | None
-    taken: int = 0  # the steps to take; 0: all
+    taken: int = 0  # the reference stops after this many steps, or after `steps` if this is 0
     seed: int = 1
     args: dict[str, Any] = field(default_factory=dict)
     described: dict[str, Any] = field(default_factory=dict)  # the shapes and classes in `task`
     device: str = "cpu"
     clip_norm: float = 0
     loss: dict[str, Any] = field(default_factory=dict)  # the settings of a default loss
-    # the arguments of Adam, if the run uses none of the file's optimizers
+    # These are the arguments of Adam, if the run uses none of the file's optimizers.
     adam: dict[str, float] | None = None
-    # what the run says that each plateau scheduler follows
+    # These are the names of the metrics that the run's plateau schedulers follow.
     monitors: list[str] = field(default_factory=list)
     training_split: str = "train"
     evaluation_split: str | None = "test"  # empty: the training split; None: no evaluation
-    other_splits: tuple[str, ...] = ()  # that are opened in between, which may extend a vocabulary
-    # modules that return a loss only in training mode
+    # The run also opens these splits. The reference does too, because that may extend a vocabulary.
+    other_splits: tuple[str, ...] = ()
+    # These submodules return a loss only in training mode, as torchvision's detectors do.
     detectors: list[str] = field(default_factory=list)
-    # if the loss has collectives, an evaluation computes it for so many samples at a time
+    # If the loss calls collectives, an evaluation computes it for this many samples at a time.
     microbatch: int = 0
     weights: str = ""  # a file with init.weights, and with the initial weights of lazy layers
     shortening: Shortening | None = None
-    order: list[list[int]] | None = None  # of each step, if the file has no sampler
-    # of each evaluation set, unless all are
+    order: list[list[int]] | None = None  # the indices of each step, if the file has no sampler
+    # These are the evaluated indices, by the number of the set. A set without an entry is used in
+    # full.
     evaluated: dict[int, list[int]] = field(default_factory=dict)
-    # The files of the microbatches of each step, and of the evaluation, if they come from
-    # Lockstep's HDF5 loader.
+    # If the data comes from Lockstep's HDF5 loader, these files hold the microbatches of each step
+    # and of the evaluation.
     stored_steps: list[list[str]] = field(default_factory=list)
     stored_evaluation: list[str] = field(default_factory=list)
 
 
 class Arguments(dict[str, Any]):
-    """task.args"""
+    """The type of `task.args`: a dictionary whose entries are also attributes."""
 
     def __getattr__(self, name: str) -> Any:
         if name not in self:
@@ -66,11 +71,10 @@ class Arguments(dict[str, Any]):
 
     @classmethod
     def of(cls, value: Any) -> Any:
-        return (
-            cls({name: cls.of(each) for name, each in value.items()})
-            if isinstance(value, dict)
-            else value
-        )
+        """Returns `value` with all nested dictionaries converted to Arguments."""
+        if not isinstance(value, dict):
+            return value
+        return cls({name: cls.of(each) for name, each in value.items()})
 
 
 @dataclass
@@ -98,15 +102,16 @@ class Task:
         return -(-self.steps // (self.steps_per_epoch or 1))
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Appends the task if the function has one more parameter, which is required or called
-        `task`."""
-        for extra in list(inspect.signature(function).parameters.values())[len(arguments) :][:1]:
-            if extra.kind != extra.VAR_KEYWORD and (
-                extra.name == "task" or extra.default is extra.empty
-            ):
-                return (
-                    function(*arguments, task=self)
-                    if extra.kind == extra.KEYWORD_ONLY
-                    else function(*arguments, self)
-                )
+        """Returns function(*arguments), with this task as a further argument if the function wants
+        it.
+
+        It does if its next parameter is required or is called `task`.
+        """
+        unfilled = list(inspect.signature(function).parameters.values())[len(arguments) :]
+        if unfilled and unfilled[0].kind != inspect.Parameter.VAR_KEYWORD:
+            extra = unfilled[0]
+            if extra.name == "task" or extra.default is extra.empty:
+                if extra.kind == extra.KEYWORD_ONLY:
+                    return function(*arguments, task=self)
+                return function(*arguments, self)
         return function(*arguments)

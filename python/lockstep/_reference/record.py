@@ -1,5 +1,8 @@
-"""What the ranks of a compared run leave behind: `_train/checks/recorder.py` writes it, and the
-comparison reads it."""
+"""The record of the run that is compared with the reference.
+
+`_train/checks/recorder.py` writes one Part per rank, and comparison.py reads all of them as a
+Record.
+"""
 
 from __future__ import annotations
 
@@ -8,43 +11,48 @@ import json
 import pickle
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Union
 
 from .plan import Plan
 from .trace import Trace
 
 
+# This maps a step or an evaluation set to its microbatches, by their positions. A microbatch is a
+# list of indices or, for HDF5 data, the name of a file with its tensors.
+Microbatches = dict[int, dict[int, Union[list[int], str]]]
+
+
 @dataclass
 class Part:
-    """Of one rank, over all launches."""
+    """What one rank has recorded, in the first launch and after the resume."""
 
     plan: Plan | None = None
     obstacle: str = ""  # why the run cannot be compared
     trace: Trace = field(default_factory=Trace)
-    steps: int = 0  # that have begun
-    first_resumed: int = 0
+    steps: int = 0  # the number of steps that have begun
+    first_resumed: int = 0  # the number of steps before the resume, or 0 without a resume
     epoch_steps: int = 0
     global_batch: int = 1  # as in the header of the log
-    # By the position of each microbatch, its indices or, for HDF5 data, its file. By step, and by
-    # evaluation set.
-    training: dict[int, dict[int, list[int] | str]] = field(default_factory=dict)
-    evaluation: dict[int, dict[int, list[int] | str]] = field(default_factory=dict)
+    training: Microbatches = field(default_factory=dict)  # by step
+    evaluation: Microbatches = field(default_factory=dict)  # by evaluation set
 
     @classmethod
     def read(cls, directory: Path, rank: int) -> Part:
+        """Returns the stored part of a rank, or an empty part if there is none yet."""
         with contextlib.suppress(FileNotFoundError):
             part: Part = pickle.loads((directory / f"rank-{rank}.pickle").read_bytes())
             return part
         return cls()
 
     def write(self, directory: Path, rank: int) -> None:
-        (aside := directory / f"rank-{rank}.new").write_bytes(pickle.dumps(self))
+        aside = directory / f"rank-{rank}.new"
+        aside.write_bytes(pickle.dumps(self))
         aside.rename(aside.with_suffix(".pickle"))
 
 
-def _merged(
-    tables: list[dict[int, dict[int, list[int] | str]]],
-) -> dict[int, list[list[int] | str]]:
-    merged: dict[int, dict[int, list[int] | str]] = {}
+def _merged(tables: list[Microbatches]) -> dict[int, list[list[int] | str]]:
+    """Returns the microbatches of all ranks for each step or evaluation set, in order."""
+    merged: Microbatches = {}
     for table in tables:
         for key, microbatches in table.items():
             merged.setdefault(key, {}).update(microbatches)
@@ -53,57 +61,68 @@ def _merged(
     }
 
 
+def _indices(microbatches: list[list[int] | str]) -> list[int]:
+    return [int(index) for each in microbatches for index in each]
+
+
+def _add_samples(plan: Plan, parts: list[Part]) -> None:
+    """Stores in the plan which samples the ranks have trained on and evaluated."""
+    training = _merged([each.training for each in parts])
+    evaluation = _merged([each.evaluation for each in parts])
+    is_hdf5 = any(isinstance(each[0], str) for each in training.values())
+    if is_hdf5:
+        plan.stored_steps = [list(map(str, each)) for each in training.values()]
+        plan.stored_evaluation = list(map(str, evaluation.get(0, ())))
+        return
+    plan.order = [_indices(each) for each in training.values()] or None
+    plan.evaluated = {key: _indices(each) for key, each in evaluation.items()}
+    if not evaluation:
+        plan.evaluation_split = None
+
+
 class Record:
     """The parts of all ranks, with the losses and results of the run's log."""
 
     def __init__(self, parts: list[Part], plan: Plan, log: Path) -> None:
+        """Also completes `plan` with the steps and the samples of the run."""
         self.first, self.plan = parts[0], plan
         self.obstacle = self.first.obstacle
         self.traces = [each.trace for each in parts]
         self.steps = plan.taken = max(each.steps for each in parts)
-        self.logged = 0  # the completed steps
-        for event in map(json.loads, log.read_text().splitlines() if log.exists() else ()):
+        self.logged = 0  # the number of completed steps
+        if log.exists():
+            self._read_log(log)
+        _add_samples(plan, parts)
+
+    def _read_log(self, log: Path) -> None:
+        """Adds the losses and the evaluation results in the run's log to the trace of rank 0."""
+        for event in map(json.loads, log.read_text().splitlines()):
             if event["event"] == "step":
                 self.logged = event["step"]
-                self.traces[0].add_loss(
-                    self.logged - 1, float("nan") if event["loss"] is None else event["loss"]
-                )
+                loss = float("nan") if event["loss"] is None else event["loss"]
+                self.traces[0].add_loss(self.logged - 1, loss)
             elif event["event"] == "evaluation":
                 self.traces[0].add_results(event["step"], event["eval"])
-        training, evaluation = (
-            _merged([each.training for each in parts]),
-            _merged([each.evaluation for each in parts]),
-        )
-        if any(isinstance(each[0], str) for each in training.values()):
-            plan.stored_steps = [list(map(str, each)) for each in training.values()]
-            plan.stored_evaluation = list(map(str, evaluation.get(0, ())))
-        else:
-            plan.order = [
-                [int(index) for part in each for index in part] for each in training.values()
-            ] or None
-            plan.evaluated = {
-                key: [int(index) for part in each for index in part]
-                for key, each in evaluation.items()
-            }
-            plan.evaluation_split = plan.evaluation_split if evaluation else None
 
     @classmethod
     def read(cls, directory: Path) -> Record | None:
-        """None if the run has not begun its first step."""
-        parts = [
-            Part.read(directory, rank) for rank in range(len(list(directory.glob("rank-*.pickle"))))
-        ]
-        return (
-            cls(parts, parts[0].plan, directory / "run/metrics.jsonl")
-            if parts and parts[0].plan
-            else None
-        )
+        """Returns the record in `directory`, or None if the run has not begun its first step."""
+        ranks = len(list(directory.glob("rank-*.pickle")))
+        parts = [Part.read(directory, rank) for rank in range(ranks)]
+        if not (parts and parts[0].plan):
+            return None
+        return cls(parts, parts[0].plan, directory / "run/metrics.jsonl")
 
     def checksum(self, step: int) -> float:
+        """Returns the checksum of a step's global batch, which is the sum over all ranks."""
         return sum(each.batches.get(step, 0) for each in self.traces)
 
     def place_of(self, step: int) -> str:
-        """What is special about the step after so many, between commas."""
+        """Returns a clause such as ", the first of an epoch," for a step, counted from 0.
+
+        The result is empty for a step that is neither next to an epoch's boundary nor after a
+        resume.
+        """
         if step and step == self.first.first_resumed:
             return ", the first after a resume,"
         offset = step % (self.first.epoch_steps or 1)
@@ -112,12 +131,12 @@ class Record:
         return ""
 
     def summary(self, expected: Trace) -> str:
-        ranks = f" on {len(self.traces)} ranks" * (len(self.traces) > 1)
-        evaluations = sum(
-            1 for step, each in expected.results.items() if each and step in self.traces[0].results
-        )
-        parts = [f"{evaluations} evaluation(s)"] * (evaluations > 0) + ["a resume"] * (
-            self.first.first_resumed > 0
-        )
-        across = ", with " + " and ".join(parts) + "," if parts else ""
+        """Returns what was compared with `expected`, as in "9 steps on 2 ranks in epochs of 4"."""
+        ranks = f" on {len(self.traces)} ranks" if len(self.traces) > 1 else ""
+        evaluated = [step for step, results in expected.results.items() if results]
+        evaluations = len(self.traces[0].results.keys() & evaluated)
+        events = [f"{evaluations} evaluation(s)"] if evaluations else []
+        if self.first.first_resumed:
+            events.append("a resume")
+        across = f", with {' and '.join(events)}," if events else ""
         return f"{self.steps} steps{ranks} in epochs of {self.first.epoch_steps}{across}"

@@ -1,4 +1,5 @@
-"""What both sides of a comparison show of their steps."""
+"""The values that the run and the reference each record for the comparison: weights, learning
+rates, losses and metrics."""
 
 from __future__ import annotations
 
@@ -14,45 +15,46 @@ from .._base.held_tensors import weight_copies
 from .._base.nested import tensors_in
 from .._base.torch_private import COMPILED_PREFIX
 
-ELEMENTS = 512  # of each tensor that are compared
+ELEMENTS = 512  # about this many elements of each tensor are compared
 Key = tuple[str, int]  # a description, and the number of completed steps
 
 
 def _sketch(tensor: torch.Tensor) -> torch.Tensor:
-    """Evenly spaced elements, scaled so that they have about the norm of the tensor."""
+    """Returns evenly spaced elements, scaled so that they have about the norm of the tensor."""
     stride = tensor.numel() // ELEMENTS | 1
     sample = tensor.detach().reshape(-1)[::stride]
-    return (torch.view_as_real(sample) if sample.is_complex() else sample).double() * math.sqrt(
-        stride
-    )
+    sample = torch.view_as_real(sample) if sample.is_complex() else sample
+    return sample.double() * math.sqrt(stride)
 
 
 def _is_plain(tensor: torch.Tensor) -> bool:
+    """Returns whether the tensor is an ordinary dense one, whose elements can be indexed."""
     dense = type(tensor) in (torch.Tensor, nn.Parameter) and tensor.layout == torch.strided
     return dense and not (tensor.is_quantized or tensor.is_nested)
 
 
 @dataclass
 class Trace:
-    """Values in the order of their computation."""
+    """The values that one process has recorded, in the order of their computation."""
 
     values: dict[Key, torch.Tensor] = field(default_factory=dict)
-    # of the evaluation after so many steps
+    # These are the results of each evaluation, by the number of completed steps.
     results: dict[int, dict[str, float]] = field(default_factory=dict)
-    # a checksum per step, to which all ranks add
+    # This is a checksum of each step's samples. The ranks' checksums add up to that of the global
+    # batch.
     batches: dict[int, float] = field(default_factory=dict)
 
     def add(self, what: str, step: int, value: Any) -> None:
-        value = (
-            value.detach()
-            if isinstance(value, torch.Tensor)
-            else torch.tensor(value, dtype=torch.float64)
-        )
-        self.values.setdefault((what, step), value.to("cpu", torch.float64, copy=True))
+        """Records a copy of a tensor or of numbers, unless the key already has a value."""
+        if not isinstance(value, torch.Tensor):
+            value = torch.tensor(value, dtype=torch.float64)
+        self.values.setdefault((what, step), value.detach().to("cpu", torch.float64, copy=True))
 
     def before_step(
         self, step: int, model: nn.Module, optimizers: list[Any], schedulers: list[Any]
     ) -> None:
+        """Records the weights and their copies, the learning rates, and the schedulers' step
+        counts."""
         self._add_weights("'{}' before step", step, model)
         for name, sample in weight_copies(os.getcwd(), model, {}).items():
             self.add(f"'{name}' before step", step, sample)
@@ -60,7 +62,7 @@ class Trace:
         if rates := [float(each["lr"]) for each in groups if each.get("lr") is not None]:
             self.add("the learning rate of step", step, rates)
         for each in schedulers:
-            # a scheduler with patience may step too often for long before the rate changes
+            # The count reveals a plateau scheduler that steps too often, long before the rate does.
             if isinstance(count := getattr(each, "last_epoch", None), int):
                 self.add(f"the number of steps of {type(each).__name__} before step", step, count)
 
@@ -69,12 +71,12 @@ class Trace:
 
     def _add_weights(self, what: str, step: int, model: nn.Module) -> None:
         for name, tensor in (*model.named_parameters(), *model.named_buffers()):
-            # The statistics of batch norm are not compared, and activation checkpointing makes it
-            # count twice.
+            # Batch norm's counter is left out, because activation checkpointing advances it twice.
             if _is_plain(tensor) and tensor.numel() and not name.endswith("num_batches_tracked"):
                 self.add(what.format(name.replace(COMPILED_PREFIX, "")), step, _sketch(tensor))
 
     def add_batch(self, step: int, batch: Any) -> None:
+        """Adds the absolute values of a batch or a microbatch to the checksum of its step."""
         tensors = (each for each in tensors_in(batch) if _is_plain(each) and not each.is_complex())
         self.batches[step] = self.batches.get(step, 0) + sum(
             float(each.double().abs().nansum()) for each in tensors

@@ -19,21 +19,20 @@ QUIET = dict.fromkeys(
 
 
 def lightning_package(run: Run) -> Any:
-    """That of the model, if it is a LightningModule whose training_step() the file uses. Otherwise
-    None."""
-    packages = (sys.modules.get(name) for name in ("lightning.pytorch", "pytorch_lightning"))
-    return next(
-        (
-            each
-            for each in packages
-            if each and run.has_step and isinstance(run.module, each.LightningModule)
-        ),
-        None,
-    )
+    """Returns the Lightning package of the model, or None unless it is a LightningModule whose
+    training_step() the file uses."""
+    for name in "lightning.pytorch", "pytorch_lightning":
+        package = sys.modules.get(name)
+        if package and run.has_step and isinstance(run.module, package.LightningModule):
+            return package
+    return None
 
 
 class Batches:
-    """A loader for the Trainer. Hooks find the attributes of the user's DataLoader in it."""
+    """A data loader that gives the reference's batches to the Trainer.
+
+    It forwards some attributes of `given`, the user's DataLoader, because hooks may read them.
+    """
 
     def __init__(self, given: Any, batches: Callable[[], Iterator[Any]], length: int) -> None:
         self.given, self.batches, self.length = given, batches, length
@@ -49,11 +48,13 @@ class Batches:
 
     def __iter__(self) -> Iterator[Any]:
         noise.fix(None)
-        yield from self.batches()  # which the Trainer begins only after the hooks of the epoch
+        # As a generator, this reads the first batch only after the hooks at the start of the epoch.
+        yield from self.batches()
 
 
 class Observer:
-    """The methods of a Callback that applies the conditions and writes the trace."""
+    """The hooks that seed the generators and write the trace. fit() makes a Lightning Callback of
+    them."""
 
     def __init__(self, run: Run) -> None:
         self.run, self.task, self.trace = run, run.task, run.trace
@@ -88,23 +89,23 @@ class Observer:
         loop.set_optimizer_mode(False, trainer.optimizers)
 
     def on_validation_end(self, trainer: Any, _: Any) -> None:
-        if (
-            self.task.step % (self.run.every or self.task.steps)
-            and self.task.step != self.task.steps
-        ):
+        """Records the values that the module has logged in a scheduled evaluation."""
+        interval = self.run.every or self.task.steps
+        if self.task.step % interval and self.task.step != self.task.steps:
             return  # the Trainer also validates when it is stopped
         results = {}
         for key, value in trainer.callback_metrics.items():
             name, separator, number = key.partition("/dataloader_idx_")
             if {name, name.removesuffix("_epoch")} & self.validation_names:
-                results[
-                    (f"val_{name}" if name in ("loss", "samples") else name) + separator + number
-                ] = value
+                # Lockstep reserves these two names, and renames a module's values likewise.
+                name = f"val_{name}" if name in ("loss", "samples") else name
+                results[name + separator + number] = value
         self.trace.add_results(self.task.step, results)
 
 
 def _adapt(run: Run, observer: Observer) -> None:
-    """The file's optimizer() and metrics() take the place of the module's methods."""
+    """Makes the module use the file's optimizer() and metrics(), and tell `observer` what it logs
+    in validation."""
     model = run.module
 
     def configure_optimizers() -> Any:
@@ -136,6 +137,8 @@ def _adapt(run: Run, observer: Observer) -> None:
 
 
 def _loaders(run: Run, trainer: Any) -> tuple[Batches, Any]:
+    """Returns the training loader, and the validation loader or a list of them."""
+
     def epoch() -> Iterator[Any]:
         for batch in run.source.training.epoch(trainer.current_epoch):
             run.optimizers = trainer.optimizers
@@ -161,17 +164,17 @@ def _loaders(run: Run, trainer: Any) -> tuple[Batches, Any]:
 
 
 def fit(run: Run, package: Any) -> None:
+    """Trains the run's module with the Trainer of `package`, and fills in `run.trace`."""
     plan, task, device = run.plan, run.task, torch.device(run.plan.device)
     observer = type("Observer", (Observer, package.Callback), {})(run)
     _adapt(run, observer)
     per_epoch = run.every in (0, task.steps_per_epoch)
+    environments = importlib.import_module(package.__name__ + ".plugins.environments")
     trainer = package.Trainer(
         accelerator=device.type,
         devices=[device.index] if device.type == "cuda" else 1,
-        # Or it would start MPI to look for one.
-        plugins=importlib.import_module(
-            package.__name__ + ".plugins.environments"
-        ).LightningEnvironment(),
+        # Without an explicit environment, the Trainer would start MPI to look for a cluster.
+        plugins=environments.LightningEnvironment(),
         max_steps=task.steps,
         max_epochs=task.epochs,
         val_check_interval=1.0 if per_epoch else run.every,
@@ -187,7 +190,7 @@ def fit(run: Run, package: Any) -> None:
     if owner is not run.module and not isinstance(owner, package.LightningDataModule):
         trainer.fit(run.module, training, sets or None)
         return
-    # The source has prepared the data, before model(), as a run does.
+    # Source has already called prepare_data() and setup() before model(), so the Trainer must not.
     vars(owner).update(train_dataloader=lambda: training, val_dataloader=lambda: sets)
     vars(owner).update(prepare_data=lambda: None, setup=lambda stage: None)
     trainer.fit(run.module, datamodule=None if owner is run.module else owner)

@@ -16,6 +16,7 @@
 namespace lockstep::check {
 namespace {
 
+/// The upper layer's part of an open directory that both layers have.
 struct MergedListing {
   Path path;
   DIR* upper;
@@ -61,7 +62,7 @@ LOCKSTEP_REPLACE(dirent*, readdir, DIR* lower) {
   const auto next = LOCKSTEP_ORIGINAL(readdir);
   const MergedListing* const listing = merged_listing(lower);
   if (listing == nullptr) return next(lower);
-  const int error = errno;  // callers tell the end from a failure by it
+  const int error = errno;  // callers use errno to distinguish the end from a failure
   while (dirent* const entry = next(lower)) {
     const bool shown = !is_dots(*entry) && shows_lower_entry(listing->path, entry->d_name);
     errno = error;
@@ -128,7 +129,7 @@ LOCKSTEP_REPLACE(int, renameat2, int old_directory, const char* old_name, int di
   if (!from.direct && !from.exists()) return fail_with(ENOENT);
   if (flags != 0 && to.exists()) return fail_with(flags == RENAME_NOREPLACE ? EEXIST : EINVAL);
   if (from.exists() && std::strcmp(from.path.text, to.path.text) == 0) return 0;
-  // As overlayfs does. shutil.move() and mv then copy the directory.
+  // Like overlayfs, the view cannot rename a lower directory. shutil.move() and mv then copy the directory.
   if (from.in_lower && S_ISDIR(from.status.st_mode) && has_entries(from)) return fail_with(EXDEV);
   Path old_real, real;
   if (!prepare(from, Use::modify, old_real) || !prepare(to, Use::replace, real)) return -1;

@@ -29,14 +29,14 @@ Result redirected(int directory, Name name, Use use, int flags, Call call, Resul
   return static_cast<Result>(call(real.text));
 }
 
-/// For a system call that takes a directory and a name first.
+/// Makes a redirected system call whose first arguments are a directory descriptor and a name.
 template <typename... Rest>
 int call_at(long number, Use use, int flags, int directory, Name name, Rest... rest) {
   return redirected(directory, name, use, flags,
                     [&](Name real) { return ::syscall(number, directory, real, rest...); });
 }
 
-/// For one that takes a path first.
+/// Makes a redirected system call whose first argument is a path.
 template <typename... Rest>
 int call_on(long number, Use use, int flags, Name name, Rest... rest) {
   return redirected(AT_FDCWD, name, use, flags, [&](Name real) { return ::syscall(number, real, rest...); });
@@ -75,7 +75,8 @@ FILE* open_stream(Name name, Name mode, Call call) {
   return prepare_open(AT_FDCWD, name, flags, real) ? call(real.text) : nullptr;
 }
 
-/// `create` replaces the X of a template, which has `suffix` characters after them. Copies the result back.
+/// Redirects mkstemp() and its relatives. `create` replaces the XXXXXX in the redirected template, which
+/// `suffix` characters follow. The chosen characters are then copied into the caller's `name`.
 template <typename Create>
 int create_temporary(char* name, int suffix, Create create) {
   return redirected(AT_FDCWD, name, Use::create, AT_SYMLINK_NOFOLLOW, [&](Name real) {
@@ -91,7 +92,8 @@ constexpr int kLink = AT_SYMLINK_NOFOLLOW;
 
 }  // namespace
 
-// For python/lockstep/_run/check/confinement.py. The first returns whether the view is active.
+// python/lockstep/_run/check/confinement.py calls these two functions. The first returns whether the view is
+// active. The second sets `real_name` to the path to which the output file `name` is redirected.
 extern "C" [[gnu::visibility("default")]] int lockstep_redirect_start() {
   start_overlay();
   return has_overlay() ? 1 : 0;

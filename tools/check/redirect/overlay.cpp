@@ -47,7 +47,8 @@ bool is_within(const char* path, const char* directory) {
   return starts_with(path, directory) && std::strchr("/", path[std::strlen(directory)]) != nullptr;
 }
 
-/// /dev/shm can hold a user's files, but NCCL needs its own there to be in memory.
+/// Returns whether `path` bypasses the view. /dev/shm can hold a user's files, so it is redirected, except
+/// for the files of NCCL, which must be in memory.
 bool is_system_path(const char* path) {
   if (is_within(path, "/dev/shm")) return starts_with(path, "/dev/shm/nccl");
   return starts_with(path, "/dev/") || is_within(path, "/proc") || is_within(path, "/sys");
@@ -60,7 +61,7 @@ Path parent_of(const Path& path) {
   return parent;
 }
 
-/// A name in the trial's directory that no other thread uses.
+/// Returns a name in the trial's directory that no other thread uses.
 Path scratch_path() {
   static int count = 0;
   char name[64];
@@ -69,14 +70,15 @@ Path scratch_path() {
   return Path(work, name);
 }
 
-/// Never creates the work directory again after the check has removed it.
+/// Creates `path` and its parents, but never the work directory, which must stay absent after the check has
+/// removed it.
 bool make_directories(const Path& path) {
   if (std::strcmp(path.text, work) == 0) return ::syscall(SYS_faccessat, AT_FDCWD, work, F_OK) == 0;
   const auto make = [&] { return ::syscall(SYS_mkdirat, AT_FDCWD, path.text, 0777) == 0 || errno == EEXIST; };
   return make() || (errno == ENOENT && path.size > 0 && make_directories(parent_of(path)) && make());
 }
 
-/// python/lockstep/_run/check/journal.py explains the kinds.
+/// Appends a file access to the rank's journal. python/lockstep/_run/check/journal.py explains the kinds.
 void record(const char* kind, const Path& path) {
   const char* const suffix = std::strrchr(path.text, '.');
   const bool is_code = suffix != nullptr && (std::strcmp(suffix, ".py") == 0 || starts_with(suffix, ".pyc"));
@@ -101,7 +103,8 @@ bool absolute_path(int directory, const char* name, Path& path) {
   return path.size < PATH_MAX || failure(ENAMETOOLONG);
 }
 
-/// Looks up `place.path`, given the result for its parent. `has_markers`: WORK/trial/hidden has the parent.
+/// Looks up `place.path` in both layers. On entry, the other fields of `place` describe the parent directory,
+/// and `has_markers` says whether that exists below WORK/trial/hidden. Both are updated for the path itself.
 bool look_up(Place& place, bool& has_markers) {
   place.direct = is_within(place.path.text, work);
   if (place.direct) {
@@ -121,7 +124,8 @@ bool look_up(Place& place, bool& has_markers) {
 
 enum class Walk { done, failed, again };
 
-/// Walks from the root. At a symbolic link or "..", it rewrites `pending` and asks for another walk.
+/// Resolves `pending` into `place`, one component at a time. At a symbolic link or "..", it rewrites
+/// `pending` and returns Walk::again.
 Walk walk(Path& pending, bool follow, Place& place) {
   place.path.truncate(0);
   place.direct = false;
@@ -164,7 +168,8 @@ Walk walk(Path& pending, bool follow, Place& place) {
   return Walk::done;
 }
 
-/// Another rank may do the same at once, so the copy appears complete or not at all.
+/// Copies a file of the lower layer to `real` in the upper layer. The copy appears atomically, because
+/// another rank may copy the same file at the same time.
 bool copy_up(const Place& place, Use use, const Path& real) {
   if (S_ISDIR(place.status.st_mode)) return make_directories(real);
   if (Path target; S_ISLNK(place.status.st_mode))
@@ -182,7 +187,7 @@ bool copy_up(const Place& place, Use use, const Path& real) {
   ssize_t sent = has_contents ? 1 : 0;
   if (to < 0) sent = -1;
   while (sent > 0) sent = ::sendfile(to, from, nullptr, kLargestCopy);
-  const timespec times[] = {place.status.st_atim, place.status.st_mtim};  // build tools compare them
+  const timespec times[] = {place.status.st_atim, place.status.st_mtim};  // for build tools such as ninja
   if (has_contents && sent == 0) ::futimens(to, times);
   const bool copied = sent == 0 && (::syscall(SYS_linkat, AT_FDCWD, copy.text, AT_FDCWD, real.text, 0) == 0 ||
                                     errno == EEXIST);
@@ -193,7 +198,7 @@ bool copy_up(const Place& place, Use use, const Path& real) {
   return copied || failure(error);
 }
 
-/// A change that the user is not allowed to make fails in the view too.
+/// Returns whether the user could make the change to the real file. If not, it must fail in the view too.
 bool may_change(const Place& place) {
   if (place.in_upper) return true;
   const Path checked = place.in_lower ? place.path : Path(parent_of(place.path).text, "/");
@@ -235,7 +240,7 @@ Path upper_path(const Path& path) { return Path(upper, path.text); }
 bool resolve(int directory, const char* name, bool follow, Place& place) {
   Path pending;
   if (!absolute_path(directory, name, pending)) return false;
-  for (int walks = 0; walks < 4 * kMostLinks; ++walks)  // ".." takes one too
+  for (int walks = 0; walks < 4 * kMostLinks; ++walks)  // each ".." needs another walk too
     if (const Walk result = walk(pending, follow, place); result != Walk::again) return result == Walk::done;
   return failure(ELOOP);
 }

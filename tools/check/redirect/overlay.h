@@ -12,7 +12,7 @@
 
 namespace lockstep::check {
 
-/// A path that is too long is cut, and is then too long for the kernel as well.
+/// A string of fixed capacity. A longer path is truncated to a length that the kernel still rejects.
 struct Path {
   Path() { text[0] = '\0'; }
   explicit Path(const char* first, const char* second = "", const char* third = "");
@@ -26,42 +26,44 @@ struct Path {
 /// What a name refers to in the view.
 struct Place {
   Path path;              ///< as the script sees it: absolute, without symbolic links
-  bool direct = false;    ///< not part of the view; `in_upper` is false, and so is `in_lower`
+  bool direct = false;    ///< the path is outside the view, and so in neither layer
   bool in_upper = false;  ///< a directory can be in both layers
-  bool in_lower = false;  ///< and not hidden
-  struct stat status {};  ///< of the upper layer, if it is there
+  bool in_lower = false;  ///< the lower layer has the path, and it is not hidden
+  struct stat status {};  ///< of the file in the upper layer if there is one, else in the lower layer
 
   [[nodiscard]] bool exists() const { return in_upper || in_lower; }
 };
 
+/// What a call is about to do with a file.
 enum class Use {
   inspect,  ///< needs only the metadata
   read,
-  create,    ///< fails if it exists
-  replace,   ///< by another file
+  create,    ///< fails if the file exists
+  replace,   ///< puts another file in its place
   truncate,  ///< needs the file, but not its contents
   modify,
 };
 
-/// Reads LOCKSTEP_CHECK_DIRECTORY (WORK) and LOCKSTEP_CHECK_JOURNAL. Without the first, there is no view.
+/// Reads LOCKSTEP_CHECK_DIRECTORY (WORK) and LOCKSTEP_CHECK_JOURNAL. The view exists only if WORK is set.
 void start_overlay();
 [[nodiscard]] bool has_overlay();
 [[nodiscard]] const char* work_directory();
 [[nodiscard]] const char* journal_file();
-/// The path by which this library was preloaded.
+/// Returns the path by which this library was preloaded.
 [[nodiscard]] const char* own_library();
 
-// These return false and set errno if they fail.
+// The next three functions return false and set errno if they fail.
 
-/// The last component need not exist. `follow` applies if it is a symbolic link.
+/// Sets `place` to what `name`, relative to the descriptor `directory`, refers to in the view. The last
+/// component need not exist. If it is a symbolic link, `follow` selects its target.
 [[nodiscard]] bool resolve(int directory, const char* name, bool follow, Place& place);
 /// Sets `real` to the path for the kernel. Prepares the upper layer for a change, and journals the access.
 [[nodiscard]] bool prepare(const Place& place, Use use, Path& real);
-/// Does nothing if the lower layer does not have it.
+/// Hides the lower layer's file at `place` from the view, if there is such a file.
 [[nodiscard]] bool hide(const Place& place);
 
 [[nodiscard]] Path upper_path(const Path& path);
-/// Whether the entry `name` of a lower directory is neither hidden nor replaced.
+/// Returns whether the entry `name` of a lower directory is neither hidden nor replaced.
 [[nodiscard]] bool shows_lower_entry(const Path& directory, const char* name);
 
 }  // namespace lockstep::check

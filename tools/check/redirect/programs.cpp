@@ -64,7 +64,8 @@ int start_in_view(Words environment, Start start) {
   return start(copy);
 }
 
-/// For the functions that start a shell with this process's environment, which the script may have cleared.
+/// Puts the ViewVariables back into this process's environment, which the script may have cleared. system()
+/// and popen() pass that environment to a shell.
 void restore_own_variables() {
   if (!has_overlay()) return;
   ViewVariables variables(environ);
@@ -123,7 +124,7 @@ int start_with_list(Name first, va_list& rest, Start start) {
   return start(words);
 }
 
-/// The copy for a library that the script has written is never freed.
+/// Returns the path that dlopen() must load for `name`. If that is a redirected path, it is never freed.
 [[gnu::noinline]] Name locate_library(Name name) {
   Path real;
   const bool is_path = name != nullptr && std::strchr(name, '/') != nullptr;

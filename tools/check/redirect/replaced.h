@@ -14,7 +14,7 @@
   extern "C" [[gnu::visibility("default"), \
                gnu::alias(#name)]] decltype(replaced_##name) replaced_##alias_name __asm__(#alias_name)
 
-/// The C library's own function.
+/// Evaluates to the C library's own function `name`.
 #define LOCKSTEP_ORIGINAL(name)                                                                     \
   ([] {                                                                                             \
     static void* found = nullptr;                                                                   \

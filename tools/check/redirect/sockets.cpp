@@ -16,7 +16,7 @@
 namespace lockstep::check {
 namespace {
 
-/// Returns false unless `address` is a path.
+/// Resolves the path of a Unix socket into `place`. Returns false for any other kind of address.
 bool resolve_socket(const sockaddr_un* address, socklen_t size, bool follow, Place& place) {
   constexpr std::size_t kStart = offsetof(sockaddr_un, sun_path);
   if (!has_overlay() || address == nullptr || size <= kStart || address->sun_family != AF_UNIX) return false;

@@ -17,7 +17,7 @@ namespace {
 using Name = const char*;
 using Words = char* const*;
 
-/// Of Slurm, then of PBS and LSF.
+/// The commands of Slurm, PBS and LSF that can submit, change or cancel a job.
 constexpr Name kJobCommands[] = {"sbatch",   "scancel", "scontrol", "srun", "salloc", "scrontab",
                                  "strigger", "qsub",    "qdel",     "bsub", "bkill"};
 
@@ -32,13 +32,14 @@ Name base_name(Name path) {
   return slash != nullptr ? slash + 1 : path;
 }
 
+/// Returns whether this call of a job command only prints information.
 bool only_reads(Name command, Words arguments) {
   if (is_one_of(arguments[0], {"--version", "-V", "--help"})) return arguments[1] == nullptr;
   while (*arguments != nullptr && **arguments == '-') ++arguments;
   return is_one_of(command, {"scontrol"}) && is_one_of(*arguments, {"show", "ping"});
 }
 
-/// Whether `command` is one of the words of a command line, with or without a directory.
+/// Returns whether `command` is one of the words of a command line, with or without a directory.
 bool mentions(Name line, Name command) {
   for (Name at = std::strstr(line, command); at != nullptr; at = std::strstr(at + 1, command))
     if ((at == line || std::strchr(" /;&|'\"", at[-1]) != nullptr) &&
@@ -56,6 +57,7 @@ bool changes_jobs(Name program, Words arguments) {
   return false;
 }
 
+/// Appends the command line to WORK/commands, and exits with code 0 instead of running the command.
 [[noreturn]] void pretend_success(Name program, Words arguments) {
   Path line(program);
   bool parsable = false;
@@ -68,7 +70,7 @@ bool changes_jobs(Name program, Words arguments) {
   const Path commands(work_directory(), "/commands");
   const long file = ::syscall(SYS_openat, AT_FDCWD, commands.text, O_WRONLY | O_APPEND | O_CREAT, 0600);
   ::syscall(SYS_write, file, line.text, line.size + 1);
-  const Name reply = parsable ? "0\n" : "Submitted batch job 0\n";  // submitit, for one, reads the ID
+  const Name reply = parsable ? "0\n" : "Submitted batch job 0\n";  // callers such as submitit parse it
   if (is_one_of(program, {"sbatch"})) ::syscall(SYS_write, STDOUT_FILENO, reply, std::strlen(reply));
   ::_exit(0);
 }

@@ -10,12 +10,15 @@ import shutil
 import socket
 from pathlib import Path
 
-JOB_ID = str(2**26 - 1)  # above the largest MaxJobId, so it is no real job's
+JOB_ID = str(2**26 - 1)  # exceeds Slurm's largest MaxJobId, so no real job has this ID
 SCONTROL = '#!/bin/sh\ncase "$1 $2" in "show host"*) echo "$SLURMD_NODENAME" ;; *) exit 1 ;; esac\n'
 
 
 def job_variables(name: str, rank: int) -> dict[str, str]:
-    """Returns those that srun gives to a rank on one node. Call it once torchrun's are set."""
+    """Returns the environment variables that srun gives to a rank of a one-node job called `name`.
+
+    WORLD_SIZE must already be set.
+    """
     ranks, host = os.environ["WORLD_SIZE"], socket.gethostname()
     names_by_value = (
         (JOB_ID, "JOB_ID JOBID"),
@@ -34,7 +37,11 @@ def job_variables(name: str, rank: int) -> dict[str, str]:
 
 
 def path_with_scontrol(directory: Path) -> str:
-    """Returns a value for PATH. Scripts in a job often call `scontrol show hostnames`."""
+    """Returns a value for PATH that has `scontrol`, because scripts often call
+    `scontrol show hostnames`.
+
+    If Slurm is not installed, this creates `directory` with a stand-in for that command.
+    """
     path = os.environ.get("PATH", os.defpath)
     if shutil.which("scontrol"):
         return path

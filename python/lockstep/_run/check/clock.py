@@ -10,11 +10,12 @@ import time
 from .descendants import program_names
 from .journal import Journal
 
-# of a complete check, so none may spend more than this share of the limit without a step
+# A complete check has at least this many launches. Each may spend its share of the time limit
+# without making a step.
 FEWEST_LAUNCHES = 4
-STOP_WITHIN_S = 120  # after the stop signal; a first Slurm job has as long
+STOP_WITHIN_S = 120  # the time to exit after the stop signal, as in the first launch of a Slurm job
 POLL_S = 0.05
-SHOW_ON_TERMINAL_S = 1  # the line is overwritten
+SHOW_ON_TERMINAL_S = 1  # on a terminal, each progress line overwrites the previous one
 SHOW_IN_FILE_S = 30
 COMPILERS = {"ninja", "cc1plus", "nvcc"}
 ERASE_LINE = "\r\x1b[K"
@@ -25,7 +26,7 @@ class OutOfTime(Exception):
 
 
 class Clock:
-    """The time of one check."""
+    """Enforces the time limits of one check, and shows its progress."""
 
     def __init__(self, limit_min: float) -> None:
         self.limit_min = limit_min
@@ -34,7 +35,11 @@ class Clock:
         self.on_terminal = sys.stderr.isatty()
 
     def wait(self, process: subprocess.Popen[bytes], journals: list[Journal], purpose: str) -> str:
-        """Returns the reason if it gives up on this launch. Raises OutOfTime."""
+        """Waits for a launch. Returns an empty string if it has exited, or else why it must be
+        killed.
+
+        Raises OutOfTime at the time limit of the whole check.
+        """
         self.launches += 1
         try:
             return self._wait(process, journals, f"launch {self.launches}, {purpose}")
@@ -78,9 +83,5 @@ class Clock:
         line = (
             f"running   {title}: {activity} ({elapsed_s:.0f} s of at most {self.limit_min:g} min)"
         )
-        print(
-            ERASE_LINE + line if self.on_terminal else line + "\n",
-            end="",
-            file=sys.stderr,
-            flush=True,
-        )
+        text = ERASE_LINE + line if self.on_terminal else line + "\n"
+        print(text, end="", file=sys.stderr, flush=True)

@@ -2,7 +2,7 @@
 
 The preloaded library of tools/check/redirect redirects all file functions of the C library. For
 code that makes its own system calls, Landlock (Linux 5.19) denies writing anywhere else. Without
-it, tools/check/verdict.cpp prints a note.
+Landlock, tools/check/report.cpp prints a note.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ DIRECTORY_VARIABLE = "LOCKSTEP_CHECK_DIRECTORY"
 JOURNAL_VARIABLE = "LOCKSTEP_CHECK_JOURNAL"
 PATH_MAX = 4096
 
-# From linux/landlock.h and linux/prctl.h. The numbers of these system calls are equal on all
-# architectures.
+# These constants are from linux/landlock.h and linux/prctl.h. The numbers of these system calls are
+# equal on all architectures.
 CREATE_RULESET, ADD_RULE, RESTRICT_SELF = 444, 445, 446
 QUERY_VERSION = 1
 RULE_PATH_BENEATH = 1
@@ -47,7 +47,10 @@ libc = ctypes.CDLL(None, use_errno=True)
 
 
 def confine(directory: str) -> None:
-    """Applies to the calling thread, and to the threads and processes that it starts."""
+    """Redirects all later changes of files into `directory`, and denies those that escape.
+
+    This applies to the calling thread, and to the threads and processes that it starts.
+    """
     if not hasattr(libc, "lockstep_redirect_start") or not libc.lockstep_redirect_start():
         raise LockstepError(
             "your code was not started, because its output cannot be redirected",
@@ -63,12 +66,17 @@ def confine(directory: str) -> None:
 
 
 def journal_to(path: Path) -> None:
+    """Makes the preloaded library append each file access of this process and its children to
+    `path`."""
     os.environ[JOURNAL_VARIABLE] = str(path)
     libc.lockstep_redirect_start()
 
 
 def _redirect_safetensors() -> None:
-    """It renames its temporary file with a system call of its own."""
+    """Makes safetensors save to the redirected path.
+
+    That package renames its temporary file with a direct system call, which is not redirected.
+    """
     try:
         serialize = importlib.import_module("safetensors").serialize_file
     except (ImportError, AttributeError):
@@ -82,29 +90,27 @@ def _redirect_safetensors() -> None:
         return serialize(tensors, filename, *arguments, **options)
 
     for name, module in list(sys.modules.items()):
-        if (
-            name.partition(".")[0] == "safetensors"
-            and vars(module).get("serialize_file") is serialize
-        ):
+        is_in_package = name.partition(".")[0] == "safetensors"
+        if is_in_package and vars(module).get("serialize_file") is serialize:
             vars(module)["serialize_file"] = serialize_redirected
 
 
 def _system_call(*arguments: int | bytes) -> int:
-    return int(
-        libc.syscall(
-            *(each if isinstance(each, bytes) else ctypes.c_long(each) for each in arguments)
-        )
-    )
+    converted = (each if isinstance(each, bytes) else ctypes.c_long(each) for each in arguments)
+    return int(libc.syscall(*converted))
 
 
 def _checked(result: int) -> int:
+    """Returns the result of a system call, or raises its error as an OSError."""
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
 
 
 def _deny_writes_outside(directories: list[str]) -> None:
-    # a setuid program would ignore LD_PRELOAD
+    """Lets this thread write only below `directories`, if the kernel has Landlock version 2 or
+    later."""
+    # Setuid programs must not gain privileges, because they would then ignore LD_PRELOAD.
     libc.prctl(*map(ctypes.c_ulong, (SET_NO_NEW_PRIVS, 1, 0, 0, 0)))
     version = _system_call(CREATE_RULESET, 0, 0, QUERY_VERSION)
     if version < 2:  # version 1 forbids every move between directories

@@ -15,7 +15,7 @@ SET_CHILD_SUBREAPER = 36  # from linux/prctl.h
 
 
 def adopt_orphans() -> None:
-    """From now on, a descendant whose parent ends becomes a child of this process."""
+    """Makes this process the parent of each descendant whose own parent exits later."""
     libc.prctl(*map(ctypes.c_ulong, (SET_CHILD_SUBREAPER, 1, 0, 0, 0)))
 
 
@@ -48,8 +48,10 @@ def program_names() -> set[str]:
 
 
 def kill_descendants(spared: set[int]) -> None:
-    """Kills one generation at a time, and waits for it. `spared` are children that do not belong to
-    the trial."""
+    """Kills all descendants except the children in `spared`, and waits for them.
+
+    This needs adopt_orphans(), because it kills only children, one generation at a time.
+    """
     while remaining := children() - spared:
         for child in remaining:
             os.kill(child, signal.SIGKILL)

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-STEP = "S"
+STEP = "S"  # a JSON object with the state in one optimizer step; see probe.py
 EVENT = "E"  # a JSON object, which updates Journal.events
 WRITE = "W"
-READ_USERS = "R"  # a file that existed before the check
-READ_OWN = "r"  # a file that the trial has written
-REFUSED = "X"  # a file of the user that is too large to copy for a change
+READ_USERS = "R"  # a read of a file that existed before the check
+READ_OWN = "r"  # a read of a file that the trial has written
+REFUSED = "X"  # a change that was refused, because the user's file is too large to copy
 
 Record = dict[str, Any]
 
@@ -32,14 +32,15 @@ class Access(NamedTuple):
 
 
 def append(path: Path, kind: str, record: Record) -> None:
-    """With a single write, because the script's child processes append too."""
+    """Appends an entry to a journal with a single write, because child processes append to it
+    too."""
     with open(path, "ab", buffering=0) as file:
         file.write(f"{kind}{json.dumps(record)}\0".encode())
 
 
 @dataclass
 class Journal:
-    """What has been read of a journal so far."""
+    """The entries that have been read from a journal file so far."""
 
     path: Path
     steps: list[Record] = field(default_factory=list)
@@ -48,6 +49,7 @@ class Journal:
     position: int = 0
 
     def update(self) -> Journal:
+        """Reads the complete entries that were appended since the last call, and returns self."""
         with open(self.path, "a+b") as file:
             file.seek(self.position)
             *entries, _ = file.read().split(b"\0")

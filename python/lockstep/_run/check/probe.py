@@ -42,27 +42,30 @@ from .saves import declared_saves, saves_among
 from .state import State, buffers, combined, digest, random_state
 
 PLAN_VARIABLE = "LOCKSTEP_CHECK_PLAN"
-KEPT_PASSES = 64  # of one step
-# before the first step; far more than gradient accumulation has in a check
+KEPT_PASSES = 64  # only the last forward passes of a step are recorded
+# A script is ended after this many backward passes without a step. Gradient accumulation needs far
+# fewer.
 MOST_BACKWARD_PASSES = 1024
-AGREEMENT_S = 10  # the ranks normally agree on a stop within a second
+AGREEMENT_S = 10  # a timeout; the ranks normally agree on a stop within a second
 
 
 class Plan(NamedTuple):
     """When the probe sends the stop signal, and when it searches the script's variables. By
     default, it does neither."""
 
-    signal_at: int = 0  # during this step
-    # during the step after the first checkpoint, or after training for this long
+    signal_at: int = 0  # the step in which the signal is sent
+    # If this is set, the signal follows the first checkpoint, or this many seconds of training.
     await_save_s: float = 0
-    observed: Sequence[int] = ()  # before these steps
+    observed: Sequence[int] = ()  # the steps before which the variables are searched
 
 
 class Probe:
-    """Exists only under `lockstep check`."""
+    """Journals what the script does in one rank. The launcher calls it before and after each
+    step."""
 
     @staticmethod
     def if_checked() -> Probe | None:
+        """Returns a probe if `lockstep check` has started this process, and otherwise None."""
         plan = os.environ.pop(PLAN_VARIABLE, None)
         return Probe(Plan(*json.loads(plan))) if plan else None
 
@@ -75,18 +78,23 @@ class Probe:
         self.passes: collections.deque[Record] = collections.deque(maxlen=KEPT_PASSES)
         self.in_forward = False
         self.in_backward = False
-        self.backward_passes = 0  # before the first step
-        self.restored: set[str] = set()  # what the script has loaded before its first forward pass
-        self.began = 0.0  # the first step
+        self.backward_passes = 0  # counted only until the first step
+        self.restored: set[str] = set()  # the parts of the state loaded before the first step
+        self.began = 0.0  # the time of the first step, or 0 until then
         self.signalled = False
 
     def install(self, name: str, rank: int, is_stopping: Callable[[], bool]) -> None:
-        """`is_stopping` returns whether the ranks have agreed on a stop."""
-        os.environ.update(job_variables(name, rank))  # only now, or MPI would look for Slurm
+        """Patches PyTorch to observe the script, and makes the process look like a rank of job
+        `name`.
+
+        `is_stopping` returns whether the ranks have agreed on a stop.
+        """
+        # These variables are set only after MPI has started, because MPI would look for Slurm.
+        os.environ.update(job_variables(name, rank))
         self.is_stopping = is_stopping
         self.journal = Journal(self.directory / f"journal-{rank}")
         confinement.journal_to(self.journal.path)
-        # or each launch could choose other kernels, which round differently
+        # With cudnn.benchmark on, each launch could choose other kernels, which round differently.
         watch_cudnn_benchmark(lambda _: None)
         self._watch_forward_passes()
         self._watch_backward_passes()
@@ -103,7 +111,7 @@ class Probe:
         )
         self._watch_restore(nn.Module, "load_state_dict", "weights")
         atexit.register(self._record_end)
-        gc.freeze()  # State then searches only the objects of the script
+        gc.freeze()  # this limits the search in State to objects that the script creates
 
     def _event(self, **fields: object) -> None:
         journal.append(self.journal.path, journal.EVENT, fields)
@@ -111,18 +119,18 @@ class Probe:
     def _watch_restore(
         self, owner: object, name: str, part: str, counts: Callable[..., bool] = lambda *_: True
     ) -> None:
-        """`counts` gets the positional arguments after the call."""
+        """Wraps the function `name` of `owner`, so that a call before training journals `part` as
+        restored.
+
+        `counts` gets the positional arguments after the call, and returns whether that call counts.
+        """
         original = getattr(owner, name)
 
         @functools.wraps(original)
         def restore(*arguments: Any, **options: Any) -> Any:
             result = original(*arguments, **options)
-            if (
-                not self.in_forward
-                and not self.began
-                and os.getpid() == self.process
-                and counts(*arguments)
-            ):
+            is_starting = not self.in_forward and not self.began and os.getpid() == self.process
+            if is_starting and counts(*arguments):
                 self.restored.add(part)
                 self._event(restored=sorted(self.restored))
             return result
@@ -130,7 +138,10 @@ class Probe:
         setattr(owner, name, restore)
 
     def _watch_loads(self) -> None:
-        """No variable overrides an explicit weights_only=True, which matters for the hint."""
+        """Wraps torch.load() to journal whether a failed call has passed weights_only=True.
+
+        The hint depends on that, because no environment variable overrides the explicit argument.
+        """
         load = torch.load
 
         @functools.wraps(load)
@@ -144,9 +155,12 @@ class Probe:
         vars(torch)["load"] = vars(torch.serialization)["load"] = load_and_record
 
     def _watch_forward_passes(self) -> None:
-        """Global hooks do not get keyword arguments."""
+        """Wraps Module.__call__() to record each outermost forward pass.
+
+        A global forward hook would not do, because it does not get the keyword arguments.
+        """
         call = nn.Module.__call__
-        # it sets attributes, which a method refuses
+        # uncompiled() sets attributes on its argument, which a bound method does not allow.
         record_pass = uncompiled(functools.partial(self._record_pass))
         end_pass = uncompiled(functools.partial(self._end_pass))
 
@@ -164,14 +178,16 @@ class Probe:
         nn.Module.__call__ = record_and_call  # type: ignore[method-assign]
 
     def _watch_backward_passes(self) -> None:
-        """Ends a script that updates its weights without torch.optim, since no stop signal would be
-        sent to it."""
+        """Wraps backward() to end a script that trains without a torch.optim optimizer.
+
+        Such a script makes no step that the probe sees, so it would never get the stop signal.
+        """
         backward = torch.autograd.backward
 
         @functools.wraps(backward)
         def count_and_call(*arguments: Any, **options: Any) -> None:
+            # Activation checkpointing nests backward passes, and only the outermost one counts.
             if self.began or self.in_backward or os.getpid() != self.process:
-                # activation checkpointing nests them
                 return backward(*arguments, **options)
             if self.backward_passes == MOST_BACKWARD_PASSES:
                 self._event(passes_without_step=self.backward_passes)
@@ -186,18 +202,23 @@ class Probe:
         vars(torch.autograd)["backward"] = uncompiled(count_and_call)
 
     def _record_pass(self, module: nn.Module, inputs: object) -> bool:
-        """Returns whether this is a training pass of a model, and not of a transform, a loss or an
-        evaluation."""
+        """Records the batch, the random state and the buffers at the start of a forward pass.
+
+        Returns False, and records nothing, for a call of a transform, of a loss or in an
+        evaluation.
+        """
         if os.getpid() != self.process or threading.current_thread() is not threading.main_thread():
             return False
-        if not torch.is_grad_enabled() or not any(
-            each.requires_grad for each in module.parameters()
-        ):
+        if not torch.is_grad_enabled():
+            return False
+        if not any(each.requires_grad for each in module.parameters()):
             return False
         data = []
         with swallowed():
             data = [digest(each) for each in tensors_in(inputs) if each.grad_fn is None]
-        if data:  # without any, it is a later part of the model, or a recomputation
+        # If all inputs are computed tensors, the call is a later part of the model or a
+        # recomputation.
+        if data:
             self.passes.append(
                 dict(batch=combined(data), random=random_state(), buffers=buffers(module))
             )
@@ -208,6 +229,7 @@ class Probe:
             self.passes[-1]["random_after"] = random_state()
 
     def before_step(self, completed: int) -> None:
+        """Records the state before an optimizer step, and sends the stop signal if it is due."""
         if self.state is None:
             self.state = State()
             self.began = time.monotonic()
@@ -224,6 +246,7 @@ class Probe:
             self._signal(completed + 1)
 
     def _is_due(self, completed: int) -> bool:
+        """Returns whether the plan calls for the stop signal after `completed` steps."""
         if not self.plan.await_save_s:
             return completed + 1 == self.plan.signal_at
         return self._has_saved() or time.monotonic() - self.began > self.plan.await_save_s
@@ -236,7 +259,10 @@ class Probe:
         return bool(declared_saves(recorded) or saves_among(accesses, lambda path: path, recorded))
 
     def _signal(self, step: int) -> None:
-        """Waits for the agreement, so that the script stops at the same step whatever its speed."""
+        """Sends the stop signal to this process, and waits until the ranks have agreed on the stop.
+
+        Waiting makes the script stop at the same step however fast it is.
+        """
         self.signalled = True
         self._event(signal_at=step)
         deadline = time.monotonic() + AGREEMENT_S
@@ -245,10 +271,12 @@ class Probe:
             time.sleep(0.01)
 
     def after_step(self) -> None:
+        """Completes the step's record with its passes, gradients and new weights, and journals
+        it."""
         assert self.state is not None
         gradients, norm = self.state.gradients()
         result = combined(sorted(self.state.weights().items()))
-        if self.in_forward:  # as with Lightning's manual optimization under DDP
+        if self.in_forward:  # Lightning's manual optimization under DDP steps within forward()
             self._end_pass()
         self.record.update(passes=list(self.passes), gradients=gradients, norm=norm, result=result)
         self.record.update(random_after=random_state(), time=time.monotonic())

@@ -41,15 +41,17 @@ def compiler_caches() -> list[Path]:
 
 
 def _is_cached(path: Path) -> bool:
+    """Returns whether `path` is in a cache, or in another directory that holds no checkpoints."""
     names = set(path.parts) - set(Path.cwd().parts)
-    return bool(names & {".cache", *SKIPPED_DIRECTORIES}) or any(
-        map(path.is_relative_to, compiler_caches())
-    )
+    is_skipped = bool(names & {".cache", *SKIPPED_DIRECTORIES})
+    return is_skipped or any(map(path.is_relative_to, compiler_caches()))
 
 
 def grade_of(path: Path, stored: Path, record: Record) -> Grade:
-    """Returns how much training state the file or directory holds. `stored` is its path outside the
-    view."""
+    """Returns how much training state the file or directory holds.
+
+    `path` is the name that the script uses, and `stored` is where the redirection has put the file.
+    """
     if _is_cached(path):
         return Grade.HARMLESS
     candidate = candidate_at(stored)
@@ -63,15 +65,17 @@ def grade_of(path: Path, stored: Path, record: Record) -> Grade:
 def saves_among(
     accesses: Iterable[Access], stored: Callable[[Path], Path], record: Record
 ) -> list[Access]:
-    """Returns the writes of training state after a step."""
+    """Returns the accesses that write training state after the first step.
+
+    `stored` maps a path of the script to the place where the redirection has put the file.
+    """
     writes = [each for each in accesses if each.kind == WRITE and each.step > 0]
     grades = {path: grade_of(path, stored(path), record) for path in {each.path for each in writes}}
     return [each for each in writes if grades[each.path] > Grade.HARMLESS]
 
 
 def declared_saves(record: Record) -> list[Access]:
-    """Returns those of the last launch that the script has passed to lockstep.saved(), whatever
-    their format."""
+    """Returns the saves that the script has declared with lockstep.saved() in its last launch."""
     saves = [
         each
         for each in record.saves

@@ -24,23 +24,23 @@ from ..._base import torch_private
 from ..._base.swallowed import swallowed
 
 Part = dict[str, Any]
-LARGEST_EXACT = 1 << 18  # bytes. A larger tensor is summed on its device, and sampled.
+LARGEST_EXACT = 1 << 18  # bytes; the digest of a larger tensor uses a sum and a sample
 SCHEDULER_FIELDS = ("last_epoch", "T_cur", "T_i", "best", "num_bad_epochs", "cooldown_counter")
-LOOKAHEAD = (1, 100, 10_000)  # steps
+LOOKAHEAD = (1, 100, 10_000)  # a LambdaLR is compared by its factors after this many more steps
 
 
 def local(tensor: torch.Tensor) -> torch.Tensor:
-    """This rank's shard of a DTensor."""
+    """Returns the detached tensor, or this rank's shard if it is a DTensor."""
     tensor = tensor.detach()
     return tensor.to_local() if hasattr(tensor, "to_local") else tensor
 
 
 def digest(tensor: torch.Tensor) -> str:
-    """Empty for a tensor whose values cannot be read."""
+    """Returns a checksum of the tensor's bytes, or an empty string if they cannot be read."""
     with swallowed(RuntimeError, TypeError):
         tensor = local(tensor).to_dense()
         if tensor.is_meta or tensor.untyped_storage().size() == 0:
-            # FSDP frees the storage of gathered parameters
+            # FSDP frees the storage of gathered parameters after their use.
             return ""
         data = tensor.contiguous().view(-1).view(torch.uint8)
         total = 0
@@ -53,17 +53,19 @@ def digest(tensor: torch.Tensor) -> str:
 
 
 def combined(values: Iterable[object]) -> str:
+    """Returns one checksum for a sequence of values, such as digests."""
     return f"#{zlib.crc32(repr(list(values)).encode()):x}"
 
 
 def _leaves(name: str, value: object) -> Iterator[tuple[str, object]]:
-    """Numbers stay readable. A scalar tensor equals its number, because loading may convert one to
-    the other."""
+    """Yields a name and a comparable value for each number and tensor in a nested value.
+
+    Tensors become digests. A scalar tensor becomes a float, like a number, because loading a
+    checkpoint may convert one to the other.
+    """
     if isinstance(value, torch.Tensor):
-        yield (
-            name,
-            float(local(value)) if value.ndim == 0 and not value.is_complex() else digest(value),
-        )
+        is_number = value.ndim == 0 and not value.is_complex()
+        yield name, float(local(value)) if is_number else digest(value)
     elif isinstance(value, (int, float)):
         yield name, float(value) if value == value else "nan"
     elif isinstance(value, (Mapping, list, tuple)):
@@ -72,6 +74,7 @@ def _leaves(name: str, value: object) -> Iterator[tuple[str, object]]:
 
 
 def random_state() -> Part:
+    """Returns a digest of the state of each global random generator, by the name of its module."""
     states = {"torch": digest(torch.random.get_rng_state()), "random": combined(random.getstate())}
     if torch.cuda.is_initialized():
         states["torch.cuda"] = digest(torch.cuda.get_rng_state())
@@ -82,7 +85,10 @@ def random_state() -> Part:
 
 
 def _instances(*kinds: type) -> list[list[Any]]:
-    """By type(), because isinstance() would wake lazy proxies."""
+    """Returns a list of the live objects of each of the `kinds`.
+
+    The test uses type(), because isinstance() would make lazy proxy objects load their targets.
+    """
     gc.collect()
     everything = gc.get_objects()
     types = set(map(type, everything))
@@ -96,7 +102,10 @@ def _parameters(optimizer: Optimizer) -> list[torch.Tensor]:
 
 
 def _merged(entries: Iterable[tuple[str, object]]) -> Part:
-    """Objects are found in any order, so the values of those with the same name are sorted."""
+    """Returns the entries as a dictionary, in which a repeated name maps to a list of its values.
+
+    That list is sorted, because each launch may find the script's objects in another order.
+    """
     values = collections.defaultdict(list)
     for name, value in entries:
         values[name].append(value)
@@ -120,7 +129,7 @@ class State:
             scaler_class,
         )
         modules, optimizers, schedulers, plateaus, self.scalers = _instances(*kinds)
-        # others are still being constructed
+        # A module without the attribute `training` is still being constructed.
         modules = [each for each in modules if "training" in vars(each)]
         children = {id(child) for each in modules for child in each.children()}
         self.models: list[nn.Module] = [each for each in modules if id(each) not in children]
@@ -128,13 +137,15 @@ class State:
             each for each in optimizers if hasattr(each, "param_groups")
         ]
         self.schedulers = list({id(each): each for each in schedulers + plateaus}.values())
-        self.names: dict[int, str] = {}
-        for name, parameter in sorted(
+        # A parameter with several names gets the shortest one, which is assigned last.
+        named = sorted(
             self._named_parameters(), key=lambda each: (len(each[0]), each[0]), reverse=True
-        ):
-            self.names[id(parameter)] = name
+        )
+        self.names = {id(parameter): name for name, parameter in named}
 
     def _named_parameters(self) -> list[tuple[str, torch.Tensor]]:
+        """Returns the parameters of all models, without the prefixes that torch.compile and DDP
+        add."""
         named = (each for model in self.models for each in model.named_parameters())
         return [
             (name.replace(torch_private.COMPILED_PREFIX, "").removeprefix("module."), each)
@@ -142,6 +153,8 @@ class State:
         ]
 
     def _trained(self) -> dict[int, tuple[str, torch.Tensor]]:
+        """Returns the name and the tensor of each parameter of an optimizer, by the tensor's
+        id()."""
         numbered = (
             each for optimizer in self.optimizers for each in enumerate(_parameters(optimizer))
         )
@@ -154,12 +167,12 @@ class State:
         return [each for _, each in self._trained().values()]
 
     def parameters(self) -> list[torch.Tensor]:
-        """Returns those of all optimizers and models, each once."""
+        """Returns the parameters of all optimizers and models, without duplicates."""
         found = self.trained_parameters() + [each for _, each in self._named_parameters()]
         return list({id(each): each for each in found}.values())
 
     def tensors(self) -> list[torch.Tensor]:
-        """Returns all that the other methods cover."""
+        """Returns all parameters, their gradients, and the tensors in the optimizers' state."""
         parameters = self.parameters()
         gradients = [each.grad for each in parameters if each.is_leaf and each.grad is not None]
         states = [
@@ -171,10 +184,12 @@ class State:
         return parameters + gradients + [each for each in values if isinstance(each, torch.Tensor)]
 
     def weights(self) -> Part:
+        """Returns the digests of the parameters that an optimizer trains."""
         return _merged((name, digest(each)) for name, each in self._trained().values())
 
     def copies(self) -> Part:
-        """Parameters that no optimizer has, such as moving averages."""
+        """Returns the digests of the parameters that no optimizer trains, such as moving
+        averages."""
         trained = self._trained()
         return _merged(
             (name, digest(each))
@@ -183,7 +198,7 @@ class State:
         )
 
     def gradients(self) -> tuple[str, float]:
-        """A digest, and the squared norm."""
+        """Returns one digest of all gradients, and their squared norm."""
         gradients = [each.grad for _, each in self._trained().values() if each.grad is not None]
         norms = [0.0]
         with swallowed(RuntimeError):
@@ -193,6 +208,8 @@ class State:
         return combined(sorted(map(digest, gradients))), sum(sorted(norms))
 
     def optimizer(self) -> Part:
+        """Returns the optimizers' state for each parameter, under names such as "exp_avg of
+        fc.bias"."""
         trained = self._trained()
         states = (
             each
@@ -209,6 +226,8 @@ class State:
         return _merged(leaf for entry in entries for leaf in _leaves(*entry))
 
     def rate(self) -> Part:
+        """Returns the learning rate and the other values that schedulers set, for each parameter
+        group."""
         groups = (
             each for optimizer in self.optimizers for each in enumerate(optimizer.param_groups)
         )
@@ -223,19 +242,21 @@ class State:
 
     @staticmethod
     def _scheduler_leaves(scheduler: Any) -> Iterator[tuple[str, object]]:
+        """Yields the named values that show how far a scheduler has advanced."""
         name = type(scheduler).__name__
         if not isinstance(scheduler, lr_scheduler.LambdaLR):
             for key in SCHEDULER_FIELDS:
                 yield from _leaves(f"{name}.{key}", getattr(scheduler, key, None))
             return
+        # A correct script may add the resumed step in its lambda instead of restoring last_epoch,
+        # so the lambda's results are compared.
         for ahead in LOOKAHEAD:
-            # its function may add the first step, so last_epoch may rightly differ
             with swallowed():
                 factor = scheduler.lr_lambdas[0](scheduler.last_epoch + ahead)
                 yield from _leaves(f"the factor of {name} after {ahead} more step(s)", factor)
 
     def scaler(self) -> Part:
-        states = (each.state_dict() for each in self.scalers)  # empty if it is disabled
+        states = (each.state_dict() for each in self.scalers)  # a disabled scaler has no state
         return _merged(
             leaf
             for state in states
@@ -244,12 +265,13 @@ class State:
         )
 
     def snapshot(self) -> dict[str, Part]:
+        """Returns all parts of the state, each under the name of the method that computes it."""
         parts = self.weights, self.copies, self.optimizer, self.rate, self.scheduler, self.scaler
         return {part.__name__: part() for part in parts}
 
 
 def buffers(model: nn.Module) -> Part:
-    """Those that a checkpoint should have."""
+    """Returns the digests of the model's persistent buffers, which a checkpoint should contain."""
     return {
         f"{prefix}.{name}".lstrip(".").removeprefix("module."): digest(buffer)
         for prefix, module in model.named_modules()

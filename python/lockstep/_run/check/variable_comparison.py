@@ -1,7 +1,8 @@
 """Compares the variables (see variables.py) of a restart with those of two uninterrupted launches.
 
-Most variables need no checkpoint: they hold the last batch or a log. Those that training depends on
-show in the weights. That leaves the averages, which are a result of their own.
+Most variables need no checkpoint: they hold the last batch or a log. If training depends on a
+variable, losing it changes the weights, which comparison.py detects. Only moving averages of the
+weights need a test here, because they are a result of training but do not affect it.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ UNSEEN = (
 
 
 def observed_steps(resumed: int, compared: int) -> list[int]:
-    """Returns the steps before which the probe searches. There are several, because the script may
-    end early."""
+    """Returns the steps before which the probe searches for variables.
+
+    There are several, because the script may end early.
+    """
     return sorted({1, 2, *(resumed + each for each in (1, 2, 5, compared))})
 
 
@@ -36,6 +39,7 @@ def _digests(record: Record) -> dict[str, list[str]]:
 
 
 def _flat(values: dict[str, list[str]]) -> set[str]:
+    """Returns the set of all digests in a dictionary whose values are digests or lists of them."""
     return {
         each
         for value in values.values()
@@ -44,11 +48,12 @@ def _flat(values: dict[str, list[str]]) -> set[str]:
 
 
 def _everything(record: Record) -> set[str]:
+    """Returns the digests of all variables and parameters in the record of a step."""
     return _flat(_digests(record)) | _flat(record["weights"]) | _flat(record["copies"])
 
 
 class RankVariables:
-    """The variables of one rank. Steps are those of the uninterrupted launches."""
+    """Compares the variables of one rank. Steps are numbered as in the uninterrupted launches."""
 
     def __init__(self, comparison: Comparison, rank: int) -> None:
         self.comparison = comparison
@@ -66,12 +71,16 @@ class RankVariables:
         self.unread = {name for each in observations for name in each["unread"]}
 
     def expected(self, step: int, launch: int = 0) -> Record:
+        """Returns the record of a step in the first or the second uninterrupted launch."""
         return record_of(self.comparison.straight[launch], self.rank, step)
 
     def actual(self, step: int) -> Record:
+        """Returns the record of a step in the restart."""
         return record_of(self.comparison.restart, self.rank, step - self.comparison.resumed)
 
     def irreproducible(self, step: int) -> set[str]:
+        """Returns the variables that differ between the two uninterrupted launches before a
+        step."""
         other = _digests(self.expected(step, launch=1))
         return {
             name
@@ -80,8 +89,10 @@ class RankVariables:
         }
 
     def differing(self, step: int) -> set[str]:
-        """Returns the reproducible variables whose values the restart lacks. Loading may have
-        changed their paths."""
+        """Returns the reproducible variables that have other values in the restart before a step.
+
+        If the restart lacks a name, the values may be anywhere, because loading can rename them.
+        """
         actual = _digests(self.actual(step))
         anywhere = _everything(self.actual(step))
         names = set()
@@ -92,7 +103,7 @@ class RankVariables:
         return names - self.irreproducible(step) - self.unread
 
     def changing(self, earlier: int, later: int) -> set[str]:
-        """A list that only grows does not count."""
+        """Returns the variables that change between two steps, except lists that only grow."""
         before = _digests(self.expected(earlier))
         after = _digests(self.expected(later))
         return {
@@ -102,8 +113,11 @@ class RankVariables:
         }
 
     def diverged_averages(self) -> set[str]:
-        """Returns those that differ after an update, except plain copies of the weights of some
-        step."""
+        """Returns the averages that change after the resume, and end with other values in the
+        restart.
+
+        Plain copies of the weights of some step, such as the best weights so far, are left out.
+        """
         last = self.steps[-1]
         weights = set().union(
             *(_flat(self.expected(step)["weights"]) for step in range(1, last + 1))
@@ -116,7 +130,10 @@ class RankVariables:
         return (self.averages - copies) & self.changing(self.first, last) & self.differing(last)
 
     def reset_averages(self) -> set[str]:
-        """Returns those that the restart has created anew. This needs no reproducible values."""
+        """Returns the averages that the restart has initialised anew instead of loading them.
+
+        Unlike diverged_averages(), this also works for a script that is not deterministic.
+        """
         initial = _flat(_digests(self.expected(1)))
 
         def are_new(record: Record) -> set[str]:
@@ -128,16 +145,21 @@ class RankVariables:
 
 
 class VariableComparison:
-    """`is_exact`: the restart has had the weights of the uninterrupted launches in every step."""
+    """Turns the comparisons of all ranks' variables into lines of the report."""
 
     def __init__(self, comparison: Comparison, is_exact: bool) -> None:
+        """`is_exact` says that the restart had the weights of the uninterrupted launches in every
+        step."""
         self.comparison = comparison
         self.is_exact = is_exact
         ranks = [RankVariables(comparison, rank) for rank in comparison.ranks]
         self.ranks = ranks if all(each.first in each.steps for each in ranks) else []
 
     def lost_averages(self) -> Iterator[Difference]:
-        """Where the ranks have equal weights, only the averages of rank 0 count."""
+        """Yields a Difference for the first rank on which the restart has lost a moving average.
+
+        A rank that has the same weights as rank 0 is ignored, because rank 0's average is enough.
+        """
         for each in self.ranks:
             is_replica = (
                 each.expected(each.first)["weights"]
@@ -164,7 +186,10 @@ class VariableComparison:
         return f"; these tensors of the script differ too: {quoted}{more}" if names else ""
 
     def foreign_weights(self) -> Difference:
-        """For a restart whose weights the script has never trained."""
+        """Returns the Difference for a restart whose weights are not those of any earlier step.
+
+        If they equal a moving average or another copy of the model, the text names that copy.
+        """
         text = (
             "the restart loads a checkpoint, but its weights are not those of any step before the "
             "stop"
@@ -179,16 +204,15 @@ class VariableComparison:
             copies["a copy of the model"] = _flat(record["copies"])
             for name, values in copies.items():
                 if values.issuperset(loaded):
-                    return Difference(
-                        "weights",
-                        f"the restart continues from {name}, not from the weights",
-                        SWAPPED,
-                    )
+                    text = f"the restart continues from {name}, not from the weights"
+                    return Difference("weights", text, SWAPPED)
         return Difference("weights", text, f"load the weights before training continues; {SWAPPED}")
 
     def remarks(self) -> Iterator[Difference]:
-        """Yields what is no problem, and what was not compared. Call it if no difference was
-        found."""
+        """Yields lines on harmless differences, and on the variables that could not be compared.
+
+        Call this only if the comparison has found no problem.
+        """
         harmless: set[str] = set()
         uncertain: set[str] = set()
         constant: set[str] = set()
@@ -217,4 +241,5 @@ class VariableComparison:
             clauses = ["the script's own tensors, which could not be searched"]
         if clauses:
             yield Difference("variables", f"not compared: {'; '.join(clauses)}", "", "skipped")
-        yield Difference("other state", UNSEEN, "", "skipped")
+        # This limit of the method applies to every script, so it does not make a check incomplete.
+        yield Difference("other state", UNSEEN, "", "note")

@@ -22,12 +22,14 @@ from .. import script
 from .journal import Record
 from .state import State, digest, local
 
-MOST_ELEMENTS = 1 << 24  # of a tensor that is larger than the model; more are a dataset
+# A tensor with more elements than this and than the model is taken for a dataset, and is not read.
+MOST_ELEMENTS = 1 << 24
 SAMPLED_ELEMENTS = 256
-FEWEST_ELEMENTS = 4  # fewer are too often proportional by chance
-# the scales of a normalisation layer would be proportional to any balanced counts
+FEWEST_ELEMENTS = 4  # smaller tensors are too often proportional by chance
+# A tensor whose values vary by less than this fraction is never an average. Otherwise any balanced
+# counts would be proportional to the nearly equal scales of a normalisation layer.
 LEAST_SPREAD = 0.1
-LEAST_COSINE = 0.9999  # allows for a copy in bfloat16
+LEAST_COSINE = 0.9999  # for two tensors to be proportional; a copy in bfloat16 still reaches it
 
 
 def _roots() -> dict[str, Any]:
@@ -49,14 +51,18 @@ def _roots() -> dict[str, Any]:
 
 
 def _address(tensor: torch.Tensor) -> int:
-    with swallowed(RuntimeError, ValueError):  # a sparse or lazy tensor has none
+    """Returns the address of the tensor's data, or its id() if it is sparse or lazy and has
+    none."""
+    with swallowed(RuntimeError, ValueError):
         return local(tensor).data_ptr()
     return id(tensor)
 
 
 def _profile(values: torch.Tensor) -> torch.Tensor:
-    """Returns a sample with norm 1, so that the product of two is their cosine. Nearly equal values
-    give zeros."""
+    """Returns evenly spaced elements scaled to norm 1, or zeros if the elements are nearly equal.
+
+    The dot product of two such profiles is their cosine similarity.
+    """
     sample = values[:: len(values) // SAMPLED_ELEMENTS + 1].cpu().double()
     if not sample.std() > LEAST_SPREAD * sample.abs().mean():
         return torch.zeros_like(sample)
@@ -68,7 +74,7 @@ class Weights:
     vector."""
 
     def __init__(self, state: State) -> None:
-        # by the number of elements
+        # The profiles of the parameters are grouped by the parameter's number of elements.
         self.profiles: dict[int, list[torch.Tensor]] = collections.defaultdict(list)
         for parameter in state.parameters():
             with swallowed(RuntimeError, ValueError):
@@ -81,6 +87,11 @@ class Weights:
         self.first = sizes[0] if sizes else 0
 
     def resemble(self, tensor: torch.Tensor) -> bool:
+        """Returns whether the tensor is proportional to a parameter of the same size.
+
+        For a tensor as large as all trained parameters, its start is compared with the first of
+        them.
+        """
         size = local(tensor).numel()
         if size == self.total and size not in self.profiles:
             size = self.first
@@ -91,17 +102,16 @@ class Weights:
 
 
 def observe(state: State) -> Record:
-    """Returns the digests of each variable, and the names of the averages and of those that it
-    cannot read."""
+    """Returns the digests of each variable, the names of the averages, and those of unreadable
+    variables."""
     known = set(map(_address, state.tensors()))
     weights = Weights(state)
     largest = max(MOST_ELEMENTS, weights.total)
     digests = {}
     averages = set()
     unread = set()
-    home = os.path.dirname(
-        os.path.abspath(getattr(sys.modules["__main__"], "__file__", None) or ".")
-    )
+    script_file = getattr(sys.modules["__main__"], "__file__", None) or "."
+    home = os.path.dirname(os.path.abspath(script_file))
     for find, found in held_tensors(home, _roots()):
         name = name_of(find)
         tensors = [each for each in found if _address(each) not in known and _address(each) != 0]

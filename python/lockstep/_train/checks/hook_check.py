@@ -40,26 +40,28 @@ from ..state.unsaved import checksum
 from .preparation import Preparation
 from .probe import restore, snapshot
 
-LARGE_GRADIENT = 1e4  # so that any clipping changes it
+LARGE_GRADIENT = 1e4  # large enough for any gradient clipping to change it
 
 
 def keeping_metrics(model: torch.nn.Module) -> contextlib.ExitStack[Any]:
-    """Restores the states of the model's torchmetrics objects."""
+    """Returns a context manager that restores the state of the model's torchmetrics objects at its
+    exit."""
     stack = contextlib.ExitStack()
     for metric in filter(is_metric_object, model.modules()):
         kinds = torch.Tensor, list, int, type(None)
         state = {key: value for key, value in vars(metric).items() if isinstance(value, kinds)}
-        stack.callback(
-            vars(metric).update,
-            {k: v.clone() if torch.is_tensor(v) else copy.copy(v) for k, v in state.items()},
-        )
+        copies = {k: v.clone() if torch.is_tensor(v) else copy.copy(v) for k, v in state.items()}
+        stack.callback(vars(metric).update, copies)
     return stack
 
 
 @contextlib.contextmanager
 def rehearsal(hooks: Hooks) -> Iterator[None]:
-    """Around passes that are no steps of the run. Their hooks print nothing, and no later hook sees
-    their outputs."""
+    """Marks the passes in the block as trials, whose hooks print nothing.
+
+    Afterwards, it restores the optimizers' settings, and the lists and metrics that later hooks
+    read.
+    """
     with contextlib.ExitStack() as stack:
         if hooks.has(*END):
             stack.enter_context(hooks.adapter.keeping_lists())
@@ -73,16 +75,21 @@ def rehearsal(hooks: Hooks) -> Iterator[None]:
 
 
 def calls(names: list[str]) -> str:
+    """Returns the names of hooks as a list for a message, such as "'setup()', 'teardown()'"."""
     return listing(name + "()" for name in names)
 
 
 def is_trainer(node: ast.AST) -> bool:
-    """Matches the attribute of a module, and the argument of a callback."""
+    """Returns whether an expression is the trainer: `self.trainer` in a module, or `trainer` in a
+    callback."""
     return ast.unparse(node).rpartition(".")[2] == "trainer"
 
 
 class HookCheck:
-    """Create it after the trial passes of training. It makes most of its checks at once."""
+    """Raises LockstepError for a hook whose effect on training Lockstep would lose.
+
+    Create it after the trial passes of training. The constructor makes most of the checks.
+    """
 
     def __init__(
         self,
@@ -91,15 +98,14 @@ class HookCheck:
         prepared: Preparation,
         set_training: Callable[[bool], None],
     ) -> None:
-        self.runner, self.hooks, self.adapter = (
-            runner,
-            runner.script.hooks,
-            runner.script.hooks.adapter,
-        )
+        self.runner = runner
+        self.hooks = runner.script.hooks
+        self.adapter = self.hooks.adapter
         self.set_training = set_training
         self.repeatable = prepared.result.get("repeatable", False)
         self.tolerance = 1e-2 if runner.precision in ("bf16", "f16") else 1e-4
-        self.applies = self.hooks.closed and not runner.script.record  # a resumed run has passed it
+        # A resumed run has already passed the check at its first start.
+        self.applies = self.hooks.closed and not runner.script.record
         if not self.adapter:
             return
         self.example = copy.deepcopy(runner.example(task, 0).data)
@@ -112,16 +118,15 @@ class HookCheck:
             self._check_attributes()
             self._check_validation()
         if late := [name for name in END if name not in EPOCH and self.hooks.has(name)]:
-            finding(
-                "hooks",
-                "skipped",
-                f"the comparison ends before the run does, so it does not cover {calls(late)}",
-            )
+            text = f"the comparison ends before the run does, so it does not cover {calls(late)}"
+            finding("hooks", "skipped", text)
         self.check_uncalled(self.hooks.uncalled)
 
     def loss(self) -> float:
-        """Of the first trial batch, with the current weights and state. NaN if it is of no use for
-        a comparison."""
+        """Returns the training loss of the first trial batch with the current weights and state.
+
+        The result is NaN if the loss is not repeatable, or if it raises an exception.
+        """
         if self.repeatable:
             with (
                 swallowed(),
@@ -131,21 +136,21 @@ class HookCheck:
             ):
                 self.runner.seed(training=True, position=0)
                 with self.runner.computing(gradients=True):
-                    return float(
-                        self.runner.objective.loss(
-                            copy.deepcopy(self.example), training=True
-                        ).mean.detach()
-                    )
+                    loss = self.runner.objective.loss(copy.deepcopy(self.example), training=True)
+                    return float(loss.mean.detach())
         return math.nan
 
     def differ(self, first: float, second: float) -> bool:
-        return not (math.isnan(first) and math.isnan(second)) and not math.isclose(
-            first, second, rel_tol=self.tolerance
-        )
+        """Returns whether two numbers differ by more than the tolerance. NaN equals NaN."""
+        both_nan = math.isnan(first) and math.isnan(second)
+        return not (both_nan or math.isclose(first, second, rel_tol=self.tolerance))
 
     def _outcome(self, action: Callable[[], object], training: bool) -> dict[str, Any]:
-        """What training depends on after the action, which is undone. Other weights reveal a moving
-        average."""
+        """Runs `action`, returns all that training depends on afterwards, and then undoes the
+        action.
+
+        The weights are perturbed first, so that an update of their moving average has an effect.
+        """
         start = snapshot([*self.weights, *self.state, *self.numbers])
         parameters, was_training = list(self.runner.model.parameters()), self.runner.model.training
         try:
@@ -176,18 +181,24 @@ class HookCheck:
             self.set_training(was_training)
 
     def _difference(self, first: dict[str, Any], second: dict[str, Any]) -> str:
+        """Returns the first key in which two results of _outcome() differ, or an empty string."""
         for key, each in first.items():
-            if self.differ(each, second[key]) if isinstance(each, float) else each != second[key]:
+            is_number = isinstance(each, float)
+            differs = self.differ(each, second[key]) if is_number else each != second[key]
+            if differs:
                 return key
         return ""
 
     def _check_attributes(self) -> None:
-        """A real call of these hooks would come only after an epoch, or after the whole run."""
+        """Searches the source of the hooks in END for unsupported uses of the trainer's attributes.
+
+        A real call would reveal such a use only after an epoch, or after the whole run.
+        """
         read_metrics = self.adapter.trainer.read_metrics
         for method in (each for name in END for each in self.hooks.called.get(name, ())):
             for node in syntax_of(method) or ():
                 if isinstance(node, ast.Attribute) and is_trainer(node.value):
-                    getattr(self.adapter.trainer, node.attr)
+                    getattr(self.adapter.trainer, node.attr)  # raises if it is unsupported
                     if isinstance(node.ctx, ast.Store):
                         raise self.hooks.rejection(
                             f"setting self.trainer.{node.attr} is not supported"
@@ -195,6 +206,7 @@ class HookCheck:
         self.adapter.trainer.set(read_metrics=read_metrics)
 
     def _validate(self) -> dict[str, Any]:
+        """Runs validation_step() and its hooks on one batch, and returns what they have logged."""
         example = self.runner.spread_example
         batch = (
             self.runner.upload(copy.deepcopy(example.batch))
@@ -205,7 +217,11 @@ class HookCheck:
             return self.adapter.validate(batch)  # type: ignore[no-any-return]
 
     def _check_validation(self) -> None:
-        """Its hooks run once for each batch, and on a copy of the state."""
+        """Rejects validation hooks that change what training depends on.
+
+        Lockstep runs these hooks once for each batch and on a copy of the state, so a change is
+        lost.
+        """
         names = list(filter(self.hooks.has, VALIDATION))
         if not (names and self.runner.evaluates):
             return
@@ -220,7 +236,8 @@ class HookCheck:
             idle, hooked = self._outcome(lambda: None, False), self._outcome(with_hooks, False)
             if not (what := self._difference(idle, hooked)):
                 return
-            with contextlib.ExitStack() as stack:  # validation_step() itself may advance a counter
+            # validation_step() itself may advance a counter, so it is also tried without the hooks.
+            with contextlib.ExitStack() as stack:
                 stack.callback(
                     self.hooks.called.update, {name: self.hooks.called.pop(name) for name in names}
                 )
@@ -228,7 +245,7 @@ class HookCheck:
         except LockstepError:
             raise
         except Exception as error:
-            # the trial evaluation reports it, or finds that it needs gradients
+            # The trial evaluation will report this error, or find that validation needs gradients.
             return raise_if_own_bug(error)
         if what:
             raise self.hooks.rejection(
@@ -236,8 +253,11 @@ class HookCheck:
             )
 
     def check_read_metrics(self) -> None:
-        """Call it after the trial evaluation. Within a pass, callback_metrics is good enough only
-        for printing."""
+        """Rejects a module whose loss or metrics depend on `self.trainer.callback_metrics`.
+
+        Within a pass, those values are accurate enough only for printing. Call this after the trial
+        evaluation.
+        """
         if self.applies and self.adapter.trainer.read_metrics:
             if any(map(self.differ, self._results_with(0.25), self._results_with(4.0))):
                 raise self.hooks.rejection(
@@ -245,14 +265,15 @@ class HookCheck:
                 )
 
     def _results_with(self, stand_in: float) -> list[float]:
+        """Returns the loss and the logged numbers if every entry of callback_metrics is
+        `stand_in`."""
         logged: dict[str, Any] = {}
         validates = self.runner.evaluates and overrides(self.adapter.model, "validation_step")
         loss = math.nan
         self.adapter.trainer.set(stand_in=stand_in)
         with swallowed():
-            loss = self._outcome(lambda: validates and logged.update(self._validate()), False)[
-                "the training loss"
-            ]
+            outcome = self._outcome(lambda: validates and logged.update(self._validate()), False)
+            loss = outcome["the training loss"]
         self.adapter.trainer.set(stand_in=None)
         numbers = (
             getattr(each, "value", each) for each in logged.values() if not is_metric_object(each)
@@ -260,11 +281,16 @@ class HookCheck:
         return [loss, *(float(each) for each in numbers if isinstance(each, (float, torch.Tensor)))]
 
     def check_uncalled(self, hooks: list[tuple[Any, str]]) -> None:
-        """Takes their names, with the objects that define them."""
+        """Tests the hooks that Lockstep never calls. Rejects those that affect training, and
+        reports the others.
+
+        Each of `hooks` is the object that defines a hook, and the hook's name.
+        """
         harmless = collections.defaultdict(list)
         for owner, name in hooks:
             where = f"'{name}()' of {type(owner).__name__} would not be called"
-            if self.applies and (problem := self._problem_of(owner, name)):
+            problem = self._problem_of(owner, name) if self.applies else ""
+            if problem:
                 raise self.hooks.rejection(f"{where}, but it {problem}")
             harmless[type(owner).__name__, name in CHECKPOINTING].append(name)
         for (owner, checkpointing), names in harmless.items():
@@ -278,6 +304,8 @@ class HookCheck:
                 finding("hooks", "warning", f"{text}; if that matters for training, {KEEP_TRAINER}")
 
     def _problem_of(self, owner: Any, name: str) -> str:
+        """Calls a hook with plausible arguments, and returns how it affects training, or an empty
+        string."""
         if name in CHECKPOINTING:
             return self._saved_state(owner, name)
         method, model = getattr(owner, name), self.adapter.model
@@ -287,12 +315,8 @@ class HookCheck:
             "epoch": 0,
             "batch_idx": 0,
             "dataloader_idx": 0,
-        }
-        known |= {
             "optimizer": self.adapter.trainer.optimizers[0],
             "batch": copy.deepcopy(self.example),
-        }
-        known |= {
             "outputs": {"loss": torch.ones(())},
             "scheduler": self.adapter.trainer.placeholder,
             "metric": None,
@@ -307,7 +331,9 @@ class HookCheck:
         ]
 
         def action(calling: bool) -> None:
-            if name == "backward":  # it computes the gradients
+            if (
+                name == "backward"
+            ):  # this hook replaces loss.backward(), so it is compared with that
                 loss = self.runner.objective.loss(copy.deepcopy(self.example), training=True).mean
                 return (method if calling else torch.Tensor.backward)(loss)  # type: ignore[no-any-return]
             for each in self.weights:
@@ -331,8 +357,12 @@ class HookCheck:
         return what and f"changes {what}"
 
     def _saved_state(self, owner: Any, name: str) -> str:
-        """Numbers are saved anyway if they belong to the module, and a data module is created anew
-        in the same way."""
+        """Returns which state a checkpointing hook saves that Lockstep would lose, or an empty
+        string.
+
+        Numbers do not count, because Lockstep saves those of the module anyway. Nor does the
+        state_dict() of a data module, because a resumed run creates that module in the same way.
+        """
         checkpoint: dict[str, Any] = {
             "state_dict": {},
             "epoch": 0,
@@ -344,9 +374,8 @@ class HookCheck:
             if name == "state_dict" and is_callback and owner.state_dict():
                 return "has state that a resumed run needs"
             if name == "on_save_checkpoint" and overrides(owner, "on_load_checkpoint"):
-                owner.on_save_checkpoint(
-                    *[self.adapter.trainer, self.adapter.model] * is_callback, checkpoint
-                )
+                leading = [self.adapter.trainer, self.adapter.model] if is_callback else []
+                owner.on_save_checkpoint(*leading, checkpoint)
         own = {each.data_ptr() for each in tensors_in(self.adapter.model.state_dict())}
         if any(each.data_ptr() not in own for each in tensors_in(checkpoint)):
             return "saves tensors that are not parameters or buffers of the module"
@@ -355,7 +384,10 @@ class HookCheck:
 
 @contextlib.contextmanager
 def watching_data(runner: Runner, hook: str) -> Iterator[None]:
-    """Batches are read ahead, so only the hooks between epochs can change the datasets."""
+    """Raises LockstepError if `hook`, which runs in the block, changes a dataset.
+
+    Batches are read ahead, so only the hooks between epochs may do that.
+    """
     if runner.loader is None:
         yield
         return

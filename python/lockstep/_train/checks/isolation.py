@@ -2,7 +2,7 @@
 batch norm.
 
 What remains can be compared between a batch and its parts. PyTorch's functions are replaced rather
-than intercepted by a TorchFunctionMode, because that would be inactive when activation
+than intercepted by a TorchFunctionMode, because such a mode is inactive when activation
 checkpointing repeats a block during backward.
 """
 
@@ -25,11 +25,14 @@ from ..._base.torch_private import VF, is_dynamo_imported, set_cudnn_benchmark
 DROPOUT = ("dropout", "feature_dropout", "alpha_dropout", "feature_alpha_dropout")
 NOISE = ("rand", "randn", "randint", "rand_like", "randn_like", "randint_like", "normal")
 NOISE_IN_PLACE = ("bernoulli_", "uniform_", "normal_")
-MOST_DRAWS = 2000  # per pass
+MOST_DRAWS = 2000  # later draws in a pass stay random
 
 
 class Isolation:
-    """Serves a pass on the whole batch, followed by passes on its parts."""
+    """Gives each sample the same noise and batch-norm statistics in a whole batch and in its parts.
+
+    The pass on the whole batch of `samples` samples must come first, because it records them.
+    """
 
     def __init__(self, model: nn.Module, device: torch.device, samples: int) -> None:
         self.model = model
@@ -42,11 +45,13 @@ class Isolation:
         self.rows = slice(0, samples)
         self.draws = 0
         self.host_draws: set[str] = set()
-        self.random = False  # the passes have drawn different random numbers after all
-        self.asked_distributed = False  # the code has looked for a process group
+        self.random = False  # whether the passes have still drawn different random numbers
+        self.asked_distributed = False  # whether the model has looked for a process group
 
     @contextlib.contextmanager
     def of_rows(self, rows: slice) -> Iterator[None]:
+        """Installs the replacements for one pass on these rows of the batch, and then updates
+        `random`."""
         self.draws = 0
         self.rows = rows
         before = [each.get_state() for each in self.generators]
@@ -54,17 +59,19 @@ class Isolation:
             for owner, name, value in self._replacements():
                 stack.enter_context(replaced(owner, name, value))
             for module in self.model.modules():
-                if isinstance(module, torch.jit.ScriptModule):  # does not call the replacements
+                # TorchScript does not call the replacements, so evaluation mode turns its dropout
+                # off.
+                if isinstance(module, torch.jit.ScriptModule):
                     stack.callback(setattr, module, "training", module.training)
                     module.training = False
             if is_dynamo_imported() and hasattr(torch.compiler, "set_stance"):
-                # new shapes would compile again
+                # Without this, torch.compile would compile the model again for each new shape.
                 stack.enter_context(torch.compiler.set_stance("force_eager"))
             stack.callback(set_cudnn_benchmark, torch.backends.cudnn.benchmark)
             set_cudnn_benchmark(False)
             yield
-        # Numbers that are drawn once per batch, as for mixup or LayerDrop, are the same in all
-        # passes.
+        # The host's generators must end each pass in the same state. They do if the model draws
+        # from them once per batch, as for mixup or LayerDrop, but not if it draws once per sample.
         numpy = sys.modules.get("numpy")
         self.host_draws.add(repr((random.random(), numpy and numpy.random.random())))
         drawn = not all(
@@ -73,34 +80,27 @@ class Isolation:
         self.random = self.random or drawn or len(self.host_draws) > 1
 
     def _replacements(self) -> Iterator[tuple[Any, str, Any]]:
+        """Yields the owner, the name and the replacement of each function and attribute."""
         for name in DROPOUT:
             for suffix in "", "_":
                 yield VF, name + suffix, lambda tensor, *_: tensor
         yield F, "batch_norm", functools.partial(self._batch_norm, F.batch_norm)
-        yield (
-            F,
-            "scaled_dot_product_attention",
-            functools.partial(attend, F.scaled_dot_product_attention),
-        )
+        attention = functools.partial(attend, F.scaled_dot_product_attention)
+        yield F, "scaled_dot_product_attention", attention
         for module in self.model.modules():
             if isinstance(module, nn.RNNBase):
                 yield module, "dropout", 0.0
         for name in NOISE:
             yield torch, name, functools.partial(self._draw, getattr(torch, name))
         for name in NOISE_IN_PLACE:
-            yield (
-                torch.Tensor,
-                name,
-                functools.partialmethod(fill, self._draw, getattr(torch.Tensor, name)),
-            )
+            method = functools.partialmethod(fill, self._draw, getattr(torch.Tensor, name))
+            yield torch.Tensor, name, method
         if torch.distributed.is_available():
-            yield (
-                torch.distributed,
-                "is_initialized",
-                functools.partial(self._asked, torch.distributed.is_initialized),
-            )
+            is_initialized = functools.partial(self._asked, torch.distributed.is_initialized)
+            yield torch.distributed, "is_initialized", is_initialized
 
     def _asked(self, original: Callable[[], bool]) -> bool:
+        """Replaces torch.distributed.is_initialized(), and records that the model has called it."""
         self.asked_distributed = True
         return original()
 
@@ -116,7 +116,8 @@ class Isolation:
         momentum: float = 0.1,
         eps: float = 1e-5,
     ) -> torch.Tensor:
-        """Treats the statistics of the layer's first input as constants."""
+        """Replaces F.batch_norm(). In training, it uses the statistics of the layer's first input
+        as constants."""
         if training:
             layer = id(weight), id(running_mean), input.shape[1]
             if layer not in self.statistics:
@@ -142,7 +143,8 @@ class Isolation:
     def _draw(
         self, original: Callable[..., torch.Tensor], *arguments: Any, **options: Any
     ) -> torch.Tensor:
-        """Gives each sample the noise that it had in the whole batch."""
+        """Calls a random function, but returns for each sample the noise that it had in the whole
+        batch."""
         self.draws += 1
         if self.draws > MOST_DRAWS:  # rejection sampling would never end with the same numbers
             self.random = True
@@ -167,11 +169,12 @@ class Isolation:
 def fill(
     tensor: torch.Tensor, draw: Callable[..., Any], original: Any, *arguments: Any, **options: Any
 ) -> Any:
+    """Calls draw() for an in-place method such as Tensor.normal_(), which gets its tensor first."""
     return draw(original, tensor, *arguments, **options)
 
 
 def attend(original: Callable[..., torch.Tensor], *arguments: Any, **options: Any) -> torch.Tensor:
-    """scaled_dot_product_attention without dropout_p, its fifth parameter."""
+    """Calls scaled_dot_product_attention() with 0 for dropout_p, its fifth parameter."""
     if len(arguments) > 4:
         return original(*arguments[:4], 0.0, *arguments[5:], **options)
     return original(*arguments, **{**options, "dropout_p": 0.0})

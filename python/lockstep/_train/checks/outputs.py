@@ -1,4 +1,5 @@
-"""A checksum of what a model computes in an evaluation, by which `lockstep check` judges an export.
+"""A checksum of what a model computes in an evaluation, with which `lockstep check` verifies an
+export.
 
 The loss may also depend on Python attributes, such as the weight of a penalty, which an export need
 not have.
@@ -20,17 +21,18 @@ FILE = "outputs.json"  # kOutputsFile in tools/check/verdict.cpp
 
 
 def _magnitude(tensor: torch.Tensor) -> float:
+    """Returns the sum of the absolute values of the tensor's finite elements."""
     value = tensor.detach()
-    return float(
-        (value.abs() if value.is_complex() else value.float().abs()).nan_to_num(0, 0, 0).sum()
-    )
+    absolute = value.abs() if value.is_complex() else value.float().abs()
+    return float(absolute.nan_to_num(0, 0, 0).sum())
 
 
 class Outputs:
-    """Of the model and of its direct submodules, since a training_step() may call only those."""
+    """Sums the outputs of the model and of its direct submodules, since training_step() may call
+    only the latter."""
 
     def __init__(self, model: nn.Module) -> None:
-        # the loss may use them outside forward()
+        # Parameters and buffers get checksums too, because the loss may use them outside forward().
         tensors = *model.named_parameters(), *model.named_buffers()
         self.sums = {
             f"'{name}'": _magnitude(each)
@@ -54,5 +56,6 @@ class Outputs:
             self.sums[name] = self.sums.get(name, 0) + total
 
     def save(self, run: str) -> None:
+        """Writes the checksums to the run directory, unless no module has been called."""
         if any(name in self.sums for name in self.names.values()):
             write_json(Path(run, FILE), self.sums)

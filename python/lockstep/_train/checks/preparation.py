@@ -1,5 +1,7 @@
-"""Everything that is learned about a model before step 1: from trial passes, or from those of an
-earlier start."""
+"""Learns what the trainer must know about a model before step 1.
+
+The knowledge comes from trial passes, or from trials.json if an earlier start has already run them.
+"""
 
 from __future__ import annotations
 
@@ -25,16 +27,31 @@ from ..state.variables import Global, Variable, variables_of
 from .probe import Initialisation, Probe
 from .split_check import SplitCheck
 
-MOST_JOINED_MICROBATCHES = 8  # a pass without gradients needs a fraction of the memory of training
-TARGET_SAMPLES = 256  # from which the default loss of real-valued targets is chosen
+# A data-dependent initialisation gets up to this many microbatches at once. They fit, because a
+# pass without gradients needs a fraction of the memory of training.
+MOST_JOINED_MICROBATCHES = 8
+TARGET_SAMPLES = 256  # the default loss for real-valued targets is chosen from this many samples
 
 
 def is_metric_counter(variable: Variable) -> bool:
-    """torchmetrics objects count their updates, which does not affect training."""
+    """Returns whether the variable is a Python number of a torchmetrics object, which training
+    ignores."""
     classes = type(variable.module).__mro__
     return not variable.in_place and any(
         each.__module__.startswith("torchmetrics.") for each in classes
     )
+
+
+def _sparse_embeddings(model: nn.Module) -> set[Any]:
+    """Returns the weights of the model's embeddings that have sparse gradients."""
+    kinds = nn.Embedding, nn.EmbeddingBag
+    return {each.weight for each in model.modules() if isinstance(each, kinds) and each.sparse}
+
+
+def _may_be_probabilities(targets: torch.Tensor) -> bool:
+    """Returns whether each sample has several real-valued targets, all between 0 and 1."""
+    has_columns = targets.is_floating_point() and targets.ndim == 2 and targets.shape[1] > 1
+    return has_columns and bool(0 <= targets.min() and targets.max() <= 1)
 
 
 class Preparation:
@@ -65,8 +82,23 @@ class Preparation:
         self.objects = UserObjects(runner.script, runner.model, self.trials.saved_numbers)
         if not self.trials.unchecked:
             self.variables += self.objects.new_numbers()
-        trainable = [name for each, name in stored.items() if each.requires_grad]
-        self.facts = (
+        self.facts = self._facts()
+        self.first_note, self.first_finding = len(notes), len(findings)
+        self.choices = self.trials.get("loss", settings.loss)
+        self.result: Any = self.trials.get("passes", self.facts) if self.choices else None
+        self.reused = self.result is not None
+        self._restore_earlier_results()
+        if not self.reused:
+            self.result = self._run_passes()
+        self._resolve(self.result)
+        recipe["loss"] = runner.objective.summary()
+
+    def _facts(self) -> tuple[Any, ...]:
+        """Returns all that the result of the trial passes depends on. A stored result must match
+        it."""
+        runner, settings = self.runner, self.runner.settings
+        trainable = [name for each, name in self.stored.items() if each.requires_grad]
+        return (
             (
                 torch.__version__,
                 runner.device.type,
@@ -82,53 +114,48 @@ class Preparation:
                 settings.metric,
                 settings.evaluates,
             ),
-            # the output has the shape of a microbatch
+            # With HDF5 data, the shape of the output depends on the microbatch size.
             settings.hdf5 and (settings.hdf5, runner.microbatch),
         )
-        self.first_note, self.first_finding = len(notes), len(findings)
-        self.choices = self.trials.get("loss", settings.loss)
-        self.result: Any = self.trials.get("passes", self.facts) if self.choices else None
-        self.reused = self.result is not None
+
+    def _restore_earlier_results(self) -> None:
+        """Applies what trials.json has from an earlier start, and repeats its findings and
+        notes."""
         if self.choices:
-            runner.objective.restore(self.choices)
+            self.runner.objective.restore(self.choices)
             for each in self.choices["findings"]:
                 finding(**each)
-        if self.result is not None:
+        if self.reused:
             for text in self.result["notes"]:
                 note(text)
             if self.result["communicates"]:
                 self.collectives.expect_use()
-        else:
-            self.result = self._run_passes()
-        self._resolve(self.result)
-        recipe["loss"] = runner.objective.summary()
 
     def _resolve(self, result: dict[str, Any]) -> None:
+        """Sets this object's attributes from a result of _run_passes(), which has names in place of
+        objects."""
         variables = {each.name: each for each in (*self.variables, *self.objects.found)}
         parameters = {name: each for each, name in self.stored.items()}
         exact, idle, self.constants, self.unsaved = (
             [variables[name] for name in result[key]]
             for key in ("exact", "idle", "constants", "unsaved")
         )
-        self.plan = StatePlan(
-            {variables[name]: momentum for name, momentum in result["averaged"]}, exact, idle
-        )
+        averaged = {variables[name]: momentum for name, momentum in result["averaged"]}
+        self.plan = StatePlan(averaged, exact, idle)
         self.fired = [parameters[name] for name in result["fired"]]
-        tables = [
-            each
-            for each in self.runner.model.modules()
-            if isinstance(each, (nn.Embedding, nn.EmbeddingBag))
-        ]
-        unused = {each.weight for each in tables if each.sparse}.difference(self.fired)
+        # An embedding that the trial passes have not used may get a sparse gradient later.
+        unused = _sparse_embeddings(self.runner.model).difference(self.fired)
         self.sparse = {*(parameters[name] for name in result["sparse"]), *unused}
         self.counts: bool = result["counts"]
+        self._report_globals(exact)
+
+    def _report_globals(self, exact: list[Variable]) -> None:
+        """Reports which of the file's global numbers are saved, and stores their paths in
+        trials.json."""
         paths = [each.find.path for each in exact if isinstance(each, Global)]
         if paths:
-            finding(
-                "globals",
-                "corrected",
-                f"'{paths[0]}' changes in a pass: it advances once per step, and is saved",
-            )
+            text = f"'{paths[0]}' changes in a pass: it advances once per step, and is saved"
+            finding("globals", "corrected", text)
         if lost := [each for each in self.trials.saved_numbers or () if each not in paths]:
             note(
                 f"not restoring {listing(lost)}, which the trial passes of this start did not "
@@ -137,14 +164,18 @@ class Preparation:
         self.trials.sections["numbers"] = paths
 
     def _trial(self, i: int) -> Loss:
+        """Returns the training loss of example `i`, and stops tracking numbers that loading it
+        changes."""
         before = {each: each.value for each in self.objects.found}
         batch = self.runner.example(self.task, i)
         for each, value in before.items():
-            if each.value != value:  # it belongs to the dataset, which reads ahead of the steps
+            if each.value != value:  # the number belongs to the dataset, which reads ahead
                 each.find = each.find._replace(holder={}, key=None)
         return self.training_loss(batch, i * self.runner.microbatch)
 
     def _run_passes(self) -> dict[str, Any]:
+        """Runs the trial passes and the split check, and returns their result in the form of
+        trials.json."""
         runner, objective = self.runner, self.runner.objective
         checks = not (self.choices or self.trials.unchecked)
         if checks:
@@ -157,33 +188,44 @@ class Preparation:
             probe = Probe(runner, self.variables, self.objects, self.stored, self._trial, hooked)
             if probe.initialisation:
                 self._initialise_from_global_batch(probe.initialisation)
-        if not probe.repeatable and (runner.loader is None or runner.loader.datasets.repeatable):
-            cause = (
-                "state outside the module's parameters and buffers, or on a random generator of "
-                "its own"
-            )
-            suspects = (
-                f"; a pass changes {listing(probe.suspects)}, which cannot be saved"
-                if probe.suspects
-                else ""
-            )
-            note(f"resume will not be exact: the loss depends on {cause}{suspects}")
+        if not probe.repeatable:
+            self._warn_of_inexact_resume(probe)
         if checks and runner.plan and runner.settings.check:
-            if self.collectives.used or not probe.repeatable:
-                reason = (
-                    "communicates with other ranks"
-                    if self.collectives.used
-                    else "is not repeatable"
-                )
-                finding("loss", "skipped", f"{objective.name} was not checked: it {reason}")
-            else:
-                SplitCheck(
-                    runner, probe, None if runner.loader else runner.example(self.task, 0).data
-                ).run()
+            self._check_split(probe)
         if not any(each["topic"] == "loss" and each["level"] != "skipped" for each in findings):
             objective.warn_of_padding(runner.example(self.task, 0).data, probe.loss)
         # A restart finds the numbers that a pass creates only by running one.
         self.initialises = probe.initialises or not set(probe.plan.exact).issubset(self.variables)
+        return self._by_names(probe)
+
+    def _warn_of_inexact_resume(self, probe: Probe) -> None:
+        """Logs that the loss is not repeatable, unless the dataset is already known to be the
+        cause."""
+        loader = self.runner.loader
+        if loader is not None and not loader.datasets.repeatable:
+            return
+        text = (
+            "resume will not be exact: the loss depends on state outside the module's parameters "
+            "and buffers, or on a random generator of its own"
+        )
+        if probe.suspects:
+            text += f"; a pass changes {listing(probe.suspects)}, which cannot be saved"
+        note(text)
+
+    def _check_split(self, probe: Probe) -> None:
+        """Runs the split check, or records why it cannot run."""
+        runner = self.runner
+        unchecked = f"{runner.objective.name} was not checked"
+        if self.collectives.used:
+            finding("loss", "skipped", f"{unchecked}: it communicates with other ranks")
+        elif not probe.repeatable:
+            finding("loss", "skipped", f"{unchecked}: it is not repeatable")
+        else:
+            example = None if runner.loader else runner.example(self.task, 0).data
+            SplitCheck(runner, probe, example).run()
+
+    def _by_names(self, probe: Probe) -> dict[str, Any]:
+        """Returns the results of the probe with names in place of variables and parameters."""
         lists = dict(
             exact=probe.plan.exact,
             idle=probe.plan.idle,
@@ -195,19 +237,23 @@ class Preparation:
             "averaged": [(each.name, momentum) for each, momentum in probe.plan.averaged.items()],
             "fired": [self.stored[each] for each in probe.fired],
             "sparse": [self.stored[each] for each in probe.sparse],
-            "counts": probe.loss.labels is not None or objective.needs_graph,
+            "counts": probe.loss.labels is not None or self.runner.objective.needs_graph,
             "repeatable": bool(probe.repeatable),
             "communicates": self.collectives.used,
         }
 
     def _initialise_from_global_batch(self, initialisation: Initialisation) -> None:
-        """The first trial pass has set parameters from its data, as ActNorm does, but from one
-        microbatch only."""
+        """Repeats a data-dependent initialisation with the first global batch, or logs that it
+        cannot.
+
+        The first trial pass has initialised the parameters from one microbatch only.
+        """
         runner, plan = self.runner, self.runner.plan
         if plan is None or plan.microbatches == 1 or self.collectives.used:
             return
         datasets = runner.loader.datasets if runner.loader else None
-        if datasets and (order := datasets.order) and plan.microbatches <= MOST_JOINED_MICROBATCHES:
+        order = datasets.order if datasets else None
+        if datasets and order and plan.microbatches <= MOST_JOINED_MICROBATCHES:
             indices = (
                 order.first_batch(0)
                 if order.batched
@@ -226,32 +272,33 @@ class Preparation:
         note(f"the first pass initialises {names} from one microbatch, not from the global batch")
 
     def _choose_default_loss(self) -> None:
-        """One microbatch may not show whether the targets are class probabilities, independent
-        labels or values."""
+        """Chooses the default loss from many samples if the targets of a microbatch are ambiguous.
+
+        Values between 0 and 1 may be class probabilities, independent labels or regression targets.
+        """
         runner, options = self.runner, self.runner.objective.options
-        if (
-            runner.loader is None
-            or runner.objective.own
-            or options["named"]
-            or options["class_weights"]
-        ):
+        is_chosen = runner.objective.own or options["named"] or options["class_weights"]
+        if runner.loader is None or is_chosen:
             return
         example = runner.example(self.task, 0).data
-        if is_pair(example) and example[1].is_floating_point() and example[1].ndim == 2:
-            if example[1].shape[1] > 1 and 0 <= example[1].min() and example[1].max() <= 1:
-                samples = runner.loader.datasets.spread(True, TARGET_SAMPLES)
-                size = runner.microbatch
-                batches = (
-                    collate(runner.script, samples[i : i + size], True)
-                    for i in range(0, len(samples), size)
-                )
-                targets = [example[1].cpu(), *(each[1] for each in batches)]
-                if len({each.shape[1:] for each in targets}) == 1:
-                    runner.objective.default.choose(torch.cat(targets))
+        if not (is_pair(example) and _may_be_probabilities(example[1])):
+            return
+        samples = runner.loader.datasets.spread(True, TARGET_SAMPLES)
+        size = runner.microbatch
+        batches = (
+            collate(runner.script, samples[i : i + size], True)
+            for i in range(0, len(samples), size)
+        )
+        targets = [example[1].cpu(), *(each[1] for each in batches)]
+        if len({each.shape[1:] for each in targets}) == 1:
+            runner.objective.default.choose(torch.cat(targets))
 
     def finish(self) -> None:
-        """Call it after the last trial pass. Passes that have built something must be repeated at
-        each start."""
+        """Stores the results for the next start. Call it after the last trial pass.
+
+        If the passes have initialised or rebuilt a part of the model, each start must repeat them,
+        so only the choices for the loss are stored.
+        """
         if self.reused:
             return
         found = [each for each in findings[self.first_finding :] if each["topic"] != "globals"]

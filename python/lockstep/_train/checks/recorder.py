@@ -1,5 +1,5 @@
-"""Records the run that `lockstep check` compares with the reference, and puts it under the same
-conditions.
+"""Records the run that `lockstep check` compares with the reference, and gives it the
+reference's seeds and short epochs.
 
 The run is an ordinary `lockstep train`. The training code does not know of the recorder, which
 wraps its methods.
@@ -42,19 +42,26 @@ from ..recipe.script import Script
 from ..replica import Replica
 from ..runner import Batch, Runner
 
-# tools/check/comparison.cpp sets it to the arguments of Recorder, as JSON
+# `lockstep check` sets this variable to the arguments of Recorder as JSON; see
+# tools/check/comparison.cpp.
 VARIABLE = "LOCKSTEP_CHECK_RECORD"
 SCATTER = 2**31 - 1  # a prime, so its multiples modulo the size of a dataset are distinct
 
 
 def _plain(value: Any) -> Any:
-    return (
-        {name: _plain(each) for name, each in value.items()} if isinstance(value, dict) else value
-    )
+    """Returns `value` with plain dictionaries, which the reference can unpickle, in place of
+    subclasses."""
+    if not isinstance(value, dict):
+        return value
+    return {name: _plain(each) for name, each in value.items()}
 
 
 class Recorder:
-    """Create it before the file is imported, so that the data workers inherit its conditions."""
+    """Wraps methods of the training code. Each wrapper gets the original method as its first
+    argument.
+
+    Create it before the model file is imported, so that the data workers inherit the wrappers.
+    """
 
     conditions: Conditions
     data: Data
@@ -69,7 +76,7 @@ class Recorder:
         self.shortening = Shortening(epoch_steps, batch, divisor)
         self.every, self.adam = every, adam
         self.optimizer: OwnOptimizer | None = None
-        self.part: Part | None = None  # from the end of the trial passes on
+        self.part: Part | None = None  # this rank's record; None during the trial passes
         self.initial: dict[str, Any] = {}  # the weights that the reference cannot get from the file
         self.patches = contextlib.ExitStack()
         wrappers: list[tuple[Any, str, Callable[..., Any]]] = [
@@ -78,7 +85,7 @@ class Recorder:
             (Data, "_epoch_length", self._epoch_length),
             (Loader, "_resolve", self._scatter),
             (Cursor, "_iterate", self._iterate),
-            (samplers, "length_of", lambda *_: None),  # so its items are counted
+            (samplers, "length_of", lambda *_: None),  # makes the loader count a sampler's items
             (streams, "length_of", self._stream_length),
             (Datasets, "read", self._read),
             (Split, "_get", self._get),
@@ -89,7 +96,7 @@ class Recorder:
             (Runner, "forward", self._pass),
             (Objective, "evaluate_loss", self._with_fixed_noise),
             (Metrics, "_call", self._with_fixed_noise),
-            # activation checkpointing repeats a part of the forward pass
+            # The backward pass needs fixed noise too, because it may recompute activations.
             (Gradients, "run", self._with_fixed_noise),
             (OwnOptimizer, "step", self._with_fixed_noise),
         ]
@@ -100,19 +107,23 @@ class Recorder:
 
     @classmethod
     def if_requested(cls) -> Recorder | None:
+        """Returns a recorder if `lockstep check` has started this run, and otherwise None."""
         return cls(**json.loads(os.environ[VARIABLE])) if VARIABLE in os.environ else None
 
-    # The data
+    # These wrappers shorten the epochs, and seed the loading of data.
 
     def _open_data(
         self, original: Any, data: Data, script: Script, *arguments: Any, **options: Any
     ) -> None:
+        """Wraps Data.__init__(). A stream gets a single shard, as in the reference."""
         self.conditions, self.data = Conditions(str(script.path), self.shortening), data
         if streams.defines_stream(script):
             vars(script.module)["streams"] = 1
         original(data, script, *arguments, **options)
 
     def _chooses_order(self) -> bool:
+        """Returns whether Lockstep chooses the order of the file's dataset, because it has no
+        sampler."""
         return (
             self.data.defined
             and not self.data.datasets.used[True].streamed
@@ -120,23 +131,22 @@ class Recorder:
         )
 
     def _describe_split(self, original: Any, data: Data, training: bool) -> dict[str, Any]:
+        """Wraps Data.split(), so that the trainer sees the size of the shortened training split."""
         described: dict[str, Any] = original(data, training)
-        return (
-            {**described, "samples": data._epoch_length()}
-            if training and self._chooses_order()
-            else described
-        )
+        if training and self._chooses_order():
+            return {**described, "samples": data._epoch_length()}
+        return described
 
     def _epoch_length(self, original: Any, data: Data) -> Any:
+        """Returns the number of samples in a shortened epoch."""
         length = original(data)
-        return (
-            min(length, self.shortening.steps * self.shortening.batch)
-            if self._chooses_order()
-            else length
-        )
+        if self._chooses_order():
+            return min(length, self.shortening.steps * self.shortening.batch)
+        return length
 
     def _scatter(self, original: Any, loader: Loader, request: Request) -> Any:
-        """The short epoch has samples from all over the split, which may be sorted by class."""
+        """Spreads the indices of the shortened epoch over the whole split, which may be sorted by
+        class."""
         if request.training and self._chooses_order():
             size = len(self.data.datasets.splits[True])
             request = request._replace(
@@ -150,10 +160,14 @@ class Recorder:
         )
 
     def _stream_length(self, _: Any, stream: Any) -> int | None:
+        """Returns the length of a stream's shortened epoch, or None if the stream has no length."""
         length = length_of(stream)
         return length and min(length, self.conditions.most_items() or length)
 
     def _read(self, original: Any, source: Datasets, request: Any) -> Any:
+        """Wraps Datasets.read(), so that collate() gets the same random numbers as in the
+        reference."""
+
         def with_conditions(function: Any, samples: Any) -> Any:
             return collate_with(
                 function and functools.partial(self.conditions.collate, function), samples
@@ -163,11 +177,15 @@ class Recorder:
             return original(source, request)
 
     def _get(self, original: Any, split: Split, getter: Any, *arguments: Any) -> Any:
+        """Wraps Split._get(), so that each sample gets the same random numbers as in the
+        reference."""
         return original(split, functools.partial(self.conditions.sample, getter), *arguments)
 
-    # The passes
+    # These wrappers seed the passes, and record their weights and batches.
 
     def _describe(self, original: Any, replica: Replica, *arguments: Any) -> Any:
+        """Wraps Replica.describe(), which runs the trial passes. Recording begins when it
+        returns."""
         self.replica, task = replica, replica.script.task
         if replica.loader is None:
             task.epoch_steps = self.shortening.steps
@@ -190,25 +208,32 @@ class Recorder:
         self.optimizer = optimizer
 
     def _reseed(self, original: Any, runner: Runner, purpose: str, *keys: Any) -> None:
+        """Wraps Runner.reseed(). After the trial passes, the reference's seeds replace
+        Lockstep's."""
         if self.part is None:
             original(runner, purpose, *keys)
         else:
             self.conditions.seed_pass(runner.model, purpose, runner.script.task.step)
 
     def _with_fixed_noise(self, original: Any, *arguments: Any, **options: Any) -> Any:
+        """Calls `original` with deterministic dropout, noise and batch norm, except in the trial
+        passes."""
         with noise.fixed(None if self.part is None else self.replica.script.task.step):
             return original(*arguments, **options)
 
     def _pass(self, original: Any, runner: Runner, call: abi.Pass) -> None:
-        """Of training or evaluation, unlike those that only test a hook."""
+        """Runs a pass of training or evaluation, records its batch, and stores this rank's
+        record."""
         assert self.part
         try:
             with replaced(runner, "batch", functools.partial(self._batch, runner.batch)):
                 original(runner, call)
-        finally:  # a failure aborts the process
+        finally:  # a failed pass aborts the process, so the record cannot be written later
             self.part.write(self.directory, self.rank)
 
     def _batch(self, original: Any, request: abi.Batch) -> Any:
+        """Returns the requested microbatch, and records its samples and the weights that it
+        meets."""
         part, runner = self.part, self.replica
         assert part
         step, training = runner.script.task.step, bool(request.training)
@@ -223,23 +248,22 @@ class Recorder:
             microbatches.setdefault(key, {})[request.position] = list(indices)
         batch: Batch = original(request)
         if runner.loader is None:
-            torch.save(
-                moved(batch.data, "cpu"),
-                path := self.directory / f"{training}-{key}-{request.position}.pt",
-            )
+            path = self.directory / f"{training}-{key}-{request.position}.pt"
+            torch.save(moved(batch.data, "cpu"), path)
             microbatches.setdefault(key, {})[request.position] = str(path)
+        # A rank without a share of a small last batch gets filler samples, which the reference
+        # lacks.
         if training and not (runner.loader and runner.loader.size(request_of(request)) == 0):
-            # not only fillers
             part.trace.add_batch(step, batch.data)
         return batch
 
     def _begin_step(self, part: Part, step: int) -> None:
+        """Records the state before a step, and requests a stop once enough steps have been
+        recorded."""
         replica, optimizer = self.replica, self.optimizer
         part.plan = part.plan or self._plan(part)
-        part.steps, part.epoch_steps = (
-            step + 1,
-            part.epoch_steps or replica.script.task.steps_per_epoch,
-        )
+        part.steps = step + 1
+        part.epoch_steps = part.epoch_steps or replica.script.task.steps_per_epoch
         schedulers = optimizer.schedule.schedulers if optimizer else []
         if optimizer and optimizer.evaluation:
             results = optimizer.evaluation[1]
@@ -250,11 +274,13 @@ class Recorder:
         part.trace.before_step(
             step, replica.model, optimizers, [each.scheduler for each in schedulers]
         )
-        # The run stops within the second epoch, and then after the start of the third.
+        # The first launch stops early in the second epoch, and the resumed launch early in the
+        # third.
         if step >= part.epoch_steps * (2 if part.first_resumed else 1):
             os.kill(os.getpid(), signal.SIGUSR1)
 
     def _plan(self, part: Part) -> Plan:
+        """Returns the settings with which the reference repeats this run. Also completes `part`."""
         replica, task, settings = self.replica, self.replica.script.task, self.replica.settings
         if any(each.dtype.itemsize == 2 for each in replica.parameters.trainable):
             part.obstacle = "a plain loop has no f32 master weights for 16-bit parameters"
@@ -262,11 +288,9 @@ class Recorder:
         plan = Plan(
             str(replica.script.path), task.steps, self.shortening.batch, self.every, seed=task.seed
         )
-        plan.args, plan.device, plan.shortening = (
-            _plain(task.args),
-            str(replica.device),
-            self.shortening,
-        )
+        plan.args = _plain(task.args)
+        plan.device = str(replica.device)
+        plan.shortening = self.shortening
         plan.described = {
             name: getattr(task, name) for name in ("input", "target", "classes", "class_names")
         }
@@ -283,14 +307,16 @@ class Recorder:
             plan.training_split, plan.evaluation_split = self.data.settings.train_split, choice.name
             plan.other_splits = tuple(each for each in choice.passed_over if each != choice.name)
         state = replica.model.state_dict()
-        if (
-            weights := self.initial | moved({name: state[name] for name in self.lazy}, "cpu")
-        ) and self.rank == 0:
+        weights = self.initial | moved({name: state[name] for name in self.lazy}, "cpu")
+        if weights and self.rank == 0:
             plan.weights = str(self.directory / "initial.pt")
             torch.save(weights, plan.weights)
         return plan
 
 
 def _wrapping(original: Callable[..., Any], wrapper: Callable[..., Any]) -> Callable[..., Any]:
-    """A function, unlike a partial object, becomes a method."""
+    """Returns a function that calls `wrapper` with `original` before its own arguments.
+
+    functools.partial() would not do, because its result does not bind `self` as a class attribute.
+    """
     return lambda *arguments, **options: wrapper(original, *arguments, **options)
