@@ -19,7 +19,8 @@ import torch
 from lockstep import LockstepError
 from lockstep._run.restart.finder import Finder
 from lockstep._run.restart.layout import Place
-from lockstep._run.restart.record import RECORD_FILE, Record
+from lockstep._base.run_files import SAVES_FILE
+from lockstep._run.restart.record import Record
 from lockstep._run.restart.recorder import Recorder
 from lockstep._run.restart.resumption import resume_path
 from lockstep._run.restart.saves import Saves
@@ -218,7 +219,7 @@ class History:
         """Lets the finder choose. Returns it, the verdict on its choice, and the step to resume
         after."""
         if not self.is_seen:
-            (self.run / RECORD_FILE).unlink(missing_ok=True)
+            (self.run / SAVES_FILE).unlink(missing_ok=True)
         finder = Finder(self.place, Record.read(self.run))
         try:
             path, _ = resume_path(finder, needs_path=True)

@@ -13,7 +13,8 @@ sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 from lockstep import LockstepError  # noqa: E402
 from lockstep._run.restart.layout import candidate_at  # noqa: E402
 from lockstep._run.restart.origin import origin_warnings  # noqa: E402
-from lockstep._run.restart.record import RECORD_FILE, Record, records_beside  # noqa: E402
+from lockstep._base.run_files import SAVES_FILE  # noqa: E402
+from lockstep._run.restart.record import Record, records_beside  # noqa: E402
 
 SAVES_LAST = "save = lambda step: write(state(), 'out/last.pt')"
 DAMAGES = {
@@ -46,7 +47,7 @@ def assert_is_not_trusted(run):
 
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_an_unreadable_record_is_an_error_only_for_its_own_run(recorded, damage):
-    DAMAGES[damage](recorded / RECORD_FILE)
+    DAMAGES[damage](recorded / SAVES_FILE)
     assert_is_not_trusted(recorded)
 
 
@@ -77,15 +78,15 @@ def test_the_record_is_synced_before_and_after_it_is_renamed(recorded, monkeypat
     monkeypatch.setattr(os, "fsync", fail)
     with pytest.raises(OSError, match="quota"):
         Record(launch=5).write(recorded)
-    assert Record.read(recorded).launch == 4 and os.listdir(recorded) == [RECORD_FILE]
+    assert Record.read(recorded).launch == 4 and os.listdir(recorded) == [SAVES_FILE]
 
 
 def test_an_empty_record_does_not_apply_start_from_again(scripts):
     scripts.write(RESUMING_SCRIPT, SAVES_LAST, "train()")
     assert resume(scripts, 2, "--start-from", "scratch") == ""
-    (scripts.path / "run" / RECORD_FILE).write_text("")
+    (scripts.path / "run" / SAVES_FILE).write_text("")
     assert resume(scripts, 2, "--start-from", "scratch", status=6) is None
-    (scripts.path / "run" / RECORD_FILE).unlink()  # as the hint says
+    (scripts.path / "run" / SAVES_FILE).unlink()  # as the hint says
     assert resume(scripts, 2) == "out/last.pt"
 
 
@@ -201,5 +202,5 @@ def test_an_asynchronous_checkpoint_has_the_step_of_the_call(scripts):
         pytest.skip("this PyTorch has no async_save()")
     scripts.write(ASYNC_SAVE)
     scripts.run("--checkpoints", "out", status=75)
-    assert [each["step"] for each in scripts.read(RECORD_FILE)["saves"]] == [5]
+    assert [each["step"] for each in scripts.read(SAVES_FILE)["saves"]] == [5]
     assert scripts.read("summary.json")["lost_steps"] == 7

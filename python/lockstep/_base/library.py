@@ -11,8 +11,9 @@ from pathlib import Path
 LIBRARY = "lib/liblockstep.so.1"
 # The binary wheel has one library per MPI ABI, and this loader chooses among them.
 LOADER = "lib/lockstep/liblockstep_loader.so"
-# These status codes are those of include/lockstep/status.h.
-CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED, UNFIT = 2, 3, 4, 5, 6, 7, 77
+# These exit codes are those of include/lockstep/status.h.
+CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED = 2, 3, 4, 5, 6, 7
+STOPPED, UNFIT = 75, 77
 
 
 class LockstepError(RuntimeError):

@@ -17,7 +17,7 @@ from typing import NoReturn, TypeVar
 from torch.optim import Optimizer
 
 from .._base import job, stop
-from .._base.library import COMMUNICATION, CONFIG, LockstepError
+from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
 from . import exits, patches, script
 from .check.probe import Probe
@@ -30,7 +30,7 @@ from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
 from .restart.restart import Restart
-from .run_directory import STOPPED, RunDirectory
+from .run_directory import RunDirectory
 from .startup.early import Early
 from .startup.startup import Startup
 from .supervision import workers

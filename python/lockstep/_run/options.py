@@ -6,9 +6,6 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-# Each launch begins by writing its command to this file of the run directory.
-SCRIPT_FILE = "script.json"
-
 
 @dataclass(frozen=True)
 class Options:

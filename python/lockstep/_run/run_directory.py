@@ -27,19 +27,20 @@ from .._base.library import (
     DATA,
     DEVICE,
     DIVERGED,
+    STOPPED,
     UNFIT,
     LockstepError,
     check,
     library,
 )
+from .._base.run_files import CONFIG_FILE, SCRIPT_FILE, SUMMARY_FILE, rank_log_name
 from . import patches
 from .distributed.groups import Groups
 from .exits import flush_streams
 from .observers import Observers
-from .options import SCRIPT_FILE, Options
+from .options import Options
 from .script import OWN_EXIT
 
-STOPPED = 75
 FAULTS = {
     DATA: "data",
     COMMUNICATION: "communication",
@@ -147,7 +148,9 @@ class RunDirectory:
         os.makedirs(self.path, exist_ok=True)
         try:
             self.log = os.open(
-                f"{self.path}/rank-{self.rank}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666
+                f"{self.path}/{rank_log_name(self.rank)}",
+                os.O_WRONLY | os.O_CREAT | os.O_APPEND,
+                0o666,
             )
         except OSError:  # a full disk must not end the training
             self.log = os.open(os.devnull, os.O_WRONLY)
@@ -172,11 +175,11 @@ class RunDirectory:
         try:
             check(library().lockstep_private_open_run(*texts, byref(created)))
             path = Path(os.fsdecode(created.value or b"")).absolute()
-            (path / "config.yaml").write_text(config)
+            (path / CONFIG_FILE).write_text(config)
             restarts = _earlier_launches(path)
             # An argument may be a password or a token.
             write_json(path / SCRIPT_FILE, {**facts, "restarts": restarts}, indent=2, readers=OWNER)
-            for stale in (*path.glob(".reporter-*"), *path.glob("summary.json")):
+            for stale in (*path.glob(".reporter-*"), *path.glob(SUMMARY_FILE)):
                 stale.unlink()
         except LockstepError as error:
             return error

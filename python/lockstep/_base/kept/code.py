@@ -17,12 +17,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from ..run_files import CODE_DIRECTORY
 from ..library import LockstepError
 from ..messages import listing
 from ..user_code import is_below
 from .access import EVERYONE, OWNER, common_readers, create, readers_of
 
-DIRECTORY = "torch-code"  # in the run directory
 SUBMITTED = "LOCKSTEP_SUBMITTED_CODE"  # kCodeVariable in slurm/job.h
 # The kept modules are limited to far more than a project has, but less than a large library.
 LIMIT_BYTES = 8 << 20
@@ -127,7 +127,7 @@ class Snapshot:
     def _copy_of(self, path: str, run: str) -> Path:
         """Returns the path of a module's copy in the run directory."""
         parts = Path(os.path.relpath(path, self.home)).parts
-        return Path(run, DIRECTORY, *("__" if part == ".." else part for part in parts))
+        return Path(run, CODE_DIRECTORY, *("__" if part == ".." else part for part in parts))
 
     def store(self, run: str, syncs: bool = True) -> dict[str, Any]:
         """Writes the copies, and returns what restore() needs."""

@@ -18,6 +18,7 @@ from ..._base.kept.code import LIMIT_BYTES, PACKED_LIMIT_BYTES, Snapshot, encode
 from ..._base.kept.local_modules import read_source
 from ..._base.library import LockstepError
 from ..._base.messages import listing
+from ..._base.run_files import METRICS_FILE, SUBMITTED_CODE_FILE
 from ..._base.user_code import is_below
 from . import record
 from .project import Project
@@ -140,7 +141,7 @@ def _has_trained(run: Path) -> bool:
     """Returns whether the run, or any task of the sweep, has logged a step."""
     return any(
         each.stat().st_size
-        for pattern in ("metrics.jsonl", "*/metrics.jsonl")
+        for pattern in (METRICS_FILE, f"*/{METRICS_FILE}")
         for each in run.glob(pattern)
     )
 
@@ -151,7 +152,7 @@ def _earlier_code(request: dict[str, Any]) -> dict[str, Any] | None:
     A resubmitted run keeps its code only once it has made a step, so that a mistake in the code can
     be corrected until then.
     """
-    file = Path(request["earlier"], record.ENCODED)
+    file = Path(request["earlier"], SUBMITTED_CODE_FILE)
     if not request["earlier"] or not file.exists() or not _has_trained(file.parent):
         return None
     entry = read_encoded(str(file), NEW_CODE)[record.KEY]

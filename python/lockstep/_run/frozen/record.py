@@ -11,11 +11,10 @@ from typing import Any
 
 from ..._base.kept.access import OWNER
 from ..._base.kept.code import Snapshot, keep_version, write_file, write_json
+from ..._base.run_files import CODE_FILE, PACKAGES_FILE, PATCH_FILE, SUBMITTED_CODE_FILE
 
 KEY = "lockstep run"  # the key of the script's entry in the encoded code
-ENCODED = ".submission.code"  # kSubmittedCodeFile in slurm/job.h
 MOST_NAMED = 8  # a warning lists at most this many changed packages
-RECORD, PATCH, PACKAGES = "code.json", "code.patch", "packages.json"
 
 
 def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
@@ -23,18 +22,18 @@ def keep(encoded: str, entry: dict[str, Any], directory: str) -> None:
 
     The job uses neither, because its batch script contains the code.
     """
-    stored = Path(directory, ENCODED)
+    stored = Path(directory, SUBMITTED_CODE_FILE)
     with contextlib.suppress(OSError, ValueError, KeyError):
-        stored_s = json.loads(Path(directory, RECORD).read_text())["submitted_s"]
+        stored_s = json.loads(Path(directory, CODE_FILE).read_text())["submitted_s"]
         # A job that starts late must not replace the code of a job that was submitted after it.
         if stored_s > entry["submitted_s"] or stored.read_text() == encoded:
             return
     snapshot = Snapshot.from_json(entry)
     files = snapshot.store(directory, syncs=False)
-    if entry["patch"] or Path(directory, PATCH).exists():
-        keep_version(Path(directory, PATCH), os.fsencode(entry["patch"]), OWNER)
+    if entry["patch"] or Path(directory, PATCH_FILE).exists():
+        keep_version(Path(directory, PATCH_FILE), os.fsencode(entry["patch"]), OWNER)
     facts = {name: entry[name] for name in ("submitted_s", "commit", "environment", "packages")}
-    write_json(Path(directory, RECORD), {**facts, **files}, indent=2, readers=snapshot.readers)
+    write_json(Path(directory, CODE_FILE), {**facts, **files}, indent=2, readers=snapshot.readers)
     write_file(stored, encoded.encode(), OWNER)
 
 
@@ -60,7 +59,7 @@ def package_changes(entry: dict[str, Any], run: str) -> str:
     If the job runs in another Python environment than the submission did, as in a container, the
     comparison is with the packages at the job's first start.
     """
-    now, file = installed_packages(), Path(run, PACKAGES)
+    now, file = installed_packages(), Path(run, PACKAGES_FILE)
     before, since = entry["packages"], "the job was submitted"
     if entry["environment"] != sys.prefix:
         first: dict[str, Any] = {}

@@ -25,14 +25,13 @@ from typing import Any
 from ..._base.kept import code
 from ..._base.kept.code import Snapshot, Source
 from ..._base.kept.local_modules import LocalModules, read_source, show_in_tracebacks
+from ..._base.run_files import SCRIPT_FILE, SUBMISSION_FILE
 from ..._base.user_code import LIBRARIES, SITE_DIRECTORIES, is_below, is_installed
 from .. import patches
-from ..options import SCRIPT_FILE
 from ..patches import UNKNOWN, BuiltIn
 from . import record
 from .project import CONFIG_SUFFIXES, key_of
 
-SUBMISSION = ".submission.yaml"  # kSubmissionFile in slurm/job.h
 # This directory of the run has an empty marker for each frozen file that the run or its sweep has
 # changed.
 WRITTEN = ".written"
@@ -306,7 +305,7 @@ def install(command: list[str], run: str, rank: int, report: Callable[[str], Non
     """
     if not (entry := code.submitted_entry(record.KEY)):
         return False
-    is_task = not Path(run, SUBMISSION).exists() and Path(run, "..", SUBMISSION).exists()
+    is_task = not Path(run, SUBMISSION_FILE).exists() and Path(run, "..", SUBMISSION_FILE).exists()
     shared = os.path.realpath(os.path.dirname(run) if is_task else run)
     if rank == 0:
         changes = " with uncommitted changes" if entry["patch"] else ""

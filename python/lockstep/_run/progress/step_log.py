@@ -24,6 +24,7 @@ import torch.distributed as dist
 from torch.optim import Optimizer
 
 from ..._base.group import Group
+from ..._base.run_files import METRICS_FILE, SUMMARY_FILE
 from ..._base.torch_private import group_backend
 from ..observers import Observer
 from ..options import Options
@@ -91,7 +92,7 @@ class StepLog(Observer):
             TensorBoard(self.directory) if options.tensorboard and world.place.rank == 0 else None
         )
         self.file = (
-            open(self.directory / "metrics.jsonl", "ab", buffering=0)
+            open(self.directory / METRICS_FILE, "ab", buffering=0)
             if world.place.rank == 0
             else None
         )
@@ -193,4 +194,4 @@ class StepLog(Observer):
             summary["input_elements"] = self.inputs.per_step
         with contextlib.suppress(OSError):
             self.file.close()
-            (self.directory / "summary.json").write_text(json.dumps(summary, indent=2) + "\n")
+            (self.directory / SUMMARY_FILE).write_text(json.dumps(summary, indent=2) + "\n")

@@ -10,6 +10,7 @@ from ctypes import c_int64
 from pathlib import Path
 
 from ..._base.library import check, library
+from ..._base.run_files import METRICS_FILE
 
 
 class TensorBoard:
@@ -20,7 +21,7 @@ class TensorBoard:
         self.directory = directory
         self.lines: collections.deque[dict[str, object]] = collections.deque()
         self.earlier_steps = 0
-        with contextlib.suppress(OSError), open(directory / "metrics.jsonl", "rb") as log:
+        with contextlib.suppress(OSError), open(directory / METRICS_FILE, "rb") as log:
             self.earlier_steps = sum(line.startswith(b'{"event": "step"') for line in log)
 
     def write(self) -> None:

@@ -14,11 +14,18 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..._base.kept.code import DIRECTORY as KEPT_CODE
+from ..._base.run_files import CODE_DIRECTORY
 from ..._base.user_code import SITE_DIRECTORIES
 from .contents import STATE_SUFFIX, File, is_log_or_media
 
-SKIPPED_DIRECTORIES = {".git", ".cache", "__pycache__", "lost+found", KEPT_CODE, *SITE_DIRECTORIES}
+SKIPPED_DIRECTORIES = {
+    ".git",
+    ".cache",
+    "__pycache__",
+    "lost+found",
+    CODE_DIRECTORY,
+    *SITE_DIRECTORIES,
+}
 TRACKERS = {"wandb", "mlruns"}
 HIDDEN_STATE = re.compile(r"^\.metadata$|checkpoint|ckpt|snapshot")
 

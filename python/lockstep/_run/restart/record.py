@@ -16,12 +16,9 @@ from pathlib import Path
 from ..._base.kept.access import OWNER, own_user_ids, require_own_file
 from ..._base.kept.code import write_json
 from ..._base.library import CHECKPOINT, LockstepError
-from ..options import SCRIPT_FILE
+from ..._base.run_files import SAVES_FILE, SCRIPT_FILE
 from .layout import Candidate, shown, without_numbers
 
-# The name is hidden, because the batch scripts of earlier releases take any other JSON file for a
-# checkpoint.
-RECORD_FILE = ".saves.json"
 FORMAT = 1
 MOST_SAVES = 64
 MOST_OTHER_RUNS = 2000
@@ -82,7 +79,7 @@ class Record:
     @staticmethod
     def read(directory: Path) -> Record:
         """Returns the run's record, or a new one. Raises LockstepError if it cannot be read."""
-        file = directory / RECORD_FILE
+        file = directory / SAVES_FILE
         try:
             return _load(file, {file.stat().st_uid})  # any owner: the user chose the directory
         except FileNotFoundError:
@@ -98,7 +95,7 @@ class Record:
 
     def write(self, directory: Path) -> None:
         """Replaces the file atomically and durably. Raises OSError."""
-        write_json(directory / RECORD_FILE, dataclasses.asdict(self), readers=OWNER)
+        write_json(directory / SAVES_FILE, dataclasses.asdict(self), readers=OWNER)
 
     def save_at(self, path: Path) -> Save | None:
         """Returns the last save to this path, which may have been overwritten since."""
@@ -197,4 +194,4 @@ def records_beside(directory: Path) -> Iterator[tuple[Path, Record]]:
         others = (each for each in directory.parent.iterdir() if each != directory)
         for other in itertools.islice(others, MOST_OTHER_RUNS):
             with contextlib.suppress(OSError):
-                yield other, _load(other / RECORD_FILE, owners)
+                yield other, _load(other / SAVES_FILE, owners)

@@ -21,18 +21,17 @@ from pathlib import Path
 import torch
 from torch.optim import Optimizer
 
+from ..._base import run_files
 from ..._base.drift import is_comparable
 from ..._base.kept.access import OWNER, own_user_ids, require_own_file
 from ..._base.kept.code import write_file
-from ..options import SCRIPT_FILE
+from ..._base.run_files import REPEATED_FILE, SCRIPT_FILE, START_FILE
 from ..progress.step_log import learning_rate
 from .contents import File
 from .layout import Candidate, without_numbers
 from .listing import Listing
 from .saves import Saves, now
 
-VERDICT_FILE = ".repeated"  # the Slurm job gives up if it exists
-START_FILE = ".start.json"
 MOST_REPEATS = 3  # as many starts as a job may have without a new checkpoint
 TENSORS = 32
 ELEMENTS = 32  # sampled from each tensor
@@ -45,9 +44,19 @@ INCIDENTAL = re.compile(
 )
 # Lockstep's files in the run directory. `lockstep watch` reads them, so a read is no sign that the
 # script has resumed.
-OWN_FILES = re.compile(
-    r"(status|outcome|script|summary|code|packages)\.json.*|metrics\.jsonl|config\.yaml|rank-\d+\.log|code\.patch"
+OWN_NAMES = (
+    run_files.CODE_FILE,
+    run_files.CONFIG_FILE,
+    run_files.METRICS_FILE,
+    run_files.OUTCOME_FILE,
+    run_files.PACKAGES_FILE,
+    run_files.PATCH_FILE,
+    run_files.SCRIPT_FILE,
+    run_files.STATUS_FILE,
+    run_files.SUMMARY_FILE,
 )
+# A JSON file may have the suffix of a temporary copy or of an earlier version.
+OWN_FILES = re.compile(rf"({'|'.join(map(re.escape, OWN_NAMES))})((?<=\.json).*)?|rank-\d+\.log")
 
 Sample = list[list[float]]
 
@@ -162,7 +171,7 @@ class Repeats:
         self.leader = 0  # the id() of the optimizer that is sampled
         self.steps = 0  # the steps of that optimizer
         self.previous = self._read_previous()
-        self._write(VERDICT_FILE, "")
+        self._write(REPEATED_FILE, "")
         if self.previous is not None:
             since = self.previous.trained_at
             existing = list(saves.checkpoints(since=0))
@@ -234,7 +243,7 @@ class Repeats:
             if self._replays(previous) or (self._begins_anew(previous) and same_names):
                 self.start.repeats = previous.repeats + 1
         self._write(START_FILE, json.dumps(vars(self.start)))
-        self._write(VERDICT_FILE, self._chain())
+        self._write(REPEATED_FILE, self._chain())
 
     def _chain(self) -> str:
         """Returns a verdict if too many starts in a row have repeated each other, and otherwise
@@ -273,5 +282,5 @@ class Repeats:
                 "this launch repeated the steps of the previous one instead of resuming from its "
                 "checkpoint; " + self.advice
             )
-        self._write(VERDICT_FILE, verdict)
+        self._write(REPEATED_FILE, verdict)
         return verdict

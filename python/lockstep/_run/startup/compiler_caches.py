@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ..._base.kept.access import OWNER, create, own_user_ids, require_own_file
-from ..options import SCRIPT_FILE
+from ..._base.run_files import SCRIPT_FILE
 from .disks import local_directory
 
 INDUCTOR, TRITON = "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR"

@@ -25,6 +25,7 @@ from ..._base import torch_private
 from ..._base.library import COMMUNICATION, LockstepError
 from ..._base.lines import other_frames
 from ..._base.messages import OWN_FILES
+from ..._base.run_files import FLIGHT_RECORDS_DIRECTORY
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Rendezvous, Store
 from ..observers import Observer
@@ -94,7 +95,7 @@ class Hangs(Observer):
         self.hung_at = 0.0  # when this rank was last seen in that state
         self.nccl_failed_at: float | None = None
         self.gpu = GpuPosition(directory.print)
-        self.records = f"{directory.path}/flight-records"
+        self.records = f"{directory.path}/{FLIGHT_RECORDS_DIRECTORY}"
         self.inquiries = Inquiries(self.rank, len(groups.everyone), self._locate)
         self.is_blocked = False  # blocked long enough for a stop to report it
         self.at_stop: Positions | None = None  # what a stop has reported in this state

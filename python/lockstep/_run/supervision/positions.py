@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ..._base.messages import OWN_FILES
+from ..._base.run_files import rank_log_name
 from ..._base.user_code import is_users_code
 
 MOST_LINES = 12
@@ -175,7 +176,7 @@ class Positions:
         if self.silent:
             lines.append(
                 f"  {ranks_on_hosts(self.silent, self.hosts)} did not answer: stopped, cut off, "
-                f"or in a call that holds the GIL; see rank-{min(self.silent)}.log"
+                f"or in a call that holds the GIL; see {rank_log_name(min(self.silent))}"
             )
         for (_, state, step, line), ranks in sorted(alike.items()):
             lines.append(f"  {ranks_on_hosts(ranks, self.hosts)}{state}, after step {step}, {line}")

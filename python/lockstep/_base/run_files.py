@@ -1,0 +1,29 @@
+"""The names of the files in a run directory. docs/reference/run-files.md describes their contents.
+
+The names that C++ uses too are equal to those in trainer/files/run_file_names.h.
+"""
+
+CONFIG_FILE = "config.yaml"
+METRICS_FILE = "metrics.jsonl"
+SUMMARY_FILE = "summary.json"
+STATUS_FILE = "status.json"
+OUTCOME_FILE = "outcome.json"
+SCRIPT_FILE = "script.json"  # each launch of a script begins by writing its command there
+FLIGHT_RECORDS_DIRECTORY = "flight-records"
+
+# These files connect one launch of a script with the next.
+SAVES_FILE = ".saves.json"
+START_FILE = ".start.json"
+REPEATED_FILE = ".repeated"  # a Slurm job gives up if it exists
+
+# These files hold the code of a run, as it was submitted.
+SUBMISSION_FILE = ".submission.yaml"
+SUBMITTED_CODE_FILE = ".submission.code"
+CODE_DIRECTORY = "torch-code"
+CODE_FILE = "code.json"
+PATCH_FILE = "code.patch"
+PACKAGES_FILE = "packages.json"
+
+
+def rank_log_name(rank: int) -> str:
+    return f"rank-{rank}.log"
