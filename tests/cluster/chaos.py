@@ -114,9 +114,9 @@ class Strike:
 
 
 def log_faults(file: Path, starts: set[int]) -> list[str]:
-    """metrics.jsonl of a training that is done has each step once, however often it was resumed. A
-    killed run may have saved its last step and not told of it, so the steps from which runs went on
-    may lack."""
+    """Returns the problems in the metrics.jsonl of a finished training, which must have each step
+    once. A killed run may have saved its last step without logging it, so the steps from which runs
+    resumed may be missing."""
     steps = []
     for line in file.read_text().splitlines():
         try:
@@ -277,11 +277,11 @@ class Table:
 def training(
     bench: Bench, run: Path, whole: str, faults: list[Fault], seed: int, table: Table
 ) -> None:
-    """One training, disturbed and resumed until it is done. Takes the faults that struck off the
-    list."""
+    """Disturbs and resumes one training until it is done. Removes each fault that struck from
+    `faults`."""
     done, starts = False, set[int]()
     while not done:
-        # another moment where the last one came too late
+        # Each start has its own seed, so a fault that came too late gets another moment.
         life, chance = bench.start(run), random.Random(f"{seed} {bench.starts}")
         strike = bench.disturb(life, faults[0], chance) if faults else None
         wrong = bench.outlast(life)

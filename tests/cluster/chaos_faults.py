@@ -17,7 +17,7 @@ class Fault:
     brief: bool = False  # the run must outlive it
     fills: bool = False  # no checkpoint can be written
     loses_host: bool = False  # the training goes on without it
-    # what happens to the files of the run that ended
+    # This function changes the files of the run after the run has ended.
     after: Callable[[Path, random.Random], str] | None = None
 
 

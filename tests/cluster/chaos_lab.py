@@ -18,7 +18,7 @@ import zlib
 from dataclasses import dataclass
 from pathlib import Path
 
-# the machine's own namespaces, for the check that these are others
+# This variable names the machine's own namespaces, so that the lab can check that it is in others.
 OUTSIDE = "LOCKSTEP_CHAOS_OUTSIDE"
 PROGRAMS = ("lockstep", "orted", "mpirun")  # what their names begin with
 

@@ -44,7 +44,8 @@ class Data(torch.utils.data.Dataset):
 
 
 def explode(kept, index):
-    """Within one step, slowly enough for some samples."""
+    """At index 20, makes rank 1 allocate memory without end, slowly enough for a few memory samples
+    to be taken."""
     while index == 20 and rank == 1:
         if len(kept) == 0:
             with open("victim", "w") as file:

@@ -76,8 +76,8 @@ def weights(directory):
 
 
 def unlimited_weights():
-    """Under torchrun. This also reads PyTorch's files, so that their cache is not charged to the
-    test's cgroup."""
+    """Trains under torchrun without a memory limit and returns the weights. This also reads
+    PyTorch's files, so that their cache is not charged to the test's cgroup."""
     os.mkdir("unlimited")
     package = LOCKSTEP.parent / "share/lockstep/python"
     torchrun = (
@@ -162,7 +162,8 @@ def slurm_leak():
 
 
 def owner(kind, expected, limit_mib):
-    """Without restarts, the run is saved and stopped."""
+    """Checks that a leaking run without restarts is saved and stopped, and that the log attributes
+    the leak to `expected`. Returns a summary."""
     log, peak, kills = limited(f"{RUN} {SCRIPT} {kind}", status=75, limit_mib=limit_mib)
     assert kills == 0 and Path("out/last.pt").exists(), log
     return expect(f"grows by .*, mostly in {expected}", log)[0] + "; " + compare_peaks(log, peak)

@@ -14,8 +14,8 @@ SAMPLES = 40
 
 
 def round_trip_us(address: str) -> int:
-    """The peer's kernel refuses a connection to a closed port after one round trip, so no server is
-    needed."""
+    """Returns the round-trip time to `address` in microseconds. The peer's kernel refuses a
+    connection to a closed port after one round trip, so no server is needed."""
     with socket.socket() as probe:
         probe.settimeout(10)
         began = time.monotonic()

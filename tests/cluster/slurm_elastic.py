@@ -114,8 +114,8 @@ def checked(launcher: str) -> str:
 
 
 def rejected(launcher: str) -> str:
-    """The launchers that tolerate failures lose the exit code, and a config error precedes
-    outcome.json."""
+    """Checks that a config error ends the job with exit code 2 and no relaunch. The launchers that
+    tolerate failures lose the exit code, and the error precedes outcome.json."""
     job = submit_with('exec ./lockstep "$@" --set rate.peek=1', launcher, "--nodes 2")
     until("the end", lambda: job.show("JobState") in ("COMPLETED", "FAILED"))
     assert job.show("ExitCode") == "2:0" and not relaunches(job) and "rate.peak" in job.log()

@@ -110,7 +110,8 @@ def survives(lockstep, launcher):
 
 
 def shrinks(lockstep, launcher):
-    """Slurm withholds far GPUs from an overlapping step only in a job with one node."""
+    """Checks that a job that shrinks to one node is relaunched with all its GPUs. Slurm withholds
+    far GPUs from an overlapping step only in a job with one node."""
     take_last_sockets("n1,n3")
     (HOME / "show.sh").write_text(SHOW)
     (HOME / "show.sh").chmod(0o755)

@@ -64,8 +64,8 @@ class Resources:
 
 
 def memory_per_node(rank):
-    """That of the rank's step. The batch script and the steps of an external launcher have the
-    job's."""
+    """Returns the MiB per node of the rank's Slurm step. The batch script and the steps of an
+    external launcher have the memory of the job."""
     job, step = rank["SLURM_JOB_ID"], rank.get("SLURM_STEP_ID")
     texts = [run(f"scontrol -o show step {job}.{step}")] if step else []
     for text in [*texts, run(f"scontrol -o show job {job}")]:
@@ -195,7 +195,7 @@ class Trial:
             until("the scheduler", lambda: re.search("RUNNING|Resources", run(state)))[0]
             == "Resources"
         ):
-            # some requests need cores near their GPUs
+            # Some requests need the cores near their GPUs, so the other job must free them.
             run(f"scancel --partition={self.partition} --name=other")
         launch, ranks = until("the plain job", lambda: self.complete_launch("plain", ()))
         resources = resources_of(ranks)

@@ -149,8 +149,9 @@ def time_limit(launcher: str) -> str:
 
 
 def overrun(launcher: str) -> str:
-    """The limit is lowered at work, so neither the program nor the script knows it; TERM comes,
-    several times, and KILL after KillWait."""
+    """Checks that a job continues after an unexpected time limit. The limit is lowered during
+    training, so neither the program nor the script knows it. Slurm sends TERM several times, and
+    KILL after KillWait."""
     job = submit(launcher, "--time 5 --signal=B:CONT@1")
     job.at_work()
     user(f"scontrol update jobid={job.number} timelimit=1")
@@ -160,8 +161,8 @@ def overrun(launcher: str) -> str:
 
 
 def torch_overrun(launcher: str) -> str:
-    """As overrun, so TERM also reaches the data workers. Submitted by root, whose Python and build
-    tree may be private."""
+    """Repeats overrun() with a PyTorch model, so that TERM also reaches the data workers. Root
+    submits the job, because its Python and build tree may be private."""
     if not user(
         'cd / && python3 -c \'import importlib.util as u; print(u.find_spec("torch") or "")\'',
         root=True,
@@ -236,7 +237,7 @@ def missed_rank(launcher: str) -> str:
 
 
 def cancelled(launcher: str) -> str:
-    # no rank can save alone, or before mpirun kills it
+    # With sharding and slow steps, no rank can save alone, or before mpirun kills it.
     job = submit(launcher, "--set debug.step_ms=3000 --set optimizer.shard=true")
     job.at_work()
     user(f"scancel {job.number}")
@@ -280,8 +281,8 @@ def swept(launcher: str) -> str:
 
 
 def resubmitted(launcher: str) -> str:
-    """The recipe is edited while the job is queued, and SBATCH_* variables contradict the typed
-    options."""
+    """Checks that a resubmitted job keeps its recipe and options, although the recipe is edited
+    while the job is queued and SBATCH_* variables contradict the typed options."""
     slurm = (
         f"SBATCH_PARTITION=urgent SBATCH_TIMELIMIT=3 ./lockstep slurm {launcher}.yaml -J q "
         "--submit --parsable"
@@ -357,7 +358,7 @@ def dead_node(launcher: str, options: str = "") -> str:
 def cores(launcher: str) -> str:
     promised = os.cpu_count() or 1
     if launcher == "mpirun" and promised > 1:
-        # the control: typed plainly, it gives a rank one core of those
+        # As a control, a plain mpirun must give a rank only one of the promised cores.
         user(
             f"sbatch --wait --output plain.out -c {promised} --wrap 'mpirun grep "
             "Cpus_allowed_list /proc/self/status'"

@@ -57,8 +57,8 @@ def await_training(job: Job, start: str) -> None:
 
 
 def reach_time_limit(job: Job, count: int) -> None:
-    """A short limit could expire while PyTorch is imported, so it is lowered during training. Slurm
-    checks every 30 s."""
+    """Makes `job` reach its time limit. A short limit could expire while PyTorch is imported, so
+    the limit is lowered during training. Slurm checks it every 30 s."""
     as_root(f"scontrol update jobid={job.number} endtime=now+120")
     until("the warning", lambda: job.log().count("exited with code 75") == count)
     until(
@@ -84,7 +84,7 @@ def survives(lockstep: Path, launcher: str) -> str:
     for restart in range(2):
         await_training(job, f"restart {restart}:")
         reach_time_limit(job, restart + 1)
-    # the node comes last: Slurm refuses to update a job that has lost one
+    # The node fails last, because Slurm refuses to update a job that has lost a node.
     await_training(job, "restart 2:")
     if TOGETHER.wait() == 0:
         as_root("power_off n2")

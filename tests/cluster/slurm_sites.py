@@ -100,7 +100,8 @@ def stop(job: Job, event: Event) -> float:
 
 
 def submit_from_image(launcher: str, options: str) -> Job:
-    """The lockstep that has written the batch script does not exist on the nodes."""
+    """Submits a batch script that was written by a lockstep that does not exist on the nodes, and
+    returns the job."""
     script = HOME / f"image-{threading.get_ident()}.sh"
     text = user(f"./lockstep slurm q.yaml --nodes 2 --launcher {launcher} {options}")
     script.write_text(text.replace(f"({HOME}/lockstep)", "(/only/in/the/image)"))
@@ -160,8 +161,8 @@ def add_worker(job: Job, rank: int) -> None:
 
 
 def loses_ranks(victims: int, launcher: str) -> str:
-    """Each node has one rank. Between the exchanges of a local rule, a survivor notices the loss
-    only after its step."""
+    """Checks the relaunch after `victims` ranks are lost, with one rank per node. Between the
+    exchanges of a local rule, a survivor notices the loss only after its step."""
     job = submit(
         launcher, f"{SLOW} --set debug.step_ms=3000 --set sync.name=local_sgd --set sync.period=50"
     )

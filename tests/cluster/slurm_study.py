@@ -40,7 +40,7 @@ def built_in() -> None:
     assert "at most 0.300 node-hours" in said, said
     first, second = re.findall(r"submitted job (\d+)", said)
     assert "submitted job" not in user(command)
-    # the job has its own copy of the config
+    # The config can be moved away, because the job has its own copy.
     user(f"scancel {second} && mv q.yaml kept.yaml && scontrol release {first}")
     until("the first job", lambda: not user("squeue --noheader --me"), 300)
     assert "Not measured: 4 ranks" in (HOME / "runs/q-scaling/scaling.md").read_text()

@@ -85,7 +85,7 @@ def survives(lockstep: Path, launcher: str) -> str:
     for task, (rate, run) in enumerate(zip(RATES, runs)):
         log = (HOME / f"swept-{job}_{task}.out").read_text()
         assert f"restart 1: sweep/{run.name} from step-10.pt" in log, log
-        # gradient descent on the submitted loss
+        # The expected weights are those of gradient descent on the submitted loss.
         expected = torch.full([4], 1 - (1 - float(rate) / 2) ** 40)
         torch.testing.assert_close(torch.load(run / "step-40.pt")["weight"], expected)
     report, screen = as_root(f"{lockstep} report sweep"), as_root(f"{lockstep} watch sweep")

@@ -17,7 +17,7 @@ from typing import Any
 
 HERE = Path(__file__).resolve().parent
 TOLERANCE = 1e-3  # of losses, which other processors and libraries round differently
-# oneDNN's name: the CPUs that have it
+# This table maps oneDNN's name of an instruction set to the kinds of CPU that have the set.
 VECTOR_SETS = {"AVX2": ("AVX2", "AVX-512"), "AVX512_CORE": ("AVX-512",)}
 arguments = argparse.Namespace()
 
@@ -41,7 +41,8 @@ class Release(unittest.TestCase):
     """Each test works in its own copy of the files of one release."""
 
     commit = "c98c6eed"
-    # oneDNN is limited to that of the recording, so that a newer CPU computes the same bits
+    # oneDNN is limited to the instruction set of the recording, so that a newer CPU computes the
+    # same bits.
     vector_set = "AVX2"
     settings: tuple[str, ...] = ()
     directory = ""
@@ -136,7 +137,7 @@ class Release(unittest.TestCase):
 
 class Release_bb44092(Release):
     commit, vector_set = "bb44092", "AVX512_CORE"
-    # this release had only direct convolutions
+    # This release had only direct convolutions.
     settings: tuple[str, ...] = ("device.auto.winograd=false",)
 
     def test_runs_resume(self) -> None:

@@ -49,7 +49,8 @@ def options_of(container: str) -> str:
 
 
 def in_project(command: str) -> str:
-    """Outside the project are the run directories, behind a link, and the checkpoints."""
+    """Runs `command` in the project directory and returns its output. The run directories (behind a
+    link) and the checkpoints are outside that directory."""
     return user(f"cd project && {command} 2>&1")
 
 
@@ -125,7 +126,8 @@ def stops(container: str) -> str:
 
 
 def measure_start(container: str) -> str:
-    """From the start of a job's batch script to the first checkpoint, for a script of one step."""
+    """Measures the time from the start of a batch script to the first checkpoint of a one-step
+    script, natively and in `container`. Returns the medians as text."""
     seconds: dict[str, list[float]] = {"native": [], container: []}
     for each in [*seconds] * 5:
         name = f"start-{time.monotonic_ns()}"

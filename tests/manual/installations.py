@@ -28,7 +28,8 @@ CHECKOUT = HOME / "lockstep"
 SCRATCH = LAB / "scratch"
 FIXTURES = LAB / "fixtures"
 PACKAGES = LAB / "packages"
-# outside the home, because conda-forge's compiler cannot have a space in its path
+# Conda is outside the home directory, because conda-forge's compiler cannot have a space in its
+# path.
 CONDA = LAB / "conda"
 KEPT = ("lockstep", ".cache")
 NETWORK = re.compile(
@@ -61,7 +62,7 @@ def mount(source: Path, target: Path, options: str = "bind") -> None:
 
 
 def prepare_lab(directory: Path) -> None:
-    """`directory` holds what appears below /srv."""
+    """Sets up the lab in which the pages run. `directory` holds what appears below /srv."""
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o755)
     mount(directory, LAB)
@@ -92,12 +93,13 @@ def prepare_lab(directory: Path) -> None:
 
 
 def prepare_containers() -> None:
-    """Container runtimes and images, for the page that uses them."""
+    """Provides the container runtimes and images for the page that uses them."""
     (FIXTURES / "runtimes").symlink_to(call(ROOT / "tests/containers/prepare.sh").strip())
 
 
 def copy_checkout() -> None:
-    """The working tree as a repository of the user. Unchanged files keep their timestamps."""
+    """Copies the working tree into a repository of the test's user. Unchanged files keep their
+    timestamps."""
     incoming = SCRATCH / "incoming"
     for name in call(
         "git", "-C", ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"
@@ -118,7 +120,7 @@ def copy_checkout() -> None:
 
 
 def copy_build(build: Path) -> None:
-    """What ./quickstart.sh leaves, from a build that exists."""
+    """Copies from an existing build the files that ./quickstart.sh would leave in the checkout."""
     target = CHECKOUT / "build/release"
     target.mkdir(parents=True)
     call("cp", "-rL", *(build / name for name in ("lockstep", "lib", "share")), target)
@@ -151,8 +153,8 @@ def installation_blocks(installation: str) -> list[Block]:
 
 
 def require_in_guide(block: Block) -> None:
-    """Other pages may repeat installation commands. They are tested if they are those of the
-    guide."""
+    """Raises PageError unless the installation commands of `block` are also in the installation
+    guide, where they are tested."""
     for installation in block.words("installs"):
         guide = "".join(each.text for each in installation_blocks(installation))
         tested = [shlex.split(each, comments=True) for each in split_commands(guide, GUIDE)]

@@ -38,14 +38,15 @@ class Block:
 
     @property
     def file(self) -> re.Match[str] | None:
-        """The name of the file that the block shows, and whether it continues that file."""
+        """Returns a match with the name of the file that the block shows and whether the block
+        continues that file, or None if it shows no file."""
         return FILE_NAME.match(self.text)
 
     def words(self, marker: str) -> list[str]:
         return shlex.split(self.markers.get(marker, ""))
 
     def commands(self) -> list[tuple[str, int]]:
-        """Each complete shell command with the exit code that it must have."""
+        """Returns each complete shell command with the exit code that it must have."""
         commands = split_commands(self.text, self.place)
         codes = [int(each) for each in self.words("exit")]
         if len(codes) > len(commands):
@@ -155,8 +156,8 @@ def line_pattern(line: str, varying: list[str]) -> re.Pattern[str]:
 
 
 def missing_line(shown: str, printed: str, varying: list[str]) -> str | None:
-    """The first shown line that was not printed after the ones before it. Other lines may be
-    printed in between."""
+    """Returns the first shown line that was not printed after the shown lines before it, or None.
+    Other lines may be printed in between."""
     lines = (" ".join(line.split()) for line in printed.splitlines())
     for line in shown.splitlines():
         if line.strip() not in ("", "...") and not any(

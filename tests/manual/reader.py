@@ -66,8 +66,8 @@ class Reader:
             )
 
     def wait(self, block: Block) -> None:
-        """A reader waits for the jobs before the next block, or only for the condition of an
-        `await` marker."""
+        """Waits as a reader would before the next block: for the condition of an `await` marker if
+        there is one, and otherwise for the jobs."""
         if condition := block.markers.get("await"):
             hopeless = f"{HAS_JOBS} || ready || {{ {JOB_LOGS}; return 1; }}; " if self.slurm else ""
             self.shell.run(
@@ -97,8 +97,8 @@ class Reader:
 
 
 def check_options(page: Page, shell: Shell) -> None:
-    """For the commands that are not run, in blocks and in sentences: each long option must be in
-    the help."""
+    """Checks that the help lists each long option of the commands that are not run, both in blocks
+    and in sentences."""
     unrun = [
         each.text
         for each in page.blocks

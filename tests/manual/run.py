@@ -148,8 +148,8 @@ def run(arguments: argparse.Namespace) -> bool:
 
 
 def run_in_namespaces(arguments: argparse.Namespace) -> int:
-    """No mount and no process outlasts them. The shell is their first process, which collects
-    orphans."""
+    """Runs this script again in new namespaces, which no mount or process outlasts, and returns its
+    exit code. A shell is their first process, and collects orphans."""
     with contextlib.ExitStack() as stack:
         lab = arguments.lab
         if arguments.build:

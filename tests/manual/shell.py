@@ -86,7 +86,8 @@ class Shell:
         return shlex.quote(str(self.scratch / name))
 
     def status(self, command: str) -> tuple[int | None, str]:
-        """The exit code, or None if there was none in time, and the output."""
+        """Runs `command` and returns its exit code and output. The code is None if the command did
+        not end in time."""
         assert self.process.stdin and self.process.stdout
         output = self.scratch / "output"
         output.unlink(missing_ok=True)

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 
 INDEX = "docs/README.md"
 GUIDES = "docs/guides/"
-# a guide is read from top to bottom; the other pages are for look-up and have no limit
+# A guide is read from top to bottom. The other pages are for look-up and have no size limit.
 MAX_GUIDE_BYTES = 12_000
 SOURCE_GUIDES = ("docs/architecture.md", "CONTRIBUTING.md")
 OUTPUT_DIRECTORIES = ("build", "runs")
@@ -103,8 +103,8 @@ class Tree:
         return found
 
     def links(self, name: str) -> Iterator[tuple[str, str, str]]:
-        """The place, the path from the root and the anchor of each relative link in a Markdown
-        file."""
+        """Yields the place, the path from the root and the anchor of each relative link in a
+        Markdown file."""
         for match in LINK.finditer(blank(CODE_SPAN, self.prose.get(name, ""))):
             target = match[1] or match[2] or match[3]
             if not URL.match(target):
@@ -159,7 +159,8 @@ def check_index(tree: Tree) -> Iterator[str]:
 
 
 def own_commits(root: Path, words: list[str]) -> set[str]:
-    """The words that name a commit of this repository. Without its history, there are none."""
+    """Returns the words that name a commit of this repository. The set is empty if the history is
+    not available."""
     if not (root / ".git").exists():
         return set()
     command = ["git", "-C", str(root), "cat-file", "--batch-check=%(objecttype)"]
@@ -279,8 +280,8 @@ GIT_IDENTITY = (
 def expect(
     additions: dict[str, str], problem: str | None, git: bool = False, without: str = ""
 ) -> None:
-    """With `git`, the tree is committed, and {commit} in an addition becomes the abbreviated hash
-    of that commit."""
+    """Exits unless the valid tree with `additions` has the expected `problem`. With `git`, the tree
+    is committed, and {commit} in an addition becomes the commit's abbreviated hash."""
     with tempfile.TemporaryDirectory() as directory:
         for name in {*VALID_TREE, *additions} - {without}:
             path = Path(directory, name)

@@ -149,7 +149,7 @@ def constructor(node: ast.ClassDef) -> ast.FunctionDef | None:
 
 
 def members(node: ast.stmt) -> list[Definition]:
-    """The public attributes and methods of a class."""
+    """Returns the public attributes and methods of a class."""
     if not isinstance(node, ast.ClassDef):
         return []
     init = constructor(node)
@@ -219,7 +219,7 @@ def is_method(member: Definition) -> bool:
 
 
 def describe(definition: Definition) -> Iterator[str]:
-    """The paragraphs of one entry."""
+    """Yields the Markdown paragraphs that document `definition`."""
     names, node, docstring = definition
     yield "### " + ", ".join(f"`{name}`" for name in names)
     if isinstance(node, ast.FunctionDef):

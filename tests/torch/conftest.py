@@ -114,7 +114,8 @@ def warm_python():
 
 @pytest.fixture(scope="session")
 def preloaded_python():
-    """As `warm_python`, for `lockstep check`."""
+    """Yields an interpreter like `warm_python` that also preloads the library that `lockstep check`
+    needs."""
     with fork_server.preloading(
         REDIRECT_LIBRARY, "torch._dynamo", "torch.distributed.optim"
     ) as interpreter:

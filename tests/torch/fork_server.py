@@ -48,7 +48,7 @@ def run_script(client):
     sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
     signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
     fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
-    # if the client is killed, SIGIO ends this process
+    # If the client is killed, SIGIO ends this process.
     fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)
     # After a fork, the first use rebuilds PyTorch's thread pool, and a second thread that arrives
     # meanwhile aborts.
@@ -69,7 +69,8 @@ def run_script(client):
 def serve(listener):
     import torch  # noqa: F401
 
-    # otherwise each fork's collections would visit, and so copy, all objects of these modules
+    # Without the freeze, garbage collection in each fork would visit, and so copy, all objects of
+    # the imported modules.
     gc.freeze()
     clients = {}
     listener.settimeout(0.02)
@@ -113,8 +114,8 @@ def running(start_method):
 
 @contextlib.contextmanager
 def preloading(library, *modules):
-    """As running(), but a fork cannot preload a library, so this server is a new process that
-    imports `modules`."""
+    """Runs a fork server like running(), with a preloaded library. A fork cannot preload a library,
+    so this server is a new process that imports `modules`."""
     code = f"import fork_server, sys, {', '.join(modules)}\n"
     code += (
         "with fork_server.running('fork') as python: print(python, flush=True); "
@@ -129,5 +130,5 @@ def preloading(library, *modules):
         try:
             yield server.stdout.readline().strip()
         finally:
-            # closing the pipe is not enough, because a later fork server has inherited it
+            # Closing the pipe is not enough, because a later fork server has inherited it.
             server.stdin.write("\n")

@@ -40,8 +40,8 @@ def on_device(batch):
 
 
 def adamw(parameters):
-    """A large epsilon keeps Adam from amplifying rounding errors, and makes it sensitive to the
-    gradient's scale."""
+    """Returns AdamW with a large epsilon, which keeps it from amplifying rounding errors and makes
+    it sensitive to the gradient's scale."""
     return torch.optim.AdamW(parameters, lr=0.01, eps=0.001, weight_decay=0.1)
 
 

@@ -34,8 +34,8 @@ def inputs_of(ranks, shape, dtype=torch.float64):
 
 
 def assert_with_gradient(call, reference, inputs, index):
-    """`reference` returns the results of all ranks. The gradient is that of the sum of their
-    losses."""
+    """Asserts that the collective `call` has the result and the gradient of `reference`, which
+    returns the results of all ranks. The gradient is that of the sum of their losses."""
     everyone, mine = inputs.clone().requires_grad_(), inputs[index].clone().requires_grad_()
     expected, actual = reference(everyone), call(mine)
     assert_close(actual, expected[index])

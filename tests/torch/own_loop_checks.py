@@ -142,7 +142,7 @@ def check_clipping():
         sent.append(getattr(optimizer, "bytes_sent", None))
 
     compare(partial(basic, edit=clip), algorithm="ring")
-    # only the first step with 3 passes is repeated
+    # Only the first step with 3 backward passes repeats its all-reduce.
     assert sent[:4] == [sent[0] * count for count in (1, 2, 4, 5)]
     with pytest.warns(UserWarning, match="synchronize"):
         compare(partial(basic, edit=lambda model, _: model[0].weight.grad.data.mul_(2)))
@@ -177,7 +177,7 @@ def check_every_edit_of_a_sent_gradient_is_applied():
         for edit in lambda model, _: model[2].grad.data.neg_(), swap:
             with pytest.warns(UserWarning, match="synchronize"):
                 compare(partial(loop, edit=edit, dtype=dtype))
-        # no change, no warning
+        # An edit that leaves the gradient unchanged causes no warning.
         compare(partial(loop, edit=lambda model, _: model[0].grad.data.mul_(1), dtype=dtype))
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -185,8 +185,8 @@ def check_every_edit_of_a_sent_gradient_is_applied():
 
 
 def check_collectives_between_buckets():
-    """The ranks start the buckets of two optimizers in opposite orders, and call a collective
-    during backward."""
+    """Checks a loop in which the ranks start the buckets of two optimizers in opposite orders, and
+    call a collective during backward."""
 
     def loop(wrap, ranks):
         both = nn.Sequential(mlp(), mlp())
@@ -355,7 +355,7 @@ def check_compressors_learn_and_resume():
             optimizer.param_groups[0]["lr"] = 2 / (1 + step)
             optimizer.zero_grad()
             for _ in range(1 + step // 3):
-                # the unbroken run cancels an all-reduce, the resumed one does not
+                # The unbroken run cancels an all-reduce here, but the resumed run does not.
                 loss(model, 0, [RANK]).backward()
             optimizer.step()
         file = io.BytesIO()
@@ -364,7 +364,7 @@ def check_compressors_learn_and_resume():
 
     torch.manual_seed(0)
     start, dense_bytes = mlp(), None
-    # they would learn without compression
+    # The biases are frozen, because they would learn without compression.
     start[0].bias.requires_grad = start[2].bias.requires_grad = False
     names = (
         "none bf16 fp16 int8 int4 qsgd natural ef_sign topk shared_topk random_k shared_grid "

@@ -60,7 +60,7 @@ def compare(loop, tolerance=2e-5, **options):
 def run_checks(names):
     for check in [function for name, function in names.items() if name.startswith("check_")]:
         if check.__name__ == "check_unusual_parameters" and "SIMULATED_GPU_BUILD" in os.environ:
-            # sparse tensors
+            # This check needs sparse tensors, which the simulated GPU lacks.
             if RANK == 0:
                 print("omitted", check.__name__, flush=True)
             continue

@@ -68,7 +68,8 @@ class Layout(NamedTuple):
     """
 
     path: str
-    # a field of Contents or literal bytes, by the name within `path`; "" is `path` itself
+    # `files` maps a name within `path` to a field of Contents or to literal bytes. The name ""
+    # stands for `path` itself.
     files: dict
     pattern: str
     temporary: str = ""  # it is written under this name, and then renamed

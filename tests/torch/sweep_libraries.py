@@ -27,7 +27,7 @@ RUN = dict(
     steps=OPTIMIZERS["STEPS"], stop=7, every=2, clip=0, ranks=[2, 2], microbatch=0, workers=0
 )
 KINDS = sorted({" ".join(name.split()[:2]) for name in OPTIMIZERS["ITEMS"]})
-# test_recipe_features.py shows the error
+# Lockstep rejects these metrics. test_recipe_features.py checks the error.
 REJECTED = ("MinMaxMetric", "Running", "RunningMean", "RunningSum")
 GROUP = 12
 SELECTED = os.environ.get("LOCKSTEP_ITEMS", "")  # a regular expression
@@ -73,8 +73,8 @@ def weights_in(results, number):
 
 
 def trained_by_definition(names):
-    """The last evaluation. The loss adds the halves of a batch as two ranks do, since some items
-    amplify rounding."""
+    """Trains the items `names` in a plain loop and returns the last evaluation. The loss adds the
+    halves of a batch as two ranks do, since some items amplify rounding."""
     net, task = (
         SimpleNamespace(**OPTIMIZERS),
         Task({}, 1, steps=RUN["steps"], steps_per_epoch=OPTIMIZERS["EPOCH_STEPS"]),

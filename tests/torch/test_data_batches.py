@@ -37,7 +37,7 @@ def write(project, *parts):
 
 
 def plain(project):
-    """One epoch."""
+    """Returns the model after one epoch of a plain PyTorch loop."""
     net = runpy.run_path(str(project.path / "net.py"))
     optimizer = net["optimizer"](model := net["model"](None))
     for batch in net["dataset"]("train"):

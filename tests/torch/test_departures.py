@@ -108,7 +108,7 @@ def draw(seed):
         ),
     }
     if drawn["optimizer"] == "lbfgs":
-        # with more steps or a changing loss, it amplifies rounding errors
+        # With more steps or a changing loss, L-BFGS amplifies rounding errors.
         drawn.update(steps=3, stop=1 + seed % 2, clip=0, loss="weighted")
     if drawn["scheduler"] == "plateau":
         drawn["every"] = drawn["every"] or 2
@@ -145,8 +145,8 @@ def settings_of(drawn):
 
 
 def evaluations_of_two_runs(project, drawn):
-    """By step: of an uninterrupted run, and then of one that resumes from one of its checkpoints on
-    other ranks."""
+    """Yields the evaluations by step of an uninterrupted run, and then those of a run that resumes
+    from one of its checkpoints on other ranks."""
     project.unset("optimizer", "rate")
     shutil.rmtree(project.path / "run", ignore_errors=True)
     project.train(*settings_of(drawn), ranks=drawn["ranks"][0])
@@ -194,7 +194,8 @@ def write_drawn(project, seed, fault=""):
 
 
 def compare_drawn(project, seed, fault=""):
-    """The results of the evaluations include projections of the weights."""
+    """Compares Lockstep with the reference on the project drawn from `seed`. The compared
+    evaluations include projections of the weights."""
     drawn = write_drawn(project, seed, fault)
     every = None if drawn["every"] == "epoch" else drawn["every"]
     plan = Plan(str(project.path / "net.py"), drawn["steps"], BATCH, every, clip_norm=drawn["clip"])
@@ -229,7 +230,7 @@ def test_a_drawn_lightning_module_agrees_with_the_trainer(project, seed):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_search_finds_a_fault_that_is_put_back(project, fault):
     with pytest.raises(Departure) as departure, contextlib.closing(project.residents):
-        # which keep the patch
+        # The resident processes keep the patch, so they are closed afterwards.
         for seed in (each for each in range(100) if USES[fault](draw(each))):
             compare_drawn(project, seed, PATCHING.format(FAULTS[fault]))
     print(f"found in draw {seed}: {departure.value}")

@@ -124,8 +124,8 @@ def prompt_tokens(tokenizer, row):
 
 
 def response_loss(model, tokenizer, rows):
-    """The loss of transformers per response token, one conversation at a time and so without
-    padding."""
+    """Returns the loss of transformers per response token. It evaluates one conversation at a time,
+    and so needs no padding."""
     total = count = 0
     for row in rows:
         messages = [

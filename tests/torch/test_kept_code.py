@@ -68,8 +68,8 @@ def project(tmp_path, warm_python):
 
 @pytest.fixture
 def spread(project):
-    """A project whose loss equals the plain one as long as every factor is 1. Returns the plain
-    loop's result."""
+    """Writes a project of several modules whose loss equals the plain loss as long as every factor
+    is 1. Returns the plain loop's test loss."""
     plain = Plain(project)
     plain.train()
     project.write(NET)
@@ -285,7 +285,8 @@ def test_a_job_trains_what_was_submitted(project, spread):
     assert "net.py' was removed since the job was submitted" in queue.start(SLURM_RESTART_COUNT="1")
     assert hashes(project.read("run/summary.json")) == hashes(first)
 
-    # a new submission takes these, and the run's copies of the files that are still missing
+    # A new submission takes the edited files, and the run's copies of the files that are still
+    # missing.
     set_factors(project, 3)
     queue.submit("--run-dir", "run", "--set", "train.steps=21")
     set_factors(project, 1)

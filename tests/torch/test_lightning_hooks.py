@@ -67,7 +67,8 @@ def by_lightning(project, **options):
 
 
 def train_with_a_resume(project, *settings):
-    """Three epochs on two ranks, which stop in the middle of the second."""
+    """Trains three epochs on two ranks, with a stop and a resume in the middle of the second
+    epoch."""
     project.train("train.steps=6", *settings, ranks=2)
     return project.resume("train.steps=12", ranks=2)
 

@@ -61,7 +61,7 @@ def failing(condition, place):
 @pytest.mark.parametrize("ranks", [1, 2, pytest.param(3, marks=pytest.mark.basic)])
 def test_gathered_negatives_give_the_steps_of_the_whole_batch(project, ranks):
     project.write(CONTRASTIVE)
-    # the ranks evaluate different numbers of microbatches
+    # The ranks evaluate different numbers of microbatches.
     project.train("eval.every_steps=7", ranks=ranks)
     assert "warning" not in project.log
     assert_weights(project.weights(), Plain(project).train())

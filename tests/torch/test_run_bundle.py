@@ -122,7 +122,7 @@ def rewrite_unnoticeably(path, text):
 
 
 def upgrade(site):
-    """As pip does it."""
+    """Replaces the package `shelf` with a new version in the way that pip does."""
     shutil.copytree((site / "shelf").rename(site / "~helf"), site / "shelf")
     (site / "shelf/values.py").write_text("VALUE = 2")
     shutil.rmtree(site / "~helf")

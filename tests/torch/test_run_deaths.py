@@ -55,7 +55,8 @@ for _ in torch.utils.data.DataLoader(Data(), num_workers=1):
 
 
 def limit_above(usage, mib):
-    """The interpreter is a fork of the test's process, whose size varies."""
+    """Returns the setting for a memory limit `mib` MiB above the peak in `usage`. The limit is
+    relative because the interpreter is a fork of the test's process, whose size varies."""
     return f"run.memory_gib={usage['peak_bytes'] / 2**30 + mib / 1024:.3f}"
 
 

@@ -175,7 +175,7 @@ def test_accumulation_evaluation_and_checkpoints_of_a_healthy_run(scripts):
     scripts.run(ranks=2)
     status = scripts.read("status.json")
     assert phases(scripts, 0) == about(data=4, forward=20, backward=40)
-    # the latter on a loaded machine
+    # A loaded machine gives the verdict busy_cores.
     assert verdict(scripts) in [("healthy", None), ("busy_cores", None)]
     assert [status["evaluation_s"], status["checkpoint_s"]] == pytest.approx([0.072, 0.4], abs=1e-4)
     assert (status["step"], status["checkpoint"]["step"], status["checkpoint"]["path"]) == (
@@ -231,7 +231,7 @@ def test_waits_are_found_in_every_phase(scripts, backend):
         """,
     )
     scripts.run("--cpu-backend", backend, ranks=2)
-    # the collective's start counts apart from its wait()
+    # The start of the collective is counted separately from its wait().
     assert phases(scripts, 0) == about(wait=4)
     assert scripts.read("summary.json")["exposed_comm_ms"] == pytest.approx(4, abs=0.01)
 

@@ -185,7 +185,7 @@ def test_a_pattern_settles_the_choice(tmp_path, layout, pattern, expected):
             {"ep4.pth": AT_4, "ep8.pth": AT_8, "norm.npy": array(4), "ep4_keep.pth": AT_4},
             "'out/ep*[0-9].pth'",
         ),
-        # a new run, or a copy: no pattern can tell
+        # The last file may be from a new run or be a copy, and no pattern can tell which.
         ({"ep4.pth": AT_4, "ep8.pth": AT_8, "ep1.pth": AT_4}, None),
         ({"class_weights.npy": array(4)}, None),
         ({"unet.pth": WEIGHTS}, "out/unet.pth"),

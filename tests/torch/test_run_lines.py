@@ -8,7 +8,7 @@ from test_run_diagnosis import FRAMEWORKS, VIRTUAL
 
 
 def first_line(verdict, directory):
-    """Its file and its text."""
+    """Returns the file and the source text of the first line that `verdict` names."""
     assert verdict["lines"], verdict
     line = verdict["lines"][0]
     return line["file"], (directory / line["file"]).read_text().splitlines()[

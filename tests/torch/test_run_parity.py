@@ -76,7 +76,8 @@ class Case(NamedTuple):
     script: str
     ranks: int = 1
     status: object = None  # Lockstep's documented exit code, where that is not the script's
-    # torchrun may use the fork server, which has PyTorch but other streams and exit handling
+    # If `warm` is set, torchrun may use the fork server, which has imported PyTorch but differs in
+    # its streams and exit handling.
     warm: bool = False
 
 

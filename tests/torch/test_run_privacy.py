@@ -38,7 +38,7 @@ def job(scripts):
 
 @pytest.fixture
 def public():
-    """A directory that everybody can enter, unlike those of pytest."""
+    """Yields a temporary directory that every user can enter, unlike those of pytest."""
     with tempfile.TemporaryDirectory(dir="/tmp") as directory:
         os.chmod(directory, 0o755)
         yield Path(directory)

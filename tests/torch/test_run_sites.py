@@ -29,7 +29,7 @@ def write_files(root, files):
 
 
 def with_mounts(directory, *targets):
-    """The words before a command that sees `directory`/TARGET in place of each /TARGET."""
+    """Returns a prefix that makes a command see `directory`/TARGET in place of each /TARGET."""
     if subprocess.run(
         ["unshare", "--map-root-user", "--mount", "true"], capture_output=True
     ).returncode:
@@ -95,8 +95,8 @@ def test_cpus_of_a_gpu_rank_are_left_to_its_workers(scripts, gpus, threads):
 
 @pytest.fixture
 def two_sockets(tmp_path):
-    """Each has one CPU, and GPU 0 is on the second. Returns the CPUs, and a function that gives
-    those of the ranks."""
+    """Simulates two sockets with one CPU each, and GPU 0 on the second. Returns the CPUs, and a
+    function that reports the CPUs of the ranks."""
     cpus = sorted(os.sched_getaffinity(0))[:2]
     if len(cpus) < 2:
         pytest.skip("this machine has one CPU")

@@ -73,7 +73,7 @@ def test_a_function_gets_the_tensors_and_lists_of_the_whole_split_in_order(proje
     )
     results = [project.train("train.steps=5", ranks=3)["eval"]]
     assert "warning" not in project.log and results[0]["step"] == 5
-    # the third rank has no microbatch
+    # The third rank has no microbatch.
     results.append(project.evaluate("batch.global=300", ranks=3))
     plain = trained(project)
     values = plain.net["metrics"](plain.model, plain.batch(), type("Task", (), {"step": 5}))
@@ -222,7 +222,7 @@ def test_the_check_needs_no_pass_of_its_own(project):
         def metrics(model, batch): return {"largest": model(batch[0]).max()}
     """)
     project.train("train.steps=1")
-    # loss() and metrics()
+    # loss() and metrics() each call the model, hence the factor 2.
     assert project.log.count("evaluation pass") == 2 * (1 + math.ceil(101 / 12))
 
 
@@ -349,7 +349,7 @@ def test_built_in_metrics_work_with_a_dataset_and_select_the_best_checkpoint(pro
     plain = Plain(project)
     x, y = plain.batch()
     expected = {name: reference(plain.train(3)(x), y).item(), "loss": plain.test_loss()}
-    # the built-in AUROC uses histograms
+    # The built-in AUROC uses histograms, so it needs a wider tolerance.
     assert_values(result, expected, 2e-3 if name == "auroc" else 1e-4)
     assert next(iter(result)) == name
     if name == "mae":

@@ -246,7 +246,7 @@ def test_compressors_and_rules_learn_and_resume(project, settings):
     (project.path / "run/summary.json").unlink()
     resumed = project.resume(ranks=2)
     assert "10 to 20" in project.log
-    # which depends on timing
+    # The result of bounded staleness depends on timing.
     assert hashes(resumed) == hashes(whole) or "bounded_staleness" in settings
 
 

@@ -90,7 +90,7 @@ def test_no_other_module_uses_private_names():
         for path in package.rglob("*.py")
         if path not in HOMES
     }
-    # another module may inherit them
+    # Methods are collected from all modules, because another module may inherit them.
     methods = set(re.findall(r"def (_\w+)\(self", "".join(sources.values())))
     found = [
         f"{path}: {name}"

@@ -43,7 +43,7 @@ OWN = {
     "libomitted",
 }
 SYSTEM = {"ld-linux-x86-64", "libc", "libdl", "libgcc_s", "libm", "libpthread", "librt", "libmpi"}
-# manylinux_2_28; PyTorch 2.1's libgomp
+# These are the newest symbol versions in manylinux_2_28 and in the libgomp of PyTorch 2.1.
 NEWEST = {"GLIBC": (2, 28), "GCC": (7, 0, 0), "GOMP": (4, 5), "OMP": (4, 5)}
 
 

@@ -30,13 +30,14 @@ IMMEDIATE, CONCURRENT, DEFERRED = range(3)
 
 
 def configure(**fields):
-    """For this process, such as configure(nccl_call=REMOTE_ERROR) or configure(memory_mib=64)."""
+    """Changes the simulation for this process, as in configure(nccl_call=REMOTE_ERROR) or
+    configure(memory_mib=64)."""
     for name, value in fields.items():
         _process.simulated_gpu_set(name.encode(), ctypes.c_int64(value))
 
 
 def counters(since=None):
-    """The counts of this process, or their growth since an earlier call."""
+    """Returns the counters of this process, or their growth since the earlier result `since`."""
     return {
         name: _process.simulated_gpu_count(name.encode()) - (since[name] if since else 0)
         for name in COUNTERS
@@ -44,7 +45,7 @@ def counters(since=None):
 
 
 def contexts():
-    """The physical devices on which this process has a context."""
+    """Returns the physical devices on which this process has a context."""
     bits = _process.simulated_gpu_count(b"contexts")
     return [device for device in range(bits.bit_length()) if bits >> device & 1]
 

@@ -81,7 +81,7 @@ def test_a_steady_step_waits_no_more_than_under_torchrun(scripts, wrap):
         for each in ours
         for name in ("host_waits", "pacing_waits", "contexts")
     )
-    # a few scalars per step
+    # Lockstep may copy only a few more scalars per step to the host.
     assert max(each["bytes_to_host"] for each in ours) <= plain["bytes_to_host"] + 21 * 16
 
 
