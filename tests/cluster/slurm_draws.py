@@ -44,7 +44,8 @@ class Draw:
     launcher: str = "srun"
 
 
-# Each takes the command that submits the job. Their requests differ from those of the jobs.
+# Each template takes the command that submits the job. The resource requests of these places differ
+# from those of the jobs.
 OUTER = "--quiet --partition=interactive"
 PLACES = {
     "login": "{}",
@@ -130,8 +131,8 @@ def drawn(seed):
     )
 
 
-# The options that size the job, from the sample GPU jobs of five computing centres. Each name gives
-# the source.
+# These draws have the options that size the sample GPU jobs of five computing centres. Each name
+# gives the source.
 SAMPLES = [
     Draw(
         "CSCS Alps (https://github.com/eth-cscs/cscs-docs/blob/HEAD/docs/running/slurm.md)",

@@ -24,7 +24,7 @@ from pathlib import Path
 from slurm_draws import FAR_GPUS, NODES, OVERLAPPING, PLACES, SAMPLES, drawn
 
 PATIENCE_S = 240
-# Records its environment, and exits with the code that the test then writes.
+# This rank records its environment, and exits with the code that the test then writes.
 RANK = """#!/bin/bash
 launch=${0%/*}/$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}-${LOCKSTEP_RELAUNCH:-0}
 rank=${OMPI_COMM_WORLD_RANK:-$SLURM_PROCID}
@@ -32,7 +32,8 @@ rank=${OMPI_COMM_WORLD_RANK:-$SLURM_PROCID}
 until [ -s "$launch.code" ]; do sleep 0.5; done
 exit "$(<"$launch.code")"
 """
-# By restart and relaunch: the name, and the exit code that leads to the next one.
+# This table maps "restart-relaunch" to the name of a launch and the exit code that leads to the
+# next launch.
 LAUNCHES = {"0-0": ("first launch", 4), "0-1": ("relaunch", 75), "1-0": ("requeue", 2)}
 
 

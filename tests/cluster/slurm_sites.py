@@ -45,7 +45,7 @@ shift
 "$@"
 exit $?
 """
-# Runs the job step without the container.
+# This stand-in for the srun of Pyxis runs the job step without the container.
 PYXIS_SRUN = """#!/bin/bash
 for word; do [[ $word == --container-* ]] || words+=("$word"); done
 PATH=${PATH#*:} exec srun "${words[@]}"

@@ -187,7 +187,7 @@ class Release_92be6e0c(Release_c98c6eed):
 
 
 class Release_1a2e608a(Release):
-    """Only its new formats are stored."""
+    """Tests release 1a2e608a, of which only the formats that were new in it are stored."""
 
     commit = "1a2e608a"
 
@@ -284,7 +284,7 @@ class PyTorch_script(PyTorch):
         self.assertTrue(metrics.read_text().startswith(stored))
 
     def test_restart_record_is_read(self) -> None:
-        """`lockstep run` would silently ignore one that it cannot read."""
+        """`lockstep run` would silently ignore a restart record that it cannot read."""
         record = Path(arguments.build, "releases/1a2e608a/script_run/.start.json")
         code = (
             "import json, sys; from lockstep._run.restart.repeats import Start; "

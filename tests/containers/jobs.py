@@ -133,7 +133,7 @@ def measure_start(container: str) -> str:
         name = f"start-{time.monotonic_ns()}"
         stamp = f"--setup 'date +%s.%N >{name}' --output /dev/null --checkpoints ../out/{name}"
         in_project(f"lockstep slurm -N 2 {options_of(each)} {stamp} --submit -- {script(name, 1)}")
-        # --wait would take 40 s to notice
+        # The queue is polled, because --wait would take 40 s to notice the end of the job.
         until("the end", lambda: not user("sleep 1; squeue --noheader"), PATIENCE_S)
         seconds[each].append(
             (HOME / "out" / name / "last.pt").stat().st_mtime

@@ -30,7 +30,7 @@ make_empty() {
   set_variables empty LANG=C.UTF-8
 }
 
-# set_variables IMAGE NAME=VALUE...: for both runtimes.
+# Usage: set_variables IMAGE NAME=VALUE... Sets the image's environment for both runtimes.
 set_variables() {
   rm -f "$1/.singularity.d/env/90-environment.sh" "$1/ch/environment"
   printf 'export %s\n' "${@:2}" >"$1/.singularity.d/env/90-environment.sh"

@@ -9,7 +9,8 @@ work=$(mktemp -d -p /srv) # the runtimes mount /tmp and /var/tmp anyway, which w
 trap 'rm -rf --one-file-system "$work"' EXIT
 chmod 755 "$work"
 
-# Lockstep's environments have no PyTorch. Native runs use a third one, with that of the images.
+# Lockstep's environments have no PyTorch. Native runs use a third environment, with the images'
+# PyTorch.
 for mpi in openmpi mpich; do
   /usr/bin/python3 -m venv --without-pip "$work/$mpi"
   python3 -m pip -q --python "$work/$mpi/bin/python3" install "$wheel" $mpi

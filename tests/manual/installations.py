@@ -43,8 +43,8 @@ COMPILER_CACHE = {
     "CCACHE_BASEDIR": str(LAB),
     "CCACHE_NOHASHDIR": "1",
 }
-# Saves a download of several GB: pip finds PyTorch and the other packages of this interpreter in
-# the new environment.
+# This shell function lets pip find PyTorch and the other packages of this interpreter in the new
+# environment, which saves a download of several GB.
 SHARE_PACKAGES = f"""pip() {{
   python3 -c 'import pathlib, sys, sysconfig
 if sys.version_info[:2] == {tuple(sys.version_info[:2])}:
@@ -82,7 +82,8 @@ def prepare_lab(directory: Path) -> None:
     shutil.copytree(ROOT / "tests/manual/fixtures", FIXTURES)
     shutil.copytree(ROOT / "examples", FIXTURES / "examples")
     mount(Path(sysconfig.get_path("purelib")), PACKAGES, "bind,ro")
-    # The user cannot write bytecode there, and each rank would compile PyTorch's modules again.
+    # The user cannot write bytecode into PyTorch's directory, so without this import each rank
+    # would compile PyTorch's modules again.
     call(
         "env",
         "-i",

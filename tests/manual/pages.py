@@ -20,7 +20,8 @@ FILE_NAME = re.compile(r"# ([\w./-]+\.(?:py|yaml|sh))(, continued)?\n")
 SLURM = re.compile(
     r"\b(sbatch|srun|salloc|squeue|scancel|scontrol|lockstep slurm)\b|--submit|--nodes"
 )
-# Measurements and hashes. Other integers are compared, unless a marker says that they vary.
+# This pattern matches measurements and hashes, which vary. Other integers are compared, unless a
+# marker says that they vary.
 MEASURED = r"\b[0-9a-f]{16}\b|\d+(?:,\d{3})*\.\d+(?:e[-+]?\d+)?|\d+e[-+]\d+"
 ANY_NUMBER = r"(?:[0-9a-f]{16}|\d+(?:,\d{3})*(?:\.\d+)?(?:e[-+]?\d+)?)"
 

@@ -16,7 +16,8 @@ from pages import PageError
 
 ROOT = Path(__file__).resolve().parents[2]
 NOBODY = 65534
-# The job IDs and the node names of the manual. The GPUs are only names that Slurm hands out.
+# This cluster has the job IDs and the node names of the manual. Its GPUs are only names that Slurm
+# hands out.
 CLUSTER = [
     str(ROOT / "tests/cluster/slurm.sh"),
     "--nodes",

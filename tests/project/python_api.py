@@ -72,8 +72,8 @@ the data is sent when a rank calls `synchronize()`, `barrier()`, or `poll()` for
 
 In your own loop, calls with a `name` are matched by that name, so the ranks may make them in different orders. Reusing
 the name of a pending call of the same kind raises `ValueError`. Calls without a name are matched by their order."""
-# The title, the introduction and the names of each section. Names that share a definition need only
-# the first.
+# Each entry has the title, the introduction and the names of a section. Of names that share a
+# definition, only the first is listed.
 TOPICS = [
     ("Initialisation and ranks", "", (
         "init shutdown is_initialized rank size local_rank local_size cross_rank cross_size "
@@ -278,7 +278,8 @@ def find_problems(root: Path, write: bool = False) -> list[str]:
     return []
 
 
-# A file of the package, a text in it, its replacement, and the only problem that this must cause.
+# Each entry has a file of the package, a text in it, its replacement, and the only problem that the
+# replacement must cause.
 MISTAKES = [
     ("_base/job.py", "def size() -> int:", "def size(unit: int = 1) -> int:", "is stale"),
     ("_base/job.py", "def size() -> int:", 'def size() -> int:\n    """Changed."""', "is stale"),

@@ -160,7 +160,7 @@ void intercept(const c10::OperatorHandle& op, c10::DispatchKeySet keys, Stack* s
     return;
   }
   const Stack results(stack->begin() + first, stack->end());
-  // An operator such as equal(), which has waited for the stream.
+  // An operator that returns a bool, such as equal(), has already waited for the stream.
   if (results.size() == 1 && results[0].isBool()) {
     const DeviceAccess access;
     Stack computed = on_cpu(arguments);

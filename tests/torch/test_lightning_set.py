@@ -112,7 +112,7 @@ SUPPORTED = {
 
 @pytest.mark.parametrize("hooks", SUPPORTED)
 def test_hooks_give_the_results_of_the_trainer(project, hooks):  # noqa: F811
-    """On two ranks, with gradient accumulation and a resume."""
+    """The comparison runs on two ranks, with gradient accumulation and a resume."""
     write(project, SUPPORTED[hooks])
     summary = train_with_a_resume(
         project, "batch.microbatch=2", "eval.every_epochs=1", "checkpoint.best=false"

@@ -31,7 +31,8 @@ def fail():
     "shelf/plugins/a.txt": "one",
     "shelf/optional/readme": "",
 }
-# Writes what it sees, and the files of the package that Python has really listed or opened as code.
+# This script writes what it sees, and the files of the package that Python has really listed or
+# opened as code.
 SCRIPT = """
 import importlib.util, inspect, json, os, sys, traceback, torch
 touched = []
@@ -70,7 +71,7 @@ class Environment:
         }.items():
             (scripts.path / name).parent.mkdir(parents=True, exist_ok=True)
             (scripts.path / name).write_text(text)
-            # Python's own check of a .pyc file has whole seconds
+            # Python's own check of a .pyc file compares times only in whole seconds.
             os.utime(scripts.path / name, (1e9, 1e9))
         scripts.write("import sys; sys.dont_write_bytecode = False", SCRIPT)
 

@@ -4,7 +4,7 @@ from test_run_diagnosis import VIRTUAL, about, phases, verdict
 
 
 def test_time_of_a_closure_before_its_first_module_is_not_the_optimizers(scripts):
-    """Lightning runs training_step() as such a closure."""
+    """Lightning runs training_step() as a closure of the optimizer."""
     scripts.write(
         VIRTUAL,
         """

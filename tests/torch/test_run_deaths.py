@@ -120,7 +120,8 @@ def test_a_script_that_may_not_save_is_stopped_only_on_request(scripts, case):
     assert "stopped by the memory limit" in log
 
 
-# It prints what a memory stop would save, with the option that saves on SIGTERM and without.
+# This script prints what a memory stop would save, with and without the option that saves on
+# SIGTERM.
 WOULD_SAVE = """
 import gc, torch
 from lockstep._run.supervision import usage

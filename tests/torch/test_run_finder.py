@@ -54,8 +54,8 @@ def inside(directory, files, count=None):
     return {f"{directory}/{name}": data for name, data in list(files.items())[:count]}
 
 
-# The files from oldest to newest, and the checkpoint to resume from. Release 0.5.0 chose the same
-# in the first group.
+# Each layout has the files from oldest to newest, and the checkpoint to resume from. For the first
+# group, release 0.5.0 chose the same checkpoint.
 LAYOUTS = {
     "only_logs": (
         {"train.log": b"x", "args.json": b"{}", "epoch_log.txt": b"1", "wandb/last.pt": WEIGHTS},

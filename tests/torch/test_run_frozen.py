@@ -24,7 +24,7 @@ for _ in range(3):
 
 
 class Submitted(Job):
-    """`sbatch` keeps the batch script for start()."""
+    """Simulates a job whose `sbatch` keeps the batch script, so that start() can run it later."""
 
     def __init__(self, scripts):
         super().__init__(scripts)

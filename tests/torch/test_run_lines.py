@@ -176,7 +176,8 @@ def test_the_sampler_keeps_no_tensor_alive_and_can_be_turned_off(scripts, measur
 
 
 def test_no_collection_starts_while_the_frames_of_another_thread_are_walked(scripts):
-    """In Python 3.11, its finalizers can let that thread leave the frame that is being created."""
+    """In Python 3.11, the finalizers of a garbage collection can let the other thread leave the
+    frame that is being created."""
     scripts.write("""
         import gc, sys, threading, time, torch
         weight = torch.nn.Parameter(torch.zeros(1))

@@ -15,7 +15,8 @@ MODULES = {
     "lightning": "lightning",
     "trainer": "transformers",
 }
-# One rank. It saves to the given pattern after every step, and step 6 has a corrupt sample.
+# This script runs on one rank. It saves to the given pattern after every step, and step 6 has a
+# corrupt sample.
 SAVING = """
 import os, sys, time, torch
 torch.manual_seed(0)

@@ -7,7 +7,8 @@ import sys
 import pytest
 from scripted import DDP_SCRIPT
 
-# Lists the attributes of PyTorch and Python whose code is Lockstep's, without asking the table.
+# This script lists the attributes of PyTorch and Python whose code is Lockstep's, without using the
+# table of patches.
 OBSERVING = """
 import json, lockstep
 from torch.utils.data import DataLoader

@@ -151,7 +151,8 @@ def test_loss_is_that_of_the_applied_gradients_or_absent(scripts):
     assert not events(scripts, "throughput") and "samples_per_s" not in scripts.read("summary.json")
 
 
-# As DeepSpeed's ZeRO does, it moves the gradients into its own buffer after each backward pass.
+# Like DeepSpeed's ZeRO, this script moves the gradients into its own buffer after each backward
+# pass.
 ENGINE = """
 import json, sys, torch
 from torch.nn.utils import parameters_to_vector

@@ -117,7 +117,7 @@ def two_sockets(tmp_path):
     ]
 
     def run(*options, **variables):
-        # CTest sets it
+        # CTest sets CUDA_VISIBLE_DEVICES, so it is removed unless the test gives a value.
         visible = (
             [] if "CUDA_VISIBLE_DEVICES" in variables else ["env", "-u", "CUDA_VISIBLE_DEVICES"]
         )

@@ -132,7 +132,7 @@ def test_data_that_changes_during_the_copy_is_read_in_place(data):
     assert "have changed while they were copied" in warning and not data.leftovers()
 
 
-# A disk that takes a minute for each call that concerns 12,345 bytes.
+# This library simulates a disk that takes a minute for each call that concerns 12,345 bytes.
 SLOW_DISK = r"""
 #define _GNU_SOURCE
 #include <fcntl.h>

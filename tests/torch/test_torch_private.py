@@ -386,7 +386,7 @@ def test_process_group(world):
 
 
 def test_a_group_without_nccl_has_no_nccl_state(world, monkeypatch):
-    """gpu/test_gpu_failures.py tests these with NCCL."""
+    """gpu/test_gpu_failures.py tests the same functions with NCCL."""
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
     assert (private.nccl_trace(), private.nccl_timeouts(), private.nccl_has_failed()) == (
         None,

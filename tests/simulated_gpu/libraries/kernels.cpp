@@ -32,7 +32,7 @@ thread_local Configuration configuration;
 
 std::array<char, 64> contexts;  // a handle is the address of its device's element
 std::mutex names_mutex;
-// Never destroyed, because threads may use it during exit.
+// The map is never destroyed, because threads may use it during exit.
 auto& names = *new std::unordered_map<const void*, const char*>;
 
 cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {

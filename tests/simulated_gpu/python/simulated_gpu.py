@@ -18,7 +18,7 @@ COUNTERS = (
     "events",
 )
 IMMEDIATE, CONCURRENT, DEFERRED = range(3)
-# Of ncclResult_t.
+# These are the error codes of ncclResult_t.
 (
     UNHANDLED_CUDA_ERROR,
     SYSTEM_ERROR,

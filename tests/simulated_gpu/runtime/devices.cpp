@@ -41,7 +41,7 @@ Driver start_driver() {
 }
 
 const Driver& driver() {
-  // Never destroyed, because threads may use it during exit.
+  // The driver is never destroyed, because threads may use it during exit.
   static const Driver& kDriver = *new Driver(start_driver());
   return kDriver;
 }

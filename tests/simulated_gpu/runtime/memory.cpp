@@ -23,7 +23,7 @@ struct Block {
 };
 
 std::mutex blocks_mutex;
-// Never destroyed, because threads may use it during exit.
+// The map is never destroyed, because threads may use it during exit.
 auto& blocks = *new std::map<std::uintptr_t, Block>;
 const int kProtectionKey = pkey_alloc(0, PKEY_DISABLE_ACCESS);  // -1 if the CPU has none
 

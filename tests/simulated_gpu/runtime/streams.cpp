@@ -28,7 +28,7 @@ struct Record {
 namespace {
 
 std::mutex registry_mutex;  // guards the next two, and all events
-// Never destroyed, because threads may use it during exit.
+// The list is never destroyed, because threads may use it during exit.
 auto& all_streams = *new std::vector<cudaStream_t>;
 std::array<cudaStream_t, 64> default_streams{};
 std::atomic<int> blocking_streams = 0;
