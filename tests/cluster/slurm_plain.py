@@ -24,7 +24,7 @@ from pathlib import Path
 from slurm_draws import FAR_GPUS, NODES, OVERLAPPING, PLACES, SAMPLES, drawn
 
 PATIENCE_S = 240
-# Records its environment, and exits with the code that the test then writes.
+# This rank records its environment, and exits with the code that the test then writes.
 RANK = """#!/bin/bash
 launch=${0%/*}/$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}-${LOCKSTEP_RELAUNCH:-0}
 rank=${OMPI_COMM_WORLD_RANK:-$SLURM_PROCID}
@@ -32,7 +32,8 @@ rank=${OMPI_COMM_WORLD_RANK:-$SLURM_PROCID}
 until [ -s "$launch.code" ]; do sleep 0.5; done
 exit "$(<"$launch.code")"
 """
-# By restart and relaunch: the name, and the exit code that leads to the next one.
+# This table maps "restart-relaunch" to the name of a launch and the exit code that leads to the
+# next launch.
 LAUNCHES = {"0-0": ("first launch", 4), "0-1": ("relaunch", 75), "1-0": ("requeue", 2)}
 
 
@@ -64,8 +65,8 @@ class Resources:
 
 
 def memory_per_node(rank):
-    """That of the rank's step. The batch script and the steps of an external launcher have the
-    job's."""
+    """Returns the MiB per node of the rank's Slurm step. The batch script and the steps of an
+    external launcher have the memory of the job."""
     job, step = rank["SLURM_JOB_ID"], rank.get("SLURM_STEP_ID")
     texts = [run(f"scontrol -o show step {job}.{step}")] if step else []
     for text in [*texts, run(f"scontrol -o show job {job}")]:
@@ -195,7 +196,7 @@ class Trial:
             until("the scheduler", lambda: re.search("RUNNING|Resources", run(state)))[0]
             == "Resources"
         ):
-            # some requests need cores near their GPUs
+            # Some requests need the cores near their GPUs, so the other job must free them.
             run(f"scancel --partition={self.partition} --name=other")
         launch, ranks = until("the plain job", lambda: self.complete_launch("plain", ()))
         resources = resources_of(ranks)

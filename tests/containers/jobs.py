@@ -49,7 +49,8 @@ def options_of(container: str) -> str:
 
 
 def in_project(command: str) -> str:
-    """Outside the project are the run directories, behind a link, and the checkpoints."""
+    """Runs `command` in the project directory and returns its output. The run directories (behind a
+    link) and the checkpoints are outside that directory."""
     return user(f"cd project && {command} 2>&1")
 
 
@@ -125,13 +126,14 @@ def stops(container: str) -> str:
 
 
 def measure_start(container: str) -> str:
-    """From the start of a job's batch script to the first checkpoint, for a script of one step."""
+    """Measures the time from the start of a batch script to the first checkpoint of a one-step
+    script, natively and in `container`. Returns the medians as text."""
     seconds: dict[str, list[float]] = {"native": [], container: []}
     for each in [*seconds] * 5:
         name = f"start-{time.monotonic_ns()}"
         stamp = f"--setup 'date +%s.%N >{name}' --output /dev/null --checkpoints ../out/{name}"
         in_project(f"lockstep slurm -N 2 {options_of(each)} {stamp} --submit -- {script(name, 1)}")
-        # --wait would take 40 s to notice
+        # The queue is polled, because --wait would take 40 s to notice the end of the job.
         until("the end", lambda: not user("sleep 1; squeue --noheader"), PATIENCE_S)
         seconds[each].append(
             (HOME / "out" / name / "last.pt").stat().st_mtime

@@ -16,7 +16,8 @@ from pages import PageError
 
 ROOT = Path(__file__).resolve().parents[2]
 NOBODY = 65534
-# The job IDs and the node names of the manual. The GPUs are only names that Slurm hands out.
+# This cluster has the job IDs and the node names of the manual. Its GPUs are only names that Slurm
+# hands out.
 CLUSTER = [
     str(ROOT / "tests/cluster/slurm.sh"),
     "--nodes",
@@ -86,7 +87,8 @@ class Shell:
         return shlex.quote(str(self.scratch / name))
 
     def status(self, command: str) -> tuple[int | None, str]:
-        """The exit code, or None if there was none in time, and the output."""
+        """Runs `command` and returns its exit code and output. The code is None if the command did
+        not end in time."""
         assert self.process.stdin and self.process.stdout
         output = self.scratch / "output"
         output.unlink(missing_ok=True)

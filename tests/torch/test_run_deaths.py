@@ -55,7 +55,8 @@ for _ in torch.utils.data.DataLoader(Data(), num_workers=1):
 
 
 def limit_above(usage, mib):
-    """The interpreter is a fork of the test's process, whose size varies."""
+    """Returns the setting for a memory limit `mib` MiB above the peak in `usage`. The limit is
+    relative because the interpreter is a fork of the test's process, whose size varies."""
     return f"run.memory_gib={usage['peak_bytes'] / 2**30 + mib / 1024:.3f}"
 
 
@@ -119,7 +120,8 @@ def test_a_script_that_may_not_save_is_stopped_only_on_request(scripts, case):
     assert "stopped by the memory limit" in log
 
 
-# It prints what a memory stop would save, with the option that saves on SIGTERM and without.
+# This script prints what a memory stop would save, with and without the option that saves on
+# SIGTERM.
 WOULD_SAVE = """
 import gc, torch
 from lockstep._run.supervision import usage
