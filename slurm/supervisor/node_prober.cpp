@@ -12,6 +12,7 @@ launch::Nodes NodeProber::long_probe(const launch::Nodes& nodes) {
 
 launch::Nodes NodeProber::find_lost(const launch::Nodes& nodes) {
   const launch::Nodes silent = short_probe(nodes);
+  // If no node responds, the cause is a busy controller rather than the nodes.
   return silent.size() < nodes.size() ? long_probe(silent) : launch::Nodes();
 }
 

@@ -91,6 +91,7 @@ std::vector<SlowLine> LineSamples::divide(Activity activity, double ms) const {
   return lines_of(places[activity], ms, kSamplesToName, false);
 }
 
+/// A line is outside the model if it runs between modules, as a metric does. Removing it would save its time.
 std::vector<SlowLine> LineSamples::outside_model(double forward_ms) const {
   return lines_of(places[Activity::forward], forward_ms, kSamplesToPredict, true);
 }

@@ -47,7 +47,7 @@ class NodeSampler {
 
   double cost_s_ = 0;
   double next_walk_s_ = 0, early_walks_s_ = 0;
-  std::int64_t used_at_walk_ = 0;  ///< the highest memory use at any walk
+  std::int64_t used_at_walk_ = 0;  ///< the peak use at a walk; a rise above it starts the next walk
 
   double training_began_s_ = 0, cpu_before_training_s_ = 0;
   double keep_last_until_s_ = 0;

@@ -14,10 +14,10 @@
 
 namespace lockstep::trainer {
 
-/// The environment variable that identifies a command with -n, and so all its launches. Its value begins with
-/// the Unix time of the command's start.
+/// The environment variable that identifies `lockstep COMMAND -n N` in all its launches. Its value begins
+/// with the Unix time of the command's start.
 inline constexpr const char* kCommandVariable = "LOCKSTEP_COMMAND_ID";
-/// The environment variable that passes --max-restarts to the ranks of -n.
+/// The environment variable that passes --max-restarts to the ranks that `lockstep COMMAND -n N` has started.
 inline constexpr const char* kMaxRestartsVariable = "LOCKSTEP_MAX_RESTARTS";
 /// The reason in outcome.json of a stop that the memory monitor has requested.
 inline constexpr const char* kMemoryStopReason = "the memory limit";

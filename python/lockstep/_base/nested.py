@@ -43,7 +43,8 @@ def tensors_in(value: Any) -> list[torch.Tensor]:
 
 
 def cloned(batch: Any) -> Any:
-    """Returns a batch with copies of all tensors, because the file's functions may modify them."""
+    """Returns a batch with copies of all tensors, because the model file's functions may modify
+    them."""
     return map_leaves(lambda leaf: leaf.clone() if isinstance(leaf, torch.Tensor) else leaf, batch)
 
 

@@ -28,7 +28,7 @@ from .user_code import is_users_code
 
 MOST_OBJECTS = 100_000  # bounds the time of a search
 LONG = 256  # entries; a longer container usually holds samples
-MOST_LATE_ENTRIES = 20_000  # of all long containers together
+MOST_LATE_ENTRIES = 20_000  # the limit for all long containers together
 MOST_NESTED_NUMBERS = 4096  # more are data rather than counters
 LEAVES = (str, bytes, int, float, type(None), torch.Tensor)
 CONTAINERS = (dict, list, tuple, collections.deque)

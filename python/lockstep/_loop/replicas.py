@@ -114,7 +114,7 @@ class Overwritten:
     name: str
     parameter: torch.Tensor
     own: torch.Tensor | None  # on the host; None on rank 0
-    checksum: list[list[int]]  # of rank 0's value
+    checksum: list[list[int]]  # the checksum of rank 0's value
 
     def is_stored_in(self, tensor: torch.Tensor) -> bool:
         return (

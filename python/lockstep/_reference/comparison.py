@@ -58,7 +58,7 @@ class Outcome(NamedTuple):
 
     name: str  # of the loop that has trained the model, for messages
     trace: Trace
-    returns_pairs: bool = False  # whether the file's loss has returned a tuple or a list
+    returns_pairs: bool = False  # whether the model file's loss has returned a tuple or a list
     error: str = ""
 
 

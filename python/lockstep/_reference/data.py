@@ -119,8 +119,8 @@ class Training(Split):
         self.sampler = None if needs_no_sampler else self._sampler()
 
     def _sampler(self) -> Any:
-        """Returns the sampler from the file's sampler(), or else the DataLoader's batch sampler, or
-        None."""
+        """Returns the sampler from the model file's sampler(), or else the DataLoader's batch
+        sampler, or None."""
         file = self.source.file
         if not (function := file.function("sampler")):
             return None if self.loader is None else self.loader.batch_sampler
@@ -252,7 +252,7 @@ class Source:
     def __init__(self, file: ModelFile, conditions: Conditions) -> None:
         self.file, self.conditions = file, conditions
         self.module: Any = None  # the object with train_dataloader()
-        self.model: Any = None  # if that is the model
+        self.model: Any = None  # set if the model supplies the data
         plan = file.plan
         self.training: Training | Stored
         self.sets: dict[str, Evaluation | Stored] = {}
@@ -306,7 +306,7 @@ class Source:
     def _set_up(self, module: Any) -> Any:
         """Returns a data module after its prepare_data() and setup().
 
-        If `module` is None, this is the file's `datamodule`, or else its model.
+        If `module` is None, this is the model file's `datamodule`, or else its model.
         """
         if module is None:
             module = getattr(self.file.module, "datamodule", None)

@@ -232,7 +232,8 @@ def is_metric(value: Any) -> bool:
 
 
 def results_of(value: Any, name: str = "") -> dict[str, float]:
-    """Returns named numbers for the value that the file's metrics() has returned for a whole set.
+    """Returns named numbers for the value that the model file's metrics() has returned for a whole
+    set.
 
     That value is a number, a sum and a count, a torchmetrics object or a function followed by its
     arguments, or a dictionary of such values.

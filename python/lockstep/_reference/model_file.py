@@ -88,12 +88,13 @@ class ModelFile:
             sys.modules["numpy"].random.seed(self.plan.seed % 2**32)
 
     def function(self, name: str) -> Any:
-        """Returns the file's function `name`, or None if it has no such function."""
+        """Returns the model file's function `name`, or None if it has no such function."""
         value = getattr(self.module, name, None)
         return value if callable(value) and not isinstance(value, nn.Module) else None
 
     def call(self, name: str, *arguments: Any) -> Any:
-        """Seeds the global generators, and returns the result of the file's function `name`."""
+        """Seeds the global generators, and returns the result of the model file's function
+        `name`."""
         self.seed()
         return self.task.call(self.function(name), *arguments)
 

@@ -1,7 +1,7 @@
 """Connects a model file to the plain loop of loop.py, and records the trace of that run.
 
 A module that is no LightningModule may still have training_step(), configure_optimizers() and a few
-hooks, which then replace the file's functions.
+hooks, which then replace the model file's functions.
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ class Run:
     def begin_pass(self, training: bool) -> None:
         """Records the state before a forward pass, seeds the generators, and fixes the noise."""
         if training:
-            # The run records learning rates only for the file's own optimizers.
+            # The run records learning rates only for the model file's own optimizers.
             optimizers = [] if self.plan.adam else self.optimizers
             self.trace.before_step(self.task.step, self.model, optimizers, self.schedulers)
         else:
@@ -243,8 +243,8 @@ class Run:
             model.eval()
 
     def _mean_loss(self, batch: Any) -> Any:
-        """Returns the mean loss of a batch, from the file's loss(), training_step() or the default
-        loss."""
+        """Returns the mean loss of a batch, from the model file's loss(), training_step() or the
+        default loss."""
         if not self.model.training:
             self.begin_pass(training=False)
         if function := self.file.function("loss"):
@@ -259,8 +259,8 @@ class Run:
         return value[0] if is_pair and not self.divides else loop.mean(value)
 
     def metrics(self, model: nn.Module, batch: Any) -> Any:
-        """Resets all torchmetrics objects, and returns the result of the file's metrics(), if it
-        has one."""
+        """Resets all torchmetrics objects, and returns the result of the model file's metrics(), if
+        it has one."""
         if not (function := self.file.function("metrics")):
             return {}
         for each in (*model.modules(), *vars(self.file.module).values()):

@@ -37,7 +37,7 @@ class Plan:
     device: str = "cpu"
     clip_norm: float = 0
     loss: dict[str, Any] = field(default_factory=dict)  # the settings of a default loss
-    # These are the arguments of Adam, if the run uses none of the file's optimizers.
+    # These are the arguments of Adam, if the run uses none of the model file's optimizers.
     adam: dict[str, float] | None = None
     # These are the names of the metrics that the run's plateau schedulers follow.
     monitors: list[str] = field(default_factory=list)

@@ -104,8 +104,8 @@ class Observer:
 
 
 def _adapt(run: Run, observer: Observer) -> None:
-    """Makes the module use the file's optimizer() and metrics(), and tell `observer` what it logs
-    in validation."""
+    """Makes the module use the model file's optimizer() and metrics(), and tell `observer` what it
+    logs in validation."""
     model = run.module
 
     def configure_optimizers() -> Any:

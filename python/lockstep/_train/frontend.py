@@ -113,7 +113,7 @@ class Frontend:
         self.data.set_plan(self.plan)
 
     def make_optimizer(self, named: bool, **settings: Any) -> dict[str, bool] | None:
-        """Creates the file's optimizer if it is used, and the runner of Lightning's hooks.
+        """Creates the model file's optimizer if it is used, and the runner of Lightning's hooks.
 
         Returns the optimizer's properties, or None if one of Lockstep's optimizers trains.
         """

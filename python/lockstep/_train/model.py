@@ -62,7 +62,8 @@ def select_device(gpu: int, threads: int, reproducible: bool) -> torch.device:
 
 
 def build(script: Script) -> nn.Module:
-    """Calls the file's model(), adopts the methods of a LightningModule, and checks the tensors."""
+    """Calls the model file's model(), adopts the methods of a LightningModule, and checks the
+    tensors."""
     model, script.prebuilt = script.prebuilt, None
     model = script.call_with_task("model") if model is None else model
     if not isinstance(model, nn.Module):

@@ -144,8 +144,8 @@ def thawed(model: torch.nn.Module) -> Iterator[None]:
 
 
 class Objective:
-    """Computes the loss of a batch with the file's loss(), a default loss or the model's own, in
-    this order."""
+    """Computes the loss of a batch with the model file's loss(), a default loss or the model's own,
+    in this order."""
 
     def __init__(self, script: Script, model: torch.nn.Module, settings: Settings) -> None:
         self.script = script

@@ -75,11 +75,11 @@ class OwnOptimizer:
         )
         first = self.schedule.groups[0]
         own_peak = first.get("max_lr", first.get("initial_lr", first.get("lr")))
-        # The file's learning rates are multiplied by the config's schedule, divided by this f32
-        # value.
+        # The model file's learning rates are multiplied by the config's schedule, divided by this
+        # f32 value.
         self.unit = ctypes.c_float(float(own_peak or 1) if sets_peak else peak).value
         self.factor = 1.0
-        self.stream: int | None = None  # of the last step
+        self.stream: int | None = None  # the CUDA stream of the last step
         self.hooked = script.hooks.has(*UPDATE)
         shows_gradients = script.hooks.has(*GRADIENT, "optimizer_step")
         self.fused = all(map(is_fused_adam, self.optimizers)) and not shows_gradients
@@ -106,7 +106,8 @@ class OwnOptimizer:
             self._summarise("unset" if own_peak is None else f"{float(own_peak):g}")
 
     def _create(self) -> tuple[list[Any], list[Scheduler]]:
-        """Calls the file's optimizer() on the master weights. Returns optimizers and schedulers."""
+        """Calls the model file's optimizer() on the master weights. Returns optimizers and
+        schedulers."""
         model = self.replica.model
         known = set(model.state_dict(keep_vars=True))
         with self.parameters.masters():

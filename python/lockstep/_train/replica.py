@@ -76,7 +76,7 @@ class Replica(Runner):
     # gradients.
     pass_attributes: list[str] = []
     switches: Switches | None = None
-    begun = -1  # the last step before which the file's hooks have run
+    begun = -1  # the last step before which the model file's hooks have run
     # HookRunner replaces this to call the hooks of a LightningModule.
     before_step: Callable[[abi.Pass], None] = staticmethod(lambda _: None)
 

@@ -79,7 +79,8 @@ class Runner:
         self.settings, self.plan = settings, plan
         self.microbatch = task.microbatch
         self.precision = task.precision.decode()
-        self.keeps_gpu_seed = False  # see Replica.has_rnn_dropout
+        # Replica sets this after each training pass of a model for which seeding the GPU is slow.
+        self.keeps_gpu_seed = False
         self.device = select_device(task.gpu, task.threads, settings.reproducible)
         seed_all(task.seed, self.device)
         self.model = build(script)
@@ -103,7 +104,7 @@ class Runner:
         self.predicts = task.example_count == 0 and not settings.training
         self.evaluates = not self.predicts and (settings.evaluates or not settings.training)
         self.evaluation = Metrics(self)
-        self.stream: int | None = None  # of the last evaluation pass
+        self.stream: int | None = None  # the CUDA stream of the last evaluation pass
         self.evaluates_gradients = False
         self.metrics: list[str] = []  # the sums that the trainer adds up
         self.class_axis = 1
@@ -330,7 +331,8 @@ class Runner:
 
     def seed(self, training: bool, position: int) -> None:
         if not training:
-            # Otherwise training would repeat its random numbers after each evaluation.
+            # Evaluation seeds the GPU in any case, so the next training pass must seed it again. It
+            # would otherwise draw the same random numbers after each evaluation.
             self.keeps_gpu_seed = False
         self.reseed("model", training, position)
 

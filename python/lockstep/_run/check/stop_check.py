@@ -16,7 +16,7 @@ from .report import Report, shown
 from .trial import Launch, Trials
 
 AWAIT_SAVE_S = 15.0  # how long the script may train before its first periodic checkpoint
-MOST_ATTEMPTS = 5  # of a first launch
+MOST_ATTEMPTS = 5  # the first launch is tried at most this often
 
 
 class StopCheck:

@@ -40,7 +40,7 @@ class Work(dist.Work):
     def __init__(self, timeout_s: float) -> None:
         super().__init__()
         self.source: torch.futures.Future[Any] = torch.futures.Future()
-        self.timeout_s = timeout_s  # of this collective; 0: only the group's applies
+        self.timeout_s = timeout_s  # 0 means that only the group's timeout applies
 
     def wait(self, timeout: timedelta | None = None) -> bool:
         """Blocks until the collective ends. As with Gloo, it continues after a timeout; 0 means

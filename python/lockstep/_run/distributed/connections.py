@@ -30,8 +30,8 @@ class Connection:
 
     group: Group
     worker: Worker
-    name: str = ""  # of the process group
-    collectives: int = 0  # that this rank has begun in it
+    name: str = ""  # the process group's name
+    collectives: int = 0  # the number that this rank has begun in the group
     is_idle: bool = False
 
     def release(self) -> None:

@@ -20,7 +20,7 @@ Tensors = Mapping[str, torch.Tensor]
 HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
 BLOCK = 256  # values that share a scale
 LEVELS = 127
-ALIGNMENT = 64  # of a tensor among the blocks, as in comm/compress/compressor.h
+ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
 
@@ -98,7 +98,7 @@ class Codec:
         # The bytes that this rank sends per step.
         self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
-        self.pending: list[torch.Tensor] = []  # their values after this step
+        self.pending: list[torch.Tensor] = []  # the values of `state` after this step
 
     def average(self, values: torch.Tensor) -> torch.Tensor:
         """Collective. Returns the mean of `values` over the ranks, and may overwrite `values`."""

@@ -49,7 +49,7 @@ class Groups:
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         # The members and the Connection of each process group that backend.py serves, by its name.
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
-        self.workers: list[Any] = []  # of those connections
+        self.workers: list[Any] = []  # the Worker of each connection of backend.py
         self.has_messages = False  # the script has used send() or recv()
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ..supervision.positions import ranks_on_hosts
 from .observations import GRADIENT, LOSS, Findings
 
-MOST_INDICES = 64  # that the log lists
+MOST_INDICES = 64  # the log lists at most this many dataset indices
 HINTS = {
     LOSS: "inspect these samples, and the loss for log(0), 0/0 or an overflow",
     GRADIENT: (

@@ -17,7 +17,7 @@ from ..distributed.groups import Groups
 from ..run_directory import RunDirectory
 
 LONGEST_PERIOD = 1024  # steps; DiLoCo averages every 500
-ELEMENTS = 64  # that are sampled from each parameter
+ELEMENTS = 64  # this many elements of each parameter are sampled
 
 
 def elements_of(parameter: torch.Tensor) -> torch.Tensor:

@@ -39,7 +39,7 @@ from ..startup.disks import SHARED, mount_of
 from .positions import line_of
 
 COMPARED_STEPS = 4  # the forward passes are seen from step 2 on
-MOST_PASSES = 16  # that are compared in those steps
+MOST_PASSES = 16  # at most this many forward passes are compared
 ELEMENTS = 1024  # compared elements of each tensor of a batch
 WEIGHTS = 16  # compared elements of each parameter
 MOST_FILES = 4  # files that are claimed between two collectives

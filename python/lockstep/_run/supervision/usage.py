@@ -59,7 +59,7 @@ class Usage(Observer):
         self.directory = directory
         self.control = groups.control
         self.saves = NOTHING  # the most that any rank would save; often only rank 0 does
-        self.optimizer: Callable[[], Optimizer | None] = lambda: None  # that made the last step
+        self.optimizer: Callable[[], Optimizer | None] = lambda: None  # the last step's optimizer
         self.framework_saves = False  # the script's framework saves on a stop signal
         self.is_stop_wanted = options.sets_memory_stop  # even if the stop may lose steps
         self.stop = stop

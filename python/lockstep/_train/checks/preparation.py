@@ -150,7 +150,7 @@ class Preparation:
         self._report_globals(exact)
 
     def _report_globals(self, exact: list[Variable]) -> None:
-        """Reports which of the file's global numbers are saved, and stores their paths in
+        """Reports which of the model file's global numbers are saved, and stores their paths in
         trials.json."""
         paths = [each.find.path for each in exact if isinstance(each, Global)]
         if paths:

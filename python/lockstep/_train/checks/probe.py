@@ -69,7 +69,7 @@ class Initialisation:
 
     weights: list[Variable]  # the trainable parameters that the pass has set
     kept: list[Variable]  # all variables that the pass has set, including `weights`
-    start: Snapshot  # of all variables, before the pass
+    start: Snapshot  # the values of all variables before the pass
     flags: Flags  # before the pass
 
     def repeat(self, forward: Callable[[], None]) -> bool:

@@ -122,7 +122,7 @@ class Recorder:
         original(data, script, *arguments, **options)
 
     def _chooses_order(self) -> bool:
-        """Returns whether Lockstep chooses the order of the file's dataset, because it has no
+        """Returns whether Lockstep chooses the order of the model file's dataset, because it has no
         sampler."""
         return (
             self.data.defined

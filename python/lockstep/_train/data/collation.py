@@ -22,8 +22,8 @@ SEEDS = 6  # mixup is often applied with a probability, and may pair a sample wi
 
 
 def file_collate(script: Script, split: str, training: bool) -> Any:
-    """Returns the file's collate() with `training` and `split` bound if it has these parameters, or
-    None if the file defines no collate()."""
+    """Returns the model file's collate() with `training` and `split` bound if it has these
+    parameters, or None if the file defines no collate()."""
     if not script.defines("collate"):
         return None
     function = script.module.collate

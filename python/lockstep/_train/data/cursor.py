@@ -85,9 +85,9 @@ class Cursor:
         self.iterator: Iterator[Any] | None = None
         # These items were read by peek(), and have not been taken yet.
         self.ahead: collections.deque[Any] = collections.deque()
-        self.epoch = self.offset = 0  # of the next item
+        self.epoch = self.offset = 0  # the position of the next item
         self.blocks = 0  # how many have been read
-        self.first_block: list[Any] = []  # of this epoch, if it may have to fill the last one
+        self.first_block: list[Any] = []  # is kept to fill this epoch's last block
         self.failure: LockstepError | None = None
 
     def rewind(self) -> None:

@@ -74,7 +74,9 @@ def label_flaw(split: Split, training: Split) -> str:
         if placeholder and trained[-1] == value:
             return ""
     if placeholder:
-        return SUSPECT if value == "missing" else HIDDEN  # the file's loss() may need no labels
+        return (
+            SUSPECT if value == "missing" else HIDDEN
+        )  # the model file's loss() may need no labels
     conclusive = len(indices) == COMPARED and not split.streamed  # a stream may be sorted by class
     return SUSPECT if conclusive and 2 * trained.count(value) <= len(trained) else ""
 

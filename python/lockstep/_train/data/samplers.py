@@ -67,7 +67,8 @@ def call_hook(script: Script, name: str, *arguments: Any) -> Any:
 
 
 def defines_sampler(script: Script) -> bool:
-    """Returns whether the file's sampler() orders a dataset, and warns if it has other parameters.
+    """Returns whether the model file's sampler() orders a dataset, and warns if it has other
+    parameters.
 
     The name is also common for a function that draws from a generative model.
     """
@@ -109,7 +110,7 @@ class Renewed:
 
 
 def file_sampler(script: Script, dataset: Any) -> Any:
-    """Calls the file's sampler(), and returns an iterable that can be read in every epoch."""
+    """Calls the model file's sampler(), and returns an iterable that can be read in every epoch."""
     function = script.module.sampler
     second = [*inspect.signature(function).parameters.values()][1:2]
     if second and second[0].name == "epoch":

@@ -1,4 +1,4 @@
-"""The requests of trainer/external/torch_data.cpp: opens the file's data, and describes its
+"""The requests of trainer/external/torch_data.cpp: opens the model file's data, and describes its
 splits."""
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ RECORD = "data.json"  # in the run directory: the facts of Datasets
 
 
 class Data:
-    """The file's data in one rank. It opens the splits, and owns the loader and the workers."""
+    """The model file's data in one rank. It opens the splits, and owns the loader and the
+    workers."""
 
     def __init__(self, script: Script, purpose: str, **settings: Any) -> None:
         """Forks the workers before MPI starts. A single rank also opens the data; several ranks do

@@ -1,5 +1,5 @@
-"""One split of the file's data, whatever dataset() or stream() returns, and how its samples are
-read reproducibly."""
+"""One split of the model file's data, whatever dataset() or stream() returns, and how its samples
+are read reproducibly."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ class Split:
         )
 
     def _create(self) -> Any:
-        """Calls the file's function, and returns the dataset inside its result."""
+        """Calls the model file's function, and returns the dataset inside its result."""
         dataset = call_hook(self.script, *self.call)
         if is_datamodule(dataset):
             with creating_data(self.script, *self.call):
@@ -186,7 +186,7 @@ class Split:
 
     @property
     def collate(self) -> Any:
-        """The DataLoader's collate function, or else the file's. None stands for
+        """The DataLoader's collate function, or else the model file's. None stands for
         default_collate."""
         if self.loader is not None and self.loader.collate_fn is not data.default_collate:
             return self.loader.collate_fn

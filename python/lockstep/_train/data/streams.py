@@ -48,7 +48,7 @@ def defines_stream(script: Script) -> bool:
 
 
 def stream_grid(script: Script, ranks: int, workers: int) -> tuple[int, int]:
-    """Returns the lanes and turns of a new run, from the file's `streams` if it has that
+    """Returns the lanes and turns of a new run, from the model file's `streams` if it has that
     variable."""
     given = getattr(script.module, "streams", (ranks, max(workers, 1)))
     grid = given if isinstance(given, tuple) else (given, 1)

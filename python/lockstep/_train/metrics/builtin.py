@@ -164,8 +164,8 @@ class BuiltinMetric:
     ) -> tuple[float, float]:
         """Returns the sum of the tokens' cross-entropy, and their number.
 
-        It prefers the logits, because the file's loss may have other terms. It uses that loss if
-        the labels may need shifting.
+        It prefers the logits, because the model file's loss may have other terms. It uses that loss
+        if the labels may need shifting.
         """
         if is_pair(batch) and output is not None and not batch[1].is_floating_point():
             logits, labels = output.detach().float(), batch[1].long()

@@ -169,7 +169,7 @@ class Metrics:
     def evaluate(self, batch: Any, rows: int, trial: bool = False) -> tuple[Loss, Sums]:
         """Evaluates a runner.Batch, and returns its loss and default accuracy. All other metrics
         are added to the share."""
-        self.model.eval()  # the file's functions may have called train()
+        self.model.eval()  # the model file's functions may have called train()
         for detector in self.objective.detectors:
             detector.training = True
         untouched = cloned(batch.data) if self.own or self.builtin else batch.data
@@ -198,7 +198,7 @@ class Metrics:
         return loss, {}
 
     def _call(self, batch: Any, rows: int, usage: Usage) -> Returned:
-        """Calls the file's metrics() in evaluation mode, and parses its result."""
+        """Calls the model file's metrics() in evaluation mode, and parses its result."""
         self.model.eval()
         # The caller may have enabled autograd only for the count of the loss.
         with torch.set_grad_enabled(self.runner.evaluates_gradients):

@@ -85,7 +85,7 @@ class MeanCheck:
 
     device: torch.device
     rounds_coarsely: bool  # some values have 16 bits
-    generators: Callable[[], list[Any]]  # returns the file's random number generators
+    generators: Callable[[], list[Any]]  # returns the model file's random number generators
     verdict: Verdict = field(default_factory=Verdict)
 
     @property

@@ -1,9 +1,9 @@
 """Accumulates torchmetrics objects over the evaluation split, and merges them across ranks.
 
-The file's objects start empty for each microbatch, so whatever metrics() reads from them describes
-that microbatch. Each update also goes into a *total*, which the file cannot reset. A *leaf* is an
-object with state of its own, unlike a collection or a wrapper. A *reading* is what the file got
-from a leaf's compute() or forward().
+The model file's objects start empty for each microbatch, so whatever metrics() reads from them
+describes that microbatch. Each update also goes into a *total*, which the file cannot reset. A
+*leaf* is an object with state of its own, unlike a collection or a wrapper. A *reading* is what the
+file got from a leaf's compute() or forward().
 """
 
 from __future__ import annotations

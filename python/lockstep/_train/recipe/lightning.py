@@ -55,7 +55,8 @@ def adopt(script: Script, module: nn.Module) -> None:
 
 
 def _stands_for(script: Script, name: str) -> bool:
-    """Returns whether the file's function `name` is a wrapper of a LightningModule's method."""
+    """Returns whether the model file's function `name` is a wrapper of a LightningModule's
+    method."""
     return hasattr(getattr(script.module, name, None), "stands_for")
 
 

@@ -25,7 +25,8 @@ def _source_of(value: Any) -> str:
 
 
 def _call(script: Script, name: str, *arguments: str) -> str:
-    """Returns the source of a call of the file's function, with `task` if the function takes it."""
+    """Returns the source of a call of the model file's function, with `task` if the function takes
+    it."""
     task = ["task"] if script.takes_task(name, len(arguments)) else []
     return f"net.{name}({', '.join([*arguments, *task])})"
 

@@ -1,5 +1,5 @@
-"""Calls the file's optimizer(), in training and for the weights that a schedule-free optimizer
-evaluates."""
+"""Calls the model file's optimizer(), in training and for the weights that a schedule-free
+optimizer evaluates."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
 
 
 def is_selected(script: Script, named: bool, saved_kind: str) -> bool:
-    """Returns whether the file's optimizer() is used. `named` means that the config selects or
-    configures one of Lockstep's optimizers."""
+    """Returns whether the model file's optimizer() is used. `named` means that the config selects
+    or configures one of Lockstep's optimizers."""
     function = getattr(script.module, "optimizer", None)
     defined = script.defines("optimizer") and takes_model(function)
     if saved_kind == SAVED_KIND and (named or not defined):
@@ -56,7 +56,8 @@ def takes_model(function: Any) -> bool:
 
 
 def call_file(script: Script, model: nn.Module) -> tuple[list[Any], list[Scheduler]]:
-    """Calls the file's optimizer() and scheduler(), and returns the optimizers and schedulers."""
+    """Calls the model file's optimizer() and scheduler(), and returns the optimizers and
+    schedulers."""
     function = script.module.optimizer
     wants_parameters = next(iter(inspect.signature(function).parameters)) in (
         "params",

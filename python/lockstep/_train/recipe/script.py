@@ -64,7 +64,7 @@ class Script:
         # This is the PID of the process that keeps the code, and the path of the run directory.
         self.keeper: tuple[int, str] | None = None
         self.record: dict[str, Any] = {}
-        self.hooks = Hooks()  # of a LightningModule
+        self.hooks = Hooks()  # a LightningModule's hooks
         # For training (True) and evaluation: the split's name, its DataLoader, and whether it is a
         # stream.
         self.loaders: dict[bool, tuple[str, Any, bool]] = {}
@@ -238,8 +238,8 @@ class Script:
         return register_optimizer_step_pre_hook(refuse_script)
 
     def _snapshot(self) -> Snapshot:
-        """Returns the local modules. It scans again, because the file's functions may have imported
-        more or extended sys.path."""
+        """Returns the local modules. It scans again, because the model file's functions may have
+        imported more or extended sys.path."""
         with self._in_directory():  # for relative entries of sys.path
             self.local.scan(self.source)
         return self.local.snapshot()
@@ -263,8 +263,8 @@ class Script:
 
     @property
     def moved(self) -> bool:
-        """Whether the run was started in another working directory, to which the file's paths are
-        relative."""
+        """Whether the run was started in another working directory, to which the model file's paths
+        are relative."""
         return self.directory != os.getcwd()
 
     def setting_up(self) -> contextlib.AbstractContextManager[None]:
