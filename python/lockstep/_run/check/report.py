@@ -80,7 +80,8 @@ class Report:
         """Starts the printing process. `program` is the `lockstep` executable."""
         self.connection, other_end = socket.socketpair()
         with other_end:
-            self.writer = subprocess.Popen([program, "check", "--print-items"], stdin=other_end)
+            command = [program, "check", "--print-items"]
+            self.writer = subprocess.Popen(command, stdin=other_end.fileno())
         self.problems = 0  # the warnings and failures that the writer has counted so far
 
     def close(self) -> None:

@@ -233,7 +233,7 @@ class Probe:
             self._find_initialisation(start, flags, weights, lasting)
 
     def _classify(
-        self, histories: dict[Variable, History], created: list[Variable]
+        self, histories: dict[Variable, History], created: list[Global]
     ) -> list[Variable]:
         """Fills in the plan, and returns the variables that must be reset to their values before
         the passes.
