@@ -102,6 +102,7 @@ int JobRank::finish(int code) const {
   return code;
 }
 
+/// A rescue token is a file that exists while a surviving rank may still save a checkpoint after a failure.
 bool JobRank::another_rank_may_save(int ranks) const {
   const std::filesystem::path exit_file = exit_file_;
   const std::string ended_prefix = exit_file.filename().string() + ".ended-";

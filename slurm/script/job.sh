@@ -74,7 +74,7 @@ request_sentinel() { # SECONDS [NODE]
   [ $# = 2 ] || return 0
   # The ID is ambiguous only if it is also that of the array. In other jobs, the array's variables may be inherited.
   local own=$SLURM_JOB_ID
-  [ "$own" != "$SLURM_ARRAY_JOB_ID" ] || own=$job
+  [ "$own" != "${SLURM_ARRAY_JOB_ID:-}" ] || own=$job
   srun --job-name=sentinel --mpi=none --nodelist="$2" --nodes=1 --ntasks=1 --ntasks-per-node=1 "${takes_nothing[@]}" sh -c 'trap "" USR1 USR2
     while sleep "$2"; do
       nodes=$(squeue --noheader --jobs="$0" --states=RUNNING --format=%N) && [ -n "$nodes" ] &&

@@ -288,6 +288,13 @@ def test_reading_a_pickle_calls_nothing_in_it(tmp_path):
     )
 
 
+@pytest.mark.parametrize("seed", [1964, 2753, 2845, 4215])
+def test_declared_weights_with_the_optimizer_of_another_save_are_rejected(warm_python, seed):
+    directory = Path(__file__).parent
+    log = launch([warm_python, directory / "saved_histories.py", seed, 1], directory)
+    assert json.loads(log.splitlines()[-1]) == {"error, seen, damaged": 1}, log
+
+
 @pytest.mark.parametrize("count", [100, 1000])
 def test_drawn_histories_give_the_newest_complete_checkpoint_or_an_error(
     tmp_path, warm_python, count

@@ -24,6 +24,7 @@
 #include "tools/check/report.h"
 #include "tools/check/trial.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
+#include "trainer/files/run_file_names.h"
 #include "trainer/run/exit_codes.h"
 
 namespace lockstep::check {
@@ -248,7 +249,7 @@ class Verdict {
     fs::remove(run_ + kOutputsFile);
     if (!succeeded("export", launch({"eval", run_, "--weights", weights, "--set", shortened}))) return {};
     NamedValues values;
-    const auto stored = trainer::read_json_file(run_ + "/evaluation.json");
+    const auto stored = trainer::read_json_file(run_ + "/" + trainer::kEvaluationFile);
     if (stored.contains("eval")) trainer::JsonFields::read(stored.at("eval"), values);
     return values;
   }
@@ -268,7 +269,7 @@ class Verdict {
     if (trial_.values.empty()) {
       if (request_.extension != ".pt") return line("ok", "export", name + " is written");
       const std::string copy = directory_.path() + "/copy.pt";
-      if (succeeded("export", launch({"export", file, copy, "--config", run_ + "/config.yaml"})))
+      if (succeeded("export", launch({"export", file, copy, "--config", run_ + "/" + trainer::kConfigFile})))
         line("ok", "export", name + " loads back");
       return;
     }

@@ -130,11 +130,7 @@ class Runner:
         """The samples per training step. With a batch sampler, this is the size of its usual
         batch."""
         of_sampler = self.loader.global_batch() if self.loader else 0
-        return (
-            of_sampler
-            or (self.plan.global_batch if self.plan else 0)
-            or (self.plan.global_batch if self.plan else 0)
-        )
+        return of_sampler or (self.plan.global_batch if self.plan else 0)
 
     @property
     def evaluation_microbatch(self) -> int:
@@ -153,6 +149,7 @@ class Runner:
             name: each for name, each in self.model.named_modules() if name and each.training
         }
         for name in filter(hooks.has, START):
+            # `used` is keyed by `training`. A hook's edits of that dataset must reach the workers.
             follows = loader and True in loader.datasets.used
             data = (
                 loader.following_edits(f"{name}()", 0, self.model, False)

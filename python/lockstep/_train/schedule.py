@@ -98,6 +98,7 @@ class Scheduler:
         needs_evaluation = self.follows_evaluations and not self.is_timm
         if needs_evaluation:
             remedy += ' and its "frequency" to the value of eval.every_steps'
+        # If the data could not be counted, steps_per_epoch is only a stand-in for the real length.
         if task.steps_per_epoch and task.epoch_unknown:
             raise LockstepError(
                 f"{self} needs epochs, but {UNCOUNTED}", f"give the data a __len__, or {remedy}"

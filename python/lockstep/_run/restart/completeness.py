@@ -11,9 +11,10 @@ import enum
 from dataclasses import dataclass
 from functools import cached_property
 
+from . import contents
 from .contents import HEAD_BYTES, STATE_SUFFIX, Contents, File, Kind
 from .layout import Candidate, has_checkpoint_word, has_plain_name, without_numbers
-from .record import Record
+from .record import TRAINING, Record
 from .rules import Rule
 
 Versions = dict[str, list[int]]  # the size and the modification time of each file, by its name
@@ -135,6 +136,21 @@ class Evidence:
         return ""
 
     @cached_property
+    def unmatched_optimizer(self) -> str:
+        """Returns the optimizer's file next to declared weights, if it is not of the same save."""
+        candidate = self.candidate
+        save = self.record.save_at(candidate.path)
+        recorded = save.optimizer_files if save else {}
+        weights_are_new = self.record.save_of(candidate) is None
+        for file in candidate.optimizer_files:
+            name = file.path.name
+            is_new = recorded.get(name) != candidate.optimizer_versions[name]
+            is_cut = is_new and (file.size == 0 or contents.of(file).damage)
+            if is_cut or (name in recorded and is_new != weights_are_new):
+                return name
+        return ""
+
+    @cached_property
     def shrunken_file(self) -> str:
         """Returns a file of unknown format that is smaller than its like in the previous save."""
         smallest: dict[str, int] = {}
@@ -184,6 +200,15 @@ COMPLETENESS_RULES: list[Rule[Evidence, State]] = [
         result=State.DAMAGED,
         reason="The framework did not finish the save.",
         message="it lacks {0.missing_last_file}, which is written last",
+    ),
+    Rule(
+        name="optimizer-unmatched",
+        when="It is a declared file of weights, the last launch was killed, and a file such as "
+        "`optimizer.pt` next to it is truncated, or only one of the two has been overwritten",
+        applies=lambda save: save.record.phase == TRAINING and save.unmatched_optimizer,
+        result=State.INCOMPLETE,
+        reason="The script would load weights and optimizer state from different steps.",
+        message="{0.unmatched_optimizer} is truncated, or from another save",
     ),
     Rule(
         name="recorded-save",

@@ -8,6 +8,7 @@ something a candidate, but finder.py decides whether it is a checkpoint.
 from __future__ import annotations
 
 import collections
+import contextlib
 import functools
 import glob
 import math
@@ -109,6 +110,26 @@ class Candidate:
             str(file.path.relative_to(directory)): [file.size, file.modified_ns]
             for file in self.files
         }
+
+    @functools.cached_property
+    def optimizer_files(self) -> list[File]:
+        """Returns the optimizer's files next to a declared file that holds only weights.
+
+        A declaration or a pattern names only the weights, but the script loads these files too.
+        """
+        if not self.is_declared or self.is_directory or not _has_only_weights(self.files[0]):
+            return []
+        found = []
+        for path in sorted(self.path.parent.glob("opt*")):
+            is_related = COMPANION.match(path.name) and _save_key(path) == _save_key(self.path)
+            with contextlib.suppress(OSError):
+                if is_related and path.is_file() and not TEMPORARY.search(path.name):
+                    found.append(File.at(path))
+        return found
+
+    @property
+    def optimizer_versions(self) -> dict[str, list[int]]:
+        return {file.path.name: [file.size, file.modified_ns] for file in self.optimizer_files}
 
     @functools.cached_property
     def signature(self) -> int:
@@ -243,6 +264,12 @@ def is_companion(file: File) -> bool:
     return held.has_optimizer and not held.has_tensors and not is_named
 
 
+def _save_key(path: Path) -> tuple[Path, int | None, bool]:
+    """Returns a value that is equal for the files of one save, such as those with one number."""
+    number = re.search(r"\d+", path.stem)
+    return path.parent, int(number[0]) if number else None, "best" in path.name
+
+
 def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:
     """Yields the files of each candidate, joining `model_10.pt` with `optimizer_10.pt`.
 
@@ -252,8 +279,7 @@ def _with_companions(files: list[File]) -> Iterator[tuple[File, ...]]:
     largest = {without_numbers(str(file.path)): file for file in by_size}
     saves = collections.defaultdict(list)
     for file in files:
-        number = re.search(r"\d+", file.path.stem)
-        saves[file.path.parent, number and int(number[0]), "best" in file.path.name].append(file)
+        saves[_save_key(file.path)].append(file)
     for together in saves.values():
         companions = [
             file for file in together if is_companion(largest[without_numbers(str(file.path))])

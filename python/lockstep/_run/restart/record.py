@@ -36,6 +36,8 @@ class Save:
     files: dict[str, list[int]]  # the size and the modification time of each file, by its name
     declared: bool = False  # the script has passed the path to lockstep.saved()
     times: int = 1  # how often the script has saved to this path
+    # This is like `files`, for the optimizer's files next to a declared file of weights.
+    optimizer_files: dict[str, list[int]] = field(default_factory=dict)
 
     @property
     def series(self) -> str:
@@ -123,6 +125,7 @@ class Record:
     def add(self, candidate: Candidate, step: int, declared: bool = False) -> None:
         """Records the candidate as the newest save, in place of any earlier save to its path."""
         save = Save(str(candidate.path), self.launch, step, candidate.versions, declared)
+        save.optimizer_files = candidate.optimizer_versions
         if (earlier := self.save_at(candidate.path)) is not None:
             is_later = (earlier.launch, earlier.step) != (self.launch, step)
             save.times = earlier.times + is_later

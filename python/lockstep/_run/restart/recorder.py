@@ -250,6 +250,7 @@ class Recorder(Isolated):
         """Records the candidates that have changed. `is_last` means that the script has ended."""
         with self.lock, self.reading():
             was_due, self.is_due = self.is_due, False
+            self._follow_optimizer()
             if self.is_declaring:
                 return
             self._follow_renames()
@@ -267,6 +268,19 @@ class Recorder(Isolated):
             if changed or is_last or self.record.nonfinite_step:
                 self._update(candidates, self._has_new_steps())
                 self._write()
+
+    def _follow_optimizer(self) -> None:
+        """Records optimizer files that were written after the newest save had been declared."""
+        save = self.record.saves[-1] if self.record.saves else None
+        if save is None or not save.optimizer_files:
+            return
+        candidate = candidate_at(Path(save.path), is_declared=True)
+        if candidate is None or self.record.save_of(candidate) is None:
+            return
+        if save.optimizer_files != candidate.optimizer_versions:
+            save.optimizer_files = candidate.optimizer_versions
+            self._update([candidate], self._has_new_steps())
+            self._write()
 
     def _consider(self, assessed: Assessment, was_due: bool, is_last: bool) -> bool:
         """Records a changed candidate if it is a complete save. Returns whether to update the

@@ -33,7 +33,8 @@ class Position(NamedTuple):
     gpu_busy: bool
     runs_ahead: bool  # the counts are the host's, and its GPU may not have got as far
     in_backward: bool  # inside the backward pass, where DDP waits for its all-reduce
-    calls: Sequence[tuple[str, int, str]]  # see Reading in gpu_position.py
+    # The last collectives that its GPU has begun: the group, the place in that group, and the name.
+    calls: Sequence[tuple[str, int, str]]
 
 
 def line_of(stack: traceback.StackSummary, home: str) -> str:
