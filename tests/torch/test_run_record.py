@@ -204,3 +204,44 @@ def test_an_asynchronous_checkpoint_has_the_step_of_the_call(scripts):
     scripts.run("--checkpoints", "out", status=75)
     assert [each["step"] for each in scripts.read(SAVES_FILE)["saves"]] == [5]
     assert scripts.read("summary.json")["lost_steps"] == 7
+
+
+# It saves after each step, and fails after the first DONE actions of its third save.
+DECLARES_WEIGHTS = """
+import argparse, sys, torch, lockstep
+if sys.argv[1:]:
+    sys.exit(print("resumed from", sys.argv[1]))
+net = torch.nn.Linear(4, 4)
+optimizer = torch.optim.Adam(net.parameters())
+torch.save(argparse.Namespace(lr=0.1), "opt.pt")
+open("opt.yaml", "w").write("lr: 0.1")
+weights = lambda: torch.save(net.state_dict(), "model.pt")
+state = lambda: torch.save(optimizer.state_dict(), "optimizer.pt")
+declare = lambda: lockstep.saved("model.pt")
+for step in 1, 2, 3:
+    net(torch.ones(4)).sum().backward()
+    optimizer.step()
+    for action in ORDER if step < 3 else ORDER[:DONE]:
+        globals()[action]()
+raise RuntimeError("planted")
+"""
+
+
+@pytest.mark.parametrize(
+    "order, done, resumes",
+    [
+        ("weights state declare", 1, False),
+        ("weights state declare", 2, True),
+        ("state weights declare", 1, False),
+        ("weights declare state", 3, True),
+        ("weights declare", 1, True),
+    ],
+)
+def test_declared_weights_resume_only_with_the_optimizer_of_their_save(
+    scripts, order, done, resumes
+):
+    scripts.write(f"ORDER, DONE = {order.split()}, {done}", DECLARES_WEIGHTS)
+    options = "--checkpoints", ".", "--on-restart", "{checkpoint}"
+    scripts.run(*options, status=2)
+    log = scripts.run(*options, status=0 if resumes else 6)
+    assert ("resumed from" if resumes else "[rule: optimizer-unmatched]") in log, log

@@ -168,7 +168,7 @@ class Comparison:
                 continue
             difference = self._difference(key, value)
             self.measured[key] = max(self.measured.get(key, 0), difference)
-            if difference > _tolerance(key):
+            if not difference <= _tolerance(key):  # NaN differs too
                 self.differing.setdefault(key, (rank, value))
 
     def _must_be_logged(self, key: Key) -> bool:

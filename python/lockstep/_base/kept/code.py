@@ -164,7 +164,7 @@ class Submission:
     setting: str  # model.torch.file; on a compute node its absolute path may be another
     source: bytes
     snapshot: Snapshot
-    readers: int  # the readers of the model file
+    readers: int  # who may read the model file, and so its copies; see access.py
 
     def as_json(self, snapshot: Snapshot) -> dict[str, Any]:
         source = self.source.decode("latin-1")

@@ -138,4 +138,5 @@ class Report:
     def verdict(self) -> int:
         """Prints the verdict, and returns the exit code of the check."""
         self._send(level="verdict")
-        return self.writer.wait()
+        code = self.writer.wait()
+        return code if code >= 0 else 128 - code  # as a shell reports the end by a signal

@@ -53,7 +53,8 @@ class Context(NamedTuple):
 
     def warn_if_unused(self) -> None:
         if not (self.averages or self.reasons or self.groups.own_loop):
-            # An own loop needs no warning, because DistributedOptimizer gets the settings too.
+            # A script with Lockstep's DistributedOptimizer needs no warning, because that
+            # compresses too.
             self.warn_not_applied(
                 ": the script uses neither DistributedDataParallel on several ranks nor "
                 "lockstep.compress_replicas()"

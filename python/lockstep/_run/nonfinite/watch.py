@@ -56,7 +56,7 @@ class Watch(Observer):
         self.directory = directory
         self.observations = Observations(samples, directory.print)
         if self.mode == "off":
-            # A measurement that has a failure does nothing.
+            # Observations makes no checks once it has a failure.
             self.observations.failure = "run.on_nonfinite is off"
         self.observers = observers
         # Whether this rank's weights are bad. It changes only when all ranks have observed the

@@ -123,9 +123,9 @@ class Candidate:
         for path in sorted(self.path.parent.glob("opt*")):
             is_related = COMPANION.match(path.name) and _save_key(path) == _save_key(self.path)
             with contextlib.suppress(OSError):
-                if is_related and path.is_file() and not TEMPORARY.search(path.name):
+                if is_related and STATE_SUFFIX.search(path.name) and path.is_file():
                     found.append(File.at(path))
-        return found
+        return list(filter(_may_hold_optimizer, found))
 
     @property
     def optimizer_versions(self) -> dict[str, list[int]]:
@@ -262,6 +262,13 @@ def is_companion(file: File) -> bool:
         return True
     is_named = CHECKPOINT_WORD.search(file.path.name) or has_plain_name(file)
     return held.has_optimizer and not held.has_tensors and not is_named
+
+
+def _may_hold_optimizer(file: File) -> bool:
+    """Returns whether the file has optimizer state or is cut off. `opt.pkl` often has options."""
+    held = contents.of(file)
+    may_be_state = held.has_optimizer or bool(held.damage) or file.size == 0
+    return may_be_state and not TEMPORARY.search(file.path.name)
 
 
 def _save_key(path: Path) -> tuple[Path, int | None, bool]:

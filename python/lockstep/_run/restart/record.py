@@ -97,7 +97,11 @@ class Record:
 
     def write(self, directory: Path) -> None:
         """Replaces the file atomically and durably. Raises OSError."""
-        write_json(directory / SAVES_FILE, dataclasses.asdict(self), readers=OWNER)
+        fields = dataclasses.asdict(self)
+        for save in fields["saves"]:
+            if not save["optimizer_files"]:
+                del save["optimizer_files"]  # release 0.6.0 would reject the field
+        write_json(directory / SAVES_FILE, fields, readers=OWNER)
 
     def save_at(self, path: Path) -> Save | None:
         """Returns the last save to this path, which may have been overwritten since."""

@@ -138,6 +138,10 @@ class Recorder(Isolated):
         self.is_due = True
         if self.saves.steps == 0 or os.getpid() != self.saves.process or not destination:
             return
+        with self.lock, self.reading():
+            # A file that is saved after a later step begins the next checkpoint instead.
+            if self.is_declaring and self.record.saves[-1].step == self.saves.steps:
+                self._follow_optimizer()
         path = Path(os.path.abspath(destination))
         if self.finder.place.may_miss(path) and len(self.destinations) < MOST_ELSEWHERE:
             with self.lock, self.reading(), contextlib.suppress(OSError):

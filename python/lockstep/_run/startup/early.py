@@ -88,8 +88,10 @@ class Early:
         return self.world
 
     def end_import(self) -> None:
-        """Stops watching imports, and starts MPI if none has done so. Call it after `import
-        torch`."""
+        """Removes the import hook of --stage-python, and starts MPI unless that hook already has.
+
+        Call it after `import torch`.
+        """
         if self in sys.meta_path:
             sys.meta_path.remove(self)
             self.connect()

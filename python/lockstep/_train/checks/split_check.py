@@ -386,7 +386,10 @@ class SplitCheck:
         # This floor lets the f32 rounding of a buffer that has hardly changed pass.
         floor = 1e-6 * float(expected.norm()) / self.tolerance
         error = float((combined - expected).norm())
-        return error / (change + floor) if error > 0 and math.isfinite(change + floor) else 0
+        if not (error > 0 and math.isfinite(change + floor)):
+            return 0
+        lenient = error / (change + floor)
+        return error / change if lenient > self.tolerance else lenient
 
     def _check_buffers(self, whole: Observation, parts: list[Observation]) -> None:
         """Records the finding on the buffers and numbers that a pass changes, if there are any."""
@@ -394,7 +397,7 @@ class SplitCheck:
         if not errors:
             return
         size = f"in a batch and in its parts differ by {self._measured(max(errors.values()))}"
-        if wrong := [each.label for each, error in errors.items() if error > self.tolerance]:
+        if wrong := {each.label: error for each, error in errors.items() if error > self.tolerance}:
             problem = f"the state {listing(wrong)} {DEPENDS}: its changes {size}"
             remedy = (
                 "update it from lockstep.allreduce() or allgather(), or accept that with "
