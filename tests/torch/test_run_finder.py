@@ -206,10 +206,10 @@ def test_the_error_suggests_a_pattern_only_if_it_gives_the_furthest_checkpoint(
     "layout, cited",
     [
         ("only_logs", ["no-checkpoint"]),
-        ("by_age", ["optimizer-state"]),
-        ("exported_weights", ["optimizer-state", "higher-grade"]),
-        ("best_of_the_same_step", ["optimizer-state", "original"]),
-        ("sharded", ["last-file-missing", "framework-directory"]),
+        ("by_age", ["optimizer-state", "newest-complete"]),
+        ("exported_weights", ["optimizer-state", "higher-grade", "newest-complete"]),
+        ("best_of_the_same_step", ["optimizer-state", "original", "newest-complete"]),
+        ("sharded", ["last-file-missing", "framework-directory", "newest-complete"]),
         ("only_damaged", ["in-doubt", "damaged-file"]),
         ("copy_of_an_older_one", ["in-doubt", "newer-but-behind", "newer-but-behind"]),
         ("save_or_experiment", ["in-doubt", "save-or-experiment"]),
@@ -221,6 +221,7 @@ def test_the_log_and_the_error_cite_the_rules_that_decided(tmp_path, layout, cit
         _, lines = resume_path(Finder(Place(str(tmp_path)), Record()), needs_path=True)
     except LockstepError as error:
         lines = error.message.splitlines()
+        assert ("restore a usable copy" in error.hint) == (layout == "only_damaged")
     citations = [re.search(r" \[rules?: (.*)\]$", line)[1] for line in lines]
     assert ", ".join(citations) == ", ".join(cited), lines
 

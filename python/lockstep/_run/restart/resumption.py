@@ -59,7 +59,7 @@ START_RULES: list[Rule[Situation, Beginning]] = [
         reason="Both a wrong checkpoint and a fresh start could overwrite the user's work.",
     ),
     Rule(
-        name="chosen",
+        name="newest-complete",
         when="A checkpoint is chosen",
         applies=lambda launch: launch.choice.chosen,
         result=Beginning.CHOSEN,
@@ -125,7 +125,7 @@ def resume_path(
     if choice.chosen is not None:
         candidate = choice.chosen.candidate
         line = f"chose {shown(candidate.path)}: {_reason(choice.chosen, finder)}"
-        return choice.path, [*lines, *warnings_about(candidate), cite(line, *choice.rules)]
+        return choice.path, [*lines, *warnings_about(candidate), cite(line, *choice.rules, rule)]
     if rule.result == Beginning.GIVEN:
         path = _given(record.start_from)
         since = "no later checkpoint exists" if record.saves else "the script has not saved since"
@@ -215,6 +215,8 @@ def _unsettled(finder: Finder, choice: Choice, rule: Rule[Situation, Beginning])
     if len(choice.rejected) > MOST_LISTED:
         listed.append(f"  and {len(choice.rejected) - MOST_LISTED} more")
     resume = "name the checkpoint with --start-from PATH"
+    if not (choice.examples or finder.place.errors):  # none of the listed files is usable
+        resume = f"restore a usable copy, and {resume}"
     if pattern := _settling_pattern(finder, choice):
         resume = (
             "say which paths are the script's checkpoints, as in --checkpoints "
