@@ -25,9 +25,17 @@ def fail(scripts, *arguments, options=(), status=4):
     (scripts.path / "saved.pt").unlink(missing_ok=True)
     shutil.rmtree(scripts.path / "run", ignore_errors=True)
     scripts.run("-n", 4, *options, PLANTED, *arguments, status=status)
-    if options or "--timeout-s" in arguments:
-        require_on_time("did not answer" not in scripts.log, "a rank has answered too late")
     return scripts.read("outcome.json")
+
+
+def hang(scripts, limit_s, *arguments, options=()):
+    """Like fail(), for a hang that the ranks investigate after `limit_s`."""
+    outcome = fail(scripts, *arguments, options=options)
+    require_on_time("did not answer" not in scripts.log, "a rank has answered too late")
+    # A host counts as waiting once it has been blocked for half of the limit.
+    began, ended = ((scripts.path / name).stat().st_mtime for name in ("planted", "stepped"))
+    require_on_time(ended - began < 0.4 * limit_s, f"the hosts ran ahead for {ended - began:.1f} s")
+    return outcome
 
 
 def blamed(text):
@@ -39,7 +47,7 @@ def blamed(text):
 def test_a_stuck_gpu_is_found_whichever_hosts_wait_for_it(scripts, wrap, readers):
     def attempt(factor):
         options = "--wrap", wrap, "--readers", readers, "--deadline-s", 4 * factor
-        outcome = fail(scripts, "--fault", "stuck_gpu", *options, options=DEADLINE)
+        outcome = hang(scripts, 4 * factor, "--fault", "stuck_gpu", *options, options=DEADLINE)
         assert re.search(STUCK, outcome["error"]) and blamed(scripts.log) == ["rank 2"], scripts.log
         assert outcome["failed_host"] == HOST and "Xid" in outcome["hint"]
 
@@ -52,7 +60,7 @@ def test_a_stuck_gpu_is_found_whichever_hosts_wait_for_it(scripts, wrap, readers
 def test_a_stuck_host_is_not_taken_for_a_stuck_gpu(scripts, wrap):
     def attempt(factor):
         options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
-        outcome = fail(scripts, "--fault", "stuck_host", *options, options=DEADLINE)
+        outcome = hang(scripts, 4 * factor, "--fault", "stuck_host", *options, options=DEADLINE)
         assert re.search(
             rf"rank 2 on {HOST} did not arrive, after step 5, at .*time.sleep", outcome["error"]
         )
@@ -65,7 +73,7 @@ def test_a_stuck_host_is_not_taken_for_a_stuck_gpu(scripts, wrap):
 def test_a_stuck_network_blames_no_rank(scripts, wrap):
     def attempt(factor):
         options = "--wrap", wrap, "--readers", "0", "--deadline-s", 4 * factor
-        outcome = fail(scripts, "--fault", "stuck_network", *options, options=DEADLINE)
+        outcome = hang(scripts, 4 * factor, "--fault", "stuck_network", *options, options=DEADLINE)
         assert (
             "check the links between" in outcome["hint"]
             and not blamed(scripts.log)
@@ -84,8 +92,13 @@ def test_gpus_in_different_collectives_are_a_deadlock(scripts):
 def test_without_marks_a_rank_that_waits_for_its_gpu_is_not_blamed(scripts):
     def attempt(factor):
         options = "--readers", "0", "--deadline-s", 4 * factor
-        outcome = fail(
-            scripts, "--fault", "stuck_gpu", *options, options=(*DEADLINE, "--measure", "off")
+        outcome = hang(
+            scripts,
+            4 * factor,
+            "--fault",
+            "stuck_gpu",
+            *options,
+            options=(*DEADLINE, "--measure", "off"),
         )
         assert "check the GPUs and the links" in outcome["hint"] and not blamed(scripts.log), (
             scripts.log
@@ -97,7 +110,7 @@ def test_without_marks_a_rank_that_waits_for_its_gpu_is_not_blamed(scripts):
 @pytest.mark.parametrize("fault", ["stuck_gpu", "stuck_host"])
 def test_the_timeout_of_the_group_ends_the_job_with_the_same_report(scripts, fault):
     def attempt(factor):
-        outcome = fail(scripts, "--fault", fault, "--timeout-s", 8 * factor)
+        outcome = hang(scripts, 4 * factor, "--fault", fault, "--timeout-s", 8 * factor)
         assert blamed(outcome["error"]) == ["rank 2"] and "out-of-memory" not in scripts.log, (
             scripts.log
         )
