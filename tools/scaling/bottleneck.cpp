@@ -4,22 +4,17 @@
 
 #include <algorithm>
 #include <array>
-#include <utility>
+#include <optional>
 
 #include "tools/scaling/tables.h"
-#include "trainer/bottleneck/verdict.h"
+#include "trainer/bottleneck/rule.h"
 
 namespace lockstep::scaling {
 
 namespace {
 
-/// Less of a step than this is worth no change.
-constexpr double kWorthwhile = 0.05;
 /// Of two ranks one is always the last: to be the slow one takes more than half of the steps.
 constexpr double kMostly = 0.75;
-/// The fixed cost of a step, such as its messages and barriers, matters only if the work is shorter than
-/// this.
-constexpr double kShortWorkMs = 10;
 
 double samples_a_rank(const Row& row) { return static_cast<double>(row.point->batch) / row.point->ranks; }
 
@@ -35,9 +30,7 @@ double late_samples_ms(const Row& row) { return row.waits.samples + row.waits.un
 
 /// Whether the reference already does little but wait for samples. Loaders read ahead, so of two that are
 /// slow alike only one seems late: the other fills its queue while it waits for that.
-bool starved(const Row& first, const Row& row) {
-  return late_samples_ms(first) > first.traced_ms / 2 && late_samples_ms(row) > kWorthwhile * row.traced_ms;
-}
+bool starved(const Row& first) { return late_samples_ms(first) > first.traced_ms / 2; }
 
 std::string slow_loader(const Row& row) {
   return fmt::format(
@@ -143,37 +136,70 @@ std::string slow_work(const Row& first, const Row& row) {
          ". Try fewer ranks per node, or bind each rank to its own cores.";
 }
 
-enum class Overhead { loader, uneven_loading, slow_rank, all_reduce, computation, none };
+enum class Overhead { data, slow_rank, all_reduce, computation, small_batch };
 
-/// The largest overhead and its time per step.
-std::pair<Overhead, double> largest_overhead(const Row& first, const Row& row) {
-  // The work that the quickest rank has, all have.
-  const double common = row.extra_work_ms - (work_ms(row) - row.least_work_ms);
-  const std::array costs = {row.waits.samples, row.waits.uneven_samples, lateness_ms(row),
-                            row.waits.communication, common};
-  const auto most = std::ranges::max_element(costs);
-  if (*most < kWorthwhile * row.traced_ms) return {Overhead::none, *most};
-  return {starved(first, row) ? Overhead::loader : static_cast<Overhead>(most - costs.begin()), *most};
+/// What an overhead costs, and the threshold from which it can be the bottleneck.
+struct OverheadCost {
+  Overhead cause;
+  const char* name;
+  double gain;  ///< in ms per step
+  trainer::Threshold threshold;
+};
+
+/// Returns the overheads that the launches have measured.
+std::array<OverheadCost, 4> overheads_of(const Row& row) {
+  namespace threshold = trainer::threshold;
+  // All ranks have the extra work that the quickest one has.
+  const double common_ms = row.extra_work_ms - (work_ms(row) - row.least_work_ms);
+  return {{{Overhead::data, "the wait for data", late_samples_ms(row), threshold::kData},
+           {Overhead::slow_rank, "the wait for the slowest rank", lateness_ms(row), threshold::kSlowRank},
+           {Overhead::all_reduce, "the all-reduce", row.waits.communication, threshold::kCommunication},
+           {Overhead::computation, "slower computation", common_ms, threshold::kSlowerComputation}}};
 }
 
-std::string overhead_text(const Row& first, const Row& row, Overhead cause, double ms) {
-  if (cause == Overhead::none) return "the largest overhead is " + part_text(row, ms) + ".";
-  if (cause == Overhead::loader) return slow_loader(row);
-  if (cause == Overhead::uneven_loading) return uneven_samples(row);
-  if (ms < 1e3 * trainer::kFixedCost_s && work_ms(row) < kShortWorkMs) return small_batch(row, ms);
-  if (cause == Overhead::slow_rank) return slow_rank(row);
-  if (cause == Overhead::all_reduce) return row.point->ranks == 1 ? few_cores(row) : slow_sums(row);
+/// Returns the overhead that trainer/bottleneck/rule.h selects, if any.
+std::optional<OverheadCost> bottleneck_of(const Row& row) {
+  const auto finding = [&](const OverheadCost& cost) {
+    const bool is_reached = cost.threshold.is_reached(cost.gain / 1e3, row.traced_ms / 1e3, 1);
+    return is_reached ? std::optional(cost) : std::nullopt;
+  };
+  const auto [data, late, all_reduce, computation] = overheads_of(row);
+  // The wait for data grows with the batch, so it is no fixed cost.
+  const double largest_ms = std::max({late.gain, all_reduce.gain, computation.gain});
+  const double fixed_ms = largest_ms < 1e3 * trainer::kFixedCost_s ? largest_ms : 0;
+  const OverheadCost fixed{Overhead::small_batch, "fixed overhead", fixed_ms,
+                           trainer::threshold::kSmallBatch};
+  return trainer::largest_gain<OverheadCost>(
+      {finding(data), finding(late), finding(all_reduce), finding(computation), finding(fixed)});
+}
+
+std::string bottleneck_text(const Row& first, const Row& row, const OverheadCost& cost) {
+  if (cost.cause == Overhead::data) {
+    const bool is_common = starved(first) || row.waits.samples >= row.waits.uneven_samples;
+    return is_common ? slow_loader(row) : uneven_samples(row);
+  }
+  if (cost.cause == Overhead::small_batch) return small_batch(row, cost.gain);
+  if (cost.cause == Overhead::slow_rank) return slow_rank(row);
+  if (cost.cause == Overhead::all_reduce) return row.point->ranks == 1 ? few_cores(row) : slow_sums(row);
   return slow_work(first, row);
 }
 
+std::string largest_overhead_text(const Row& row) {
+  const OverheadCost most = std::ranges::max(overheads_of(row), {}, &OverheadCost::gain);
+  return fmt::format("the largest overhead is {}, with {}. Its threshold is {:.0f} % and at least {:g} ms.",
+                     most.name, part_text(row, most.gain), 100 * most.threshold.share,
+                     1e3 * most.threshold.per_step_s);
+}
+
 /// A diagnosis comes from means over the launches, which one disturbed launch can decide.
-std::string agreement_text(const Row& first, const Row& row, Overhead cause) {
+std::string agreement_text(const Row& first, const Row& row, const std::optional<OverheadCost>& found) {
   const std::vector<Launch>& launches = row.point->launches;
   if (launches.size() == 1)
     return row.of_script ? " This rests on a single launch."
                          : " This rests on the traces of a single launch.";
   const auto agreeing = std::ranges::count_if(launches, [&](const Launch& launch) {
-    return largest_overhead(first, row_of_launch(first, row, launch)).first == cause;
+    const std::optional<OverheadCost> own = bottleneck_of(row_of_launch(first, row, launch));
+    return own && found ? own->cause == found->cause : !own && !found;
   });
   return fmt::format(" {} of {} launches show this{}.", agreeing, launches.size(),
                      agreeing < std::ssize(launches) ? ", so it is uncertain" : "");
@@ -189,9 +215,10 @@ std::string describe_bottleneck(const Row& first, const Row& row) {
            (row.of_script ? "the launches did not measure how long ranks wait, as with FSDP on GPUs or in an "
                             "earlier release."
                           : "the launches wrote no traces of synchronous steps.");
-  const auto [cause, ms] = largest_overhead(first, row);
-  return (cause == Overhead::none ? "No bottleneck on " : "Likely bottleneck on ") + where +
-         overhead_text(first, row, cause, ms) + agreement_text(first, row, cause);
+  const std::optional<OverheadCost> found = bottleneck_of(row);
+  const std::string text = found ? "Likely bottleneck on " + where + bottleneck_text(first, row, *found)
+                                 : "No bottleneck on " + where + largest_overhead_text(row);
+  return text + agreement_text(first, row, found);
 }
 
 }  // namespace lockstep::scaling

@@ -13,14 +13,12 @@
 
 #include "core/system/nvml.h"
 #include "trainer/bottleneck/remedies.h"
+#include "trainer/bottleneck/rule.h"
 
 namespace lockstep::trainer {
 
 namespace {
 
-// The fractions of the run time from which a cause is reported. A healthy run spends no time on a fault, some
-// on data, and more on what every run needs, such as communication and evaluation.
-constexpr double kFaultShare = 0.10, kDataShare = 0.15, kOrdinaryShare = 0.25;
 /// A rank is named if the others spend at most this fraction of its time on the cause.
 constexpr double kOthersAtMost = 0.25;
 /// AdamW on one CPU core takes about half of these. A GPU takes longer per tensor than per value.
@@ -45,11 +43,9 @@ class Diagnosis {
 
   [[nodiscard]] Verdict verdict() const {
     const Finding unequal = unequal_batches();
-    Finding best;
-    for (const Finding& each :
-         {threads(), data(), unequal ? unequal : slow_ranks(), communication(), checkpoints(), evaluation(),
-          garbage(), optimizer(), other_code(), code_in_forward()})
-      if (each && (!best || each->gain > best->gain)) best = each;
+    Finding best = largest_gain<Verdict>({threads(), data(), unequal ? unequal : slow_ranks(),
+                                          communication(), checkpoints(), evaluation(), garbage(),
+                                          optimizer(), other_code(), code_in_forward()});
     if (!best) best = stalls();
     Verdict verdict = best ? *best : without_cause();
     for (const std::string& setting : facts_.settings)
@@ -70,9 +66,8 @@ class Diagnosis {
     return facts_.knows_wait ? totals_.removable_s[activity]
                              : ranks_[rank_with_most(time_in(activity))].seconds[activity];
   }
-  /// For a cost that every step has.
-  [[nodiscard]] bool exceeds(double seconds, double threshold) const {
-    return share(seconds) >= threshold && seconds >= kFixedCost_s * totals_.steps;
+  [[nodiscard]] bool reaches(double seconds, const Threshold& least) const {
+    return least.is_reached(seconds, totals_.seconds, totals_.steps);
   }
   [[nodiscard]] double mean(const Measure& measure) const {
     double sum = 0;
@@ -162,7 +157,7 @@ class Diagnosis {
   }
 
   [[nodiscard]] Finding data() const {
-    if (!exceeds(removable_s(Activity::data), kDataShare)) return {};
+    if (!reaches(removable_s(Activity::data), threshold::kData)) return {};
     Verdict verdict = spent_on(Activity::data, "data", "waits for data");
     const RankTotals& worst = ranks_[rank_with_most(time_in(Activity::data))];
     const double step_s = worst.seconds.busy() - worst.seconds.apart() + worst.seconds[Activity::wait];
@@ -171,21 +166,21 @@ class Diagnosis {
   }
 
   [[nodiscard]] Finding checkpoints() const {
-    if (share(removable_s(Activity::checkpoint)) < kFaultShare) return {};
+    if (!reaches(removable_s(Activity::checkpoint), threshold::kCheckpoints)) return {};
     Verdict verdict = spent_on(Activity::checkpoint, "checkpoints", "saves checkpoints");
     verdict.remedy = checkpoint_remedy(facts_, verdict.rank.has_value());
     return verdict;
   }
 
   [[nodiscard]] Finding evaluation() const {
-    if (share(removable_s(Activity::evaluation)) < kOrdinaryShare) return {};
+    if (!reaches(removable_s(Activity::evaluation), threshold::kEvaluation)) return {};
     Verdict verdict = spent_on(Activity::evaluation, "evaluation", "evaluates");
     verdict.remedy = evaluation_remedy(facts_, verdict.rank.has_value());
     return verdict;
   }
 
   [[nodiscard]] Finding garbage() const {
-    if (!exceeds(removable_s(Activity::garbage), kFaultShare)) return {};
+    if (!reaches(removable_s(Activity::garbage), threshold::kGarbage)) return {};
     Verdict verdict = spent_on(Activity::garbage, "garbage_collection", "collects Python's garbage");
     verdict.remedy =
         "call gc.freeze() before training, and gc.collect() rarely and at the same step on all ranks";
@@ -196,7 +191,7 @@ class Diagnosis {
     const double ordinary_s = facts_.parameters * (facts_.gpu ? kGpuUpdatePerValue_s : kUpdatePerValue_s) +
                               facts_.tensors * kUpdatePerTensor_s;
     const double excess_s = removable_s(Activity::optimizer) - ordinary_s * totals_.steps - turns_s();
-    if (facts_.parameters == 0 || !exceeds(excess_s, kOrdinaryShare)) return {};
+    if (facts_.parameters == 0 || !reaches(excess_s, threshold::kOptimizer)) return {};
     if (ranks_in(Activity::optimizer).size() < ranks_.size()) return {};  // see slow_ranks()
     Verdict verdict = spent_on(Activity::optimizer, "optimizer", "spends a long time in the optimizer",
                                excess_s + turns_s());
@@ -207,7 +202,8 @@ class Diagnosis {
   [[nodiscard]] Finding other_code() const {
     const double everywhere_s =
         std::ranges::min(ranks_, {}, time_in(Activity::other)).seconds[Activity::other];
-    if (!exceeds(everywhere_s - turns_s(), kOrdinaryShare) || everywhere_s < 2 * kFixedCost_s * totals_.steps)
+    if (!reaches(everywhere_s - turns_s(), threshold::kOtherCode) ||
+        everywhere_s < 2 * kFixedCost_s * totals_.steps)
       return {};
     Verdict verdict =
         spent_on(Activity::other, "other", "runs code outside forward, backward and the optimizer");
@@ -228,7 +224,7 @@ class Diagnosis {
     const std::vector<SlowLine> lines = notable(totals_.lines.outside_model(ms(forward_s)), totals_.seconds);
     double cost_s = 0;
     for (const SlowLine& line : lines) cost_s += line.ms * totals_.steps / 1e3;
-    if (!exceeds(cost_s, kOrdinaryShare)) return {};
+    if (!reaches(cost_s, threshold::kOtherCode)) return {};
     return Verdict{.cause = "other",
                    .gain = share(cost_s),
                    .text = fmt::format("each rank runs code outside the model before backward, which costs "
@@ -240,7 +236,8 @@ class Diagnosis {
 
   [[nodiscard]] Finding communication() const {
     const double exposed_s = removable_s(Activity::wait);
-    if (ranks_.size() == 1 || !facts_.knows_wait || !exceeds(exposed_s - turns_s(), kOrdinaryShare))
+    if (ranks_.size() == 1 || !facts_.knows_wait ||
+        !reaches(exposed_s - turns_s(), threshold::kCommunication))
       return {};
     const int reductions = facts_.own_collectives ? 1 : facts_.reductions_per_step;  // one of them stays
     const double saved_s = reductions > 1 ? exposed_s - exposed_s / reductions : exposed_s;
@@ -257,7 +254,8 @@ class Diagnosis {
 
   [[nodiscard]] Finding unequal_batches() const {
     // With equal inputs, the slowest rank would take the mean time, which saves half of its lead or more.
-    if (!exceeds(totals_.unequal_s, kFaultShare) || totals_.unequal_s < totals_.stalls_s / 4) return {};
+    if (!reaches(totals_.unequal_s, threshold::kUnequalBatches) || totals_.unequal_s < totals_.stalls_s / 4)
+      return {};
     const double mean_size = mean(&RankTotals::input_size);
     const double most = ranks_[rank_with_most(&RankTotals::input_size)].input_size;
     Verdict verdict{.cause = "unequal_batches",
@@ -283,8 +281,8 @@ class Diagnosis {
       if (!std::ranges::binary_search(slow, rank) && work(ranks_[rank]) > work(*next)) next = &ranks_[rank];
     const double lead_s = work(slowest) - work(*next);
     const double preempted_s = std::max(0.0, slowest.preempted_s - next->preempted_s);
-    if (turns_s() > 0 ? !exceeds(lead_s - preempted_s, 2 * kFaultShare) : !exceeds(lead_s, kFaultShare))
-      return {};
+    const Threshold least = turns_s() > 0 ? threshold::kSlowRankOnSharedCores : threshold::kSlowRank;
+    if (!reaches(turns_s() > 0 ? lead_s - preempted_s : lead_s, least)) return {};
     Verdict verdict = blaming(slow, "slow_rank", lead_s);
     if (!verdict.rank && !verdict.host.empty()) verdict.cause = "slow_host";
     verdict.text += fmt::format(" takes up to {:.1f} ms longer per step than the others, of {:.1f} ms",
@@ -324,7 +322,7 @@ class Diagnosis {
   }
 
   [[nodiscard]] Finding stalls() const {
-    if (!exceeds(totals_.stalls_s - turns_s(), kOrdinaryShare)) return {};
+    if (!reaches(totals_.stalls_s - turns_s(), threshold::kStalls)) return {};
     return Verdict{
         .cause = "stalls",
         .gain = share(totals_.stalls_s),
@@ -340,12 +338,13 @@ class Diagnosis {
   [[nodiscard]] Finding threads() const {
     const std::size_t rank = rank_with_most(&RankTotals::preempted_s);
     const RankSetup& setup = ranks_[rank].setup;
-    const double preempted = share(ranks_[rank].preempted_s);
-    if (setup.threads == 1 || !lacks_cores(rank, setup.threads) || preempted < kDataShare) return {};
+    const double preempted_s = ranks_[rank].preempted_s;
+    if (setup.threads == 1 || !lacks_cores(rank, setup.threads) || !reaches(preempted_s, threshold::kThreads))
+      return {};
     return Verdict{
         .cause = "threads",
         // Threads also spin while another one has no core. That looks like work, but varies between steps.
-        .gain = std::max(preempted, share(totals_.jitter_s)),
+        .gain = share(std::max(preempted_s, totals_.jitter_s)),
         .text = fmt::format("{} threads of {} rank(s) share {} core(s) on {}; the gain is a rough estimate",
                             sharers_[rank] * setup.threads, sharers_[rank], setup.cores, facts_.hosts[rank]),
         .remedy = threads_remedy(facts_, std::max(1, setup.cores / sharers_[rank]))};
@@ -370,13 +369,14 @@ class Diagnosis {
     std::string text = fmt::format("forward, backward and the optimizer take {:.0f} % of the time",
                                    100 * share(computing_s));
     const bool take_turns = share(turns_s()) >= kFaultShare;
-    const double busy = take_turns ? 0 : share(mean(&RankTotals::preempted_s));
+    const double busy_s = take_turns ? 0 : mean(&RankTotals::preempted_s), busy = share(busy_s);
+    const bool is_busy = reaches(busy_s, threshold::kBusyCores);
     if (take_turns) text += "; there are more ranks than cores";
-    if (busy >= kOrdinaryShare)
+    if (is_busy)
       text += fmt::format("; data workers or other programs take {:.0f} % of the ranks' cores", 100 * busy);
     if (!facts_.settings.empty()) return {.cause = "settings", .text = text, .lines = slowest_lines()};
     constexpr const char* kRemedy = "stop those programs, or request a core for each thread and data worker";
-    if (busy >= kOrdinaryShare)
+    if (is_busy)
       return {.cause = "busy_cores", .gain = busy, .text = text, .remedy = kRemedy, .lines = slowest_lines()};
     return {.cause = "healthy", .gain = 0, .text = text, .lines = slowest_lines()};
   }

@@ -1,5 +1,5 @@
-// Names what limits the speed of a run, for `lockstep run` and `lockstep train` alike. The verdict is the
-// cause with the largest gain among those that exceed their threshold (docs/guides/performance.md).
+// Names what limits the speed of a run, for `lockstep run` and `lockstep train` alike. It measures what
+// each possible cause costs, and rule.h selects the bottleneck among them.
 #pragma once
 
 #include <cstdint>
@@ -13,9 +13,6 @@ namespace lockstep::trainer {
 
 /// Fewer steps give the verdict "unknown".
 inline constexpr double kFewestDiagnosedSteps = 8;
-
-/// Collating a batch, a message and a framework's hooks each take up to this long, however short the step is.
-inline constexpr double kFixedCost_s = 2e-3;
 
 /// What the diagnosis knows about a job besides its times.
 struct JobFacts {

@@ -93,10 +93,10 @@ TEST(Factors, give_no_second_efficiency_and_no_communication_on_one_rank) {
   EXPECT_EQ(noisy.rows[0][3], "-");
   EXPECT_EQ(rows_of(study).front().factors.communication.value, 1);
   EXPECT_EQ(noisy.rows[1][3], "0.75 (0.47 to 1.00)");
-  EXPECT_PRED2(holds, diagnosis_of(study, rows_of(study)).back(), "3 of 3 launches show this.");
   waits = {59, 60, 61};
   EXPECT_TRUE(table().rows[1][3].ends_with(" !"));
-  waits = {1, 1, 60};
+  EXPECT_PRED2(holds, diagnosis_of(study, rows_of(study)).back(), "3 of 3 launches show this.");
+  waits = {1, 1, 120};
   static_cast<void>(table());
   EXPECT_PRED2(holds, diagnosis_of(study, rows_of(study)).back(),
                "1 of 3 launches show this, so it is uncertain");

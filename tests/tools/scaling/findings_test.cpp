@@ -57,6 +57,20 @@ TEST_P(Findings, end_with_the_planted_cause_alone) {
 INSTANTIATE_TEST_SUITE_P(Causes, Findings, testing::ValuesIn(kCauses),
                          [](const auto& each) { return each.param.name; });
 
+TEST(StudyThresholds, are_those_of_a_run) {
+  const auto advice = [](const MadeMachine& machine) {
+    Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});
+    measure_made(study, 3, [&](const Point& point, int) { return point.ranks == 1 ? even(80) : machine; });
+    return diagnosis_of(study, rows_of(study)).back();
+  };
+  EXPECT_PRED2(holds, advice(even(80, 20)),
+               "the all-reduce, with 20 ms of a 100 ms step (20 %). Its threshold is 25 %");
+  EXPECT_PRED2(holds, advice(even(80, 30)), "slow communication");
+  // The all-reduce costs more than the straggler, but only the straggler reaches its threshold.
+  const auto one_slow = [](int rank, int) { return MadeWork{.work = rank == 2 ? 95.0 : 80}; };
+  EXPECT_PRED2(holds, advice({one_slow, 20}), "a straggler. Rank 2");
+}
+
 /// Both readers are slow; the one that is a little faster fills its queue while it waits for the other.
 TEST(SlowLoader, is_the_cause_where_the_reference_already_waits_for_samples) {
   Study study = plan_study({.ranks = {1, 4}, .modes = {Mode::weak}, .batch = 64});

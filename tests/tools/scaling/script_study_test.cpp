@@ -46,7 +46,7 @@ TEST(ScriptStudy, report_claims_only_what_was_measured) {
   EXPECT_TRUE(holds(study_text(study), R"("global_batch": null)"));
 }
 
-/// The advice on three ranks whose steps take 80 ms, of which all wait for `exposed_ms`.
+/// The advice on three ranks with these phases, which all wait for `exposed_ms`.
 std::string advice_on(const trainer::StepPhases& others, const trainer::StepPhases& last, double exposed_ms) {
   Study study = measured_script({600, 600});
   add_diagnosis({.ranks = {{.phases_ms = {.forward = 20, .backward = 40, .wait = 0}}}},
@@ -59,8 +59,9 @@ std::string advice_on(const trainer::StepPhases& others, const trainer::StepPhas
 
 TEST(ScriptStudy, phases_explain_the_loss) {
   const trainer::StepPhases waiting{.forward = 20, .backward = 40, .wait = 20};
-  const std::string network = advice_on(waiting, waiting, 20);
-  EXPECT_TRUE(holds(network, "slow communication. The all-reduce wait is 20 ms of a 80 ms step")) << network;
+  const trainer::StepPhases slow_link{.forward = 20, .backward = 40, .wait = 30};
+  const std::string network = advice_on(slow_link, slow_link, 30);
+  EXPECT_TRUE(holds(network, "slow communication. The all-reduce wait is 30 ms of a 90 ms step")) << network;
   EXPECT_FALSE(holds(network, "sync.name"));
   EXPECT_TRUE(holds(advice_on(waiting, {.forward = 40, .backward = 40, .wait = 0}, 0), "straggler. Rank 2"));
   EXPECT_TRUE(holds(advice_on(waiting, {.data = 20, .forward = 20, .backward = 40, .wait = 0}, 0),
