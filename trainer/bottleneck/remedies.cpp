@@ -31,6 +31,25 @@ std::string compressor_advice(const JobFacts& facts, double exposed_s, double st
                      100 * saved_s(*best) / step_s);
 }
 
+std::string evaluation_setting(const JobFacts::Intervals& intervals) {
+  return intervals.evaluates_by_epochs ? "eval.every_epochs" : "eval.every_steps";
+}
+
+/// Returns the settings that cause most saves, or an empty string if none causes any. checkpoint.best is
+/// never one of them, because it only keeps the checkpoint that precedes an evaluation.
+std::string settings_that_save(const JobFacts::Intervals& intervals) {
+  const auto saves_with = [&](std::int64_t every) {
+    return every > 0 ? (intervals.total_steps - 1) / every : 0;
+  };
+  const std::int64_t scheduled = saves_with(intervals.save_steps),
+                     evaluations = saves_with(intervals.evaluation_steps);
+  // The timer limits its saves to 5 % of the time, so it is the cause only if nothing else saves.
+  if (scheduled == 0 && evaluations == 0) return intervals.save_minutes > 0 ? "checkpoint.every_minutes" : "";
+  if (scheduled > 2 * evaluations) return "checkpoint.every_steps";
+  const std::string of_evaluations = evaluation_setting(intervals) + " (each evaluation saves a checkpoint)";
+  return evaluations > 2 * scheduled ? of_evaluations : "checkpoint.every_steps and " + of_evaluations;
+}
+
 }  // namespace
 
 std::string data_remedy(const JobFacts& facts, int workers, double wait_s, double step_s) {
@@ -96,13 +115,17 @@ std::string threads_remedy(const JobFacts& facts, int threads) {
 }
 
 std::string checkpoint_remedy(const JobFacts& facts, bool on_one_rank) {
-  if (facts.route != Route::script) return "raise checkpoint.every_steps, or use a faster file system";
+  if (facts.route != Route::script) {
+    const std::string settings = settings_that_save(facts.intervals);
+    return (settings.empty() ? "" : "raise " + settings + ", or ") + "use a faster file system";
+  }
   return std::string("save less often, or ") + (on_one_rank ? "from all ranks and " : "") +
          "in the background with torch.distributed.checkpoint.async_save()";
 }
 
 std::string evaluation_remedy(const JobFacts& facts, bool on_one_rank) {
-  if (facts.route != Route::script) return "raise eval.every_steps, or limit eval.microbatches";
+  if (facts.route != Route::script)
+    return "raise " + evaluation_setting(facts.intervals) + ", or limit eval.microbatches";
   return on_one_rank ? "evaluate less often, or divide the evaluation among all ranks"
                      : "evaluate less often, or on fewer samples";
 }

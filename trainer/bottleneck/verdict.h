@@ -24,6 +24,14 @@ struct JobFacts {
     double seconds = 0;  ///< to encode and decode all gradients
     double ratio = 1;    ///< uncompressed bytes / bytes sent
   };
+  /// When `lockstep train` saves and evaluates. An interval of 0 is off.
+  struct Intervals {
+    std::int64_t total_steps = 0;
+    std::int64_t save_steps = 0;        ///< checkpoint.every_steps
+    double save_minutes = 0;            ///< checkpoint.every_minutes
+    std::int64_t evaluation_steps = 0;  ///< each evaluation begins with a save
+    bool evaluates_by_epochs = false;   ///< eval.every_epochs has set `evaluation_steps`
+  };
 
   Route route = Route::script;
   std::vector<std::string> hosts;  ///< by rank
@@ -38,6 +46,7 @@ struct JobFacts {
   std::string balancing = {};                ///< how to give a slow rank fewer samples; may be empty
   std::vector<std::string> settings = {};    ///< the costly settings in use; see setting_advice()
   int slurm_cpus = 0;                        ///< per rank; 0 outside a Slurm job
+  Intervals intervals = {};
 };
 
 /// Pure. `facts` has a host for each rank of `totals`.

@@ -160,6 +160,28 @@ TEST(Verdicts, remedies_say_how_much_is_needed_and_what_it_gains) {
   EXPECT_NEAR(verdict_on(slow_link, facts).gain, 0.25, 1e-3);
 }
 
+TEST(Verdicts, the_remedy_for_checkpoints_names_the_setting_that_causes_them) {
+  const Totals saving = totals_of(adding(checkpoint, 1, {0}, 10));
+  const auto remedy = [&](JobFacts::Intervals intervals) {
+    JobFacts facts = kTwoHosts;
+    facts.route = JobFacts::Route::builtin;
+    facts.intervals = intervals;
+    facts.intervals.total_steps = 40;
+    return verdict_on(saving, facts).remedy;
+  };
+  const std::string faster = ", or use a faster file system";
+  const std::string evaluations = " (each evaluation saves a checkpoint)" + faster;
+  EXPECT_EQ(remedy({.save_steps = 2, .save_minutes = 10, .evaluation_steps = 20}),
+            "raise checkpoint.every_steps" + faster);
+  EXPECT_EQ(remedy({.save_minutes = 10, .evaluation_steps = 1}), "raise eval.every_steps" + evaluations);
+  EXPECT_EQ(remedy({.save_steps = 20, .evaluation_steps = 2, .evaluates_by_epochs = true}),
+            "raise eval.every_epochs" + evaluations);
+  EXPECT_EQ(remedy({.save_steps = 10, .evaluation_steps = 10}),
+            "raise checkpoint.every_steps and eval.every_steps" + evaluations);
+  EXPECT_EQ(remedy({.save_steps = 40, .save_minutes = 0.1}), "raise checkpoint.every_minutes" + faster);
+  EXPECT_EQ(remedy({}), "use a faster file system");
+}
+
 TEST(Verdicts, what_cannot_be_measured_is_unknown) {
   EXPECT_EQ(verdict_on({}, {}).cause, "unknown");
   EXPECT_EQ(verdict_on(totals_of(adding(data, 1), {.failed = true}), kTwoHosts).cause, "unknown");
