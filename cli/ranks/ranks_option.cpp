@@ -19,6 +19,16 @@ bool has_outer_launcher() {
   return launcher != Launcher::srun || environment_variable("SLURM_PTY_PORT") == nullptr;
 }
 
+void reject_outer_launcher(const std::string& starter, const std::string& hint) {
+  const Launch outer = read_launch();
+  const bool is_srun = outer.launcher == Launcher::srun;
+  if (!has_outer_launcher() || (is_srun && outer.ranks <= 1)) return;
+  throw Error(Fault::config,
+              starter + " starts its own ranks, but " + (is_srun ? "srun" : "a launcher") +
+                  " has already started " + std::to_string(outer.ranks),
+              hint);
+}
+
 void add_ranks_option(cxxopts::Options& options, bool with_short_name) {
   options.add_options()(with_short_name ? "n,ranks" : "ranks",
                         "start this many ranks, with srun in a Slurm allocation and otherwise with mpirun; "
@@ -49,15 +59,10 @@ std::vector<std::string> own_command(const Context& context) {
 }
 
 launch::LaunchCommand plan_own_ranks(const launch::RankRequest& request) {
-  if (const Launch outer = read_launch();
-      has_outer_launcher() && (outer.launcher != Launcher::srun || outer.ranks > 1))
-    throw Error(
-        Fault::config,
-        std::string(request.one_node ? "--nproc-per-node" : "-n") + " starts its own ranks, but " +
-            (outer.launcher == Launcher::srun ? "srun" : "a launcher") + " has already started " +
-            std::to_string(outer.ranks),
-        "omit srun or mpirun, and pass the ranks of all nodes with -n; or omit the option, and let the "
-        "launcher start one process per rank");
+  reject_outer_launcher(
+      request.one_node ? "--nproc-per-node" : "-n",
+      "omit srun or mpirun, and pass the ranks of all nodes with -n; or omit the option, and let the "
+      "launcher start one process per rank");
   launch::LaunchCommand launch = launch::plan_launch(request, comm::mpi_library());
   if (const char* const binding = environment_variable(launch::kBindingVariable);
       binding && *binding != '\0') {

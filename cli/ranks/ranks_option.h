@@ -13,6 +13,10 @@ namespace lockstep::cli {
 /// Whether the user's own mpirun or srun has started this process. A shell of `srun --pty` does not count.
 [[nodiscard]] bool has_outer_launcher();
 
+/// Throws Fault::config with `hint` if the user's own launcher has started this process, unless it is the
+/// only task of srun. `starter` is the option or command that would start ranks.
+void reject_outer_launcher(const std::string& starter, const std::string& hint);
+
 /// Adds -n and --ranks, or only the latter.
 void add_ranks_option(cxxopts::Options& options, bool with_short_name = true);
 

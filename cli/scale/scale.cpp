@@ -10,6 +10,7 @@
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
+#include "cli/ranks/ranks_option.h"
 #include "cli/recipe.h"
 #include "cli/scale/scale_arguments.h"
 #include "cli/scale/scale_nodes.h"
@@ -161,6 +162,8 @@ int scale_script(const ScaleRequest& request, const trainer::SignalWatch& signal
 }
 
 int run_scale(Context& context) {
+  reject_outer_launcher("`lockstep scale`",
+                        "omit srun or mpirun, and pass the rank counts with -n, as in -n 1,2,4");
   if (!context.works_alone()) return 0;
   static const trainer::SignalWatch& signals = *new trainer::SignalWatch;
   const std::optional<ScaleRequest> request = read_scale_request(context);

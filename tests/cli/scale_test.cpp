@@ -172,6 +172,13 @@ TEST_F(ScaleCommand, an_early_error_survives_a_launcher_that_hides_it) {
                  {"failed with exit code 3: data error", "none.h5"});
 }
 
+TEST_F(ScaleCommand, under_a_launcher_says_to_omit_it) {
+  for (const std::string launched : {"OMPI_COMM_WORLD_SIZE=2 ", "SLURM_STEP_NUM_TASKS=2 "})
+    expect_refused(shell(launched + scale("--ranks 1")), 2,
+                   {"starts its own ranks", "has already started 2", "omit srun or mpirun"});
+  EXPECT_FALSE(std::filesystem::exists(file("study")));
+}
+
 TEST_F(ScaleCommand, reports_that_python_lacks_pytorch) {
   if (shell("command -v python3").code != 0) GTEST_SKIP() << "python3 is not installed";
   write_text(file("torch.py"), "raise ImportError('not here')\n");
