@@ -175,7 +175,7 @@ def test_a_counter_in_the_dataset_breaks_resume(project, check):
     project.write(COUNTING)
     assert (
         check(status=1) == only(resume="FAILED", comparison="FAILED")
-        and "other hashes after step 5" in project.log
+        and "other weights after step 5" in project.log
     )
 
 

@@ -4,6 +4,8 @@ it."""
 import contextlib
 import math
 
+import re
+
 import pytest
 import torch
 import torch.nn.functional as F
@@ -177,6 +179,8 @@ def test_values_that_are_no_means_are_computed_on_the_whole_split(project):
     result = project.train("train.steps=5", ranks=3)["eval"]
     levels = {text.split("'")[1]: level for level, text in findings(project)}
     assert levels == {"auc": "corrected", "rmse": "corrected", "accuracy": "ok", "recall": "ok"}
+    agreement = r"'accuracy' for a batch and for its parts differ by \S+ % \(tolerance 0.01 %\)"
+    assert any(re.search(agreement, text) for _, text in findings(project))
     assert "warning" not in project.log
     expected = whole_split(project)
     for each in result, project.evaluate("batch.global=7"):

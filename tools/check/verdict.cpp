@@ -233,7 +233,8 @@ class Verdict {
   void print_evaluation() {
     if (trial_.microbatches == 0) return line("note", "evaluation", "eval.split is none");
     if (!succeeded("evaluation", trial_.whole)) return;
-    if (trial_.partial_samples == 0) return line("ok", "evaluation", "the last batch is a full one");
+    if (trial_.partial_samples == 0)
+      return line("ok", "evaluation", "it runs, and the split has no partial last batch to test");
     const std::string batch = fmt::format("last partial batch of {} sample(s)", trial_.partial_samples);
     RunOutcome outcome = trial_.partial;
     outcome.reason = batch + ": " + outcome.reason;
@@ -307,23 +308,24 @@ class Verdict {
       if (step > kResumeStep) fs::remove_all(checkpoints / trainer::step_name(step));
     if (!succeeded("resume", launch_trial(run_))) return;
     const std::string resumed =
-        fmt::format("resumed from step {} in a new process, the run has ", kResumeStep);
+        fmt::format("a run that resumes from step {} in a new process has ", kResumeStep);
+    const std::string weights = fmt::format(" weights after step {}", trial_.steps);
     if (read_trial(run_).hashes == trial_.hashes)
-      return line("ok", "resume", resumed + fmt::format("the same hashes after step {}", trial_.steps));
+      return line("ok", "resume", resumed + "bitwise the same" + weights + " as an uninterrupted one");
 
     // The checkpoint is at fault only if uninterrupted runs agree.
     fs::remove_all(run_);
     if (!succeeded("resume", launch_trial(run_))) return;
     if (read_trial(run_).hashes == trial_.hashes)
       return fail(
-          "resume", resumed + fmt::format("other hashes after step {}", trial_.steps),
+          "resume", resumed + "other" + weights + " than an uninterrupted one",
           "checkpoints do not store counters and random generators of the dataset or of the file; use "
           "the sample index, task.step, a buffer of the model, or the global generators");
     if (!trial_.deterministic)
       return line("skipped", "resume",
                   "it works, but even uninterrupted runs differ on this GPU; compare them with --set "
                   "train.reproducible=true");
-    fail("resume", "it cannot be exact, because even two uninterrupted runs have different hashes",
+    fail("resume", "it cannot be exact, because even two uninterrupted runs have different weights",
          "use the global generators of torch, numpy.random or random instead of unseeded ones or the clock");
   }
 

@@ -73,6 +73,13 @@ def listing(names: Iterable[str]) -> str:
     return ", ".join(quoted[:4]) + (f" and {len(quoted) - 4} more" if len(quoted) > 4 else "")
 
 
+def percent(fraction: float) -> str:
+    """Returns a relative difference as text, with at least two significant digits."""
+    if fraction < 0.1:
+        return f"{100 * fraction:.2g} %"
+    return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
+
+
 def as_error(error: BaseException, status: int = CONFIG, context: str = "") -> LockstepError:
     return error if isinstance(error, LockstepError) else with_traceback(error, status, context)
 

@@ -19,7 +19,7 @@ import torch
 from torch import nn
 from torch.utils.data import BatchSampler
 
-from ..._base.messages import as_error, finding, listing
+from ..._base.messages import as_error, finding, listing, percent
 from ..._base.nested import map_leaves, same, tensors_in
 from ..._base.swallowed import raise_if_own_bug
 from ..autograd import denominators, on_gradients
@@ -61,13 +61,6 @@ def sketch_of(tensor: torch.Tensor) -> torch.Tensor:
     sample = tensor.reshape(-1)[::stride]
     sample = torch.view_as_real(sample).flatten() if sample.is_complex() else sample
     return sample.float() * math.sqrt(stride)
-
-
-def percent(fraction: float) -> str:
-    """Returns a relative difference as text, with at least two significant digits."""
-    if fraction < 0.1:
-        return f"{100 * fraction:.2g} %"
-    return f"{100 * fraction:.0f} %" if fraction < 100 else "orders of magnitude"
 
 
 class SplitCheck:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from ..._base.messages import finding
+from ..._base.messages import finding, percent
 from ..._base.nested import moved, tensors_in
 from ..._base.swallowed import raise_if_own_bug, swallowed
 from ..data.generators import state_digest
@@ -38,6 +38,8 @@ from .values import Sums, add_sums, concatenated, mean_of, reproduced
 SMALL_ROW = 256
 LARGEST_TEMPORARY = 1 << 31  # bytes; an AUC from all pairs of samples grows quadratically
 SEEDS = (1, 2, 3)  # a count or a bfloat16 number with noise may be the same for one other seed
+TOLERANCE, TOLERANCE_IN_16_BITS = 1e-4, 2**-6
+ABSOLUTE_TOLERANCE = 1e-6  # for values near 0
 REMEDY = "return (function, tensor, ...), (sum, count) or a torchmetrics object"
 
 # A Run calls metrics() with a batch, its number of rows and a seed. Meanwhile, torchmetrics objects
@@ -87,6 +89,12 @@ class MeanCheck:
     rounds_coarsely: bool  # some values have 16 bits
     generators: Callable[[], list[Any]]  # returns the model file's random number generators
     verdict: Verdict = field(default_factory=Verdict)
+    # For each metric, the last relative difference between a batch and its parts.
+    errors: dict[str, float] = field(default_factory=dict)
+
+    @property
+    def tolerance(self) -> float:
+        return TOLERANCE_IN_16_BITS if self.rounds_coarsely else TOLERANCE
 
     @property
     def keeps_columns(self) -> bool:
@@ -97,13 +105,16 @@ class MeanCheck:
             name in verdict.replayable for name in verdict.unconfirmed + verdict.whole
         )
 
+    def _magnitude(self, *values: float) -> float:
+        """Returns the magnitude to which the tolerance for a difference of the values applies."""
+        return max(map(abs, values)) + ABSOLUTE_TOLERANCE / self.tolerance
+
     def _differ(self, first: float, second: float, scale: float = 0, slack: float = 0) -> bool:
         """Returns whether two values differ by more than rounding at the magnitude `scale`, plus
         `slack`."""
         if not (math.isfinite(first) and math.isfinite(second)):
             return str(first) != str(second)
-        tolerance = 2**-6 if self.rounds_coarsely else 1e-4
-        return abs(first - second) > tolerance * max(abs(first), abs(second), scale) + 1e-6 + slack
+        return abs(first - second) > self.tolerance * self._magnitude(first, second, scale) + slack
 
     def _replay(
         self, run: Run, recording: Recording, columns: Columns, rows: int, seed: int = 0
@@ -145,6 +156,8 @@ class MeanCheck:
         for name in whole.keys() & total.keys() - set(unsteady):
             difference = Difference(mean_of(whole[name]), mean_of(total[name]))
             scale = max(magnitude(first, name), magnitude(second, name))
+            distance = abs(difference.whole - difference.parts)
+            self.errors[name] = distance / self._magnitude(*difference, scale)
             if math.isfinite(difference.whole) and self._differ(*difference, scale, slack):
                 differences[name] = difference
         return differences
@@ -255,15 +268,24 @@ class MeanCheck:
             self._try_last_batch(run, recording, example.split_size % microbatch)
         for name in verdict.unconfirmed:
             if name in verdict.replayable and example.rows > 1:
-                finding(
-                    "metrics",
-                    "ok",
-                    f"the metric '{name}' is the same for a whole batch and its parts",
-                )
+                finding("metrics", "ok", self._agreement_text(name))
             else:
                 finding(
                     "metrics", "skipped", f"the metric '{name}' is checked in the first evaluation"
                 )
+
+    def _agreement_text(self, name: str) -> str:
+        """Returns the finding for a metric that the example has not shown to differ from a mean."""
+        error = self.errors.get(name, math.nan)
+        if math.isnan(error):
+            return (
+                f"the metric '{name}' is undefined for one batch or its parts, so it is compared "
+                "in the first evaluation"
+            )
+        return (
+            f"the values of the metric '{name}' for a batch and for its parts differ by "
+            f"{percent(error)} (tolerance {percent(self.tolerance)})"
+        )
 
     def _try_last_batch(self, run: Run, recording: Recording, rows: int) -> None:
         """Warns if metrics() fails on a batch of `rows` samples, the size of the split's last
