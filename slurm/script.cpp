@@ -58,10 +58,7 @@ train=(run --run-dir "$run" "${settings[@]}" "${script[@]}")
 check=(doctor --for-script)
 )bash";
 
-constexpr auto kSnapshotBegin = R"bash(
-# Snapshot of the config, taken when this script was generated. Every restart of the job uses it.
-recipe=$run/job-$SLURM_JOB_ID.yaml
-mkdir -p -- "$run" || exit 2
+constexpr auto kSnapshotBegin = R"bash(mkdir -p -- "$run" || exit 2
 (umask 077 && cat >"$recipe") <<'END_OF_RECIPE' || exit 2
 )bash";
 
@@ -70,16 +67,10 @@ cp -- "$recipe" "$submission.$SLURM_JOB_ID" && { sync -- "$submission.$SLURM_JOB
   mv -f -- "$submission.$SLURM_JOB_ID" "$submission" # for `lockstep slurm --run-dir`
 )bash";
 
-constexpr auto kCodeBegin = R"bash(
-# Likewise your Python files, compressed. Remove this part to train the current files.
-code_file=$(realpath -ms -- "$run/.job-$SLURM_JOB_ID.code")
-(umask 077 && cat >"$code_file") <<'END_OF_CODE' || exit 2
+constexpr auto kCodeBegin = R"bash((umask 077 && cat >"$code_file") <<'END_OF_CODE' || exit 2
 )bash";
 
-constexpr auto kCopyRecipe = R"bash(
-# Copy the config on the first start, so that later edits do not affect a requeued job.
-snapshot=$run/job-$SLURM_JOB_ID.yaml
-if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
+constexpr auto kCopyRecipe = R"bash(if [ -f "$recipe" ] && [ ! -s "$snapshot" ]; then
   { mkdir -p -- "$run" && cp -- "$recipe" "$snapshot.new"; } || exit 2
   sync -- "$snapshot.new" # not every file system can, so a failure is only printed
   mv -- "$snapshot.new" "$snapshot" || exit 2
@@ -111,6 +102,15 @@ class Script {
  private:
   std::string text_;
 };
+
+/// Returns the path of the job's copy of its config, as a shell word.
+std::string job_config_word() { return "$run/" + trainer::job_config_name("$SLURM_JOB_ID"); }
+
+void add_recipe_copy(Script& script) {
+  script.line("\n# Copy the config on the first start, so that later edits do not affect a requeued job.");
+  script.line("snapshot=" + job_config_word());
+  script.raw(kCopyRecipe);
+}
 
 void add_directives(const Job& job, Script& script) {
   script.directive("job-name", job.name);
@@ -219,9 +219,9 @@ void add_run(const Job& job, Script& script) {
   script.line("run=" + (job.run_directory.empty() ? launch::shell_quote("runs/" + job.name + "-") + number
                                                   : launch::shell_quote(job.run_directory)));
   if (!job.snapshot.empty() && job.run_directory.empty())
-    script.line(
-        R"(while [ -e "$run/config.yaml" ] && [ ! -e "$run/job-$SLURM_JOB_ID.yaml" ]; do run+=-job; done)",
-        "avoid the directory of another run");
+    script.line(std::string("while [ -e \"$run/") + trainer::kConfigFile + "\" ] && [ ! -e \"" +
+                    job_config_word() + "\" ]; do run+=-job; done",
+                "avoid the directory of another run");
   if (!job.snapshot.empty()) script.line(std::string("submission=$run/") + trainer::kSubmissionFile);
   add_resources(job, script);
   add_settings(job, script);
@@ -270,11 +270,16 @@ void add_pytorch_script(const Job& job, Script& script) {
 
 /// No line can end its here-document: each of a resolved recipe holds a colon, and Base64 has no underscore.
 void add_snapshot(const Job& job, Script& script) {
-  if (job.snapshot.empty()) return script.raw(kCopyRecipe);
+  if (job.snapshot.empty()) return add_recipe_copy(script);
+  script.line(
+      "\n# Snapshot of the config, taken when this script was generated. Every restart of the job uses it.");
+  script.line("recipe=" + job_config_word());
   script.raw(kSnapshotBegin);
   script.raw(job.snapshot.c_str());
   script.raw(kSnapshotEnd);
   if (job.code.empty()) return;
+  script.line("\n# Likewise your Python files, compressed. Remove this part to train the current files.");
+  script.line("code_file=$(realpath -ms -- \"$run/" + trainer::job_code_name("$SLURM_JOB_ID") + "\")");
   script.raw(kCodeBegin);
   script.raw(job.code.c_str());
   script.line("END_OF_CODE");
@@ -354,7 +359,7 @@ std::string template_runtime(const launch::JobLauncher& launcher) {
   script.raw(kTemplateDefaults);
   script.raw(kSignals);
   script.raw(embedded::kCores);
-  script.raw(kCopyRecipe);
+  add_recipe_copy(script);
   script.raw(kTrainCommands);
   script.line(R"(mpirun=${mpirun:-mpirun} srun_options=(--job-name=lockstep "${srun_options[@]}"))");
   if (launcher.kind == launch::JobLauncher::Kind::srun) script.raw(kCheckSrunOptions);

@@ -32,6 +32,21 @@ def overwrite(path: str, text: str) -> None:
         file.truncate()
 
 
+def record_failure(directory: str, failure: dict) -> None:
+    """Adds the failure to the outcome in a run directory, if its launch is still starting."""
+    import runpy
+
+    # This Python may be too old to import the package.
+    names = runpy.run_path(os.path.join(os.path.dirname(__file__), "_base", "run_files.py"))
+    path = os.path.join(directory, names["OUTCOME_FILE"])
+    with open(path) as file:
+        outcome = json.load(file)
+    if (outcome["status"], outcome["launch"]) == ("running", "starting"):
+        overwrite(path, json.dumps({**outcome, **failure}, indent=2) + "\n")
+        lines = os.path.join(directory, names["OUTCOME_LINES_FILE"])
+        overwrite(lines, "status=failed\nexit_code=2\n")
+
+
 def reject(problem: str, hint: str) -> None:
     """Prints a config error, records it for the launcher and the run, and exits with code 2."""
     if not is_rank_zero():
@@ -51,14 +66,7 @@ def reject(problem: str, hint: str) -> None:
         with open(os.environ["LOCKSTEP_ERROR_FILE"], "x") as file:
             json.dump(failure, file)
     with contextlib.suppress(KeyError, OSError, ValueError):
-        directory = os.environ["LOCKSTEP_STARTING_RUN"]
-        with open(directory + "/outcome.json") as file:
-            outcome = json.load(file)
-        if (outcome["status"], outcome["launch"]) == ("running", "starting"):
-            overwrite(
-                directory + "/outcome.json", json.dumps({**outcome, **failure}, indent=2) + "\n"
-            )
-            overwrite(directory + "/.outcome", "status=failed\nexit_code=2\n")
+        record_failure(os.environ["LOCKSTEP_STARTING_RUN"], failure)
     sys.exit(2)
 
 

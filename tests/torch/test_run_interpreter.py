@@ -26,9 +26,10 @@ assert alive == (False, True), alive
 
 def test_launch_script_has_syntax_that_an_old_python_can_parse():
     """Otherwise an old Python would print a SyntaxError instead of looking for a newer Python."""
-    source = (Path(__file__).parents[2] / "python/lockstep/_launch.py").read_text()
-    ast.parse(source, feature_version=(3, 6))
-    assert "with (" not in source  # newer parsers accept this for any feature_version
+    for name in "_launch.py", "_base/run_files.py":
+        source = (Path(__file__).parents[2] / "python/lockstep" / name).read_text()
+        ast.parse(source, feature_version=(3, 6))
+        assert "with (" not in source  # newer parsers accept this for any feature_version
 
 
 def test_active_environment_is_used_if_the_python_on_path_lacks_pytorch(tmp_path):

@@ -43,5 +43,7 @@ inline constexpr const char* kRankLogPrefix = "rank-";
 
 /// Returns the name of the config that the Slurm job with the ID `job` trains with.
 [[nodiscard]] inline std::string job_config_name(const std::string& job) { return "job-" + job + ".yaml"; }
+/// Returns the name of the frozen code that the Slurm job with the ID `job` runs.
+[[nodiscard]] inline std::string job_code_name(const std::string& job) { return ".job-" + job + ".code"; }
 
 }  // namespace lockstep::trainer

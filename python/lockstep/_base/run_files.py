@@ -1,6 +1,7 @@
 """The names of the files in a run directory. docs/reference/run-files.md describes their contents.
 
 The names that C++ uses too are equal to those in trainer/files/run_file_names.h.
+_launch.py also runs this file in a Python that is too old for the package, so it imports nothing.
 """
 
 CONFIG_FILE = "config.yaml"
@@ -8,6 +9,7 @@ METRICS_FILE = "metrics.jsonl"
 SUMMARY_FILE = "summary.json"
 STATUS_FILE = "status.json"
 OUTCOME_FILE = "outcome.json"
+OUTCOME_LINES_FILE = ".outcome"  # outcome.json as KEY=VALUE lines
 SCRIPT_FILE = "script.json"  # each launch of a script begins by writing its command there
 FLIGHT_RECORDS_DIRECTORY = "flight-records"
 
@@ -26,4 +28,4 @@ PACKAGES_FILE = "packages.json"
 
 
 def rank_log_name(rank: int) -> str:
-    return f"rank-{rank}.log"
+    return "rank-%d.log" % rank
