@@ -28,7 +28,7 @@ from ..._base import torch_private
 from ..isolation import Isolated, isolated
 from ..progress.samples import Delivery, Samples
 from ..progress.steps import is_capturing
-from .readback import Number, Readback, constant, is_plain_on_cpu, local_part, zero
+from .readback import Number, Readback, local_part, zero
 
 CHECK_EVERY_S = 10.0
 CHECK_EVERY_S_WHILE_BAD = 1  # a shorter interval notices a recovery sooner
@@ -125,7 +125,8 @@ class Observations(Isolated):
         root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
         if not isinstance(root, torch.Tensor) or is_capturing():
             return
-        loss = self._sum_of(root) if root.numel() == 1 else zero
+        local = local_part(root) if root.numel() == 1 else None
+        loss = zero if local is None else self.readback.send(local)
         current = Pass(self.step + 1, loss, self.samples.delivery())
         with self.lock:
             self.unread.append(current)
@@ -147,20 +148,11 @@ class Observations(Isolated):
                 self.witness = weakref.ref(witness)
         return witness
 
-    def _sum_of(self, tensor: torch.Tensor) -> Number:
-        """Returns the sum of this rank's part of a tensor, or 0 if that cannot be read."""
-        if is_plain_on_cpu(tensor):
-            # This runs twice in each pass, so the common case uses as few operations as possible.
-            return constant((tensor.sum() if tensor.ndim else tensor).item())
-        local = local_part(tensor)
-        if local is None:
-            return zero
-        return self.readback.send(local if local.numel() == 1 else local.sum(dtype=torch.float32))
-
     @isolated
     def _observe(self, current: Pass, gradient: torch.Tensor | None) -> None:
-        if gradient is not None:
-            current.gradient = self._sum_of(gradient)
+        local = None if gradient is None else local_part(gradient)
+        if local is not None:
+            current.gradient = self.readback.send(local.sum(dtype=torch.float32))
 
     @isolated
     def after_backward(self) -> None:

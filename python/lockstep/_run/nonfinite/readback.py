@@ -15,18 +15,8 @@ IN_FLIGHT = -(2.0**100)  # marks a slot until the copy overwrites it
 Number = Callable[[], "float | None"]  # returns None until the value has arrived
 
 
-def constant(value: float) -> Number:
-    return lambda: value
-
-
 def zero() -> float:
     return 0.0
-
-
-def is_plain_on_cpu(tensor: Any) -> bool:
-    """Returns whether this is an ordinary float32 tensor, which the host can read directly."""
-    is_plain = type(tensor) is torch.Tensor and tensor.layout is torch.strided
-    return is_plain and tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_nested
 
 
 def local_part(tensor: Any) -> torch.Tensor | None:
@@ -54,7 +44,8 @@ class Readback:
     def send(self, scalar: torch.Tensor) -> Number:
         """Starts copying a scalar to the host, and returns a function that reads it."""
         if scalar.is_cpu:
-            return constant(float(scalar))
+            number = float(scalar)
+            return lambda: number
         if not self.slots:
             # Pinning memory without choosing the device would create a CUDA context on GPU 0.
             with torch.cuda.device(scalar.device), torch.inference_mode(False):

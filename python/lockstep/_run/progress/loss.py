@@ -39,9 +39,6 @@ def _copied(tensor: Any) -> Scalar:
     """
     if not isinstance(tensor, torch.Tensor) or tensor.numel() != 1:
         return unknown
-    if type(tensor) is torch.Tensor and tensor.is_cpu:  # the fast path of the common case
-        number = float(tensor.item())
-        return lambda: number
     value: Any = tensor.detach()
     if hasattr(value, "placements"):  # a DTensor
         if not all(each.is_replicate() for each in value.placements):
