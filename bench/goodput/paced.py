@@ -23,7 +23,7 @@ def dataset(split: str) -> TensorDataset:
 
 
 def loss(model: nn.Module, batch: list[torch.Tensor]) -> torch.Tensor:
-    # The sleeps stand in for a GPU, on which the backward pass takes about twice as long as the
+    # The sleeps simulate a GPU, on which the backward pass takes about twice as long as the
     # forward pass.
     time.sleep(STEP_S / 3)
     value = nn.functional.cross_entropy(model(batch[0]), batch[1])

@@ -35,6 +35,8 @@ void reveal_step_gpus() {
   const char* const visible = std::getenv("CUDA_VISIBLE_DEVICES");
   const char* const of_step = std::getenv("SLURM_STEP_GPUS");
   if (bound == nullptr || visible == nullptr || of_step == nullptr) return;
+  // psslurm sets PSSLURM_BIND_GPUS and CUDA_VISIBLE_DEVICES to the same list. If they differ, the user has
+  // chosen the GPUs, and that choice is kept.
   if (std::string_view(bound) == visible) ::setenv("CUDA_VISIBLE_DEVICES", of_step, 1);
 }
 

@@ -155,8 +155,9 @@ LaunchCommand srun_command(int ranks, bool one_node, const Allocation& allocatio
     words.push_back("--gpus-per-node=" + std::to_string(gpus));
     command.of_launcher["SLURM_GPUS"] = std::nullopt;
   }
-  // By default, tasks alternate between the sockets, while consecutive GPUs share one. Ranks that leave CPUs
-  // idle would crowd the first socket.
+  // By default, Slurm places consecutive tasks on different sockets, whereas consecutive GPUs share a socket.
+  // Block distribution therefore keeps each rank near its GPU. It is used only if the ranks fill their nodes,
+  // because it would otherwise put most of them on the first socket.
   const bool fills_nodes =
       !allocation.has_spare_cpus && (each + 1) * ranks > std::accumulate(cpus.begin(), cpus.end(), 0);
   if ((allocation.has_gpus || gpus > 0) && fills_nodes && !allocation.has_distribution)

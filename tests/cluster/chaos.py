@@ -3,10 +3,10 @@
 moments, and resumes them as a user would.
 
 Ranks, hosts and the launcher are killed or stopped, links cut, the disk filled, checkpoints
-damaged. Every run must end or go on by itself within its deadline, go on from the newest whole
-checkpoint, and end with the parameters of an undisturbed run; after a lost host the training goes
-on without it. Prints a table; ends with 1 when a promise was broken, with 77 where slow_link.sh
-cannot work.
+damaged. Every run must end or continue by itself within its deadline, resume from the newest
+complete checkpoint, and end with the parameters of an undisturbed run; after a lost host the
+training continues without it. Prints a table; ends with 1 when a promise was broken, with 77 where
+slow_link.sh cannot work.
 
     tests/cluster/chaos.py build/release/lockstep --faults 50
 

@@ -26,8 +26,8 @@ from slurm_rows import (
 )
 
 PACED = f"{REPRODUCIBLE} --set debug.step_ms=300"
-# Stands in for the program on one node, and reports a GPU fault as the trainer does. The fourth
-# argument is the run directory.
+# This script replaces the program on one node, and reports a GPU fault as the trainer does. The
+# fourth argument is the run directory.
 BROKEN_GPU = r"""#!/bin/sh
 [ "$(uname -n)" = n1 ] || exec ./lockstep "$@"
 printf 'status=failed\nexit_code=77\nfailed_host=n1\n' >"$4/.outcome"

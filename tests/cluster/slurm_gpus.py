@@ -24,7 +24,7 @@ from slurm_scripts import ROOT, as_root
 SIMULATED = f"{ROOT}/tests/simulated_gpu/run"
 STEPS = 200  # at one step per second, more than the faults take
 START_S = 6 * PATIENCE_S  # eight ranks import PyTorch
-# This script stands in for Python. The first launch fails when the file `lost` appears.
+# This script replaces Python. The first launch fails when the file `lost` appears.
 SHOW = """#!/bin/sh
 echo "launch $LOCKSTEP_RELAUNCH sees $CUDA_VISIBLE_DEVICES"
 until [ -e lost ] && [ "$LOCKSTEP_RELAUNCH" = 0 ]; do sleep 0.5; done

@@ -3,8 +3,8 @@
 with synthetic nodes.
 
 Each rank must see at least the GPUs of the plain job, and the ranks together must have at least its
-CPUs and memory: at the first launch, after a relaunch and after a requeue. A shell script stands in
-for Python and for torchrun. Needs root.
+CPUs and memory: at the first launch, after a relaunch and after a requeue. A shell script replaces
+Python and torchrun. Needs root.
 
     tests/cluster/slurm_plain.py build/release/lockstep --seeds 0-99 [--release build/slurm-24.11]
 """

@@ -40,7 +40,7 @@ inline Timing timing_of_healthy_ranks(std::string_view text) {
 
 /// For a test whose durations must exceed the machine's own delays. Calls `attempt` with 1 as the factor of
 /// those durations. Only after a missed deadline does it print a line and repeat, with 4, 16 and 64. The
-/// attempt must judge only the timing; the caller checks the result of the last attempt.
+/// attempt must evaluate only the timing; the caller checks the result of the last attempt.
 inline void with_growing_margin(const std::function<Timing(int factor)>& attempt) {
   constexpr int kLargestFactor = 64;
   for (int factor = 1; attempt(factor) == Timing::missed_deadline && factor < kLargestFactor; factor *= 4) {

@@ -2,7 +2,7 @@
 
 A file that the run or its sweep has written is its output from then on, so a later start reads the
 current version. A change by a subprocess or a C library looks like an edit by the user, so it gets
-a warning. A method that stands in for a built-in function returns UNKNOWN to let the real one run.
+a warning. A method that replaces a built-in function returns UNKNOWN to let the real one run.
 """
 
 from __future__ import annotations

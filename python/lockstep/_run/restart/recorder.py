@@ -349,7 +349,7 @@ class Recorder(Isolated):
     def _identity(self, candidates: list[Candidate], doubtful: list[Path]) -> str:
         """Returns a text that changes with each new checkpoint, or "" if there is none.
 
-        If the finder has chosen nothing, the first of the `doubtful` paths stands in. Otherwise the
+        If the finder has chosen nothing, the first of the `doubtful` paths is used. Otherwise the
         Slurm job would see no progress, and give up on a script that does save.
         """
         if self.newest is not None and "optimizer" in self.newest.counters:

@@ -65,7 +65,7 @@ class Update:
                 raise hooks.rejection("optimizer_zero_grad() does not set all gradients to None")
 
     def _closure(self) -> torch.Tensor | None:
-        """Stands in for Lightning's forward and backward pass: attaches the gradients, which are
+        """Replaces Lightning's forward and backward pass: attaches the gradients, which are
         already computed, and returns the loss."""
         if self._has_gradients is not None:
             raise self.hooks.rejection("optimizer_step() calls its closure more than once")
