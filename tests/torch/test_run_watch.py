@@ -153,6 +153,16 @@ def test_run_that_makes_no_steps_has_no_eta(watch, tmp_path, options, state):
     assert state in screen.splitlines()[0] and "ETA" not in screen
 
 
+@pytest.mark.parametrize(
+    "reason, is_cut", [("word " * 20, False), ("word " * 200, True), ("/path" * 20, True)]
+)
+def test_reason_that_does_not_fit_ends_with_an_ellipsis(watch, tmp_path, reason, is_cut):
+    generate(tmp_path / "run", ranks=2, status="failed")
+    (tmp_path / "run/outcome.json").write_text(json.dumps(dict(status="failed", reason=reason)))
+    entry = re.search(r"^Reason .*(\n .*)*", watch("run"), re.MULTILINE)[0]
+    assert entry.endswith("...") == is_cut
+
+
 def test_damaged_files(watch, tmp_path):
     generate(tmp_path / "run", ranks=2)
     absurd = dict(

@@ -7,6 +7,7 @@
 #include <cmath>
 #include <set>
 #include <sstream>
+#include <string_view>
 
 #include "core/device/memory.h"
 #include "tools/report/diagnosis_text.h"
@@ -85,20 +86,31 @@ class Overview {
     lines.push_back(std::move(line));
   }
 
-  /// Wraps between the parts. Empty ones are left out.
+  /// Ends the last line with an ellipsis, and shortens it if there is no room for one.
+  void add_ellipsis() {
+    constexpr std::string_view kEllipsis = "...";
+    const std::size_t room = kLabelColumns + columns_ - kEllipsis.size();
+    std::size_t used = 0;
+    for (Text& part : lines.back()) part.text = printable(part.text, room - used, display_.unicode, used);
+    lines.back().push_back({std::string(kEllipsis)});
+  }
+
+  /// Wraps between the parts. Empty ones are left out. An ellipsis marks a part that is wider than a row, and
+  /// an entry that has too many rows.
   void add(const std::string& label, const std::vector<Text>& parts, const std::string& gap = "   ") {
     std::size_t used = 0, rows = 0;
     for (const Text& part : parts) {
       std::size_t width = 0;
-      if (printable(part.text, columns_, display_.unicode, width).empty()) continue;
+      if (printable(part.text, 2 * columns_, display_.unicode, width).empty()) continue;
       if (rows > 0 && used + gap.size() + width <= columns_) {
         lines.back().insert(lines.back().end(), {{gap}, part});
         used += gap.size() + width;
       } else if (rows < kMostRowsOfEntry) {
         add_line(rows++ == 0 ? label : "", {part});
         used = width;
+        if (width > columns_) add_ellipsis();
       } else {
-        return;
+        return add_ellipsis();
       }
     }
   }
