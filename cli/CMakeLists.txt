@@ -3,6 +3,7 @@ lockstep_library(
   cli
   SOURCES bench.cpp
           bench_compress.cpp
+          bench_routes.cpp
           check.cpp
           check_script.cpp
           config_file.cpp

@@ -73,14 +73,14 @@ cxxopts::Options allreduce_usage() {
        "NCCL's, on ordinary memory) and a memory copy of the same size")  //
       ("compress",
        "compare these gradient compressors (e.g. int8,int4:rotate=false,powersgd) with the uncompressed "
-       "all-reduce: time, bytes sent and error. --schedule then selects the algorithm for uncompressed data "
-       "(default: as in training)",
+       "all-reduce: time, bytes sent and error. Without --schedule, the algorithm is that of training",
        cxxopts::value<std::string>())                                                             //
       ("own-memory", "use ordinary memory instead of buffers allocated by the transport")         //
       ("costs", "print the theoretical rounds and bytes of each algorithm instead of measuring")  //
       ("json", "also write the results to this JSON file",
        cxxopts::value<std::string>()->default_value(""))  //
       ("h,help", "show this help");
+  add_link_options(options);
   return options;
 }
 
@@ -90,6 +90,8 @@ Error no_json(const std::string& file) {
 
 /// On GPUs the library's call on ordinary memory is measured beside the one on memory that it lends.
 void measure_beside(comm::World& world, comm::AllreduceBench& bench) {
+  if (!world.simulated_link().empty())
+    throw Error(Fault::config, "--link cannot delay the baselines of --beside", "pass only one of them");
   bench.beside = comm::baselines_of(world, bench);
   if (bench.device.kind == DeviceKind::cpu || !bench.lent_memory) return;
   auto plain = comm::bench_schedules({"library"}).front();
@@ -100,10 +102,12 @@ void measure_beside(comm::World& world, comm::AllreduceBench& bench) {
 int bench_averages(comm::World& world, const cxxopts::ParseResult& given, const comm::AllreduceBench& bench) {
   if (given.count("beside") > 0)
     throw Error(Fault::config, "--beside and --compress cannot be combined", "pass only one of them");
-  const std::vector<bench::AveragingRow> rows = bench::bench_averaging(
-      world, {.common = bench, .compressors = comm::split_parts(given["compress"].as<std::string>())});
+  const std::vector<std::string> compressors = comm::split_parts(given["compress"].as<std::string>());
+  const std::vector<bench::AveragingRow> rows =
+      bench::bench_averaging(world, {.common = bench, .compressors = compressors});
   if (world.rank() != 0) return 0;
   std::printf("%s", bench::averaging_table(world, rows).c_str());
+  print_other_patterns(given, compressors);
   write_json(path_word(given, "json"), bench::averaging_json(world, rows));
   return 0;
 }
@@ -114,7 +118,11 @@ std::vector<comm::BenchSchedule> wanted_schedules(const comm::World& world, cons
   std::vector<std::string> names;
   if (given.count("compress") > 0) names.push_back(usual_schedule(world, device));
   if (given.count("schedule") > 0) names = parts_given(given, "schedule");
-  return comm::bench_schedules(names);
+  std::vector<comm::BenchSchedule> schedules = comm::bench_schedules(names);
+  if (names.empty() && !world.simulated_link().empty())
+    std::erase_if(schedules,
+                  [](const auto& each) { return each.schedule->library() || each.schedule->shared(); });
+  return schedules;
 }
 
 int bench_allreduce(Context& context) {
@@ -133,11 +141,12 @@ int bench_allreduce(Context& context) {
     return 0;
   }
   if (const auto code = start_ranks(context, requested_ranks(*words))) return *code;
-  comm::World& world = context.world();
+  const std::shared_ptr<comm::World> network = bench_network_of(context.world(), given);
+  comm::World& world = *network;
   bench.lent_memory = given.count("own-memory") == 0;
-  bench.device = device_called(given["device"].as<std::string>(), world);
+  bench.device = device_called(given["device"].as<std::string>(), context.world());
   bench.schedules = wanted_schedules(world, given, bench.device);
-  bench.transport = given["transport"].as<std::string>();
+  bench.transport = bench_transport(given);
   if (given.count("compress") > 0) return bench_averages(world, given, bench);
   if (given.count("beside") > 0) measure_beside(world, bench);
   const std::vector<comm::AllreduceRow> rows = comm::bench_allreduce(world, bench);
@@ -249,6 +258,8 @@ int bench_links(Context& context) {
   const Config config = load_config(*words);
   const bench::NetworkTimes times = bench::bench_network(config, context.world(config));
   if (context.rank() != 0) return 0;
+  if (const comm::LinkSimulation link = trainer::link_simulation(config); link.delays(times.ranks))
+    std::printf("simulated link: %s\n", link.text().c_str());
   std::printf("%d rank(s) on %d node(s); all-reduce of 16 bytes: %.1f us\n", times.ranks, times.nodes,
               1e6 * times.all_reduce_s);
   for (const auto& [name, link] : {std::pair{"within a node", times.inside}, {"between nodes", times.across}})
@@ -309,8 +320,9 @@ int run_bench(Context& context) {
 }  // namespace
 
 std::string usual_schedule(const comm::World& world, Device device) {
-  return std::string(comm::default_schedule(
-      {.host = device.kind == DeviceKind::cpu, .one_node = trainer::on_one_node(world)}));
+  return std::string(
+      comm::default_schedule({.host = device.kind == DeviceKind::cpu || !world.simulated_link().empty(),
+                              .one_node = trainer::on_one_node(world)}));
 }
 
 Device device_called(const std::string& name, const comm::World& world) {

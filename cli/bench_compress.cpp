@@ -3,6 +3,7 @@
 
 #include <cstdio>
 #include <cxxopts.hpp>
+#include <set>
 
 #include "cli/bench_compress.h"
 #include "cli/config_file.h"
@@ -23,7 +24,7 @@ cxxopts::Options compress_usage() {
        cxxopts::value<std::string>()->default_value("vgg16"))  //
       ("compressor", "compressors to run, e.g. int8,powersgd:rank=2",
        cxxopts::value<std::vector<std::string>>())  //
-      ("schedule", "all-reduce algorithms for uncompressed data (default: as in training)",
+      ("schedule", "all-reduce algorithms (default: as in training)",
        cxxopts::value<std::vector<std::string>>())  //
       ("device", "device of the gradients: cpu or cuda",
        cxxopts::value<std::string>()->default_value("cpu"))  //
@@ -38,6 +39,7 @@ cxxopts::Options compress_usage() {
       ("json", "also write the results to this JSON file",
        cxxopts::value<std::string>()->default_value(""))  //
       ("h,help", "show this help");
+  add_link_options(options);
   return options;
 }
 
@@ -53,9 +55,10 @@ int bench_compress(Context& context) {
   if (given.count("compressor") > 0) bench.compressors = parts_given(given, "compressor");
   bench.iterations = given["iterations"].as<int>();
   bench.warmup = given["warmup"].as<int>();
-  comm::World& world = context.world();
-  bench.device = device_called(given["device"].as<std::string>(), world);
-  bench.transport = given["transport"].as<std::string>();
+  const std::shared_ptr<comm::World> network = bench_network_of(context.world(), given);
+  comm::World& world = *network;
+  bench.device = device_called(given["device"].as<std::string>(), context.world());
+  bench.transport = bench_transport(given);
   bench.schedules = comm::bench_schedules(
       given.count("schedule") > 0 ? parts_given(given, "schedule")
                                   : std::vector<std::string>{usual_schedule(world, bench.device)});
@@ -71,6 +74,9 @@ int bench_compress(Context& context) {
   if (exchanges) rows = bench::bench_compress(world, bench);
   if (world.rank() != 0) return 0;
   if (!rows.empty()) std::printf("%s", bench::compress_table(world, bench, rows).c_str());
+  std::set<std::string> measured;
+  for (const bench::CompressRow& row : rows) measured.insert(row.compressor);
+  print_other_patterns(given, {measured.begin(), measured.end()});
   write_json(path_word(given, "json"), bench::compress_json(world, bench, codecs, rows));
   return 0;
 }

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cxxopts.hpp>
+#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
@@ -14,6 +15,14 @@ int bench_compress(Context& context);
 
 /// What training on such a device uses when nobody names a schedule.
 [[nodiscard]] std::string usual_schedule(const comm::World& world, Device device);
+/// The transport of --transport, or the one that --schedule mpi or nccl implies.
+[[nodiscard]] std::string bench_transport(const cxxopts::ParseResult& given);
+void add_link_options(cxxopts::Options& options);
+/// Collective. The ranks of `world` on the simulated link of those options, or `world` itself.
+[[nodiscard]] std::shared_ptr<comm::World> bench_network_of(comm::World& world,
+                                                            const cxxopts::ParseResult& given);
+/// Prints which of the compressors cannot follow an algorithm of --schedule.
+void print_other_patterns(const cxxopts::ParseResult& given, const std::vector<std::string>& compressors);
 /// "cpu", or "cuda": ranks of a node take its GPUs in turn. Throws Fault::config for another name.
 [[nodiscard]] Device device_called(const std::string& name, const comm::World& world);
 

@@ -28,6 +28,7 @@
 #include "launch/script/script_command.h"
 #include "slurm/job.h"
 #include "trainer/run/signals.h"
+#include "trainer/setup/parts.h"
 
 namespace lockstep::cli {
 
@@ -159,10 +160,13 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
     throw Error(Fault::config, "--measure cannot be '" + measure + "'", "use on or off");
   launch::check_stage(path_word(words, "stage"), command.words());
   const launch::RestartAdvice advice(command, ".");
+  const comm::LinkSimulation simulation = trainer::link_simulation(config);
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
           {"settings", overrides_of(words)},
           {"compression", launch::compression_plan(config)},
+          {"simulated_link", simulation.link.empty() ? "" : simulation.text()},
+          {"ranks_per_link", simulation.ranks_per_node},
           {"deadline_s", config.section("run").real("deadline_s")},
           {"memory_gib", config.section("run").real("memory_gib")},
           {"memory_stop", config.section("run").boolean("memory_stop")},

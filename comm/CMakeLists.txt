@@ -13,7 +13,10 @@ lockstep_library(
           bench/bench_report.cpp
           bench/bench_sweep.cpp
           compress/backends.cpp
+          compress/coded_plan.cpp
           compress/compression_state.cpp
+          compress/pattern.cpp
+          compress/planned_dense.cpp
           compress/registry.cpp
           compress/rules.cpp
           compress/trial.cpp
@@ -42,6 +45,7 @@ lockstep_library(
           transport/mpi_watchpost.cpp
           transport/mpi_world.cpp
           transport/processors.cpp
+          transport/simulated_link.cpp
   HOT chunks.cpp
       collective_plans.cpp
       collectives.cpp
@@ -66,6 +70,7 @@ lockstep_library(
       allreduce/schedule.cpp
       allreduce/shared.cpp
       allreduce/shots.cpp
+      allreduce/stages.cpp
       allreduce/swing.cpp
       allreduce/torus2d.cpp
       allreduce/whole_round.cpp

@@ -42,6 +42,10 @@ class PlannedCollectives final : public Collectives {
 
   [[nodiscard]] int rank() const noexcept override { return transport_->rank(); }
   [[nodiscard]] int size() const noexcept override { return transport_->size(); }
+  [[nodiscard]] Topology topology() const override { return transport_->topology(); }
+  [[nodiscard]] std::int64_t elements_sent_in_sum(std::int64_t count) override {
+    return plan_for(count).cost().elements;
+  }
 
   void sum(FlatSpan data, Stream& stream, int bucket) override {
     const Operation operation = next(schedule_->name(), data, bucket);

@@ -25,6 +25,9 @@ class Collectives {
   virtual ~Collectives() = default;
   [[nodiscard]] virtual int rank() const noexcept = 0;
   [[nodiscard]] virtual int size() const noexcept = 0;
+  [[nodiscard]] virtual Topology topology() const = 0;
+  /// The elements that this rank sends in a sum() of `count`, by the plan. For the thread that enqueues.
+  [[nodiscard]] virtual std::int64_t elements_sent_in_sum(std::int64_t count) = 0;
 
   /// data = sum over ranks, the same bits on every rank, by the chosen schedule. `bucket` names it in reports
   /// (-1: none).

@@ -77,7 +77,7 @@ void BucketExchange::finish(Stream& compute) {
 std::int64_t BucketExchange::stated_bytes(const Schedule& schedule, std::int64_t step) const {
   std::int64_t bytes = 0;
   for (const Bucket& bucket : buckets_) {
-    const Cost cost = schedule.stated_cost(collectives_.rank(), collectives_.size(), bucket.range.count);
+    const Cost cost = schedule.stated_cost(collectives_.rank(), collectives_.topology(), bucket.range.count);
     bytes += compression_->stated_bytes(bucket, schedule, step)
                  .value_or(cost.elements * static_cast<std::int64_t>(size_of(array_.dtype)));
   }
@@ -110,7 +110,9 @@ void BucketExchange::sum(const Bucket& bucket) {
     reduction_(bucket, array_, *stream_);
   else if (!compression_->exchange(bucket, array_, *stream_))
     collectives_.sum(array_.part(bucket.range.first, bucket.range.count), *stream_, bucket.index);
-  note(*stream_, [this] { close_bucket(); });
+  const bool tallies = compression_->any() && compression_->options().tally;
+  const std::int64_t exact_bytes = tallies ? 4 * collectives_.elements_sent_in_sum(bucket.range.count) : -1;
+  note(*stream_, [this, exact_bytes] { close_bucket(exact_bytes); });
 }
 
 void BucketExchange::open_report() {
@@ -124,8 +126,13 @@ void BucketExchange::open_bucket() {
   bucket_began_ = Clock::now();
 }
 
-void BucketExchange::close_bucket() {
+/// `exact_bytes` is negative if the bucket does not count in the compression's tally.
+void BucketExchange::close_bucket(std::int64_t exact_bytes) {
   const Traffic sent = collectives_.traffic();
+  if (exact_bytes >= 0) {
+    compression_->options().tally->sent_bytes += sent.bytes - before_.bytes;
+    compression_->options().tally->exact_bytes += exact_bytes;
+  }
   const std::lock_guard lock(mutex_);
   report_.wire_bytes += sent.bytes - before_.bytes;
   report_.messages += sent.messages - before_.messages;

@@ -91,7 +91,7 @@ class BucketExchange {
   void sum(const Bucket& bucket);
   void open_report();
   void open_bucket();
-  void close_bucket();
+  void close_bucket(std::int64_t exact_bytes);
   void report_compression(std::int64_t step);
 
   Trace* trace_ = nullptr;

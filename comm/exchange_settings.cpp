@@ -1,5 +1,9 @@
 #include "comm/exchange_settings.h"
 
+#include <algorithm>
+
+#include "comm/allreduce/schedule.h"
+
 namespace lockstep::comm {
 namespace {
 
@@ -32,16 +36,24 @@ constexpr Setting kCompress[] = {
      "[0,inf)"},
 };
 
+/// Null if Lockstep selects the algorithm, by its default or by measurement.
+std::shared_ptr<const Schedule> named_algorithm(const Config& config) {
+  const std::string name = config.part_name("allreduce");
+  const bool is_row = std::ranges::count(schedules().rows(), name, &Registry<Schedule>::Row::name) > 0;
+  return is_row && name != "auto" ? schedules().create(name, config.part("allreduce")) : nullptr;
+}
+
 CompressionOptions compression_options(const Config& config, const Momentum& momentum) {
-  const Options compress = config.section("compress");
   CompressionOptions options;
   options.name = config.part_name("compress");
   options.settings = [config](std::string_view name) { return config.part("compress", name); };
-  options.rules = compress.texts("rules");
+  options.rules = config.section("compress").texts("rules");
+  const Options compress = config.section("compress").used_if(options.any(), "compress.name is none");
   options.min_elements = compress.integer("min_elements");
-  options.exact_steps = momentum.exact_steps.value_or(compress.integer("exact_steps"));
-  options.sample_every = compress.integer("sample_every");
+  options.exact_steps = momentum.exact_steps.value_or(
+      compress.used_if(!momentum.exact_steps, "the optimizer sets the warm-up").integer("exact_steps"));
   options.momentum = momentum;
+  options.algorithm = named_algorithm(config.untracked());
   return options;
 }
 

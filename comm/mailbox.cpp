@@ -27,6 +27,7 @@ std::optional<Mail> Inbox::take(int port, std::chrono::microseconds timeout) {
 void Mailbox::send(int to, int port, std::vector<std::int64_t> words) {
   if (to == rank_) return inbox().put(port, {rank_, std::move(words)});
   sent_bytes_ += std::ssize(words) * std::int64_t{sizeof(std::int64_t)};
+  if (delay_.clock) words.push_back(delay_.clock());
   post(to, port, std::move(words));
 }
 
@@ -38,7 +39,13 @@ std::optional<Mail> Mailbox::receive(int port, const Wait& wait) {
     const double pause_us =
         progress() ? kShortest_us
                    : std::clamp(1e6 * kShareOfWait * deadline.waited_s(), kShortest_us, kLongest_us);
-    if (auto mail = inbox().take(port, std::chrono::microseconds(static_cast<int>(pause_us)))) return mail;
+    if (auto mail = inbox().take(port, std::chrono::microseconds(static_cast<int>(pause_us)))) {
+      if (!delay_.hold || mail->from == rank_) return mail;
+      const std::int64_t sent_at = mail->words.back();
+      mail->words.pop_back();
+      delay_.hold(*mail, sent_at);
+      return mail;
+    }
     check({.name = wait.name}, deadline, wait.peers);
   }
   return std::nullopt;

@@ -12,6 +12,7 @@
 #include <mutex>
 #include <optional>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 namespace lockstep::comm {
@@ -47,7 +48,15 @@ class Mailbox {
     std::function<bool()> cancelled = {};  ///< optional; polled
   };
 
+  /// For a simulated link: `hold` gets each message with the sender's `clock` at the time of sending.
+  struct Delay {
+    std::function<std::int64_t()> clock;
+    std::function<void(const Mail&, std::int64_t)> hold;
+  };
+
   virtual ~Mailbox() = default;
+  /// Call it on all ranks, before the first message.
+  void set_delay(Delay delay) { delay_ = std::move(delay); }
   /// Returns at once. The transfer progresses while this rank communicates in any way.
   void send(int to, int port, std::vector<std::int64_t> words);
   /// Blocks for the next message; none if cancelled. Throws Fault::communication on a timeout or a lost rank.
@@ -69,6 +78,7 @@ class Mailbox {
 
  private:
   int rank_;
+  Delay delay_;
   std::atomic<std::int64_t> sent_bytes_{0};
 };
 

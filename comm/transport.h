@@ -153,6 +153,8 @@ class World {
   [[nodiscard]] virtual const FaultHandler* fault_handler() const noexcept { return nullptr; }
   /// True when a wait has failed and the others leave it to this rank to tell why.
   [[nodiscard]] virtual bool speaks() const noexcept { return false; }
+  /// The link that delays this world's messages (transport/simulated_link.h); empty: they are real.
+  [[nodiscard]] virtual std::string simulated_link() const { return {}; }
   /// "self", "threads", "mpi (Open MPI 4.1.4, not CUDA-aware)".
   [[nodiscard]] virtual std::string description() const = 0;
 };

@@ -12,6 +12,7 @@ lockstep_library(
           config/presets.cpp
           config/setting_check.cpp
           config/setting_value.cpp
+          config/unused_settings.cpp
           config/yaml_text.cpp
           device/backends.cpp
           system/command_output.cpp

@@ -115,6 +115,7 @@ lockstep_library(
           setup/config_change.cpp
           setup/convergence.cpp
           setup/duration.cpp
+          setup/effective_settings.cpp
           setup/evaluation_settings.cpp
           setup/foreign_settings.cpp
           setup/input_paths.cpp

@@ -5,4 +5,4 @@ lockstep_sources(
           functions.cpp
           gradient_exchange.cpp
           launch_order.cpp
-  LINKS MPI::MPI_CXX)
+  LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)

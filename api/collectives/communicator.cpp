@@ -4,7 +4,9 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdio>
 #include <future>
+#include <mutex>
 #include <set>
 #include <vector>
 
@@ -27,9 +29,21 @@ Config with_setting_list(const Config& base, const char* const* settings) {
 
 }  // namespace
 
+Config process_config(const char* const* settings) {
+  static const Config& defaults = *new Config(launch::default_loop_config());  // outlives exit handlers
+  return with_setting_list(defaults, settings);
+}
+
+bool is_new_note(const std::string& text) {
+  static std::mutex mutex;
+  static auto& noted = *new std::set<std::string>;
+  const std::lock_guard lock(mutex);
+  return noted.insert(text).second;
+}
+
 Communicator::Communicator(comm::World& world, const char* const* settings)
     : world_(world),
-      config_(with_setting_list(launch::default_loop_config(), settings)),
+      config_(process_config(settings)),
       deadline_s_(std::min(config_.section("run").real("deadline_s"), kYear_s)),
       control_(world.transport(kYear_s)),
       matcher_(make_stream(Device{}, {.name = "match calls"})) {
@@ -38,6 +52,16 @@ Communicator::Communicator(comm::World& world, const char* const* settings)
 
 Config Communicator::configure(const char* const* settings) const {
   return with_setting_list(config_, settings);
+}
+
+void Communicator::note(const std::string& text) const {
+  if (quiet_ || rank() != 0 || !is_new_note(text)) return;
+  std::fprintf(stderr, "lockstep: %s%s\n", text.starts_with("warning: ") ? "" : "note: ", text.c_str());
+}
+
+void Communicator::note_unused(const Config& config) const {
+  for (const UnusedSetting& each : config.unused())
+    if (!each.is_default) note(each.note());
 }
 
 void Communicator::compare(const std::string& call) {
@@ -77,9 +101,16 @@ std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, D
     const auto gpus = control_.gather(world_.host() + " " + backend_of(device).identity(device));
     needs_mpi = std::set<std::string>(gpus.begin(), gpus.end()).size() < gpus.size();
   }
-  return trainer::connect(
-      needs_mpi ? config.with({"transport.name=mpi"}) : config, world_, device,
-      trainer::make_schedule(config, device, trainer::on_one_node(world_), world_.size()));
+  const std::shared_ptr<comm::World> network = trainer::network_of(config, world_);
+  if (network.get() != &world_)
+    note("messages are delayed by a simulated link of " + network->simulated_link());
+  const bool wants_nccl = config.untracked().part_name("transport") == "nccl";
+  config.used_if(!(needs_mpi && wants_nccl), "NCCL carries only GPU buffers, so MPI is used")
+      .mark_used("transport.name");
+  const Config routed = needs_mpi ? config.with({"transport.name=mpi"}).untracked() : config;
+  if (needs_mpi && device.kind != DeviceKind::cpu) config.mark_used("transport.mpi.gpu_messages");
+  return trainer::connect(routed, *network, device,
+                          trainer::make_schedule(config, device, trainer::on_one_node(*network), size()));
 }
 
 std::shared_ptr<LaunchOrder> Communicator::launch_order(Device device) {

@@ -11,6 +11,11 @@
 
 namespace lockstep::api {
 
+/// The defaults with these settings. All configs that it returns share one record of reads.
+[[nodiscard]] Config process_config(const char* const* settings);
+/// Returns whether this process has not yet reported `text`, and remembers it.
+[[nodiscard]] bool is_new_note(const std::string& text);
+
 class Communicator {
  public:
   enum class Timeout { deadline, none };
@@ -26,6 +31,14 @@ class Communicator {
   void match(const std::string& call, Timeout timeout = Timeout::deadline);
   /// Collective, blocks; only after match().
   [[nodiscard]] bool on_any_rank(bool condition) { return control_.any(condition); }
+  /// Collective, blocks; only after match().
+  void sum(std::span<double> values) { control_.sum(values); }
+  /// Prints `text` on rank 0, once per process, unless the communicator is quiet.
+  void note(const std::string& text) const;
+  /// Notes the settings of `config` that no communicator of this process has used.
+  void note_unused(const Config& config) const;
+  /// For `lockstep run`, which prints its own notes.
+  void set_quiet() noexcept { quiet_ = true; }
   /// Collective, blocks; only after match(). The XOR of the values of all ranks.
   [[nodiscard]] std::uint64_t exclusive_or(std::uint64_t value);
   /// Collective; only after match(). A new connection. Ranks that share a GPU default to MPI.
@@ -55,7 +68,7 @@ class Communicator {
   comm::World& world_;
   Config config_;
   double deadline_s_;
-  bool timed_out_ = false;
+  bool timed_out_ = false, quiet_ = false;
   comm::Control control_;  ///< has no timeout: one rank may still evaluate long after the others are done
   Channel host_, gpu_;
   std::shared_ptr<LaunchOrder> gpu_order_;

@@ -3,6 +3,8 @@
 #include <spdlog/fmt/ranges.h>
 
 #include <algorithm>
+#include <atomic>
+#include <nlohmann/json.hpp>
 #include <set>
 
 #include "api/call.h"
@@ -26,6 +28,9 @@ struct lockstep_comm {
 
 namespace lockstep::api {
 namespace {
+
+/// The communicators of lockstep_comm_create(). The last one reports the settings that none has used.
+std::atomic<int> open_communicators{0};
 
 template <class T>
 T& pointee(T* argument, const char* name) {
@@ -130,6 +135,7 @@ int lockstep_comm_create(lockstep_context* context, const char* const* settings,
   return guarded([&] {
     pointee(comm, "comm") = nullptr;
     *comm = new lockstep_comm{Communicator(*pointee(context, "context").world, settings)};
+    ++open_communicators;
   });
 }
 
@@ -138,6 +144,7 @@ int lockstep_comm_free(lockstep_comm* comm) {
     if (comm == nullptr) return;
     comm->ranks.match("shutdown or exit", Communicator::Timeout::none);
     for (const auto& exchange : comm->exchanges) exchange->gradients.cancel();
+    if (--open_communicators == 0) comm->ranks.note_unused(comm->ranks.configure(nullptr));
     delete comm;
   });
 }
@@ -154,6 +161,31 @@ extern "C" int lockstep_private_connect(const char* const* settings, lockstep_co
 /// Unlike lockstep_comm_free(), this does not wait for the other ranks, which may have failed. Do not call it
 /// after a communication error, because a thread may still be waiting for them.
 extern "C" void lockstep_private_disconnect(lockstep_comm* comm) { delete comm; }
+
+/// For `lockstep run`: the communicator prints no notes.
+extern "C" void lockstep_private_quiet(lockstep_comm* comm) { comm->ranks.set_quiet(); }
+
+/// For `lockstep run`. Returns a JSON object of the `settings` that no communicator has used, each with the
+/// note to print, or with "" if none is due. Valid until this thread's next call.
+extern "C" int lockstep_private_unused_settings(const char* const* settings, const char** json) {
+  return guarded([&] {
+    const Config config = process_config(settings);
+    for (const UnusedSetting& each : config.unused()) {
+      if (each.is_certain || each.key.starts_with("compress.")) continue;
+      const char* const reason =
+          each.key.starts_with("exchange.")
+              ? "it applies only to Lockstep's own gradient exchange, which this script does not use"
+              : "Lockstep executes no collective of this script to which it applies; NCCL and Gloo ignore it";
+      config.used_if(false, reason).mark_used(each.key);
+    }
+    nlohmann::json notes = nlohmann::json::object();
+    for (const UnusedSetting& each : config.unused())
+      notes[each.key] = !each.is_default && is_new_note(each.note()) ? each.note() : "";
+    thread_local std::string text;
+    text = notes.dump();
+    pointee(json, "json") = text.c_str();
+  });
+}
 
 void lockstep_comm_abort(int exit_code) { comm::abort_job(exit_code); }
 

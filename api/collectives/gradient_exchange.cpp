@@ -1,10 +1,14 @@
 #include "api/collectives/gradient_exchange.h"
 
+#include <algorithm>
+#include <array>
 #include <bit>
 #include <cmath>
 #include <string>
 
 #include "comm/compress/compression.h"
+#include "comm/compress/pattern.h"
+#include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
 #include "core/vector/vector.h"
 
@@ -20,7 +24,7 @@ constexpr float kSmallestRate = 1e-20f;
 comm::ExchangeOptions loop_exchange_options(const Config& config, Device device) {
   comm::ExchangeOptions options = comm::exchange_options(config, {});
   options.device = device;
-  options.compression.sample_every = 0;
+  options.compression.tally = std::make_shared<comm::CompressionTally>();
   return options;
 }
 
@@ -50,6 +54,36 @@ GradientExchange::GradientExchange(Communicator& ranks, int number, const SlotLa
       .bucket_count = std::ssize(bucket_ends_),
       .bucket_ends = bucket_ends_.data()};
   order_->add_queue(number_);
+  note_compression(layout);
+  ranks.note_unused(config);
+}
+
+void GradientExchange::note_compression(const SlotLayout& layout) const {
+  const comm::CompressionOptions& options = exchange_.compression().options();
+  if (!options.any() || ranks_.size() == 1) return;
+  const comm::SlotRules rules(options);
+  if (std::ranges::all_of(layout.slots(), [&](const Slot& slot) { return rules.choose(slot) == "none"; }))
+    ranks_.note(
+        "warning: compression has no effect, because 1-D tensors and those below compress.min_elements are "
+        "never compressed; declare a flat gradient array of n values with the shape {1, n}");
+  for (const std::string& pattern : rules.idle(layout.slots()))
+    ranks_.note("no compressible parameter matches '" + pattern + "' in compress.rules");
+  for (const std::string& text : comm::other_pattern_notes(options)) ranks_.note(text);
+}
+
+/// Collective. Reports the first step after the warm-up.
+void GradientExchange::report_share() {
+  const comm::Compression& compression = exchange_.compression();
+  if (share_reported_ || !compression.any()) return;
+  comm::CompressionTally& tally = *compression.options().tally;
+  std::array bytes{static_cast<double>(tally.sent_bytes.exchange(0)),
+                   static_cast<double>(tally.exact_bytes.exchange(0))};
+  share_reported_ = numbers_.step >= compression.exact_steps();
+  if (!share_reported_) return;
+  ranks_.sum(bytes);
+  const std::string& name = compression.options().name;
+  if (bytes[1] > 0)
+    ranks_.note(comm::compressed_share_text(name == "none" ? "compress.rules" : name, bytes[0] / bytes[1]));
 }
 
 void GradientExchange::ready(std::int64_t count, float learning_rate) {
@@ -79,6 +113,7 @@ void GradientExchange::finish() {
     throw Error(Fault::config, "not all gradients are ready", "call lockstep_exchange_ready() first");
   ranks_.match("the end of a step of exchange " + std::to_string(number_));
   end_step(zero_rate_ ? State::revert : State::commit);
+  report_share();
   ++numbers_.step;
 }
 

@@ -35,6 +35,8 @@ class GradientExchange {
   enum class State { commit, revert };
   void end_step(State state);
   void update_compressors(State state);
+  void note_compression(const SlotLayout& layout) const;
+  void report_share();
 
   Communicator& ranks_;
   int number_;
@@ -45,7 +47,7 @@ class GradientExchange {
   std::vector<std::int64_t> bucket_ends_;
   lockstep_exchange_info info_{};
   comm::StepNumbers numbers_;  ///< with the last learning rate that was not 0
-  bool fresh_ = true, in_step_ = false, zero_rate_ = false;
+  bool fresh_ = true, in_step_ = false, zero_rate_ = false, share_reported_ = false;
   std::size_t started_ = 0;  ///< buckets of this step
   comm::BucketExchange exchange_;
   std::shared_ptr<LaunchOrder> order_;  ///< its thread owns exchange_ during a step

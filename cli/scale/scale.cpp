@@ -16,11 +16,13 @@
 #include "cli/scale/scale_nodes.h"
 #include "cli/scale/scale_script.h"
 #include "cli/version.h"
+#include "comm/compress/pattern.h"
 #include "slurm/submission/submission.h"
 #include "tools/scaling/launch/folder.h"
 #include "trainer/metric/target.h"
 #include "trainer/recipe/recipe.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/effective_settings.h"
 
 namespace lockstep::cli {
 
@@ -34,10 +36,12 @@ std::vector<std::string> timing_of(const cxxopts::ParseResult& words) {
   return scaling::timing_settings(load_config(words), steps_of(words));
 }
 
-/// Removes the incompatible combinations of a sweep and returns a note for each. Throws if none is left.
+/// Removes the incompatible combinations of a sweep. Returns a note for each, and for each compressor that
+/// cannot follow the named algorithm. Throws if none is left, or if a swept setting has no effect.
 std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words, scaling::Wanted& wanted) {
   std::vector<std::string> notes;
   std::vector<std::vector<std::string>> possible;
+  std::vector<Config> variants;
   std::optional<Error> refusal;
   for (const std::vector<std::string>& settings : wanted.settings) {
     std::vector<std::string> timed = timing_of(words);
@@ -49,12 +53,18 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
       else
         trainer::require_none(trainer::momentum_conflicts(config));
       possible.push_back(settings);
+      if (wanted.ranks.back() == 1) continue;
+      variants.push_back(config);
+      for (const std::string& note : comm::other_pattern_notes(trainer::exchange_options(config).compression))
+        notes.push_back(scaling::settings_text(settings, "With ") + (settings.empty() ? "" : ": ") + note +
+                        ".");
     } catch (const Error& error) {
       refusal = error;
       notes.push_back("Skipped " + scaling::settings_text(settings) + ": " + error.what() + ".");
     }
   }
   if (possible.empty() && refusal) throw Error(*refusal);
+  if (!possible.empty()) trainer::require_effect(variants, possible.front());
   wanted.settings = std::move(possible);
   return notes;
 }

@@ -17,6 +17,8 @@
 #include "trainer/builtin/config_schema.h"
 #include "trainer/external/torch_model.h"
 #include "trainer/files/run_file_names.h"
+#include "trainer/recipe/recipe.h"
+#include "trainer/setup/effective_settings.h"
 #include "trainer/setup/input_paths.h"
 
 namespace lockstep::cli {
@@ -68,6 +70,15 @@ void refuse_swept_allocation(const Options& job) {
           "value");
 }
 
+void require_effective_sweep(const slurm::SlurmRequest& request) {
+  std::vector<Config> variants;
+  for (const slurm::RequestedRun& run : request.runs) {
+    variants.push_back(run.config.untracked());
+    static_cast<void>(trainer::plan_run(variants.back(), {}));
+  }
+  trainer::require_effect(variants, request.job.sweep.front().settings);
+}
+
 /// One core each for the training loop, communication and NCCL's proxy thread, plus those that load data.
 int gpu_rank_cores(const Config& config) {
   const std::int64_t workers = trainer::workload_of(config)->needs().loader_processes;
@@ -105,6 +116,7 @@ class RequestReader {
     refuse_swept_allocation(options);
     slurm::SlurmRequest request{job_of(config), options.text("launcher"), options.text("mpi"), {}, {}};
     for (slurm::SweepTask& task : request.job.sweep) request.runs.push_back(member_of(source, config, task));
+    if (!request.runs.empty() && !(submission_ && sweep_has_started())) require_effective_sweep(request);
     if (request.runs.empty()) request.runs.push_back({config, run_});
     const bool all_cores = std::ranges::all_of(request.runs, [&](const slurm::RequestedRun& run) {
       return threads_unset(run.config) && threads_key(run.config) == threads_key(config) &&

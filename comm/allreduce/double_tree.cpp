@@ -53,6 +53,12 @@ class DoubleTree final : public Schedule {
     return plan;
   }
 
+  [[nodiscard]] Plan block_plan(int rank, const Topology& topology, std::int64_t blocks,
+                                std::int64_t block) const override {
+    const std::int64_t length = length_of(topology.ranks(), blocks * block);
+    return DoubleTree(blocks_in(length, block)).plan(rank, topology, blocks);
+  }
+
   // Each tree: a message a segment to the parent, and one to each child.
   Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
     const int ranks = topology.ranks();

@@ -12,14 +12,18 @@ class RecursiveDoubling final : public Schedule {
   Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
     const int ranks = topology.ranks();
     const Fold fold(rank, ranks);
-    return folded_plan(fold, count, fold.doublings, [&](int step) {
+    Plan plan = folded_plan(fold, count, fold.doublings, [&](int step) {
       const int partner = fold.member ^ (1 << step);
       Round round;
       send(round, fold.rank_of(partner), {0, count});
       receive(round, fold.rank_of(partner), {0, count},
               partner < fold.member ? Arrival::add_as_left : Arrival::add_as_right);
+      round.holders = {fold.rank_of(fold.member >> step << step), 1 << step};
       return round;
     });
+    if (count > 0 && fold.extra > 0 && fold.member >= 0)
+      plan.rounds.back().holders = {fold.rank_of(0), fold.members};
+    return plan;
   }
 
   Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {

@@ -5,12 +5,9 @@
 namespace lockstep::comm {
 namespace {
 
-// Halving-doubling: the fewest bytes (2(p-1)/p of the array, like the ring) in the fewest rounds for that (2
-// log2 p, not 2(p-1)), and bits that depend neither on the cut into buckets nor, with tree accumulation, on a
-// power-of-two number of ranks: the same run repeats whatever the bucket size. At other rank counts it sends
-// up to 2.9 array lengths from the busiest rank where the ring sends 1.9: there `ring` is faster for large
-// models.
-constexpr std::string_view kDefault = "halving_doubling";
+// It sends the fewest bytes (2(p-1)/p of the array, like the ring) in a few rounds on any number of ranks,
+// and its bits do not depend on the buckets. docs/benchmarks/simulation.md compares it with the others.
+constexpr std::string_view kDefault = "hierarchical";
 // CPU ranks of one node read each other's memory: the same bits in a half to a fifth of the time from 1 MiB
 // up (docs/benchmarks/communication.md). Reproducible mode keeps to messages, which every transport has.
 constexpr std::string_view kOnOneNode = "shared";
@@ -19,6 +16,9 @@ constexpr std::string_view kOnOneNode = "shared";
 constexpr std::string_view kOnGpus = "library";
 
 constexpr std::span<const Setting> kNoSettings{};
+constexpr RowAlias kAliases[] = {{"tree", "double_tree"},
+                                 {"mpi", "library", "transport", "mpi"},
+                                 {"nccl", "library", "transport", "nccl"}};
 
 }  // namespace
 
@@ -45,8 +45,10 @@ const Registry<Schedule>& schedules() {
        double_tree_settings(), make_double_tree},
       {"torus2d", "rings along the rows and columns of a grid: same traffic as ring in fewer rounds",
        torus2d_settings(), make_torus2d},
-      {"hierarchical", "reduces within each node first, which minimises inter-node traffic", kNoSettings,
-       make_hierarchical},
+      {"hierarchical",
+       "reduces in stages, within nodes and then between them: bandwidth-optimal for large arrays on any "
+       "number of ranks, few rounds for small ones",
+       kNoSettings, make_hierarchical},
       {"bruck", "all-gather in ceil(log2 p) rounds, then a local reduction; for very small arrays",
        kNoSettings, make_bruck},
       {"one_shot", "every rank sends its full array to all others in one round; for small arrays or 2 ranks",
@@ -56,7 +58,7 @@ const Registry<Schedule>& schedules() {
       {"peer", "peer-to-peer loads and stores over NVLink between the GPUs of one node", peer_settings(),
        make_peer},
   };
-  static const Registry<Schedule> table("allreduce", rows);
+  static const Registry<Schedule> table("allreduce", rows, kAliases);
   return table;
 }
 

@@ -70,6 +70,10 @@ class Ring final : public Schedule {
   Plan plan(int rank, const Topology& topology, std::int64_t count) const override {
     return ring_plan(rank, topology.ranks(), count, segment_);
   }
+  [[nodiscard]] Plan block_plan(int rank, const Topology& topology, std::int64_t blocks,
+                                std::int64_t block) const override {
+    return ring_plan(rank, topology.ranks(), blocks, blocks_in(segment_, block));
+  }
   // Rank r sends chunk r - step in every step; the first chunks are one element longer.
   bool tell_round(const Topology& topology, std::int64_t count, std::int64_t index,
                   WholeRound& round) const override {

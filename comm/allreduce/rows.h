@@ -41,6 +41,11 @@ namespace lockstep::comm {
 [[nodiscard]] Plan two_shot_plan(int rank, int ranks, std::int64_t count);
 [[nodiscard]] Cost two_shot_cost(int rank, int ranks, std::int64_t count);
 
+/// Returns how many blocks of `block` elements hold `elements`.
+[[nodiscard]] constexpr std::int64_t blocks_in(std::int64_t elements, std::int64_t block) noexcept {
+  return (elements + block - 1) / block;
+}
+
 /// Adds a transfer to a round unless the range is empty.
 inline void send(Round& round, int to, Range range) {
   if (range.count > 0) round.sends.push_back({to, range});

@@ -58,6 +58,9 @@ struct Round {
   std::vector<RangeTo> sends;
   std::vector<RangeFrom> receives;
   std::vector<Local> locals;
+  /// If several ranks enter the round with the same partial sums: the first of them, and their number. A
+  /// compressed all-reduce must round those sums alike on all of them.
+  Range holders = {};
 };
 
 /// What one rank sends, and the number of rounds (rests included: the same on every rank).
@@ -90,6 +93,14 @@ class Schedule {
   /// Valid for any ranks >= 1 and count >= 0; no rounds for one rank or no elements. For `library` the plan
   /// is what runs where the transport has no all-reduce of its own.
   [[nodiscard]] virtual Plan plan(int rank, const Topology& topology, std::int64_t count) const = 0;
+  /// The plan for compressed values, on at least two ranks. Its elements are blocks of `block` values, which
+  /// a codec cannot split.
+  [[nodiscard]] virtual Plan block_plan(int rank, const Topology& topology, std::int64_t blocks,
+                                        std::int64_t /*block*/) const {
+    return plan(rank, topology, blocks);
+  }
+  /// True when compressed values take the two-shot exchange instead, which has faster code of its own.
+  [[nodiscard]] virtual bool is_two_shot(const Topology& /*topology*/) const { return false; }
   /// Writes round `index` of all ranks' plans into `round`, whose memory is used again: for plans that are
   /// too long to hold for thousands of ranks. False: only plan() tells.
   [[nodiscard]] virtual bool tell_round(const Topology& /*topology*/, std::int64_t /*count*/,
@@ -117,6 +128,9 @@ class Schedule {
 /// A schedule with settings in its name: "ring", "double_tree:segment=4096". Throws Fault::config for an
 /// unknown name or setting.
 [[nodiscard]] std::unique_ptr<Schedule> schedule_called(const std::string& text);
+/// `hierarchical` with the bits of `halving_doubling` wherever the ranks are. It keeps less traffic within
+/// nodes whose number of ranks is not a power of two.
+[[nodiscard]] std::unique_ptr<Schedule> reproducible_hierarchical();
 /// What the schedule depends on when the user names none.
 struct SchedulePlace {
   bool host = true;           ///< arrays lie in host memory

@@ -57,6 +57,7 @@ class TwoShotSchedule final : public Schedule {
   Cost stated_cost(int rank, const Topology& topology, std::int64_t count) const override {
     return two_shot_cost(rank, topology.ranks(), count);
   }
+  [[nodiscard]] bool is_two_shot(const Topology& /*topology*/) const override { return true; }
   std::string_view name() const noexcept override { return "two-shot all-reduce"; }
   bool layout_invariant() const noexcept override { return true; }
 };

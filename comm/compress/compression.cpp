@@ -2,6 +2,7 @@
 #include <set>
 
 #include "comm/compress/compression_entry.h"
+#include "comm/compress/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/note.h"
 #include "core/error.h"
@@ -110,6 +111,7 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
     entry.exact_values = make_array(device, Dtype::f32, count);
     return;
   }
+  const Topology topology = collectives_ == nullptr ? Topology(ranks_) : collectives_->topology();
   const CompressorContext context{.group = make_group(bucket.index, slots),
                                   .rank = rank_,
                                   .ranks = ranks_,
@@ -119,7 +121,9 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
                                   .residual_decay = options_.residual_decay,
                                   .accepted = accepted_,
                                   .mapped = collectives_ == nullptr ? nullptr : collectives_->mapped_memory(),
-                                  .period = options_.period};
+                                  .period = options_.period,
+                                  .algorithm = payload_algorithm(options_.algorithm.get(), topology),
+                                  .topology = topology};
   const auto& row = compressors().row(name);
   const Options settings = options_.settings ? options_.settings(name) : Options::of(row.settings);
   auto compressor = compressors().create(name, settings, context);

@@ -59,6 +59,9 @@ struct CompressorContext {
   AcceptedFlag accepted;           ///< whether the last step was accepted
   MappedMemory* mapped = nullptr;  ///< what payloads may be written through; outlives the compressor
   std::int64_t period = 1;         ///< steps between two exchanges
+  /// From payload_algorithm(), for these ranks. Used only while the compressor is made.
+  const Schedule* algorithm = nullptr;
+  Topology topology = 1;
 };
 
 /// What the first steps of a training are: at_once: compressed. exact: summed exactly for a while, unless
@@ -66,6 +69,10 @@ struct CompressorContext {
 /// measured: as exact, but at least one step, for what is measured in them later steps divide by.
 /// custom: the compressor has a warm-up of its own.
 enum class Start { at_once, exact, measured, custom };
+
+/// How a compressor's payloads travel. `all_reduce`: as ordinary sums. `any_plan`: along the plan of any
+/// algorithm, rounded at each hop. The other two allow no choice.
+enum class PayloadPattern : std::uint8_t { all_reduce, any_plan, two_shot, all_gather };
 
 struct GroupTiles;
 
@@ -230,6 +237,7 @@ struct lockstep::RowTraits<lockstep::comm::Compressor> {
   comm::Start start = comm::Start::at_once;
   /// For point-to-point messages. Null if the compressor works on an optimizer's momentum.
   comm::TensorFormat (*format)(const Options& settings, const Slot& slot) = nullptr;
+  comm::PayloadPattern pattern = comm::PayloadPattern::all_reduce;
 };
 
 namespace lockstep::comm {

@@ -1,6 +1,8 @@
-// The compressors that are a codec in the two-shot pattern: casts (bf16, fp16), block-scaled integers (int8,
-// int4; QSGD: Alistarh et al., NIPS 2017), powers of two (natural compression: Horvath et al. 2019).
+// The compressors that are a codec, along a plan or in the two-shot pattern: casts (bf16, fp16), block-scaled
+// integers (int8, int4; QSGD: Alistarh et al., NIPS 2017), powers of two (natural compression: Horvath et al.
+// 2019).
 #include "comm/compress/payload.h"
+#include "comm/compress/planned_dense.h"
 #include "comm/compress/rows.h"
 #include "comm/compress/two_shot.h"
 #include "core/vector/vector.h"
@@ -29,16 +31,17 @@ constexpr Setting kQsgd[] = {
     kNoFeedback, {"bits", SettingType::integer, "8", "bits per quantised value: 4 or 8", "[4,8]"}};
 constexpr Setting kNatural[] = {kNoFeedback};
 
+/// By the settings alone, so that a plan on the host knows it for a GPU.
+bool is_plain(const CodecSpec& spec, bool feedback) {
+  return !feedback && spec.rounding == Rounding::nearest && !spec.rotate && spec.kind != CodecKind::int4;
+}
+
 class Dense final : public TwoShot {
  public:
   Dense(const Options& options, const CompressorContext& context, const CodecSpec& spec)
       : TwoShot(context, options.boolean("feedback"), make_codec(spec, context.device)), spec_(spec) {}
 
-  /// By the settings alone, so that a plan on the host knows it for a GPU.
-  [[nodiscard]] bool plain() const noexcept override {
-    return !feedback() && spec_.rounding == Rounding::nearest && !spec_.rotate &&
-           spec_.kind != CodecKind::int4;
-  }
+  [[nodiscard]] bool plain() const noexcept override { return is_plain(spec_, feedback()); }
 
  private:
   bool average_tiles(const GroupTiles& tiles, const Turn& turn) override {
@@ -133,9 +136,12 @@ constexpr CompressorRegistry::Row dense_row(std::string_view name, std::string_v
                                                                    const Slot&) = dense_format<Spec>) {
   const auto make = [](const Options& options,
                        const CompressorContext& context) -> std::unique_ptr<Compressor> {
-    return std::make_unique<Dense>(options, context, Spec(options));
+    const CodecSpec spec = Spec(options);
+    if (context.algorithm == nullptr) return std::make_unique<Dense>(options, context, spec);
+    const bool feedback = options.boolean("feedback");
+    return make_planned_dense(context, spec, feedback, is_plain(spec, feedback));
   };
-  return {name, summary, settings, make, nullptr, {.format = format}};
+  return {name, summary, settings, make, nullptr, {.format = format, .pattern = PayloadPattern::any_plan}};
 }
 
 }  // namespace
@@ -145,10 +151,10 @@ TensorFormat sign_format(const Options& /*settings*/, const Slot& slot) {
   return quantised_format(slot, {.kind = CodecKind::sign}, 0.3);
 }
 
-constexpr CompressorRegistry::Row kBf16 = dense_row<cast_spec<CodecKind::bf16>>(
-    "bf16", "sends gradients as bfloat16 with a two-shot all-reduce; halves the traffic", kCast);
+constexpr CompressorRegistry::Row kBf16 =
+    dense_row<cast_spec<CodecKind::bf16>>("bf16", "sends gradients as bfloat16; halves the traffic", kCast);
 constexpr CompressorRegistry::Row kFp16 = dense_row<cast_spec<CodecKind::fp16>>(
-    "fp16", "sends gradients as IEEE float16 with a two-shot all-reduce; halves the traffic", kCast);
+    "fp16", "sends gradients as IEEE float16; halves the traffic", kCast);
 constexpr CompressorRegistry::Row kInt8Row = dense_row<integer_spec<CodecKind::int8>>(
     "int8", "8-bit quantisation with one scale per block of 256 values", kInt8);
 constexpr CompressorRegistry::Row kInt4Row = dense_row<integer_spec<CodecKind::int4>>(

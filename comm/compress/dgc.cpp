@@ -116,6 +116,6 @@ bool dgc_fits(const CompressorContext& context) { return context.momentum.kind =
 const CompressorRegistry::Row kDgc{
     "dgc",        "Deep Gradient Compression: top-k of the accumulated momentum, with warm-up",
     kDgcSettings, make_dgc,
-    dgc_fits,     {.start = Start::custom}};
+    dgc_fits,     {.start = Start::custom, .pattern = PayloadPattern::all_gather}};
 
 }  // namespace lockstep::comm

@@ -40,6 +40,6 @@ std::unique_ptr<Compressor> make_ef_sign(const Options& options, const Compresso
 const CompressorRegistry::Row kEfSign{
     "ef_sign",       "EF-SignSGD: one sign bit per value and the mean magnitude of each block",
     kEfSignSettings, make_ef_sign,
-    nullptr,         {Start::exact, sign_format}};
+    nullptr,         {Start::exact, sign_format, PayloadPattern::two_shot}};
 
 }  // namespace lockstep::comm

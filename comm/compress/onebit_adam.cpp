@@ -23,6 +23,6 @@ const CompressorRegistry::Row kOneBitAdam{
     {},
     make_onebit_adam,
     onebit_adam_fits,
-    {.start = Start::measured}};
+    {.start = Start::measured, .pattern = PayloadPattern::two_shot}};
 
 }  // namespace lockstep::comm

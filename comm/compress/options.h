@@ -1,6 +1,7 @@
 // What an exchange is told about compression, and what it tells about it.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -18,6 +19,13 @@ struct StepNumbers {
   std::int64_t step = 0;
   float rate = 1;   ///< learning rate
   float scale = 1;  ///< multiplies the sum over ranks to give the mean gradient
+};
+
+class Schedule;
+
+/// What a rank has sent with compression on, and what the same exchanges send without it.
+struct CompressionTally {
+  std::atomic<std::int64_t> sent_bytes{0}, exact_bytes{0};
 };
 
 struct CompressionOptions {
@@ -42,6 +50,9 @@ struct CompressionOptions {
   std::int64_t sample_every = 0;  ///< steps between comparisons with the true sum; 0: never
   /// Compression applies to messages (comm/message/) instead: the all-reduce is exact and has no state.
   bool point_to_point = false;
+  /// The all-reduce algorithm that the user has named, or null. See payload_algorithm().
+  std::shared_ptr<const Schedule> algorithm = {};
+  std::shared_ptr<CompressionTally> tally = {};  ///< null: nothing is counted
 
   [[nodiscard]] bool any() const noexcept { return name != "none" || !rules.empty(); }
 };

@@ -119,6 +119,6 @@ std::unique_ptr<Compressor> make_sign_vote(const Options& options, const Compres
 const CompressorRegistry::Row kSignVote{
     "sign_vote",       "signSGD with majority vote: 1 bit per value for the votes, 2 bits for the result",
     kSignVoteSettings, make_sign_vote,
-    nullptr,           {Start::exact, sign_format}};
+    nullptr,           {Start::exact, sign_format, PayloadPattern::two_shot}};
 
 }  // namespace lockstep::comm

@@ -213,7 +213,7 @@ TensorFormat sparse_format(const Options& settings, const Slot& slot) {
 const CompressorRegistry::Row kTopKRow{
     "topk",  "top-k sparsification: each rank sends its largest values and their indices",
     kTopK,   make_topk<TopK>,
-    nullptr, {Start::exact, sparse_format<SparseChoice::largest>}};
+    nullptr, {Start::exact, sparse_format<SparseChoice::largest>, PayloadPattern::all_gather}};
 const CompressorRegistry::Row kSharedTopKRow{
     "shared_topk",
     "top-k with indices chosen by one rank (ScaleCom): traffic does not grow with the number of ranks",

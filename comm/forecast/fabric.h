@@ -15,6 +15,8 @@ class Fabric {
   [[nodiscard]] virtual int links() const noexcept = 0;
   /// Bandwidth as a multiple of one node's link.
   [[nodiscard]] virtual double width(int link) const noexcept = 0;
+  /// The latency that each link of a route adds.
+  [[nodiscard]] virtual double hop_s() const noexcept { return 0; }
   /// Appends the links on the route between two different nodes.
   virtual void route(int from, int to, std::vector<int>& way) const = 0;
 };

@@ -62,6 +62,11 @@ class SharedLinks {
     for (const int link : way(from, to)) busiest = std::max(busiest, links_[rank_index(link)]);
     return busiest;
   }
+  /// The latency that the fabric adds to the message.
+  [[nodiscard]] double hops_s(int sender, int receiver) {
+    if (fabric_ == nullptr || fabric_->hop_s() == 0 || !crosses(sender, receiver)) return 0;
+    return fabric_->hop_s() * static_cast<double>(way(node_of(sender), node_of(receiver)).size());
+  }
   [[nodiscard]] bool crosses(int sender, int receiver) const { return node_of(sender) != node_of(receiver); }
 
  private:
@@ -115,6 +120,7 @@ class OwnLinks {
   [[nodiscard]] double busiest_s(int sender, int receiver) const {
     return std::max(out_.seconds[rank_index(sender)], in_.seconds[rank_index(receiver)]);
   }
+  [[nodiscard]] static double hops_s(int /*sender*/, int /*receiver*/) { return 0; }
   [[nodiscard]] static bool crosses(int /*sender*/, int /*receiver*/) { return true; }
 
  private:
@@ -182,7 +188,8 @@ class Clocks {
       const int from = sender(each, i), to = each.to + i;
       const MessageTime& time = links_.crosses(from, to) ? across : inside;
       const double sent_s = sent_s_[rank_index(from)] += time.busy_s;
-      const double arrived = now_[rank_index(from)] + time.arrival_s(sent_s, links_.busiest_s(from, to));
+      const double arrived = now_[rank_index(from)] + links_.hops_s(from, to) +
+                             time.arrival_s(sent_s, links_.busiest_s(from, to));
       double &sender_s = next_[rank_index(from)], &receiver_s = next_[rank_index(to)];
       sender_s = std::max(sender_s, senders_wait_ ? arrived : arrived - time.travel_s + time.gap_s);
       receiver_s = std::max(receiver_s, arrived);

@@ -77,7 +77,8 @@ WireShares wire_shares(const SlotLayout& layout, const Bucket& bucket, const Com
     }
     const WireShares own = Probe(name, options, make_group(bucket.index, members)).shares();
     all.summed += own.summed;
-    all.scattered += own.scattered;
+    const bool is_dense = compressors().row(name).traits.pattern == PayloadPattern::any_plan;
+    (is_dense ? all.dense : all.scattered) += own.scattered;
     all.gathered += own.gathered;
   }
   return all;

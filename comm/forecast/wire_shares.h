@@ -12,6 +12,7 @@ struct WireShares {
   double summed = 0;     ///< bytes that are all-reduced
   double scattered = 0;  ///< bytes that are reduce-scattered and then all-gathered (two-shot)
   double gathered = 0;   ///< bytes that every rank sends to every other
+  double dense = 0;      ///< bytes that follow payload_algorithm()
 };
 
 /// For one bucket of `layout`, after the uncompressed warm-up. Throws Fault::config for `auto`.

@@ -65,7 +65,7 @@ void add_exactly(FlatSpan wire, FlatSpan to, Stream& stream) {
 class TensorwiseCodec final : public MessageCodec {
  public:
   TensorwiseCodec(const SlotLayout& layout, Device device, const CompressionOptions& options)
-      : plan_(plan_message(layout, options)), seed_(options.seed) {
+      : plan_(plan_message(layout, options)), seed_(options.seed), tally_(options.tally) {
     const std::vector<TensorFormat> formats = tensor_formats(layout, options);
     std::int64_t at = 0;
     for (std::size_t i = 0; i < formats.size(); ++i) {
@@ -78,6 +78,10 @@ class TensorwiseCodec final : public MessageCodec {
 
   void encode(FlatSpan values, FlatSpan wire, std::int64_t step, std::uint64_t key, Stream& stream) override {
     check_sizes(values, wire, step);
+    if (tally_) {
+      tally_->sent_bytes += wire.count;
+      tally_->exact_bytes += plan_.exact_bytes;
+    }
     if (!plan_.compresses(step)) {
       encode_exactly(values, wire, stream);
       return;
@@ -149,6 +153,7 @@ class TensorwiseCodec final : public MessageCodec {
 
   MessagePlan plan_;
   std::uint64_t seed_;
+  std::shared_ptr<CompressionTally> tally_;
   std::vector<Tensor> tensors_;
 };
 

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "comm/device_messages.h"
+#include "core/error.h"
 #ifdef LOCKSTEP_WITH_CUDA
 #include "comm/nccl/nccl.h"
 #include "comm/peer/peer.h"
@@ -74,7 +75,7 @@ constexpr Setting kMpi[] = {kGpuMessages};
 constexpr Setting kAutomatic[] = {kMinCtas, kMaxCtas, kRegister, kGpuMessages};
 
 bool automatic_is_nccl(const World& world, DeviceKind kind) {
-  return kHasNccl && kind == DeviceKind::cuda && world.size() > 1;
+  return kHasNccl && kind == DeviceKind::cuda && world.size() > 1 && world.simulated_link().empty();
 }
 
 std::unique_ptr<Transport> make_automatic(const Options& options, World& world, const TransportSite& site) {
@@ -109,9 +110,15 @@ std::string gpu_messages_text(std::string_view name, const Options& options, con
 
 std::unique_ptr<Transport> connect(std::string_view name, const Options& options, const Schedule& schedule,
                                    World& world, const TransportSite& site) {
+  const bool uses_peers = schedule.peer() != nullptr && site.device.kind != DeviceKind::cpu;
+  if (!world.simulated_link().empty() && (schedule.library() || uses_peers || name == "nccl")) {
+    throw Error(
+        Fault::config,
+        "a simulated link cannot delay " + (name == "nccl" ? "NCCL" : "the " + std::string(schedule.name())),
+        "choose an algorithm that sends messages over MPI, such as hierarchical or ring");
+  }
   auto transport = transports().create(name, options, world, site);
-  if (schedule.peer() == nullptr || site.device.kind == DeviceKind::cpu || world.size() == 1)
-    return transport;
+  if (!uses_peers || world.size() == 1) return transport;
   return equip_with_peers(std::move(transport), *schedule.peer(), world, site);
 }
 

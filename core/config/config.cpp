@@ -66,6 +66,24 @@ bool apply_entry(const YamlLeaf& leaf, const KnownKeys& known, GivenMap& given) 
   return true;
 }
 
+/// Replaces an alias in `key` by the name of its row, and selects what the alias implies.
+void resolve_alias(const std::string& key, const KnownKeys& known, GivenMap& given) {
+  if (known.at(key).setting != nullptr) return;
+  const std::span<const RowAlias> aliases = known.at(key).kind->aliases;
+  const auto found = std::ranges::find(aliases, read_text(given[key].value).value_or(""), &RowAlias::alias);
+  if (found == aliases.end()) return;
+  given[key].value = found->name;
+  if (found->implied.empty()) return;
+  const std::string other = std::string(found->implied_kind) + ".name";
+  Given& implied = given[other];
+  const std::string before = read_text(implied.value).value_or("");
+  if (!implied.value.empty() && before != found->implied && before != known.at(other).kind->fallback)
+    throw Error(Fault::config,
+                key + " '" + std::string(found->alias) + "' contradicts " + other + " '" + before + "'",
+                "remove one of them, or set " + key + " to " + std::string(found->name));
+  implied = {std::string(found->implied), given[key].origin};
+}
+
 void apply_file(const std::vector<YamlLeaf>& leaves, const KnownKeys& known, GivenMap& given) {
   for (const YamlLeaf& leaf : leaves) {
     if (apply_entry(leaf, known, given)) continue;
@@ -80,6 +98,7 @@ void apply_file(const std::vector<YamlLeaf>& leaves, const KnownKeys& known, Giv
     known.check(key, place->second);
     if (is_kept_origin(leaf.comment)) place->second.origin = leaf.comment;
   }
+  for (const auto& [key, value] : given) resolve_alias(key, known, given);
 }
 
 void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys& known, GivenMap& given) {
@@ -94,6 +113,7 @@ void apply_overrides(const std::vector<std::string>& overrides, const KnownKeys&
       const bool other_preset = key == kPresetKey && given[key].value != to_text(leaf.value);
       given[key] = {to_text(leaf.value), is_kept_origin(comment) ? comment : leaf.origin};
       known.check(key, given[key]);
+      resolve_alias(key, known, given);
       if (other_preset) expand_preset(known, true, given);
     }
   }
@@ -158,15 +178,7 @@ Config Config::parse(const std::string& yaml, const std::string& origin,
   expand_preset(known, false, config.given_);
   apply_overrides(overrides, known, config.given_);
   config.require_all(origin);
-  for (const auto& [key, given] : config.given_) {
-    const KnownKey& meaning = known.at(key);
-    if (meaning.row == nullptr || given.origin == kDefaultOrigin || is_preset_origin(given.origin)) continue;
-    const std::string selected = config.part_name(meaning.kind->kind);
-    if (selected == meaning.row->name) continue;
-    config.notes_.push_back(given.origin + ": '" + key + "' has no effect: the " + meaning.kind->kind +
-                            " in use is '" + selected + "'");
-  }
-  return config;
+  return config.untracked();
 }
 
 Config Config::with(const std::vector<std::string>& overrides, const std::string& note) const {
@@ -192,14 +204,22 @@ void Config::require_all(const std::string& origin) const {
   }
 }
 
+Options Config::scope(const std::string& path, std::span<const Setting> settings) const {
+  Options options(path, settings, given_below(given_, path, settings));
+  options.reads_ = reads_;
+  options.idle_reason_ = idle_reason_;
+  return options;
+}
+
 Options Config::section(std::string_view path) const {
   for (const SectionSchema& each : schema_.sections) {
-    if (each.path == path) return {each.path, each.settings, given_below(given_, each.path, each.settings)};
+    if (each.path == path) return scope(each.path, each.settings);
   }
   throw Error(Fault::internal, "the config schema has no section '" + std::string(path) + "'");
 }
 
 std::string Config::part_name(std::string_view kind) const {
+  mark_used(std::string(kind) + ".name");
   const auto found = given_.find(std::string(kind) + ".name");
   const KindSchema& schema = kind_of(schema_, kind);
   if (found == given_.end()) return schema.fallback;
@@ -212,9 +232,7 @@ Options Config::part(std::string_view kind) const { return part(kind, part_name(
 
 Options Config::part(std::string_view kind, std::string_view name) const {
   const KindSchema& schema = kind_of(schema_, kind);
-  const RowSchema& row = row_of(schema, name);
-  const std::string scope = scope_of(schema, name);
-  return {scope, row.settings, given_below(given_, scope, row.settings)};
+  return scope(scope_of(schema, name), row_of(schema, name).settings);
 }
 
 std::vector<Config::Line> Config::in_force() const {
@@ -229,8 +247,9 @@ std::vector<Config::Line> Config::in_force() const {
     if (section.path == kSubmission) continue;
     for (const Setting& setting : section.settings) add(section.path, setting);
   }
+  const Config quiet = untracked();
   for (const KindSchema& kind : schema_.kinds) {
-    const std::string name = part_name(kind.kind);
+    const std::string name = quiet.part_name(kind.kind);
     add(kind.kind, {"name", SettingType::text, name.c_str(), ""});
     for (const Setting& setting : row_of(kind, name).settings) add(scope_of(kind, name), setting);
   }

@@ -99,6 +99,9 @@ void KnownKeys::check(const std::string& key, const Given& given) const {
   for (const std::string& each : names) {
     if (name && boolean_choice(each, *name) == each) return;
   }
+  for (const RowAlias& each : known.kind->aliases) {
+    if (name == each.alias) return;
+  }
   const Error error = unknown_name(known.kind->kind, name.value_or(given.value), names);
   const std::string part = part_with_settings(name.value_or(""), names);
   throw Error(Fault::config, given.origin + ": " + error.what(),

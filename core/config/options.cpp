@@ -4,6 +4,7 @@
 #include <optional>
 
 #include "core/config/boolean.h"
+#include "core/config/setting_reads.h"
 #include "core/config/setting_value.h"
 #include "core/config/yaml_text.h"
 #include "core/excerpt.h"
@@ -61,7 +62,10 @@ std::string Options::value(std::string_view key, SettingType type) const {
                                      " but is not declared with that type");
   }
   const auto found = given_.find(key);
-  if (found != given_.end()) return found->second.value;
+  if (found != given_.end()) {
+    if (reads_) reads_->add(path_ + "." + std::string(key), idle_reason_);
+    return found->second.value;
+  }
   if (setting->fallback == nullptr) {
     throw Error(Fault::config, "'" + where(key) + "' must be given", value_hint(*setting, where(key)));
   }
@@ -97,6 +101,12 @@ std::vector<std::string> Options::texts(std::string_view key) const {
   return texts;
 }
 
+Options Options::used_if(bool condition, const std::string& otherwise) const {
+  Options copy = *this;
+  if (!condition && copy.idle_reason_.empty()) copy.idle_reason_ = otherwise;
+  return copy;
+}
+
 bool Options::given(std::string_view key) const {
   const Setting* setting = find(settings_, key);
   if (setting == nullptr) throw Error(Fault::internal, "'" + where(key) + "' is not declared");
@@ -111,8 +121,7 @@ std::string Options::given_text() const {
   std::string text;
   for (const Setting& setting : settings_) {
     if (!given(setting.key)) continue;
-    text +=
-        (text.empty() ? "" : ",") + std::string(setting.key) + "=" + given_.find(setting.key)->second.value;
+    text += (text.empty() ? "" : ",") + std::string(setting.key) + "=" + value(setting.key, setting.type);
   }
   return text;
 }

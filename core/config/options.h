@@ -2,8 +2,8 @@
 //
 // A part is chosen by `kind.name` and set by `kind.<name>.*`; plain sections have fixed keys. Every key is
 // declared with its type, its fallback and its meaning, so an unknown key, a wrong type or a bad choice is
-// refused before any rank starts work, naming file, line, key and the nearest valid key. Keys of parts that
-// are not selected are noted, not refused.
+// refused before any rank starts work, naming file, line, key and the nearest valid key. Reads are recorded,
+// so that a run can report the keys that had no effect, such as those of parts that are not selected.
 #pragma once
 
 #include <cstdint>
@@ -38,6 +38,8 @@ struct Given {
   std::string origin;
 };
 
+class SettingReads;
+
 /// Typed reads of one section. Cheap to copy.
 class Options {
  public:
@@ -60,6 +62,9 @@ class Options {
   [[nodiscard]] std::vector<double> reals(std::string_view key) const;
   [[nodiscard]] std::vector<std::string> texts(std::string_view key) const;
 
+  /// A copy whose reads count as uses only if `condition` holds. See Config::used_if().
+  [[nodiscard]] Options used_if(bool condition, const std::string& otherwise) const;
+
   /// True when the user gave the key, also with the value of the fallback. A saved, resolved config remembers
   /// what nobody gave by its `# default` comments.
   [[nodiscard]] bool given(std::string_view key) const;
@@ -70,10 +75,13 @@ class Options {
   [[nodiscard]] const std::string& path() const noexcept { return path_; }
 
  private:
+  friend class Config;
   [[nodiscard]] std::string value(std::string_view key, SettingType type) const;
   std::string path_;
   std::span<const Setting> settings_;
   std::map<std::string, Given, std::less<>> given_;
+  std::shared_ptr<SettingReads> reads_;  ///< null: reads are not recorded
+  std::string idle_reason_;              ///< why reads have no effect; empty: they have
 };
 
 struct RowSchema {
@@ -81,11 +89,17 @@ struct RowSchema {
   std::string_view summary;
   std::span<const Setting> settings;
 };
+/// Another name of a row. It may also select the row `implied` of the kind `implied_kind`.
+struct RowAlias {
+  std::string_view alias, name;
+  std::string_view implied_kind = {}, implied = {};
+};
 /// A kind with its rows; `fallback` is the name used when `kind.name` is not given (empty: must be given).
 struct KindSchema {
   std::string kind;
   std::string fallback;
   std::vector<RowSchema> rows;
+  std::span<const RowAlias> aliases = {};
 };
 /// A section with fixed keys.
 struct SectionSchema {
@@ -98,6 +112,14 @@ struct Schema {
   std::vector<KindSchema> kinds;
   /// What a key is called elsewhere, for the error that names the nearest key: "lr" -> "rate.peak".
   std::vector<std::pair<std::string_view, std::string_view>> known_elsewhere = {};
+};
+
+/// A key that the user has given, but that has had no effect.
+struct UnusedSetting {
+  std::string key, origin, reason;
+  bool is_default = false;  ///< it has its default value, so the user loses nothing
+  bool is_certain = false;  ///< the reason is more than that nothing has read it yet
+  [[nodiscard]] std::string note() const { return origin + ": '" + key + "' has no effect: " + reason; }
 };
 
 /// A checked configuration. The default-made one is empty.
@@ -122,7 +144,16 @@ class Config {
 
   /// Every key in force with its value, and its origin as a comment; parses back to the same config.
   [[nodiscard]] std::string resolved() const;
-  /// Sentences about keys given for parts that are not selected.
+  /// The keys that nothing has read so far, through this config or any that shares its origin.
+  [[nodiscard]] std::vector<UnusedSetting> unused() const;
+  /// A copy whose reads count as uses only if `condition` holds. If a key has no other use, `otherwise` is
+  /// the reason that unused() gives.
+  [[nodiscard]] Config used_if(bool condition, const std::string& otherwise) const;
+  /// A copy with a new record of reads, for code that only checks or describes settings.
+  [[nodiscard]] Config untracked() const;
+  /// Counts as a read of this key, for code that learns its value in another way.
+  void mark_used(const std::string& key) const;
+  /// The sentences that with() has added.
   [[nodiscard]] const std::vector<std::string>& notes() const noexcept { return notes_; }
   /// "train.steps 15, now 30": the keys that are in force in both, with another value in `before`.
   [[nodiscard]] std::vector<std::string> changes_since(const Config& before) const;
@@ -139,10 +170,13 @@ class Config {
   [[nodiscard]] std::vector<Line> in_force() const;
   [[nodiscard]] std::map<std::string, std::string> values() const;
   void require_all(const std::string& origin) const;
+  [[nodiscard]] Options scope(const std::string& path, std::span<const Setting> settings) const;
 
   Schema schema_;
   std::map<std::string, Given, std::less<>> given_;  ///< full path -> value
   std::vector<std::string> notes_;
+  std::shared_ptr<SettingReads> reads_;
+  std::string idle_reason_;
 };
 
 /// Errors that registries throw.

@@ -33,13 +33,17 @@ class Registry {
     RowTraits<Interface> traits = {};
   };
 
-  constexpr Registry(std::string_view kind, std::span<const Row> rows) : kind_(kind), rows_(rows) {}
+  constexpr Registry(std::string_view kind, std::span<const Row> rows, std::span<const RowAlias> aliases = {})
+      : kind_(kind), rows_(rows), aliases_(aliases) {}
 
   [[nodiscard]] std::string_view kind() const noexcept { return kind_; }
   [[nodiscard]] std::span<const Row> rows() const noexcept { return rows_; }
+  [[nodiscard]] std::span<const RowAlias> aliases() const noexcept { return aliases_; }
 
   /// The row called `name`. Throws Fault::config listing the known names, nearest first.
   [[nodiscard]] const Row& row(std::string_view name) const {
+    for (const RowAlias& each : aliases_)
+      if (each.alias == name) name = each.name;
     std::vector<std::string> names;
     for (const Row& candidate : rows_) {
       if (candidate.name == name) return candidate;
@@ -56,7 +60,7 @@ class Registry {
   }
   /// Names and settings for the config schema.
   [[nodiscard]] KindSchema schema(std::string_view fallback) const {
-    KindSchema kind{std::string(kind_), std::string(fallback), {}};
+    KindSchema kind{std::string(kind_), std::string(fallback), {}, aliases_};
     for (const Row& each : rows_) kind.rows.push_back({each.name, each.summary, each.settings});
     return kind;
   }
@@ -64,6 +68,7 @@ class Registry {
  private:
   std::string_view kind_;
   std::span<const Row> rows_;
+  std::span<const RowAlias> aliases_;
 };
 
 }  // namespace lockstep

@@ -14,9 +14,12 @@ namespace lockstep::data {
 namespace {
 
 AugmentOptions augment_options(const Options& settings, const AssemblerOptions& how) {
-  const auto area = settings.reals("crop_scale");
-  const auto ratio = settings.reals("crop_ratio");
   const std::string crop = settings.text("crop");
+  const Options resized = settings.used_if(crop == "resized", "data.crop is not resized");
+  const Options padded = settings.used_if(crop == "padded", "data.crop is not padded");
+  const bool flips = settings.boolean("flip") || !settings.integers("flip_axes").empty();
+  const auto area = resized.reals("crop_scale");
+  const auto ratio = resized.reals("crop_ratio");
   if (area.size() != 2 || ratio.size() != 2 || !(area[0] > 0 && area[0] <= area[1] && area[1] <= 1) ||
       !(ratio[0] > 0 && ratio[0] <= ratio[1])) {
     throw Error(Fault::config,
@@ -27,15 +30,15 @@ AugmentOptions augment_options(const Options& settings, const AssemblerOptions& 
   return {.crop = crop == "padded"    ? Crop::padded
                   : crop == "resized" ? Crop::resized
                                       : Crop::none,
-          .padding = settings.integer("crop_padding"),
-          .reflect = settings.text("crop_border") == "reflect",
-          .pad_with_mean = settings.text("crop_border") == "mean",
+          .padding = padded.integer("crop_padding"),
+          .reflect = padded.text("crop_border") == "reflect",
+          .pad_with_mean = padded.text("crop_border") == "mean",
           .least_area = area[0],
           .most_area = area[1],
           .least_ratio = ratio[0],
           .most_ratio = ratio[1],
           .flip = settings.boolean("flip"),
-          .alternate = settings.text("flip_order") == "alternating",
+          .alternate = settings.used_if(flips, "nothing is flipped").text("flip_order") == "alternating",
           .cutout = settings.integer("cutout"),
           .random = how.train,
           .seed = how.seed,

@@ -18,7 +18,8 @@ namespace lockstep::launch {
 [[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
 
 /// Returns the compression settings for python/lockstep/_run/distributed/device_exchange.py. The key
-/// "on_device" has the settings of each compressor that this module implements.
+/// "on_device" has the settings of each compressor that this module implements, "unread" the given keys
+/// that it ignores, and "pattern_notes" those of comm::other_pattern_notes().
 [[nodiscard]] nlohmann::json compression_plan(const Config& config);
 
 }  // namespace lockstep::launch

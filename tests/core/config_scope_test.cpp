@@ -7,6 +7,7 @@
 
 #include "core/config/options.h"
 #include "tests/core/toy_schema.h"
+#include "tests/support/unselected_notes.h"
 
 namespace lockstep::config_scope_test {
 namespace {
@@ -65,8 +66,8 @@ TEST(ConfigScope, nested_kind_is_chosen_and_set_like_any_other) {
   EXPECT_EQ(toy.part_name("sync.inner"), "twice");
   EXPECT_EQ(toy.part("sync.inner").integer("global"), 7);
   EXPECT_EQ(toy.part("sync.inner").path(), "sync.inner.twice");
-  EXPECT_TRUE(toy.notes().empty());
-  EXPECT_EQ(config("train.steps: 1\n", {"sync.inner.twice.global=7"}).notes().size(), 1U);
+  EXPECT_TRUE(unselected_notes(toy).empty());
+  EXPECT_EQ(unselected_notes(config("train.steps: 1\n", {"sync.inner.twice.global=7"})).size(), 1U);
 }
 
 TEST(ConfigScope, required_keys_of_parts_that_are_not_selected_are_not_asked_for) {

@@ -7,6 +7,7 @@
 
 #include "core/config/options.h"
 #include "tests/core/toy_schema.h"
+#include "tests/support/unselected_notes.h"
 
 namespace lockstep::config_test {
 namespace {
@@ -48,13 +49,25 @@ TEST(Config, where_tells_file_and_line) {
   EXPECT_EQ(config({"train.steps=5"}).section("train").where("steps"), "train.steps (--set)");
 }
 
+TEST(Config, a_key_is_unused_until_it_is_read_with_an_effect) {
+  const Config toy = config({"train.steps=5"}, "");
+  EXPECT_EQ(toy.untracked().section("train").integer("steps"), 5);
+  static_cast<void>(toy.resolved());
+  ASSERT_EQ(toy.unused().size(), 1U);
+  EXPECT_FALSE(toy.unused()[0].is_certain);
+  static_cast<void>(toy.section("train").used_if(false, "it is a test").integer("steps"));
+  EXPECT_EQ(toy.unused().at(0).note(), "--set: 'train.steps' has no effect: it is a test");
+  static_cast<void>(toy.with({}).section("train").integer("steps"));  // copies share the record
+  EXPECT_TRUE(toy.unused().empty());
+}
+
 TEST(Config, keys_of_unselected_parts_are_noted_and_readable) {
   const Config toy = config();
-  ASSERT_EQ(toy.notes().size(), 1u);
-  EXPECT_EQ(toy.notes()[0],
+  ASSERT_EQ(unselected_notes(toy).size(), 1u);
+  EXPECT_EQ(unselected_notes(toy)[0],
             "toy.yaml:12: 'optimizer.adamw.betas' has no effect: the optimizer in use is 'sgd'");
   EXPECT_EQ(toy.part("optimizer", "adamw").reals("betas"), (std::vector<double>{0.8, 0.9}));
-  EXPECT_EQ(config({"optimizer.name=adamw"}).notes().size(), 1u);  // now momentum is the idle one
+  EXPECT_EQ(unselected_notes(config({"optimizer.name=adamw"})).size(), 1u);  // now momentum is the idle one
 }
 
 TEST(Config, overrides_replace_and_the_last_one_wins) {
@@ -85,7 +98,7 @@ TEST(Config, empty_sections_and_parts_are_fine) {
   const Config toy =
       config({}, "train:\n  steps: 1\n  batch:\noptimizer: {sgd: {}, adamw: }\ndata:\n  none:\n");
   EXPECT_EQ(toy.part_name("optimizer"), "sgd");
-  EXPECT_TRUE(toy.notes().empty());
+  EXPECT_TRUE(unselected_notes(toy).empty());
 }
 
 TEST(Config, empty_text_is_a_config_when_overrides_give_the_rest) {
@@ -137,7 +150,7 @@ TEST(Config, resolved_remembers_what_nobody_gave) {
   edited.replace(edited.find("nesterov: false"), 15, "nesterov: true");  // by hand, comment left behind
   EXPECT_TRUE(config({}, edited).part("optimizer").boolean("nesterov"));
   EXPECT_TRUE(config({}, edited).part("optimizer").given("nesterov"));
-  EXPECT_EQ(config({"optimizer=adamw"}, first.resolved()).notes().size(),
+  EXPECT_EQ(unselected_notes(config({"optimizer=adamw"}, first.resolved())).size(),
             1u);  // momentum, not the default nesterov
 }
 

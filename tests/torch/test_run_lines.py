@@ -29,20 +29,20 @@ def test_a_loader_of_the_scripts_own_is_named_with_its_time(scripts, lockstep):
             DDP_SCRIPT,
             f"""
             def get_batch():
-                time.sleep({0.05 * factor})
+                time.sleep({0.1 * factor})
             for _ in range(25):
                 get_batch()
                 step()
             """,
         )
-        run_within(scripts, 1.25 * 50 * factor)
+        run_within(scripts, 1.25 * 100 * factor)
         summary = scripts.read("summary.json")
         verdict = summary["verdict"]
         assert verdict["cause"] == "other" and first_line(verdict, scripts.path) == (
             "train.py",
-            f"time.sleep({0.05 * factor})",
+            f"time.sleep({0.1 * factor})",
         )
-        assert verdict["lines"][0]["ms"] == pytest.approx(50 * factor, rel=0.25)
+        assert verdict["lines"][0]["ms"] == pytest.approx(100 * factor, rel=0.25)
         return (
             f"train.py:{verdict['lines'][0]['line']} in get_batch(), "
             f"{verdict['lines'][0]['ms']:.1f} ms per step"

@@ -3,6 +3,7 @@
 
 #include "core/config/config_text.h"
 #include "tests/support/refusal.h"
+#include "tests/support/unselected_notes.h"
 #include "tests/trainer/saved_runs.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/recipe/recipe.h"
@@ -36,7 +37,7 @@ TEST(Preset, another_one_leaves_nothing_of_it_also_in_a_saved_config) {
   for (const std::string& text : {kAcross, parsed(kAcross).resolved()}) {
     for (const std::string other : {"preset=none", "preset=fast_network", "preset=slow_network"}) {
       EXPECT_EQ(parsed(text, {other}).fingerprint(), parsed(kPlain, {other}).fingerprint()) << other;
-      EXPECT_TRUE(parsed(text, {other}).notes().empty()) << other;
+      EXPECT_TRUE(unselected_notes(parsed(text, {other})).empty()) << other;
     }
   }
 }

@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <fstream>
 #include <iterator>
+#include "tests/support/unselected_notes.h"
 
 namespace lockstep::trainer::recipes_test {
 namespace {
@@ -23,7 +24,7 @@ TEST(Recipes, hold_known_keys_and_set_nothing_in_vain) {
   EXPECT_GE(recipes().size(), 8U);
   for (const auto& file : recipes()) {
     const Config config = Config::load(file.string(), {}, config_schema());
-    EXPECT_TRUE(config.notes().empty()) << file << ": " << config.notes().front();
+    EXPECT_TRUE(unselected_notes(config).empty()) << file << ": " << unselected_notes(config).front();
     EXPECT_FALSE(config.section("data").texts("files").empty()) << file;
   }
 }

@@ -11,6 +11,7 @@
 #include "core/config/setting_value.h"
 #include "core/system/path_text.h"
 #include "tests/support/refusal.h"
+#include "tests/support/unselected_notes.h"
 #include "trainer/builtin/config_schema.h"
 
 namespace lockstep::trainer::schema_laws_test {
@@ -185,7 +186,7 @@ TEST(SchemaLaws, every_choice_of_parts_prints_a_config_that_is_the_same_again) {
       EXPECT_EQ(first.part_name(kind.kind), row.name);
       const Config again = Config::parse(first.resolved(), "resolved.yaml", {}, config_schema());
       EXPECT_EQ(again.fingerprint(), first.fingerprint()) << kind.kind << " " << row.name;
-      EXPECT_TRUE(again.notes().empty()) << kind.kind << " " << row.name;
+      EXPECT_TRUE(unselected_notes(again).empty()) << kind.kind << " " << row.name;
     }
   }
 }
@@ -196,8 +197,9 @@ TEST(SchemaLaws, settings_of_parts_not_in_use_are_noted_and_change_no_fingerprin
     if (key.kind.empty() || key.setting.fallback == nullptr || plain.part_name(key.kind) == key.row) continue;
     const Config idle = config({key.name + "=" + fallback_text(key.setting)});
     EXPECT_EQ(idle.fingerprint(), plain.fingerprint()) << key.name;
-    ASSERT_EQ(idle.notes().size(), 1U) << key.name;
-    EXPECT_NE(idle.notes()[0].find("'" + key.name + "' has no effect"), std::string::npos) << idle.notes()[0];
+    const std::vector<std::string> notes = unselected_notes(idle);
+    ASSERT_EQ(notes.size(), 1U) << key.name;
+    EXPECT_NE(notes[0].find("'" + key.name + "' has no effect"), std::string::npos) << notes[0];
   }
 }
 

@@ -78,6 +78,10 @@ std::string page(const Schema& schema) {
                         kind.fallback.empty() ? " (required)" : " (default " + kind.fallback + ")");
     text += fmt::format("At resume, `{}.name`: {}.\n\n", kind.kind, resume_policy(kind.kind + ".name").name);
     for (const RowSchema& row : kind.rows) text += fmt::format("- `{}`: {}\n", row.name, row.summary);
+    for (const RowAlias& each : kind.aliases)
+      text += fmt::format(
+          "- `{}`: the same as `{}`{}\n", each.alias, each.name,
+          each.implied.empty() ? "" : fmt::format(" with {}.name `{}`", each.implied_kind, each.implied));
     for (const RowSchema& row : kind.rows)
       text += table(kind.kind + "." + std::string(row.name), row.settings);
   }

@@ -7,6 +7,7 @@
 #include "comm/bench/bench_pattern.h"
 #include "comm/bench/bench_sweep.h"
 #include "comm/compress/compressor.h"
+#include "comm/compress/pattern.h"
 #include "comm/named.h"
 #include "core/device/memory.h"
 #include "core/device/recording.h"
@@ -60,6 +61,7 @@ class AveragingRun {
   AveragingRun(comm::World& world, const AveragingBench& options, const comm::BenchSchedule& schedule)
       : options_(options),
         schedule_(schedule.name),
+        algorithm_(schedule.schedule),
         ranks_(world.size()),
         control_(world.transport(options.common.deadline_s)),
         collectives_(comm::make_collectives(comm::transport_of(world, options.common, *schedule.schedule),
@@ -116,14 +118,18 @@ class AveragingRun {
                             .compressor = text}};
     if (text == "none") return made;
     const auto [name, settings] = comm::part_called(comm::compressors(), text);
-    made.compressor = comm::compressors().create(name, settings,
-                                                 {.group = comm::make_group(0, {&layout_.slots().front()}),
-                                                  .rank = collectives_->rank(),
-                                                  .ranks = ranks_,
-                                                  .device = options_.common.device,
-                                                  .seed = 1,
-                                                  .accepted = accepted_,
-                                                  .mapped = collectives_->mapped_memory()});
+    const comm::Topology topology = collectives_->topology();
+    made.compressor =
+        comm::compressors().create(name, settings,
+                                   {.group = comm::make_group(0, {&layout_.slots().front()}),
+                                    .rank = collectives_->rank(),
+                                    .ranks = ranks_,
+                                    .device = options_.common.device,
+                                    .seed = 1,
+                                    .accepted = accepted_,
+                                    .mapped = collectives_->mapped_memory(),
+                                    .algorithm = comm::payload_algorithm(algorithm_.get(), topology),
+                                    .topology = topology});
     return made;
   }
 
@@ -249,6 +255,7 @@ class AveragingRun {
 
   const AveragingBench& options_;
   std::string schedule_;
+  std::shared_ptr<const comm::Schedule> algorithm_;
   int ranks_;
   comm::Control control_;
   std::unique_ptr<comm::Collectives> collectives_;

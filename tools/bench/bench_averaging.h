@@ -27,7 +27,7 @@ struct AveragingBench {
 struct AveragingRow {
   std::int64_t bytes = 0;  ///< of the values
   std::int64_t count = 0;
-  std::string schedule;    ///< of exact sums
+  std::string schedule;    ///< that of the exact sum, which the compressor follows if it can
   std::string compressor;  ///< "none": the exact sum
   double median_s = 0;     ///< over iterations, each the slowest rank's
   double min_s = 0;

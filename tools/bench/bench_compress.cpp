@@ -69,6 +69,7 @@ class Bench {
     comm::ExchangeOptions exchange{.bucket_bytes = options.bucket_bytes, .device = options.device};
     const auto [name, settings] = comm::part_called(comm::compressors(), compressor);
     exchange.compression.name = name;
+    exchange.compression.algorithm = schedule.schedule;
     exchange.compression.momentum.share = 0.9f;
     exchange.compression.settings = [part = settings](std::string_view) { return part; };
     exchange_ = std::make_unique<comm::BucketExchange>(layout_, *collectives_, exchange);

@@ -32,9 +32,9 @@ std::int64_t next_swap(std::int64_t bytes) { return bytes < 2048 ? 2048 : 2 * by
 
 class NetworkBench {
  public:
-  NetworkBench(const Config& config, comm::World& world)
+  NetworkBench(const Config& config, comm::World& world, Device device)
       : config_(config),
-        device_(trainer::device_of(config, world)),
+        device_(device),
         topology_(world.transport(config.section("run").real("deadline_s"))->topology()),
         control_(trainer::host_collectives(config, world)),
         ranks_(trainer::connect(
@@ -172,7 +172,8 @@ double marginal_s_per_byte(const TimedSize& small, const TimedSize& large) {
 }
 
 NetworkTimes bench_network(const Config& config, comm::World& world) {
-  return NetworkBench(config, world).measure();
+  return NetworkBench(config, *trainer::network_of(config, world), trainer::device_of(config, world))
+      .measure();
 }
 
 static void list_fields(trainer::JsonFields& field, LinkTimes& self) {

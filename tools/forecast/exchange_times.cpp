@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "comm/allreduce/whole_round.h"
+#include "comm/compress/pattern.h"
 #include "comm/forecast/gather_schedule.h"
 
 namespace lockstep::forecast {
@@ -31,7 +32,11 @@ double ExchangeTimes::sum_s(const std::string& name, const comm::Schedule& sched
 
 double ExchangeTimes::seconds(const std::string& name, const comm::Schedule& schedule,
                               const comm::WireShares& wire) {
-  return sum_s(name, schedule, wire.summed) + sum_s("two_shot", *scatter_, wire.scattered) +
+  const comm::Schedule* const followed = comm::payload_algorithm(&schedule, network_.topology);
+  const double dense_s = followed == nullptr
+                             ? sum_s("two_shot", *scatter_, wire.dense)
+                             : sum_s(followed == &schedule ? name : "hierarchical", *followed, wire.dense);
+  return sum_s(name, schedule, wire.summed) + dense_s + sum_s("two_shot", *scatter_, wire.scattered) +
          sum_s("gather", *gather_, wire.gathered);
 }
 
@@ -52,7 +57,7 @@ double ExchangeTimes::least_s(const comm::Schedule& schedule, const comm::WireSh
 
 bool ExchangeTimes::holds(const comm::Schedule& schedule, const comm::WireShares& wire) const {
   comm::WholeRound round;
-  const std::int64_t elements = elements_of(wire.summed);
+  const std::int64_t elements = elements_of(std::max(wire.summed, wire.dense));
   if (elements == 0 || schedule.tell_round(network_.topology, elements, 0, round)) return true;
   const comm::Cost cost = schedule.stated_cost(0, network_.topology, elements);
   return static_cast<double>(cost.messages) * network_.topology.ranks() <= kMostMessages;

@@ -57,9 +57,7 @@ std::vector<Candidate> in_order_of_bounds(StepModel& model,
 }  // namespace
 
 comm::VirtualNetwork Machine::network(int ranks) const {
-  std::vector<int> nodes;
-  for (int rank = 0; rank < ranks; ++rank) nodes.push_back(rank / ranks_per_node);
-  const comm::Topology topology(nodes);
+  const comm::Topology topology = comm::Topology::in_blocks(ranks, ranks_per_node);
   const auto [name, settings] = comm::part_called(comm::fabrics(), fabric);
   return {.topology = topology,
           .inside = inside,

@@ -115,6 +115,11 @@ void add_results(const RunSummary& summary, RunRecord& run) {
   const char* mark = summary.facts.nominal_bytes ? " (nominal)" : "";
   add_fact("sent by rank 0 per step, MB",
            std::isfinite(bytes) ? fmt::format("{:.3g}{}", bytes / 1e6, mark) : "", run);
+  if (!summary.facts.compression_pattern.empty())
+    add_fact("compressed data sent by", summary.facts.compression_pattern, run);
+  if (summary.compressed_share)
+    add_fact("bytes sent, % of uncompressed", fmt::format("{:.3g}", 100 * *summary.compressed_share), run);
+  if (!summary.facts.simulated_link.empty()) add_fact("simulated link", summary.facts.simulated_link, run);
   add_fact("seconds", text(summary.seconds), run);
   if (summary.target) add_target(*summary.target, run);
   if (summary.energy_j >= 0)

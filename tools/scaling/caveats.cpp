@@ -38,6 +38,12 @@ void add_simulations(const Study& study, std::vector<std::string>& disclosures) 
           fmt::format("Compute time is emulated: ranks sleep {0:g} ms per {1} (debug.{1}_ms).",
                       fmt::join(sleeps, " or "), unit));
   }
+  std::set<std::string> links;
+  for (const Curve& curve : study.curves) links.insert(simulated_link_of(study, curve));
+  links.erase("");
+  if (!links.empty())
+    disclosures.push_back(
+        fmt::format("The network is simulated: {} (debug.link).", fmt::join(links, " or ")));
   if (straggler) disclosures.emplace_back("A straggler is simulated (debug.straggler_rank).");
   if (shared_gpus) disclosures.emplace_back("Ranks may have shared GPUs (device.cuda.share).");
 }

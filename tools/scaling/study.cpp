@@ -57,6 +57,14 @@ Synchronisation synchronisation_of(const Study& study, const Point& point) {
   return {.rule = rule.empty() ? "bulk" : rule, .compressor = compressor.empty() ? "none" : compressor};
 }
 
+std::string simulated_link_of(const Study& study, const Curve& curve) {
+  std::vector<std::string> settings = study.script ? study.script->settings : std::vector<std::string>();
+  settings.insert(settings.end(), curve.settings.begin(), curve.settings.end());
+  std::string link = text_setting(study.config, settings, "debug.link");
+  std::erase_if(link, [](char letter) { return letter == '"' || letter == '\''; });
+  return link;
+}
+
 double number_setting(const std::string& config, const std::vector<std::string>& settings,
                       const std::string& key) {
   const std::string value = text_setting(config, settings, key);

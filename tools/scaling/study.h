@@ -119,6 +119,7 @@ struct Point {
   bool batch_is_known = true;  ///< false: `batch` is only proportional to that of a script
   ScriptFindings script = {};
   Synchronisation sync = {};
+  std::vector<std::string> unused_settings = {};  ///< the keys of `settings` that its launches did not use
   [[nodiscard]] bool same_as(const Point& other) const {
     return ranks == other.ranks && batch == other.batch && settings == other.settings;
   }
@@ -164,6 +165,8 @@ struct Study {
 
 /// As recorded. For scripts and older studies, as the settings of the point and of the study imply.
 [[nodiscard]] Synchronisation synchronisation_of(const Study& study, const Point& point);
+/// The simulated link of a curve, as in debug.link; empty: none.
+[[nodiscard]] std::string simulated_link_of(const Study& study, const Curve& curve);
 /// The numeric value of `key` in the resolved config `config` with the sweep `settings`; 0 if it has none.
 [[nodiscard]] double number_setting(const std::string& config, const std::vector<std::string>& settings,
                                     const std::string& key);

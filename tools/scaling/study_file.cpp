@@ -173,6 +173,7 @@ static void list_fields(JsonFields& field, Point& self) {
   LOCKSTEP_FIELDS(algorithm, flops_per_sample, steps_per_epoch, failure, target_runs);
   field.when(self.script != ScriptFindings(), "script", self.script);
   field.when(!self.sync.rule.empty(), "sync", self.sync);
+  field.when(!self.unused_settings.empty(), "unused_settings", self.unused_settings);
   LOCKSTEP_REQUIRED_FIELDS(launches);
   field.check(self.ranks > 0 && self.batch > 0);
 }

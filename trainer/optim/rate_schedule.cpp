@@ -138,9 +138,10 @@ const Row kShapeRows[] = {
 };
 
 double scaled(const Options& settings, std::int64_t global_batch) {
-  const double ratio =
-      static_cast<double>(global_batch) / static_cast<double>(settings.integer("reference_batch"));
   const std::string rule = settings.text("scaling");
+  const std::int64_t reference =
+      settings.used_if(rule != "none", "rate.scaling is none").integer("reference_batch");
+  const double ratio = static_cast<double>(global_batch) / static_cast<double>(reference);
   if (rule == "linear") return ratio;
   if (rule == "sqrt") return std::sqrt(ratio);
   return 1;
@@ -159,7 +160,8 @@ RateSchedule::RateSchedule(const Options& settings, std::unique_ptr<RateShape> s
                            std::int64_t global_batch, std::int64_t steps)
     : shape_(std::move(shape)),
       peak_(settings.real("peak") * scaled(settings, global_batch)),
-      start_factor_(settings.real("warmup_from")),
+      start_factor_(settings.used_if(settings.integer("warmup_steps") > 0, "rate.warmup_steps is 0")
+                        .real("warmup_from")),
       warmup_(settings.integer("warmup_steps")),
       steps_(steps) {
   if (warmup_ <= steps_) return;

@@ -106,9 +106,10 @@ std::string exchange_lines(const Config& config, const ModelPlan& model, Device 
   const int ranks = plan.shard.ranks;
   StepOptions options = step_options(config, plan, device, site.resumed.has_value());
   fit_buckets(options, model.spec.parameters.trainable());
+  options.exchange.compression.algorithm = run.compressed_by;
   const WireCosts wire(model.spec, dtype_named(config.section("train").text("gradients")), options, ranks,
                        run.all_reduce);
-  const std::string name = schedule_name(config, device, site.one_node, ranks);
+  const std::string& name = run.algorithm;
   std::string lines = format("all-reduce algorithm %s over %d rank(s), %zu bucket(s)\n", name.c_str(), ranks,
                              wire.buckets().size());
   if (name == "auto")

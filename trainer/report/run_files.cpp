@@ -35,6 +35,8 @@ static void list_fields(JsonFields& field, RunFacts& self) {
   LOCKSTEP_FIELDS(ranks, model, parameters, data, device, compressor, global_batch, microbatch,
                   steps_per_epoch);
   field("allreduce", self.schedule);
+  field.when(!self.compression_pattern.empty(), "compression_pattern", self.compression_pattern);
+  field.when(!self.simulated_link.empty(), "simulated_link", self.simulated_link);
 }
 
 void list_fields(JsonFields& field, RunSummary& self) {
@@ -51,6 +53,8 @@ void list_fields(JsonFields& field, RunSummary& self) {
   field.when(self.target.has_value(), "target", self.target);
   field.when(!self.microbatches_per_rank.empty(), "microbatches_per_rank", self.microbatches_per_rank);
   field.when(self.noise_scale.has_value(), "noise_scale", self.noise_scale);
+  field.when(self.compressed_share.has_value(), "compressed_share", self.compressed_share);
+  field.when(!self.unused_settings.empty(), "unused_settings", self.unused_settings);
 }
 
 void list_fields(JsonFields& field, RunOutcome& self) {

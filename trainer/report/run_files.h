@@ -41,7 +41,8 @@ struct RunSummary {
   std::string status;
   std::int64_t steps = -1, samples = -1;
   RunFacts facts = {.ranks = -1, .parameters = -1};
-  std::optional<double> final_train_loss, noise_scale;
+  std::optional<double> final_train_loss, noise_scale, compressed_share;
+  std::vector<std::string> unused_settings;
   NamedValues eval;
   std::optional<Best> best;
   double samples_per_s = kNotRecorded, mean_samples_per_s = kNotRecorded, exposed_comm_ms = kNotRecorded;

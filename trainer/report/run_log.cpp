@@ -8,6 +8,7 @@
 #include <optional>
 #include <utility>
 
+#include "comm/compress/pattern.h"
 #include "core/hash.h"
 #include "core/system/host_clock.h"
 #include "core/system/log.h"
@@ -65,6 +66,8 @@ class TerminalLog final : public RunLog {
     print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world +
           "; all-reduce algorithm: " + facts.schedule + ", compression: " + facts.compressor +
           ", gradient buckets: " + std::to_string(facts.buckets));
+    if (!facts.compression_pattern.empty())
+      print("traffic  compressed data is sent by: " + facts.compression_pattern);
     if (facts.nominal_bytes)
       print("traffic  bytes sent are nominal: the library's collectives count as ring algorithms");
     print(fmt::format("batch    {0}{1} samples per step over all ranks, microbatch size {0}{2}",
@@ -135,7 +138,9 @@ class TerminalLog final : public RunLog {
     const Goodput goodput = launches_ ? launches_->goodput() : Goodput{};
     write_summary(end, per_second, seconds, goodput);
     print(fmt::format("{} after {} steps in {}", end.status, end.steps, duration_text(seconds)) +
-          (figures_.timed() ? speed_text(per_second) : ""));
+          (figures_.timed() ? speed_text(per_second) : "") +
+          (facts_.simulated_link.empty() ? "" : " (simulated link)"));
+    if (end.compressed_share) note(comm::compressed_share_text(facts_.compressor, *end.compressed_share));
     if (goodput.restarts > 0)
       print(fmt::format("goodput  {:.1f} % with {} restart(s) and {} lost step(s)", 100 * goodput.fraction,
                         goodput.restarts, goodput.lost_steps));
@@ -209,6 +214,8 @@ class TerminalLog final : public RunLog {
     summary.energy_j = end.energy_j;
     summary.microbatches_per_rank = end.split;
     summary.noise_scale = end.noise_scale;
+    summary.compressed_share = end.compressed_share;
+    summary.unused_settings = end.unused_settings;
     if (end.target) {
       const auto& [until, reached, spent] = *end.target;
       summary.target = {until, reached, end.steps, spent.total(), spent.total() - spent.start, spent};

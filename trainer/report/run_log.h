@@ -25,6 +25,8 @@ struct RunFacts {
   std::string device;
   std::string schedule;
   std::string compressor = "none";
+  std::string compression_pattern;  ///< how compressed values travel; empty without any
+  std::string simulated_link;       ///< empty: the network is real
   std::string world;
   std::string recipe;      ///< optimizer, learning-rate schedule and loss; may be empty
   std::string evaluation;  ///< the split, and the metric that selects the best checkpoint; may be empty
@@ -78,10 +80,12 @@ struct RunEnd {
   RunDiagnosis diagnosis = {};  ///< on rank 0
   std::optional<TargetEnd> target = {};
   double energy_j = -1;  ///< of all devices that computed, since the job began to train; negative: unknown
-  std::vector<std::int64_t> staleness = {};  ///< on rank 0: asynchronous updates by their staleness
-  std::vector<std::int64_t> split = {};      ///< Progress::split
-  std::optional<double> noise_scale = {};    ///< in samples
-  std::int64_t unreported_bytes = 0;         ///< see StepEngine::unreported_bytes()
+  std::vector<std::int64_t> staleness = {};       ///< on rank 0: asynchronous updates by their staleness
+  std::vector<std::int64_t> split = {};           ///< Progress::split
+  std::optional<double> noise_scale = {};         ///< in samples
+  std::int64_t unreported_bytes = 0;              ///< see StepEngine::unreported_bytes()
+  std::optional<double> compressed_share = {};    ///< see RunContext::compressed_share()
+  std::vector<std::string> unused_settings = {};  ///< keys
 };
 
 class RunLog {

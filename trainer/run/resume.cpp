@@ -58,7 +58,8 @@ void note_changes(const Config& config, const Config& before, std::vector<std::s
 }
 
 /// What an older checkpoint does not state follows from the config and the ranks that wrote it.
-ResumePoint resume_point(const StateReader& shared, int ranks, const Config& written_by) {
+ResumePoint resume_point(const StateReader& shared, int ranks, const Config& written_by,
+                         const Config& config) {
   const Options batch = written_by.section("batch");
   const auto value = [&](const char* scope, const char* key, std::int64_t setting, std::int64_t otherwise) {
     const StateReader saved = shared.scope(scope);
@@ -66,9 +67,14 @@ ResumePoint resume_point(const StateReader& shared, int ranks, const Config& wri
   };
   const std::int64_t per_rank = value(kBatching, "per_rank", batch.integer("per_rank"), 0);
   const std::int64_t global = value("progress", "global_batch", batch.integer("global"), per_rank * ranks);
+  const auto is_kept = [now = config.untracked(), &written_by](const char* kind) {
+    return now.part_name(kind) == written_by.untracked().part_name(kind);
+  };
+  const bool unstaged = !shared.has(kStagedKey) && is_kept("allreduce") && is_kept("compress");
   return {{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)},
           per_rank,
-          saved_kind(shared, "optimizer")};
+          saved_kind(shared, "optimizer"),
+          unstaged ? ranks : 0};
 }
 
 /// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
@@ -133,7 +139,7 @@ SavedRun find_saved_run(const Config& config, const std::string& run_directory, 
   if (found.fingerprint != hash_text(config.fingerprint()))
     note_changes(config, before.value_or(config), run.notes);
   add_missing_kinds(found.shared, before);
-  run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config));
+  run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config), config);
   index_optimizer_state(found, control);
   return run;
 }
@@ -145,7 +151,7 @@ std::optional<ResumePoint> resume_point_in(const Config& config, const std::stri
     const std::optional<Config> before = stored_config(config, run_directory);
     add_missing_kinds(shared, before);
     return resume_point(StateReader(shared), complete_manifest(file.parent_path()).ranks,
-                        before.value_or(config));
+                        before.value_or(config), config);
   } catch (const Error&) {
     return std::nullopt;
   }

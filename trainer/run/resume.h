@@ -15,6 +15,9 @@
 
 namespace lockstep::trainer {
 
+/// In the shared part of a checkpoint, unless the run is RunPlan::unstaged.
+inline constexpr const char* kStagedKey = "staged_allreduce";
+
 class Optimizer;
 class StepEngine;
 struct SyncTraits;

@@ -1,15 +1,23 @@
 #include "trainer/run/run_context.h"
 #include "core/system/host_clock.h"
 
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
 #include <algorithm>
+#include <array>
 #include <cstdlib>
+#include <set>
 #include <utility>
 
+#include "comm/compress/pattern.h"
+#include "comm/compress/rules.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/run/diagnose.h"
 #include "trainer/run/run_facts.h"
 #include "trainer/run/state_kinds.h"
 #include "trainer/setup/compression.h"
+#include "trainer/setup/effective_settings.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/placement.h"
@@ -65,10 +73,11 @@ RunContext::RunContext(const Config& run_config, comm::World& ranks, std::unique
                        const std::string& resumed)
     : config(run_config),
       world(ranks),
+      network(network_of(config, world)),
       device(device_of(config, world)),
       control(host_collectives(config, world)),
       saved(resumed.empty() ? SavedRun{} : find_saved_run(config, resumed, control)),
-      run_plan(require_plan(config, {world.size(), device.kind, on_one_node(world), saved.point},
+      run_plan(require_plan(config, {world.size(), device.kind, on_one_node(*network), saved.point},
                             unopened->traits())),
       workload(opened(std::move(unopened), config, world, device)),
       plan(plan_of(config, workload->training_data(), world.rank(), world.size(), run_plan.batch)),
@@ -132,7 +141,7 @@ void RunContext::load_weights() {
 void RunContext::connect_ranks(std::shared_ptr<const comm::Schedule> schedule) {
   peers_write_gradients_ = schedule->name().starts_with("peer");
   nominal_bytes_ = schedule->library() && world.size() > 1;
-  gradients = connect(config, world, device, std::move(schedule));
+  gradients = connect(config, *network, device, std::move(schedule));
   if (synchronises_norm(*this)) norm_statistics = gradients->duplicate();
   // Gradients in the transport's own memory, such as a shared window, are all-reduced without a copy.
   ParameterStore& store = replica.store();
@@ -143,12 +152,12 @@ void RunContext::connect_ranks(std::shared_ptr<const comm::Schedule> schedule) {
 void RunContext::autotune_and_connect(const StateReader& state, StepOptions& step) {
   // Autotuning times a backward pass, in which synchronised batch norm already communicates.
   if (synchronises_norm(*this))
-    norm_statistics = connect(config, world, device, comm::low_latency_schedule());
+    norm_statistics = connect(config, *network, device, comm::low_latency_schedule());
   const bool graphs =
       step.record != StepOptions::Record::never && can_record(device) && replica.spec().capturable;
-  const auto ranks_per_node = static_cast<int>(control.maximum(world.local_size()));
-  const TuneRun run{config,  world,   control,  *log,   options.run_directory, options.resume,
-                    replica, *loader, *compute, graphs, ranks_per_node,        saved_ranks_};
+  const auto ranks_per_node = static_cast<int>(control.maximum(network->local_size()));
+  const TuneRun run{config,  *network, control,  *log,   options.run_directory, options.resume,
+                    replica, *loader,  *compute, graphs, ranks_per_node,        saved_ranks_};
   const comm::Choice choice = choose_schedule(run, state, step.exchange.first_bucket_bytes);
   step.exchange.bucket_bytes = choice.bucket_bytes;
   autotuned_ = choice_text(choice, run);
@@ -161,7 +170,8 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
   StepOptions step = step_options(config, plan, device, saved.point.has_value());
   step.mask.host = label_counts.get();
   step.ema.first_step = first_step;
-  step.sync.world = &world;
+  step.sync.world = network.get();
+  step.exchange.compression.algorithm = run_plan.compressed_by;
   if (optimizer->opaque())
     step.exchange.compression.momentum = step.sync.optimizer_momentum = optimizer->momentum();
   if (chooses_schedule(config)) autotune_and_connect(state, step);
@@ -169,6 +179,7 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
   compressor_ = choose_compressor(state, step.exchange, layout, *gradients, control);
   note(compressor_.why);
   adopt(compressor_.compressor, state, step.exchange.compression);
+  step.exchange.compression.tally = std::make_shared<comm::CompressionTally>();
   const std::int64_t updates = first_step - ModelUpdate::idle_steps(state);
   const int fresh = first_step > 0 ? optimizer->restore_step_counts(state.scope("optimizer"), updates) : 0;
   if (fresh > 0) {
@@ -237,7 +248,8 @@ void RunContext::restore() {
 }
 
 void RunContext::log_start() {
-  RunFacts facts = facts_of(config, world, plan, workload->training_data().spec(), device);
+  RunFacts facts = facts_of(config, *network, plan, workload->training_data().spec(), device);
+  facts.schedule = run_plan.algorithm;
   facts.model = replica.spec().name;
   facts.parameters = replica.spec().parameter_count();
   facts.first_step = progress.first;
@@ -245,6 +257,10 @@ void RunContext::log_start() {
   facts.buckets = static_cast<std::int64_t>(engine->buckets().size());
   facts.nominal_bytes = nominal_bytes_;
   facts.compressor = compression_text(config, compressor_.compressor);
+  std::set<std::string> patterns;
+  for (const std::string& name : comm::SlotRules(engine->compression().options()).names())
+    patterns.insert(comm::pattern_name(name, engine->compression().options(), gradients->topology()));
+  if (world.size() > 1) facts.compression_pattern = fmt::format("{}", fmt::join(patterns, " and "));
   facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options.began).count();
   describe_recipe(config, workload->recipe(), criterion_.text, facts);
   log->start(facts);
@@ -268,6 +284,21 @@ void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
   save_batching(writer, config, plan, workload->training_data().spec().samples);
   save_start(writer, compressor_.compressor, engine->compression());
   save_choice(writer, autotuned_);
+  if (!run_plan.unstaged) writer.integer(kStagedKey, 1);
+}
+
+void RunContext::note_unused_settings() const {
+  for (const UnusedSetting& each : unused_in_training(config))
+    if (!each.is_default) note(each.note());
+}
+
+std::optional<double> RunContext::compressed_share() {
+  const comm::CompressionOptions& compression = engine->compression().options();
+  if (!compression.any()) return std::nullopt;
+  std::array bytes{static_cast<double>(compression.tally->sent_bytes),
+                   static_cast<double>(compression.tally->exact_bytes)};
+  control.sum(bytes);
+  return bytes[1] > 0 ? std::optional(bytes[0] / bytes[1]) : std::nullopt;
 }
 
 float RunContext::begin_step(std::int64_t step) {

@@ -40,6 +40,10 @@ class RunContext {
   /// `interrupted` returned true on some rank, or a rank was lost.
   [[nodiscard]] Evaluation evaluate(const std::function<bool()>& interrupted);
 
+  /// Logs the settings that nothing has used. Call it once all parts of the run have been made.
+  void note_unused_settings() const;
+  /// Collective. The bytes that compression has sent in this launch, as a share of the uncompressed ones.
+  [[nodiscard]] std::optional<double> compressed_share();
   /// Logs `text` unless it is empty.
   void note(const std::string& text) const {
     if (!text.empty()) log->note(text);
@@ -59,6 +63,7 @@ class RunContext {
   // destroyed. `log`, `options`, `engine` and `constants` are set by start().
   const Config& config;
   comm::World& world;
+  const std::shared_ptr<comm::World> network;  ///< `world`, or its ranks on the link of debug.link
   RunLog* log = nullptr;
   TrainingOptions options;
   const Device device;

@@ -29,7 +29,7 @@ RunFacts facts_of(const Config& config, const comm::World& world, const BatchPla
   facts.config = stored_config_text(config);
   facts.data = samples.name;
   facts.device = backend_on(device, config);
-  facts.schedule = schedule_name(config, device, on_one_node(world), world.size());
+  facts.simulated_link = world.simulated_link();
   facts.world = world.description() + messages_text(config, world, device);
   facts.ranks = world.size();
   facts.global_batch = samples.own_batch > 0 ? samples.own_batch : plan.global;

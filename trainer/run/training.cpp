@@ -37,6 +37,7 @@ namespace {
 class TrainingLoop {
   /// The body of run(), which adds the handling of errors.
   Outcome run_to_end() {
+    run_.note_unused_settings();
     stop_.poll();  // set-up takes time, and a request that arrived meanwhile should not wait for a step
     // A resumed run may have been interrupted between its checkpoint and the evaluation of the same step.
     if (!stop_.agreed() && progress_.evaluated != progress_.done) run_scheduled_tasks();
@@ -163,7 +164,7 @@ class TrainingLoop {
     early_stopping_.after_evaluation(progress_, result, run_.loader->waited_s(), checkpointer_.blocked_s());
     run_.log->evaluation(progress_.done, result, best);
     checkpointer_.add_evaluation();
-    if (best && run_.config.section("checkpoint").boolean("best")) checkpointer_.save(SaveReason::scheduled);
+    if (best && keeps_best_) checkpointer_.save(SaveReason::scheduled);
   }
 
   /// Produces the one model that is evaluated and saved. Under a rule with local steps the replicas differ,
@@ -194,6 +195,8 @@ class TrainingLoop {
                .wire_bytes = progress_.wire_bytes,
                .target = early_stopping_.target(progress_),
                .split = progress_.split};
+    end.compressed_share = run_.compressed_share();
+    for (const UnusedSetting& each : run_.config.unused()) end.unused_settings.push_back(each.key);
     end.unreported_bytes = engine_.unreported_bytes();
     if (const AsynchronousRule* rule = engine_.asynchronous()) end.staleness = rule->staleness_histogram();
     for (const auto& observer : observers_) observer->finish(end);
@@ -292,6 +295,7 @@ class TrainingLoop {
   StepEngine& engine_ = *run_.engine;
   Progress& progress_ = run_.progress;
   const std::int64_t save_every_ = run_.config.section("checkpoint").integer("every_steps");
+  const bool keeps_best_ = run_.config.section("checkpoint").boolean("best");
 
   Checkpointer checkpointer_{run_};
   StopRequest stop_{run_, checkpointer_};

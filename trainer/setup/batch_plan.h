@@ -25,6 +25,9 @@ struct ResumePoint {
   BatchSize size;
   std::int64_t per_rank = 0;        ///< its setting batch.per_rank
   std::string optimizer_kind = {};  ///< empty: unknown
+  /// The ranks of a run that began before all-reduces had stages, if its algorithm and compressor are
+  /// unchanged; otherwise 0.
+  int unstaged_ranks = 0;
 };
 
 /// Constraints that other settings place on a step's microbatches.

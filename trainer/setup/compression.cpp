@@ -63,7 +63,7 @@ std::vector<Error> delta_conflicts(const Config& config, const SyncOptions& sync
         Fault::config,
         "optimizer '" + optimizer + "' needs an all-reduce in every step, unlike sync.name '" + rule + "'",
         "set optimizer.name to adamw, or sync.name to bulk");
-  const bool unit_votes = config.part("compress", "sign_vote").text("magnitude") == "unit";
+  const bool unit_votes = config.untracked().part("compress", "sign_vote").text("magnitude") == "unit";
   for (const std::string& name : compressors) {
     if (!comm::fits(name, {}))
       conflicts.emplace_back(
@@ -96,6 +96,9 @@ comm::ExchangeOptions exchange_options(const Config& config, const SyncOptions& 
       movements ? comm::Momentum{} : momentum_of(config.part_name("optimizer"), config.part("optimizer")));
   options.compression.residual_decay = sync.traits.residual_decay;
   options.compression.point_to_point = sync.traits.payload == SyncTraits::Payload::parameters;
+  options.compression.sample_every = config.section("compress")
+                                         .used_if(options.compression.any(), "compress.name is none")
+                                         .integer("sample_every");
   if (movements) options.compression.period = sync.period;
   options.compression.seed = static_cast<std::uint64_t>(config.section("run").integer("seed"));
   return options;

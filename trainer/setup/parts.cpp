@@ -163,12 +163,14 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
   options.reproducible = train.boolean("reproducible");
   options.overlap = config.section("exchange").boolean("overlap");
   options.rule.clip_norm = train.real("clip_norm");
-  options.ema = {.decay = static_cast<float>(train.real("ema")), .warmup = train.boolean("ema_warmup")};
+  options.ema = {.decay = static_cast<float>(train.real("ema")),
+                 .warmup = train.used_if(train.real("ema") > 0, "train.ema is 0").boolean("ema_warmup")};
   options.own_norm = config.section("run").boolean("noise_scale");
   options.shard = config.section("optimizer").boolean("shard");
   options.update_scope = optimizers().row(config.part_name("optimizer")).traits.scope;
   options.rule.scaling.dynamic = train.text("precision") == "f16";
-  options.rule.scaling.first = static_cast<float>(train.real("loss_scale"));
+  options.rule.scaling.first = static_cast<float>(
+      train.used_if(options.rule.scaling.dynamic, "train.precision is not f16").real("loss_scale"));
   options.record = recording_of(config, device);
   options.sync = sync_options(config, plan.shard.ranks, resumed);
   options.exchange = exchange_options(config, options.sync);
@@ -207,17 +209,34 @@ std::unique_ptr<Stream> compute_stream(const Config& config, Device device) {
 std::string schedule_name(const Config& config, Device device, bool one_node, int ranks) {
   std::string name = config.part_name("allreduce");
   if (name != kDefaultSchedule) return name;
-  // Between two ranks it sends the same bytes and gives the same bits as halving_doubling, in one round.
-  if (ranks == 2 && !one_node && device.kind == DeviceKind::cpu) return "recursive_doubling";
+  // On a simulated link, the gradients of GPUs pass through the host as well.
+  const bool simulated = link_simulation(config.untracked()).delays(ranks);
   return std::string(
-      comm::default_schedule({.host = device.kind != DeviceKind::cuda,
-                              .one_node = one_node,
+      comm::default_schedule({.host = device.kind != DeviceKind::cuda || simulated,
+                              .one_node = one_node && !simulated,
                               .reproducible = config.section("train").boolean("reproducible")}));
 }
 
 std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device device, bool one_node, int ranks) {
   const std::string name = schedule_name(config, device, one_node, ranks);
+  if (name == "hierarchical" && config.section("train").boolean("reproducible"))
+    return comm::reproducible_hierarchical();
   return comm::schedules().create(name, config.part("allreduce", name));
+}
+
+comm::LinkSimulation link_simulation(const Config& config) {
+  const Options debug = config.section("debug");
+  const std::string link = debug.text("link");
+  return {link,
+          static_cast<int>(debug.used_if(!link.empty(), "debug.link is not set").integer("ranks_per_node"))};
+}
+
+std::shared_ptr<comm::World> network_of(const Config& config, comm::World& world) {
+  std::shared_ptr<comm::World> network = comm::simulate_link(world, link_simulation(config.untracked()),
+                                                             config.section("run").real("deadline_s"));
+  const bool is_simulated = network.get() != &world || link_simulation(config.untracked()).link.empty();
+  static_cast<void>(link_simulation(config.used_if(is_simulated, "all ranks are on one simulated node")));
+  return network;
 }
 
 bool on_one_node(const comm::World& world) { return world.local_size() == world.size(); }

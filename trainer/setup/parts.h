@@ -8,6 +8,7 @@
 
 #include "comm/collectives.h"
 #include "comm/transport.h"
+#include "comm/transport/simulated_link.h"
 #include "core/config/options.h"
 #include "data/source.h"
 #include "trainer/metric/evaluate.h"
@@ -46,6 +47,10 @@ namespace lockstep::trainer {
 [[nodiscard]] std::string schedule_name(const Config& config, Device device, bool one_node, int ranks = 0);
 [[nodiscard]] std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device device,
                                                             bool one_node, int ranks = 0);
+/// The simulated link of the section `debug`.
+[[nodiscard]] comm::LinkSimulation link_simulation(const Config& config);
+/// Collective. The ranks of `world` on that link, or `world` itself. See comm::simulate_link().
+[[nodiscard]] std::shared_ptr<comm::World> network_of(const Config& config, comm::World& world);
 /// The same on every rank.
 [[nodiscard]] bool on_one_node(const comm::World& world);
 

@@ -9,8 +9,10 @@
 #include <string_view>
 #include <utility>
 
+#include "comm/compress/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/device_transport.h"
+#include "comm/forecast/link_text.h"
 #include "core/config/presets.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/setup/balancing.h"
@@ -86,6 +88,7 @@ class RunPlanner {
 
   void plan_batch();
   void plan_all_reduce();
+  void keep_unstaged();
   void check_saved_optimizer();
   void note_resumed_batch(const BatchSize& before);
   void check_components();
@@ -171,22 +174,42 @@ void RunPlanner::check_components() {
 }
 
 void RunPlanner::plan_all_reduce() {
-  if (const std::string name = config_.part_name("allreduce");
+  if (const std::string name = config_.untracked().part_name("allreduce");
       config_.section("optimizer").boolean("shard") && ranks_ > 1 && name != kDefaultSchedule &&
       name != "library")
     plan_.notes.push_back(
         "the reduce-scatter and all-gather of optimizer.shard use recursive halving and doubling; "
         "allreduce.name '" +
         name + "' applies to the remaining all-reduces");
-  plan_.all_reduce = make_schedule(config_, device_, site_.one_node, site_.ranks.value_or(0));
+  const Config config = config_.used_if(ranks_ > 1, "a single rank sends nothing");
+  const int ranks = site_.ranks.value_or(0);
+  plan_.algorithm = schedule_name(config, device_, site_.one_node, ranks);
+  plan_.all_reduce = make_schedule(config, device_, site_.one_node, ranks);
   try {
     if (site_.ranks) static_cast<void>(plan_.all_reduce->plan(0, ranks_, 1));
   } catch (const Error& error) {
     if (!site_.resumed) throw;
-    plan_.all_reduce =
-        comm::schedule_called(schedule_name(config_, device_, site_.one_node, site_.ranks.value_or(0)));
+    plan_.all_reduce = comm::schedule_called(plan_.algorithm);
     plan_.notes.push_back(fmt::format("{}; resuming with the algorithm's default settings", error.what()));
   }
+  if (exchange_.compression.algorithm) plan_.compressed_by = plan_.all_reduce;
+  plan_.unstaged = site_.resumed && site_.resumed->unstaged_ranks == ranks_;
+  if (plan_.unstaged) return keep_unstaged();
+  for (const std::string& note : comm::other_pattern_notes(exchange_.compression))
+    if (ranks_ > 1) plan_.notes.push_back("compression: " + note);
+}
+
+/// A resumed run must repeat the bits of the release that began it.
+void RunPlanner::keep_unstaged() {
+  plan_.compressed_by = comm::schedule_called("two_shot");
+  if (compressed() && exchange_.compression.algorithm)
+    plan_.notes.emplace_back(
+        "compression: the run keeps the pattern with which it began, which does not follow allreduce.name");
+  if (plan_.algorithm != "hierarchical" || config_.untracked().part_name("allreduce") != kDefaultSchedule)
+    return;
+  const bool is_pair = ranks_ == 2 && !site_.one_node && device_.kind == DeviceKind::cpu;
+  plan_.algorithm = is_pair ? "recursive_doubling" : "halving_doubling";
+  plan_.all_reduce = comm::schedule_called(plan_.algorithm);
 }
 
 void RunPlanner::check_saved_optimizer() {
@@ -208,8 +231,8 @@ void RunPlanner::check_reproducible() {
   reject_if(plan_.all_reduce && !plan_.all_reduce->layout_invariant(),
             fmt::format("reproducible mode cannot use allreduce.name '{}': its rounding depends on the "
                         "number of ranks or the bucket size",
-                        schedule_name(config_, device_, true)),
-            "use allreduce.name halving_doubling or recursive_doubling");
+                        plan_.algorithm),
+            "use allreduce.name hierarchical, halving_doubling or recursive_doubling");
   reject_if(compressed(),
             fmt::format("reproducible mode cannot use compress.name '{}': the compression error depends on "
                         "ranks and buckets",
@@ -291,10 +314,10 @@ void RunPlanner::check_device() {
   const auto& transport = comm::transports().row(config_.part_name("transport"));
   reject_if(transport.traits.needs_gpu && site_.device == DeviceKind::cpu,
             fmt::format("transport '{}' moves GPU buffers, but the device is the CPU", transport.name),
-            "set transport.name to mpi, or device to cuda");
+            "set transport.name to mpi (or allreduce.name, if that is nccl), or device to cuda");
   if (site_.device != DeviceKind::cuda) return;
   reject_if(!site_.one_node && plan_.all_reduce && plan_.all_reduce->peer() != nullptr,
-            fmt::format("allreduce.name '{}' needs all GPUs in one node", config_.part_name("allreduce")),
+            fmt::format("allreduce.name '{}' needs all GPUs in one node", plan_.algorithm),
             "set allreduce.name to library or hierarchical");
   if (device_settings(config_, device_).text("graph") != "on") return;
   const auto uncapturable = [&](bool conflict, const std::string& why) {
@@ -312,6 +335,11 @@ void RunPlanner::check_device() {
 
 void RunPlanner::check_measurements() {
   attempt([&] { check_evaluation_settings(config_, plan_); });
+  const comm::LinkSimulation simulation = link_simulation(config_.untracked());
+  if (!simulation.link.empty()) attempt([&] { static_cast<void>(comm::parse_link(simulation.link)); });
+  reject_if(simulation.delays(site_.ranks.value_or(0)) && plan_.all_reduce && plan_.all_reduce->library(),
+            "debug.link cannot delay the all-reduce of the MPI or NCCL library",
+            "set allreduce.name to an algorithm of Lockstep, such as ring");
   const bool bulk = plan_.sync.traits.bulk();
   reject_if(!bulk && config_.section("debug").integer("unsent_from") >= 0,
             "debug.unsent_from supports sync.name 'bulk' only", "remove it, or set sync.name to bulk");

@@ -38,7 +38,10 @@ struct RunPlan {
   BatchSize batch;        ///< zero if the number of ranks is unknown
   bool balanced = false;  ///< batch.balance is in effect
   SyncOptions sync;
+  std::string algorithm;  ///< the name of `all_reduce`
   std::shared_ptr<const comm::Schedule> all_reduce;
+  std::shared_ptr<const comm::Schedule> compressed_by;  ///< for CompressionOptions::algorithm
+  bool unstaged = false;           ///< the run keeps the algorithms with which it began; see ResumePoint
   std::vector<std::string> notes;  ///< for the log
   std::vector<Error> conflicts;    ///< the plan is usable only if this is empty
 };

@@ -180,6 +180,11 @@ constexpr Setting kSync[] = {
 };
 /// For experiments.
 constexpr Setting kDebug[] = {
+    {"link", SettingType::text, "",
+     "simulated network link of each node, as bandwidth and latency, such as 1Gbit,50us; it delays the "
+     "messages between the ranks of one host; empty: off"},
+    {"ranks_per_node", SettingType::integer, "1", "ranks that share one simulated link (debug.link)",
+     "[1,1000000]"},
     {"straggler_rank", SettingType::integer, "-1",
      "rank to slow down as a simulated straggler; -1: none; -2: a random rank in each step", "[-2,inf)"},
     {"step_ms", SettingType::real, "0",
@@ -307,8 +312,7 @@ KindSchema allreduce_kind() {
   kind.rows.insert(kind.rows.begin(),
                    {kDefaultSchedule,
                     "select the all-reduce algorithm automatically: `library` on GPUs, `shared` for CPU "
-                    "ranks on a single node, `recursive_doubling` for two CPU ranks on two nodes, and "
-                    "`halving_doubling` otherwise or with train.reproducible",
+                    "ranks on a single node, and `hierarchical` otherwise or with train.reproducible",
                     {}});
   return kind;
 }

@@ -9,7 +9,10 @@ namespace lockstep::trainer {
 
 SyncOptions sync_options(const Config& config, int ranks, bool resumed) {
   SyncOptions sync{.name = config.part_name("sync"), .settings = config.part("sync")};
-  sync.period = period_of(sync.name, config.section("sync").integer("period"));
+  const Options common = config.section("sync").used_if(
+      synchronisers().row(sync.name).traits.is_periodic,
+      "sync.name '" + sync.name + "' communicates in every step; a rule such as local_sgd has a period");
+  sync.period = period_of(sync.name, common.integer("period"));
   const SlotLayout no_slots;
   const auto optimizer =
       optimizers().create(config.part_name("optimizer"), config.part("optimizer"), no_slots, Device{});

@@ -100,7 +100,7 @@ comm::Choice choose(const TuneRun& run, const StateReader& saved, std::int64_t f
 
 }  // namespace
 
-bool chooses_schedule(const Config& config) { return config.part_name("allreduce") == "auto"; }
+bool chooses_schedule(const Config& config) { return config.untracked().part_name("allreduce") == "auto"; }
 
 comm::Choice choose_schedule(const TuneRun& run, const StateReader& saved, std::int64_t first_bucket_bytes) {
   comm::Choice choice = choose(run, saved, first_bucket_bytes);

@@ -12,9 +12,14 @@ namespace {
 
 constexpr std::int64_t kByTurns = -2;  // of debug.straggler_rank
 
+Options of_straggler(const Options& debug) {
+  return debug.used_if(debug.integer("straggler_rank") != -1, "debug.straggler_rank is not set");
+}
+
 double factor_of(const Options& debug, int rank) {
   const std::int64_t slow = debug.integer("straggler_rank");
-  return slow == rank || slow == kByTurns ? debug.real("straggler_factor") : 1;
+  const double factor = of_straggler(debug).real("straggler_factor");
+  return slow == rank || slow == kByTurns ? factor : 1;
 }
 
 }  // namespace
@@ -24,10 +29,10 @@ Straggler::Straggler(const Options& debug, int rank, int ranks, double samples)
       ranks_(ranks),
       slow_rank_(debug.integer("straggler_rank")),
       factor_(factor_of(debug, rank)),
-      jitter_(debug.real("straggler_jitter")),
+      jitter_(of_straggler(debug).real("straggler_jitter")),
       device_s_((debug.real("step_ms") + samples * debug.real("sample_ms")) / 1e3),
-      pause_s_(debug.real("pause_s")),
-      pause_step_(debug.integer("pause_step")) {}
+      pause_s_(of_straggler(debug).real("pause_s")),
+      pause_step_(debug.used_if(pause_s_ > 0, "debug.pause_s is 0").integer("pause_step")) {}
 
 bool Straggler::slow_in(std::int64_t step) const {
   if (slow_rank_ != kByTurns) return slow_rank_ == rank_;

@@ -143,6 +143,6 @@ const SyncRegistry::Row kBoundedStaleness{"bounded_staleness",
                                           kBoundedStalenessSettings,
                                           make_rule<BoundedStaleness>,
                                           nullptr,
-                                          {.describe = describe_bounded_staleness}};
+                                          {.describe = describe_bounded_staleness, .is_periodic = false}};
 
 }  // namespace lockstep::trainer

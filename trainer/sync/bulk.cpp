@@ -93,6 +93,6 @@ SyncTraits describe_bulk(const SyncRequest& /*request*/) { return {}; }
 const SyncRegistry::Row kBulk{
     "bulk",  "synchronous data parallelism, as in PyTorch DDP: all-reduce the gradients in every step",
     {},      make_rule<Bulk>,
-    nullptr, {.describe = describe_bulk}};
+    nullptr, {.describe = describe_bulk, .is_periodic = false}};
 
 }  // namespace lockstep::trainer

@@ -51,6 +51,6 @@ const SyncRegistry::Row kDelayed{"delayed",
                                  kDelayedSettings,
                                  make_rule<Delayed>,
                                  nullptr,
-                                 {.describe = describe_delayed}};
+                                 {.describe = describe_delayed, .is_periodic = false}};
 
 }  // namespace lockstep::trainer

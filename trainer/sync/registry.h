@@ -8,6 +8,7 @@ template <>
 struct lockstep::RowTraits<lockstep::trainer::Synchroniser> {
   trainer::SyncTraits (*describe)(const trainer::SyncRequest&) = nullptr;
   std::int64_t period = 1;  ///< default of sync.period: steps between synchronisations
+  bool is_periodic = true;  ///< false: it ignores sync.period
 };
 
 namespace lockstep::trainer {

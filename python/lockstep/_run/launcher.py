@@ -37,6 +37,7 @@ from .supervision import workers
 from .supervision.drift import Drift
 from .supervision.hangs import Hangs
 from .supervision.mistakes import Mistakes
+from .supervision.settings import Settings
 from .supervision.stack_timer import StackTimer
 from .supervision.stop import Stop
 from .supervision.usage import MEMORY_STOP, Usage
@@ -89,6 +90,7 @@ class Launcher:
             self.log = StepLog(directory.path, groups.world, options, self.progress)
         except OSError as raised:
             directory.abort(as_error(raised, CONFIG))
+        self.settings = Settings(options, self.ranks, self.directory)
         observers.members += [
             self.monitor,  # is first, so that a step's time excludes the other observers
             *filter(None, [self.probe]),
@@ -101,6 +103,7 @@ class Launcher:
             self.hangs,
             self.store,
             self.startup,
+            self.settings,
         ]
 
     def run(self) -> int:
@@ -148,6 +151,7 @@ class Launcher:
             f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory "
             f"{self.directory.path}"
         )
+        self.settings.install()
 
     def prepare(self) -> None:
         """Collective. Stages the data, and completes the script's command line."""
@@ -277,6 +281,7 @@ class Launcher:
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
+        fields.update(self.settings.finish())
         self.startup.finish(is_done=not reason)
         self.log.close(
             status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}

@@ -15,6 +15,8 @@ class Options:
     run_directory: str  # empty: create a new directory
     settings: dict[str, str]  # the values of --set
     compression: dict[str, Any]  # compress.* with the defaults; see launch/script/loop_settings.h
+    simulated_link: str  # describes debug.link; empty: none
+    ranks_per_link: int
     deadline_s: float
     memory_gib: float
     memory_stop: bool

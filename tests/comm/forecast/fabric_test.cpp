@@ -42,12 +42,19 @@ TEST(Fabrics, ways_are_made_of_links_that_exist_and_have_width) {
 }
 
 TEST(FatTree, only_messages_between_leaves_share_links) {
-  const auto tree = fabric("fat_tree:leaf=4,oversubscription=2", 16);
+  const auto tree = fabric("fat_tree:leaf=4,oversubscription=2,routing=adaptive", 16);
   EXPECT_TRUE(way(*tree, 0, 3).empty());
   EXPECT_EQ(way(*tree, 0, 4).size(), 2u);
   EXPECT_EQ(way(*tree, 1, 4), way(*tree, 0, 7));
   EXPECT_NE(way(*tree, 4, 0), way(*tree, 0, 4));
   EXPECT_DOUBLE_EQ(tree->width(0), 2);
+}
+
+TEST(FatTree, static_routes_collide_if_their_destinations_select_the_same_uplink) {
+  const auto tree = fabric("fat_tree:leaf=4,oversubscription=2", 16);
+  EXPECT_EQ(way(*tree, 0, 4).front(), way(*tree, 1, 10).front());
+  EXPECT_NE(way(*tree, 0, 4).front(), way(*tree, 1, 5).front());
+  EXPECT_DOUBLE_EQ(tree->width(0), 1);
 }
 
 TEST(Torus, takes_the_shorter_way_round_each_axis) {

@@ -42,6 +42,23 @@ std::vector<std::string> names() {
   return names;
 }
 
+std::vector<std::string> dense_names() {
+  std::vector<std::string> dense = names();
+  std::erase_if(dense, [](const auto& name) {
+    return compressors().row(name).traits.pattern != PayloadPattern::any_plan;
+  });
+  return dense;
+}
+
+std::vector<std::string> planned_schedules() {
+  std::vector<std::string> planned;
+  for (const auto& row : schedules().rows()) {
+    const auto schedule = schedule_named(std::string(row.name));
+    if (!schedule->library() && !schedule->shared()) planned.emplace_back(row.name);
+  }
+  return planned;
+}
+
 bool has_feedback(std::string_view name) { return has_key(compressors().row(name), "feedback"); }
 
 Options settings_of(std::string_view name, bool feedback) {
@@ -80,6 +97,7 @@ Rig::Rig(World& world, const std::string& name, const RigOptions& rig)
   options.compression.name = name;
   options.compression.rules = rig.rules;
   options.compression.seed = 3;
+  if (rig.place.names_schedule) options.compression.algorithm = schedule_named(rig.place.schedule);
   options.compression.momentum = {.kind = rig.place.momentum_kind, .share = 0.5f};
   options.compression.exact_steps = rig.place.exact_steps;
   options.compression.sample_every = rig.sample_every;

@@ -17,6 +17,9 @@ namespace lockstep::comm::compress {
 
 /// Compressors of the table that can be chosen by name.
 [[nodiscard]] std::vector<std::string> names();
+/// Those that can follow the plan of any algorithm, and the algorithms that have one.
+[[nodiscard]] std::vector<std::string> dense_names();
+[[nodiscard]] std::vector<std::string> planned_schedules();
 /// Default settings of a compressor, but for PowerSGD's rank; feedback switched as asked where it can be.
 [[nodiscard]] Options settings_of(std::string_view name, bool feedback);
 [[nodiscard]] bool has_feedback(std::string_view name);
@@ -31,6 +34,7 @@ struct Place {
   MomentumKind momentum_kind = MomentumKind::none;
   std::int64_t exact_steps = 0;
   std::string schedule = "ring";  ///< that they sum by
+  bool names_schedule = false;    ///< as a user who names it, so that dense payloads follow it
 };
 /// Collective. What a rig uses: a schedule over the transport.
 [[nodiscard]] std::shared_ptr<Collectives> rig_collectives(World& world, Device device,

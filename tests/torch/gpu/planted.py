@@ -103,7 +103,9 @@ for step in range(first, (10**6 if is_planted else args.steps) + 1):
         if rank == 2:
             FAULTS[args.fault]()
     if is_planted and step >= 6:
-        open("stepped", "w").close()  # shows how long the hosts run ahead of a stuck GPU
+        open(
+            f"stepped-{rank}-{step}", "w"
+        ).close()  # shows how long the hosts run ahead of a stuck GPU
     x = torch.randn(4, 8, generator=torch.Generator().manual_seed(100 * step + rank))
     x = x.pin_memory().to(device, non_blocking=True) if args.device == "cuda" else x
     loss = (model(x) - x).square().mean()

@@ -24,6 +24,8 @@ def fail(scripts, *arguments, options=(), status=4):
     """Returns the outcome of a first launch on four ranks."""
     (scripts.path / "saved.pt").unlink(missing_ok=True)
     shutil.rmtree(scripts.path / "run", ignore_errors=True)
+    for mark in scripts.path.glob("stepped-*"):
+        mark.unlink()
     scripts.run("-n", 4, *options, PLANTED, *arguments, status=status)
     return scripts.read("outcome.json")
 
@@ -33,8 +35,11 @@ def hang(scripts, limit_s, *arguments, options=()):
     outcome = fail(scripts, *arguments, options=options)
     require_on_time("did not answer" not in scripts.log, "a rank has answered too late")
     # A host counts as waiting once it has been blocked for half of the limit.
-    began, ended = ((scripts.path / name).stat().st_mtime for name in ("planted", "stepped"))
-    require_on_time(ended - began < 0.4 * limit_s, f"the hosts ran ahead for {ended - began:.1f} s")
+    began = (scripts.path / "planted").stat().st_mtime
+    steps_s = [mark.stat().st_mtime - began for mark in scripts.path.glob("stepped-*")]
+    # Later steps do not count, because the timeout of the group releases the hosts.
+    ahead_s = max((each for each in steps_s if each < limit_s), default=0)
+    require_on_time(ahead_s < 0.4 * limit_s, f"the hosts ran ahead for {ahead_s:.1f} s")
     return outcome
 
 

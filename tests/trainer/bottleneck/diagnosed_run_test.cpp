@@ -34,10 +34,10 @@ TEST_F(DiagnosedRun, names_the_slow_rank_under_synchronous_and_relaxed_rules) {
     with_growing_margin([&](int factor) {
       directory_ += "-next";
       Overrides settings = rule;
-      settings.push_back("debug.step_ms=" + std::to_string(5 * factor));
+      settings.push_back("debug.step_ms=" + std::to_string(20 * factor));
       const auto began = std::chrono::steady_clock::now();
       diagnosis = run(settings, 2).diagnosis;
-      const auto planted = std::chrono::milliseconds(24 * 8 * 5 * factor);  // the straggler's steps
+      const auto planted = std::chrono::milliseconds(24 * 8 * 20 * factor);  // the straggler's steps
       return missed_deadline_if(std::chrono::steady_clock::now() - began > 1.5 * planted);
     });
     EXPECT_EQ(diagnosis.verdict.cause, "slow_rank") << verdict_line(diagnosis.verdict);

@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <fstream>
 #include <iterator>
+#include <map>
 #include <set>
 
 #include "core/error.h"
@@ -19,6 +20,7 @@
 #include "tools/scaling/script_study.h"
 #include "trainer/report/log_lines.h"
 #include "trainer/report/progress.h"
+#include "trainer/setup/effective_settings.h"
 
 namespace lockstep::scaling {
 
@@ -34,6 +36,7 @@ void describe_launch(const fs::path& folder, Point& point, Study& study) {
                 "see launch.log there");
   const trainer::RunFacts& facts = summary->facts;
   point.algorithm = facts.schedule;
+  if (!facts.compression_pattern.empty()) point.algorithm += "; compressed: " + facts.compression_pattern;
   point.steps_per_epoch = facts.steps_per_epoch;
   auto settings = trainer::read_settings(folder);
   const long threads =
@@ -46,6 +49,29 @@ void describe_launch(const fs::path& folder, Point& point, Study& study) {
       read_placement(folder / "ranks", gpu ? 0 : static_cast<int>(std::max(1L, threads)), point, sharing));
   if (study.parameters == 0) study.parameters = facts.parameters;
   study.add_facts({"model: " + trainer::model_text(facts), "data: " + facts.data});
+}
+
+std::string swept_key(const std::string& setting) { return setting.substr(0, setting.find('=')); }
+
+void record_unused_settings(const fs::path& folder, Point& point) {
+  point.unused_settings = trainer::read_summary(folder).value_or(trainer::RunSummary()).unused_settings;
+  std::erase_if(point.unused_settings, [&](const std::string& key) {
+    return std::ranges::count(point.settings, key, swept_key) == 0;
+  });
+}
+
+/// Throws once the launches have shown that a swept setting has no effect at any point.
+void reject_idle_sweep(const Study& study) {
+  std::map<std::string, bool> is_idle;
+  for (const std::size_t at : wanted_points(study)) {
+    const Point& point = study.points[at];
+    for (const std::string& setting : point.settings) {
+      bool& idle = is_idle.try_emplace(swept_key(setting), true).first->second;
+      idle = idle && std::ranges::count(point.unused_settings, swept_key(setting)) > 0;
+    }
+  }
+  for (const auto& [key, idle] : is_idle)
+    if (idle) throw trainer::idle_sweep_error(key, "no launch has used it");
 }
 
 /// It is kept if the launch fails.
@@ -80,6 +106,7 @@ Launch timed_launch(const Rounds& rounds, const trainer::SignalWatch& signals, P
     times = study.script ? read_script_launch(folder, rounds.steps, point, study)
                          : read_launch_times(folder, point.ranks, timed_steps(point, rounds.steps));
     if (!study.script) describe_launch(folder, point, study);
+    record_unused_settings(folder, point);
     if (const char* const cores = std::getenv("SLURM_CPUS_PER_TASK"))
       point.placement.allocated_cores = point.ranks * static_cast<int>(std::strtol(cores, nullptr, 10));
   }
@@ -223,6 +250,7 @@ int missing_launches(const Rounds& rounds, const Study& study) {
 
 bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
              std::vector<Error>& failures) {
+  reject_idle_sweep(study);
   if (report_only(rounds, study)) return true;
   Budget budget(rounds, study.points.size());
   const int call = next_call(study);
@@ -252,6 +280,7 @@ bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& s
         // Each further launch would run the whole script for nothing.
         if (dynamic_cast<const NoSteps*>(&error) != nullptr && rows_of(study).empty()) return true;
       }
+    reject_idle_sweep(study);
   }
   if (study.script) return signals.name().empty();
   for (const std::size_t at : order_of(rounds, study, 0))

@@ -45,7 +45,12 @@ JobFacts job_facts(const RunContext& run) {
       .tensors = static_cast<double>(layout.slots().size()),
       .gradient_values = run.engine->compression().any() ? 0 : parameters,
       .balancing = balancing_advice(run.config, run.workload->traits(), run.engine->traits()),
-      .slurm_cpus = read_slurm_job() ? reserved_cores() : 0};
+      .slurm_cpus = read_slurm_job() ? reserved_cores() : 0,
+      .intervals = {.total_steps = run.plan.steps,
+                    .save_steps = run.config.section("checkpoint").integer("every_steps"),
+                    .save_minutes = run.config.section("checkpoint").real("every_minutes"),
+                    .evaluation_steps = run.evaluate_every,
+                    .evaluates_by_epochs = run.config.section("eval").real("every_epochs") > 0}};
 }
 
 /// The delays of the section `debug` stand for computation, but are enqueued before the step.

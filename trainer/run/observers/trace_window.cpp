@@ -31,8 +31,10 @@ Json span_event(const TracedSpan& span, int rank, std::size_t track) {
 
 class TraceWindow final : public StepObserver {
  public:
-  explicit TraceWindow(RunContext& run) : run_(run), from_(run.config.section("run").integer("trace_from")) {
-    const std::int64_t traced = run.config.section("run").integer("trace_steps"), steps = run.plan.steps;
+  explicit TraceWindow(RunContext& run) : run_(run) {
+    const Options settings = run.config.section("run");
+    const std::int64_t traced = settings.integer("trace_steps"), steps = run.plan.steps;
+    from_ = settings.used_if(traced > 0, "run.trace_steps is 0").integer("trace_from");
     if (from_ >= steps) from_ = std::max<std::int64_t>(0, steps - traced);
     to_ = std::min(steps, from_ + traced);
   }

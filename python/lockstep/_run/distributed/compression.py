@@ -45,11 +45,16 @@ class Context(NamedTuple):
     directory: RunDirectory
     averages: list[Average]
     reasons: set[str]  # those that warn_not_applied() has printed
+    warnings: set[str]  # those that warn_once() has printed
+
+    def warn_once(self, text: str) -> None:
+        if text not in self.warnings:
+            self.warnings.add(text)
+            self.directory.note(f"warning: {text}")
 
     def warn_not_applied(self, reason: str) -> None:
-        if reason not in self.reasons:
-            self.reasons.add(reason)
-            self.directory.note(f"warning: {self.options.compressor} is not applied{reason}")
+        self.reasons.add(reason)
+        self.warn_once(f"{self.options.compressor} is not applied{reason}")
 
     def warn_if_unused(self) -> None:
         if not (self.averages or self.reasons or self.groups.own_loop):
@@ -162,8 +167,16 @@ class Average:
                 self.process_group, [self.context.groups.hosts[each] for each in self.members]
             )
             self.exchange = device_exchange.DeviceExchange(plan, group, buckets, self.warm_up)
+            if "allreduce.name" in self.context.options.settings:
+                self.context.warn_once(
+                    f"{self.context.options.compressor} does not follow allreduce.name on the "
+                    "script's NCCL group: dense formats take the two-shot exchange, and powersgd "
+                    "takes NCCL's all-reduce"
+                )
         else:
             self.exchange = self._library_exchange(gradients)
+            for text in plan["pattern_notes"]:
+                self.context.warn_once(text)
         self.steps = 0
         ranks = len(self.members)
         self.exact_bytes = (
@@ -227,12 +240,25 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Contex
     """Returns the context of compression, or None if the job does not compress."""
     global _context
     if options.compressor and len(groups.everyone) > 1:
-        _context = Context(options, groups, directory, averages=[], reasons=set())
+        _context = Context(options, groups, directory, averages=[], reasons=set(), warnings=set())
     return _context
 
 
 def is_applied() -> bool:
     return _context is not None and bool(_context.averages)
+
+
+def has_read(key: str) -> bool:
+    """Returns whether a DeviceExchange, which bypasses the library, has used this setting."""
+    if _context is None or key in _context.options.compression["unread"]:
+        return False
+    exchanges = (each.exchange for each in _context.averages)
+    return any(isinstance(each, device_exchange.DeviceExchange) for each in exchanges)
+
+
+def has_warned_about(key: str) -> bool:
+    """Returns whether a warning that compression is not applied already covers this setting."""
+    return _context is not None and bool(_context.reasons) and key.startswith("compress.")
 
 
 def after_step(step: int) -> None:

@@ -62,6 +62,7 @@ class Groups:
         It stays open until the job ends; connections.py explains why.
         """
         group = self.world.subgroup(members, settings)
+        library().lockstep_private_quiet(group.comm)
         self.connected.append(group)
         if name:
             earlier = sum(ranks == members for ranks, _ in self.counted.values())

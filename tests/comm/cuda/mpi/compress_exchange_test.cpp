@@ -128,6 +128,22 @@ TEST_P(GpuCompressor, leaves_the_hosts_bits) {
   }
 }
 
+TEST_P(GpuCompressor, follows_every_algorithm_with_the_hosts_bits) {
+  if (compressors().row(GetParam()).traits.pattern != PayloadPattern::any_plan) return;
+  for (const std::string& algorithm : planned_schedules()) {
+    place_.schedule = algorithm;
+    place_.names_schedule = true;
+    Rig host(world(), GetParam(), {.place = {.schedule = algorithm, .names_schedule = true}});
+    Rig gpu(world(), GetParam(), {.place = place_});
+    for (std::int64_t step = 0; step < 3; ++step) {
+      host.step(step, 0.3F);
+      gpu.step(step, 0.3F);
+      EXPECT_TRUE(same_bits(copy_of(host.sums()), copy_of(gpu.sums()))) << algorithm << ", step " << step;
+      EXPECT_EQ(gpu.sent_bytes(), host.sent_bytes()) << algorithm;
+    }
+  }
+}
+
 TEST_P(GpuCompressor, hands_its_memory_to_the_host) {
   Rig gpu(world(), GetParam(), {.place = place_}), host(world(), GetParam());
   for (std::int64_t step = 0; step < 2; ++step) gpu.step(step, 1);
