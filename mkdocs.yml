@@ -59,6 +59,7 @@ nav:
       - guides/performance.md
       - guides/fast-starts.md
       - guides/scaling.md
+      - guides/communication.md
   - Reference:
       - reference/glossary.md
       - reference/settings.md
@@ -87,6 +88,7 @@ nav:
       - benchmarks/training.md
       - benchmarks/communication.md
       - benchmarks/large-jobs.md
+      - benchmarks/simulation.md
       - benchmarks/starts.md
   - Development:
       - architecture.md

@@ -30,7 +30,7 @@ class EfSign final : public TwoShot {
 
 std::unique_ptr<Compressor> make_ef_sign(const Options& options, const CompressorContext& context) {
   const bool feedback = options.boolean("feedback");
-  if (feedback && options.boolean("momentum") && context.momentum.kind == MomentumKind::average)
+  if (feedback && context.momentum.kind == MomentumKind::average && options.boolean("momentum"))
     return std::make_unique<MomentSigns>(context, MomentumKind::refreshed);
   return std::make_unique<EfSign>(context, feedback, make_codec({.kind = CodecKind::sign}, context.device));
 }

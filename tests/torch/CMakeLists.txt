@@ -45,6 +45,7 @@ endfunction()
 # A group's name starts with its route: see `./test.sh --route`.
 lockstep_torch_group(base "search|torch_private.*|old_.*|swallowed")
 lockstep_torch_group(loop "own_loop|horovod_calls")
+lockstep_torch_group(base.options "every_setting|compressed_plans")
 lockstep_torch_group(run.supervision "run_supervision")
 lockstep_torch_group(run.failures "run_(deadlocks|deaths|nonfinite|stop_requests)")
 lockstep_torch_group(run.check "run_check.*")

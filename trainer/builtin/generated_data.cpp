@@ -91,9 +91,10 @@ std::string generate_missing_data(const Config& config, comm::World& world) {
                 "data.generate creates one file, but data.files lists " + std::to_string(files.size()),
                 "list exactly one file in data.files, or remove data.generate");
   }
+  const std::vector<std::string> arguments = settings.texts("generate_with");
   std::string made;
   if (world.rank() == 0 && !file_to_generate(config).empty())
-    made = make_file(generator, settings.texts("generate_with"), files.front()) +
+    made = make_file(generator, arguments, files.front()) +
            ": synthetic data, because the file was missing and " + settings.where("generate") + " is set";
   // The others look for the file only now: a network file system remembers for a while what was missing.
   comm::Control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),

@@ -233,7 +233,8 @@ std::string normalisation_mismatch(const std::string& weights, const data::Datas
 
 Config with_normalisation_of(const Config& config, const std::string& weights, const std::string& run) {
   const Options settings = config.section("data");
-  const std::string source = config.section("init").text("normalisation");
+  const std::string source =
+      config.section("init").used_if(!weights.empty(), "init.weights is not set").text("normalisation");
   const bool chosen = !settings.boolean("normalise") || !settings.reals("mean").empty() ||
                       !settings.reals("deviation").empty();
   if (weights.empty() || chosen || source == "data") return config;

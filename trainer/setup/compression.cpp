@@ -95,6 +95,7 @@ comm::ExchangeOptions exchange_options(const Config& config, const SyncOptions& 
       config,
       movements ? comm::Momentum{} : momentum_of(config.part_name("optimizer"), config.part("optimizer")));
   options.compression.residual_decay = sync.traits.residual_decay;
+  if (options.compression.any()) config.mark_used(sync.settings.path() + ".residual_decay");
   options.compression.point_to_point = sync.traits.payload == SyncTraits::Payload::parameters;
   options.compression.sample_every = config.section("compress")
                                          .used_if(options.compression.any(), "compress.name is none")

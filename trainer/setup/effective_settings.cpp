@@ -3,14 +3,22 @@
 #include <algorithm>
 
 #include "core/system/launcher.h"
+#include "trainer/setup/evaluation_settings.h"
 
 namespace lockstep::trainer {
 
 std::vector<UnusedSetting> unused_in_training(const Config& config) {
   const Config of_job = config.used_if(environment_variable("SLURM_JOB_ID") != nullptr,
                                        "it applies only to jobs that `lockstep slurm` submits");
-  for (const UnusedSetting& each : config.unused())
+  // These are read only at their event: NaN, a save, or the end of an evaluation.
+  std::vector<std::string> later{"train.on_nonfinite", "train.max_skips", "checkpoint.keep"};
+  if (evaluates(config))
+    later.insert(later.end(), {config.part("rate_shape").path() + ".", config.part("metric").path() + "."});
+  for (const UnusedSetting& each : config.unused()) {
     if (each.key.starts_with("slurm.")) of_job.mark_used(each.key);
+    if (std::ranges::any_of(later, [&](const std::string& start) { return each.key.starts_with(start); }))
+      config.mark_used(each.key);
+  }
   return config.unused();
 }
 

@@ -221,7 +221,9 @@ std::unique_ptr<comm::Schedule> make_schedule(const Config& config, Device devic
   const std::string name = schedule_name(config, device, one_node, ranks);
   if (name == "hierarchical" && config.section("train").boolean("reproducible"))
     return comm::reproducible_hierarchical();
-  return comm::schedules().create(name, config.part("allreduce", name));
+  const Options settings = config.part("allreduce", name);
+  const bool is_idle = name == "shared" && !one_node;
+  return comm::schedules().create(name, settings.used_if(!is_idle, "the ranks are on several nodes"));
 }
 
 comm::LinkSimulation link_simulation(const Config& config) {

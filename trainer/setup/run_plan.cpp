@@ -192,6 +192,12 @@ void RunPlanner::plan_all_reduce() {
     plan_.all_reduce = comm::schedule_called(plan_.algorithm);
     plan_.notes.push_back(fmt::format("{}; resuming with the algorithm's default settings", error.what()));
   }
+  if (plan_.all_reduce->shared() && plan_.algorithm != "auto" && ranks_ > 1 &&
+      (!site_.one_node || link_simulation(config_.untracked()).delays(ranks)))
+    plan_.notes.push_back(
+        fmt::format("allreduce.name '{}' runs as halving_doubling between nodes", plan_.algorithm));
+  else if (plan_.algorithm == "peer" && site_.device == DeviceKind::cpu)
+    plan_.notes.emplace_back("allreduce.name 'peer' runs as 'shared' on CPUs, without its settings for GPUs");
   if (exchange_.compression.algorithm) plan_.compressed_by = plan_.all_reduce;
   plan_.unstaged = site_.resumed && site_.resumed->unstaged_ranks == ranks_;
   if (plan_.unstaged) return keep_unstaged();

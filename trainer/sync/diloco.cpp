@@ -274,8 +274,10 @@ void Diloco::load(const StateReader& reader) {
 SyncTraits describe_diloco(const SyncRequest& request) {
   const Options& options = request.settings;
   const std::int64_t fragments = options.integer("fragments"), delay = options.integer("delay");
+  // The decay counts as used once exchange_options() has passed it to a compressor.
   SyncTraits traits{.payload = SyncTraits::Payload::deltas,
-                    .residual_decay = static_cast<float>(options.real("residual_decay")),
+                    .residual_decay = static_cast<float>(
+                        options.used_if(false, "compress.name is none").real("residual_decay")),
                     .scales_deltas = true};
   if (request.ranks == 1 && outer_rule(options).neutral() && delay == 0) return traits;
   const std::int64_t interval = std::max<std::int64_t>(request.period / fragments, 1);
