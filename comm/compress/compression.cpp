@@ -19,6 +19,11 @@ std::int64_t warm_up_steps(Start start, const CompressionOptions& options) {
   return std::max<std::int64_t>(options.steps / kExactPart, start == Start::measured ? 1 : 0);
 }
 
+/// A plan has no collectives, and assumes one node.
+Topology placement_of(const Collectives* collectives, int ranks) {
+  return collectives == nullptr ? Topology(ranks) : collectives->topology();
+}
+
 }  // namespace
 
 Compression::Compression(const SlotLayout& layout, std::span<const Bucket> buckets, Collectives& collectives,
@@ -111,7 +116,7 @@ void Compression::add_group(Entry& entry, const Bucket& bucket, const std::strin
     entry.exact_values = make_array(device, Dtype::f32, count);
     return;
   }
-  const Topology topology = collectives_ == nullptr ? Topology(ranks_) : collectives_->topology();
+  const Topology topology = placement_of(collectives_, ranks_);
   const CompressorContext context{.group = make_group(bucket.index, slots),
                                   .rank = rank_,
                                   .ranks = ranks_,
@@ -292,7 +297,8 @@ std::optional<std::int64_t> Compression::stated_bytes(const Bucket& bucket, cons
   const Entry& entry = *entries_[static_cast<std::size_t>(bucket.index)];
   if (starts_exactly(step)) return std::nullopt;
   if (entry.groups.empty() && momentum_ == MomentumKind::none) return std::nullopt;
-  const Cost exact = schedule.stated_cost(rank_, ranks_, entry.exact_values.span.count);
+  const Cost exact =
+      schedule.stated_cost(rank_, placement_of(collectives_, ranks_), entry.exact_values.span.count);
   std::int64_t bytes = exact.elements * static_cast<std::int64_t>(sizeof(float));
   for (const auto& group : entry.groups) bytes += group->stated_bytes(schedule, step);
   return bytes;
@@ -302,7 +308,8 @@ std::int64_t Compression::sample_bytes(const Bucket& bucket, const Schedule& sch
                                        std::int64_t step) const {
   if (!any() || starts_exactly(step) || !samples(step)) return 0;
   if (entries_[static_cast<std::size_t>(bucket.index)]->groups.empty()) return 0;
-  return schedule.stated_cost(rank_, ranks_, kSample).elements * static_cast<std::int64_t>(sizeof(float));
+  return schedule.stated_cost(rank_, placement_of(collectives_, ranks_), kSample).elements *
+         static_cast<std::int64_t>(sizeof(float));
 }
 
 }  // namespace lockstep::comm

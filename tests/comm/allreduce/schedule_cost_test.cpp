@@ -176,12 +176,12 @@ TEST(Table, default_suits_the_place_and_keeps_bits_in_reproducible_mode) {
       for (const bool reproducible : {true, false}) {
         const std::string name(
             default_schedule({.host = host, .one_node = one_node, .reproducible = reproducible}));
-        const char* fast = !host ? "library" : one_node ? "shared" : "halving_doubling";
-        EXPECT_EQ(name, reproducible ? "halving_doubling" : fast);
-        EXPECT_TRUE(schedule_named(name)->layout_invariant() || !host);
+        const char* fast = !host ? "library" : one_node ? "shared" : "hierarchical";
+        EXPECT_EQ(name, reproducible ? "hierarchical" : fast);
       }
     }
   }
+  EXPECT_TRUE(reproducible_hierarchical()->layout_invariant());
   EXPECT_TRUE(schedule_named("library")->library());
   EXPECT_FALSE(schedule_named("library")->layout_invariant());
 }

@@ -44,19 +44,19 @@ TEST(Topology, nodes_are_numbered_as_they_appear) {
   EXPECT_EQ(flat.ranks_of(0).size(), 4u);
 }
 
-// 2(m-1)/m of the array leaves each of m nodes, whatever the number of its ranks.
+// 2(m-1)/m of a large array leaves each of m nodes, whatever the number of its ranks.
 TEST(Hierarchical, a_node_sends_what_the_formula_says) {
-  EXPECT_EQ(node_sends("hierarchical", 0, Topology(Nodes{0, 0, 0, 1, 1, 1}), 1200), 1200);
-  EXPECT_EQ(node_sends("hierarchical", 1, Topology(Nodes{0, 0, 1, 1, 2, 2, 3, 3}), 1200), 1800);
-  EXPECT_EQ(node_sends("hierarchical", 0, Topology(Nodes{0, 1, 1, 1}), 1200),
-            1200);  // ragged: one owner each
+  EXPECT_EQ(node_sends("hierarchical", 0, Topology(Nodes{0, 0, 0, 1, 1, 1}), 120'000), 120'000);
+  EXPECT_EQ(node_sends("hierarchical", 1, Topology(Nodes{0, 0, 1, 1, 2, 2, 3, 3}), 120'000), 180'000);
+  EXPECT_EQ(node_sends("hierarchical", 0, Topology(Nodes{0, 1, 1, 1}), 120'000),
+            120'000);  // nodes of different sizes
 }
 
 TEST(Hierarchical, schedules_that_do_not_know_nodes_send_more) {  // negative control of the law above
   const Topology dealt(Nodes{0, 1, 0, 1, 0, 1, 0, 1});
-  EXPECT_EQ(node_sends("hierarchical", 0, dealt, 1600), 1600);
-  EXPECT_EQ(node_sends("ring", 0, dealt, 1600), 4 * 2800);
-  EXPECT_GT(node_sends("halving_doubling", 0, dealt, 1600), 2 * 1600);
+  EXPECT_EQ(node_sends("hierarchical", 0, dealt, 160'000), 160'000);
+  EXPECT_EQ(node_sends("ring", 0, dealt, 160'000), 4 * 280'000);
+  EXPECT_GT(node_sends("halving_doubling", 0, dealt, 160'000), 2 * 160'000);
 }
 
 TEST(Hierarchical, bits_depend_on_nodes_but_not_on_buckets) {

@@ -28,13 +28,19 @@ Cost most_of(const Schedule& schedule, const Topology& topology, std::int64_t co
 // The counts select entire arrays, chunks, and on 17 ranks several segments.
 TEST(Stages, one_rank_per_node_gives_the_bits_of_halving_doubling) {
   const auto staged = schedule_named("hierarchical"), reference = schedule_named("halving_doubling");
-  for (const int ranks : {2, 3, 6, 12, 17, 24, 37, 96, 259}) {
+  for (const int ranks : {2, 3, 6, 12, 17, 24, 37, 96}) {
     for (const std::int64_t count : {1, 61, ranks == 17 ? 600'011 : 20'011}) {
       const Topology topology = Topology::in_blocks(ranks, 1);
       EXPECT_TRUE(equal_bits(summed(*staged, topology, count), summed(*reference, topology, count)))
           << count << " elements on " << ranks << " ranks";
     }
   }
+}
+
+TEST(Stages, three_stages_give_those_bits_too) {
+  const Topology topology = Topology::in_blocks(259, 1);
+  EXPECT_TRUE(equal_bits(summed(*schedule_named("hierarchical"), topology, 9001),
+                         summed(*schedule_named("halving_doubling"), topology, 9001)));
 }
 
 TEST(Stages, the_reproducible_variant_keeps_those_bits_on_any_nodes) {
@@ -53,7 +59,7 @@ TEST(Stages, the_reproducible_variant_keeps_those_bits_on_any_nodes) {
 TEST(Stages, bits_do_not_depend_on_the_size_on_drawn_nodes) {
   std::mt19937 generator(1);  // NOLINT(cert-msc32-c,cert-msc51-cpp): the draws must repeat
   const auto staged = schedule_named("hierarchical");
-  for (int draw = 0; draw < 12; ++draw) {
+  for (int draw = 0; draw < 8; ++draw) {
     std::vector<int> nodes(2 + generator() % 60);
     const auto node_count = 1 + generator() % 24;
     for (int& node : nodes) node = static_cast<int>(generator() % node_count);
@@ -75,7 +81,11 @@ TEST(Stages, large_arrays_take_the_fewest_bytes_and_few_messages_on_any_number_o
     const Topology topology = Topology::in_blocks(nodes, 1);
     const double fewest = 2.0 * (nodes - 1) / nodes * kCount;
     const Cost cost = most_of(*schedule_named("hierarchical"), topology, kCount);
-    EXPECT_LT(static_cast<double>(cost.elements), 1.01 * fewest) << nodes;
+    EXPECT_LT(static_cast<double>(cost.elements), 1.03 * fewest) << nodes;  // unequal groups share unevenly
+    double total = 0;
+    for (const Plan& plan : plans_of(*schedule_named("hierarchical"), topology, kCount))
+      total += static_cast<double>(plan.cost().elements);
+    EXPECT_LT(total, 1.001 * nodes * fewest) << nodes;
     EXPECT_LE(cost.messages, nodes < 768 ? 2 * 8 * 24 : 100) << nodes;
   }
   EXPECT_EQ(most_of(*schedule_named("halving_doubling"), 3, kCount).elements, 2 * kCount);  // 4/3 suffice

@@ -84,6 +84,8 @@ class ShortRun {
     options_.compression.name = name;
     options_.compression.settings = [part = settings](std::string_view) { return part; };
     options_.compression.min_elements = 1;
+    // A resumed run of that release names it, and so has no stages on several nodes.
+    if (world.local_size() < world.size()) options_.compression.algorithm = schedule_named("two_shot");
     options_.compression.residual_decay = each.residual_decay;
     options_.compression.momentum = {.kind = each.momentum, .share = 0.9f};
     exchange_ = std::make_unique<BucketExchange>(layout_, *collectives_, options_);

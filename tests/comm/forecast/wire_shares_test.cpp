@@ -39,7 +39,7 @@ double stated(const CompressorRegistry::Row& row, int ranks) {
 /// What a rank sends by two shots.
 double foretold(const WireShares& shares, int ranks) {
   const double others = ranks - 1;
-  return 2 * others / ranks * (shares.summed + shares.scattered) + others * shares.gathered;
+  return 2 * others / ranks * (shares.summed + shares.scattered + shares.dense) + others * shares.gathered;
 }
 
 TEST(WireShares, foretell_the_bytes_of_every_compressor_at_other_numbers_of_ranks) {
