@@ -37,12 +37,14 @@ class Scratch {
 
 class PlannedCollectives final : public Collectives {
  public:
-  PlannedCollectives(std::unique_ptr<Transport> transport, std::shared_ptr<const Schedule> schedule)
-      : transport_(std::move(transport)), schedule_(std::move(schedule)) {}
+  PlannedCollectives(std::unique_ptr<Transport> transport, std::shared_ptr<const Schedule> schedule,
+                     Topology topology)
+      : transport_(std::move(transport)), schedule_(std::move(schedule)), topology_(std::move(topology)) {}
 
   [[nodiscard]] int rank() const noexcept override { return transport_->rank(); }
   [[nodiscard]] int size() const noexcept override { return transport_->size(); }
-  [[nodiscard]] Topology topology() const override { return transport_->topology(); }
+  [[nodiscard]] Topology topology() const override { return topology_; }
+  void plan_for_placement(const Topology& placement) override { topology_ = placement; }
   [[nodiscard]] std::int64_t elements_sent_in_sum(std::int64_t count) override {
     return plan_for(count).cost().elements;
   }
@@ -122,10 +124,11 @@ class PlannedCollectives final : public Collectives {
     return {counted.messages + nominal_messages_.load(), counted.bytes + nominal_bytes_.load()};
   }
   [[nodiscard]] std::unique_ptr<Collectives> duplicate() override {
-    return make_collectives(transport_->duplicate(), schedule_);
+    return std::make_unique<PlannedCollectives>(transport_->duplicate(), schedule_, topology_);
   }
   [[nodiscard]] std::unique_ptr<Collectives> among(std::vector<int> ranks) override {
-    return make_collectives(split_transport(*transport_, std::move(ranks)), schedule_);
+    std::unique_ptr<Transport> group = split_transport(*transport_, ranks);
+    return std::make_unique<PlannedCollectives>(std::move(group), schedule_, topology_of(ranks, topology_));
   }
 
  private:
@@ -168,7 +171,7 @@ class PlannedCollectives final : public Collectives {
   const Plan& plan_for(std::int64_t count) {
     const auto found = plans_.find(count);
     if (found != plans_.end()) return found->second;
-    return plans_.emplace(count, schedule_->plan(rank(), transport_->topology(), count)).first->second;
+    return plans_.emplace(count, schedule_->plan(rank(), topology_, count)).first->second;
   }
 
   void run(const Plan& plan, FlatSpan data, const Operation& operation, Stream& stream) {
@@ -178,6 +181,7 @@ class PlannedCollectives final : public Collectives {
 
   std::unique_ptr<Transport> transport_;
   std::shared_ptr<const Schedule> schedule_;
+  Topology topology_;
   std::map<std::int64_t, Plan> plans_;
   std::map<Chunks, ChunkPlans> chunk_plans_;
   Scratch scratch_;
@@ -190,7 +194,8 @@ class PlannedCollectives final : public Collectives {
 
 std::unique_ptr<Collectives> make_collectives(std::unique_ptr<Transport> transport,
                                               std::shared_ptr<const Schedule> schedule) {
-  return std::make_unique<PlannedCollectives>(std::move(transport), std::move(schedule));
+  const Topology topology = transport->topology();
+  return std::make_unique<PlannedCollectives>(std::move(transport), std::move(schedule), topology);
 }
 
 }  // namespace lockstep::comm

@@ -25,7 +25,11 @@ class Collectives {
   virtual ~Collectives() = default;
   [[nodiscard]] virtual int rank() const noexcept = 0;
   [[nodiscard]] virtual int size() const noexcept = 0;
+  /// The placement for which plans are made.
   [[nodiscard]] virtual Topology topology() const = 0;
+  /// Makes the plans, also those of duplicates and groups, for `placement` instead of the real one, and so
+  /// repeats its order of summation. All ranks must call it before their first operation.
+  virtual void plan_for_placement(const Topology& placement) = 0;
   /// The elements that this rank sends in a sum() of `count`, by the plan. For the thread that enqueues.
   [[nodiscard]] virtual std::int64_t elements_sent_in_sum(std::int64_t count) = 0;
 

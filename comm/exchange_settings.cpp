@@ -43,6 +43,8 @@ std::shared_ptr<const Schedule> named_algorithm(const Config& config) {
   return is_row && name != "auto" ? schedules().create(name, config.part("allreduce")) : nullptr;
 }
 
+}  // namespace
+
 CompressionOptions compression_options(const Config& config, const Momentum& momentum) {
   CompressionOptions options;
   options.name = config.part_name("compress");
@@ -56,8 +58,6 @@ CompressionOptions compression_options(const Config& config, const Momentum& mom
   options.algorithm = named_algorithm(config.untracked());
   return options;
 }
-
-}  // namespace
 
 std::span<const Setting> exchange_settings() { return kExchange; }
 std::span<const Setting> compress_settings() { return kCompress; }

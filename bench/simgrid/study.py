@@ -58,7 +58,9 @@ def measure(directory: pathlib.Path, network: Network, nodes: int) -> list[Resul
         cases = chosen
     results += simulate(directory, network, nodes, cases)
     for library in LIBRARIES:
-        results += simulate(directory, network, nodes, [(size, "mpi") for size in SIZES], library)
+        # A library's first call also sets up its communicators, so it is not counted.
+        cases = [(size, "mpi") for size in (SIZES[0], *SIZES)]
+        results += simulate(directory, network, nodes, cases, library)[1:]
     return results
 
 
@@ -131,6 +133,7 @@ def table(results: list[Result]) -> str:
 def draw(results: list[Result], file: pathlib.Path) -> None:
     """Draws the time against the number of nodes, for three sizes on the fat tree."""
     import matplotlib.pyplot as plt
+    from matplotlib.ticker import LogLocator
 
     plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "simgrid", "font.size": 9})
     figure, panels = plt.subplots(1, 3, figsize=(9, 3.4), layout="constrained")
@@ -143,6 +146,9 @@ def draw(results: list[Result], file: pathlib.Path) -> None:
         for (label, seconds), marker in zip(lines.items(), "os^"):
             axes.loglog(NODES, [1e6 * each for each in seconds], marker + "-", ms=3, label=label)
         axes.set(title=title, xlabel="nodes", ylabel="simulated time (µs)")
+        axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
+        axes.yaxis.set_major_formatter("{x:,.0f}")
+        axes.minorticks_off()
         axes.set_xticks([2, 8, 32, 128, 1024], ["2", "8", "32", "128", "1,024"])
     figure.suptitle("All-reduce on a 4:1 fat tree at 100 Gbit/s, simulated with SimGrid")
     handles, labels = panels[0].get_legend_handles_labels()

@@ -54,7 +54,11 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
         trainer::require_none(trainer::momentum_conflicts(config));
       possible.push_back(settings);
       if (wanted.ranks.back() == 1) continue;
-      variants.push_back(config);
+      // The trainings to a target do not have the overrides of the timed launches.
+      const Config untimed = load_config(words, settings);
+      const bool has_target = !untimed.untracked().section("train").texts("until").empty();
+      if (has_target) static_cast<void>(trainer::plan_run(untimed, {}));
+      variants.push_back(has_target ? untimed : config);
       for (const std::string& note : comm::other_pattern_notes(trainer::exchange_options(config).compression))
         notes.push_back(scaling::settings_text(settings, "With ") + (settings.empty() ? "" : ": ") + note +
                         ".");

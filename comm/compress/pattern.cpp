@@ -2,6 +2,8 @@
 
 #include <spdlog/fmt/fmt.h>
 
+#include <algorithm>
+
 #include "comm/compress/compressor.h"
 #include "comm/compress/rules.h"
 
@@ -37,6 +39,12 @@ std::string pattern_name(const std::string& compressor, const CompressionOptions
   const Schedule* const followed = payload_algorithm(options.algorithm.get(), topology);
   if (pattern == PayloadPattern::two_shot || followed == nullptr) return "two-shot exchange";
   return followed == options.algorithm.get() ? std::string(followed->name()) : "two-shot exchange in stages";
+}
+
+bool follows_plans(const CompressionOptions& options) {
+  return std::ranges::any_of(SlotRules(options).names(), [](const std::string& name) {
+    return compressors().row(name).traits.pattern == PayloadPattern::any_plan;
+  });
 }
 
 std::vector<std::string> other_pattern_notes(const CompressionOptions& options) {

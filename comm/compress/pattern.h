@@ -16,6 +16,8 @@ namespace lockstep::comm {
 /// Returns the pattern of a compressor, such as "ring all-reduce", "two-shot exchange" or "all-gather".
 [[nodiscard]] std::string pattern_name(const std::string& compressor, const CompressionOptions& options,
                                        const Topology& topology);
+/// Returns whether one of the compressors can send its payloads along any plan.
+[[nodiscard]] bool follows_plans(const CompressionOptions& options);
 /// Returns a sentence for each compressor that cannot follow the algorithm that the user has named.
 [[nodiscard]] std::vector<std::string> other_pattern_notes(const CompressionOptions& options);
 

@@ -83,7 +83,7 @@ Config with_script_settings(const Config& base, std::vector<std::string> overrid
 nlohmann::json compression_plan(const Config& given) {
   using nlohmann::json;
   const Config config = given.untracked();
-  const comm::CompressionOptions options = comm::exchange_options(config, {}).compression;
+  const comm::CompressionOptions options = comm::compression_options(config, {});
   json rules = json::array(), on_device{{"none", json::object()}};
   for (const std::string& rule : options.rules)
     rules.push_back(json::array({rule.substr(0, rule.find('=')), rule.substr(rule.find('=') + 1)}));

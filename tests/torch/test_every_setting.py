@@ -85,7 +85,9 @@ def test_a_setting_alone_changes_the_weights_or_is_rejected_or_reported(built_in
     is_noted = key in noted_keys(built_in.log)
     assert is_noted == (key in summary.get("unused_settings", [])), "it was read after step 1"
     is_equal = hash_of(summary) == hash_of(plain)
-    is_known = any(fnmatchcase(key, each) for each in WITHOUT_EFFECT_ON_WEIGHTS + WITHOUT_EFFECT_HERE)
+    is_known = any(
+        fnmatchcase(key, each) for each in WITHOUT_EFFECT_ON_WEIGHTS + WITHOUT_EFFECT_HERE
+    )
     assert is_equal if is_noted else is_known or not is_equal, built_in.log
 
 
@@ -135,7 +137,9 @@ LOOP_KEYS = [key for key in SETTINGS if key.startswith(OF_LOOPS)]
 
 
 def test_script_with_all_its_settings_at_once(scripts):
-    scripts.write(DDP_SCRIPT, "for _ in range(4): step()", "print('sum', net[0].weight.sum().item())")
+    scripts.write(
+        DDP_SCRIPT, "for _ in range(4): step()", "print('sum', net[0].weight.sum().item())"
+    )
 
     def run(settings):
         shutil.rmtree(scripts.path / "run", ignore_errors=True)
@@ -146,7 +150,9 @@ def test_script_with_all_its_settings_at_once(scripts):
     unused = "compress.sample_every", "compress.int8.rotate", "transport.auto.min_ctas"
     assert_reports_are_true(run, LOOP_KEYS, unused, ["debug.link", "compress.min_elements"])
     assert scripts.read("summary.json")["simulated_link"] == "10Gbit,5us with 1 rank per node"
-    scripts.run("-n", 2, "--cpu-backend=gloo", *overrides(["allreduce.name=tree", "exchange.overlap=false"]))
+    scripts.run(
+        "-n", 2, "--cpu-backend=gloo", *overrides(["allreduce.name=tree", "exchange.overlap=false"])
+    )
     assert noted_keys(scripts.log) == {"allreduce.name", "exchange.overlap"}
 
 
@@ -168,7 +174,9 @@ def test_loops_reject_all_other_settings(tmp_path):
     for key, value in SETTINGS.items():
         settings = (ctypes.c_char_p * 2)(f"{key}={value}".encode())
         status = library.lockstep_private_unused_settings(settings, ctypes.byref(answer))
-        assert (status == 0) == (key in LOOP_KEYS or key in ("run.deadline_s", "debug.ranks_per_node")), key
+        assert (status == 0) == (
+            key in LOOP_KEYS or key in ("run.deadline_s", "debug.ranks_per_node")
+        ), key
 
 
 def test_a_sweep_over_an_idle_setting_is_rejected(built_in):
@@ -180,3 +188,11 @@ def test_a_sweep_over_an_idle_setting_is_rejected(built_in):
     array = [PROGRAM, "slurm", "config.yaml", "--run-dir=c", "--array=sync.period=2,8"]
     assert "the sweep over sync.period" in launch(array, built_in.path, status=2)
     assert "#SBATCH" in launch([*array, "--array=sync.name=bulk,local_sgd"], built_in.path)
+
+
+def test_a_sweep_is_accepted_if_only_the_real_run_uses_its_setting(built_in):
+    array = [PROGRAM, "slurm", "config.yaml", "--run-dir=d"]
+    assert "#SBATCH" in launch([*array, "--array=allreduce.shared.one_shot=0,8192"], built_in.path)
+    study = [PROGRAM, "scale", "config.yaml", "-n", "2", "--repeat=1", "--steps=30", "--seeds=1"]
+    target = overrides(["train.until.accuracy=0.01", "rate_shape.name=cosine"])
+    launch([*study, *target, "--output=e", "--sweep=rate_shape.cosine.final=0,0.1"], built_in.path)

@@ -42,6 +42,44 @@ TEST_F(Planned, the_dry_run_rejects_what_training_rejects) {
   }
 }
 
+TEST_F(Planned, a_run_that_began_before_stages_keeps_its_algorithms_on_as_many_ranks) {
+  const auto resumed = [&](int ranks, int began_on, Overrides settings) {
+    settings.insert(settings.end(), {"batch.global=60", "batch.microbatch=0"});
+    const ResumePoint point{.size = {60, 10}, .unstaged_ranks = began_on};
+    return require_plan(config(settings), {ranks, DeviceKind::cpu, false, point});
+  };
+  EXPECT_EQ(resumed(6, 6, {}).algorithm, "halving_doubling");
+  EXPECT_EQ(resumed(2, 2, {}).algorithm, "recursive_doubling");
+  EXPECT_EQ(resumed(6, 0, {}).algorithm, "hierarchical");
+  EXPECT_EQ(resumed(3, 6, {}).algorithm, "hierarchical");
+  const Overrides ring = {"allreduce=ring", "compress=int8"};
+  const RunPlan old = resumed(6, 6, ring), current = resumed(6, 0, ring);
+  EXPECT_EQ(old.algorithm, "ring");
+  EXPECT_NE(old.compressed_by, old.all_reduce);
+  EXPECT_EQ(current.compressed_by, current.all_reduce);
+}
+
+TEST_F(Planned, a_resumed_run_keeps_its_bits_when_the_ranks_move_to_other_nodes) {
+  for (const char* compressor : {"compress=none", "compress=int4"}) {
+    const auto train = [&](const std::string& name, int per_node, const std::string& steps) {
+      run(name + compressor, 6,
+          {compressor, "compress.min_elements=1", "batch.global=12", "batch.microbatch=0",
+           "rate_shape=constant", steps, "debug.link=100Gbit,1us",
+           "debug.ranks_per_node=" + std::to_string(per_node)});
+      return floats(name + compressor);
+    };
+    const auto on_one = train("one", 6, "train.steps=6"), on_two = train("two", 3, "train.steps=6");
+    EXPECT_NE(on_one, on_two);
+    for (const int first : {3, 6}) {
+      const std::string name = "moved" + std::to_string(first);
+      train(name, first, "train.steps=2");
+      train(name, 2, "train.steps=4");
+      EXPECT_TRUE(noted("keeps its order of summation"));
+      EXPECT_EQ(train(name, 9 - first, "train.steps=6"), first == 6 ? on_one : on_two) << compressor;
+    }
+  }
+}
+
 TEST_F(Planned, reproducible_mode_notes_what_depends_on_the_ranks) {
   run("r", 1, {"train.reproducible=true", "model.layers.synchronised_norm=true", "data.sharding=files"});
   EXPECT_TRUE(noted("synchronised_norm results are reproducible only on the same number of ranks"));

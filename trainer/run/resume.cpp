@@ -70,11 +70,17 @@ ResumePoint resume_point(const StateReader& shared, int ranks, const Config& wri
   const auto is_kept = [now = config.untracked(), &written_by](const char* kind) {
     return now.part_name(kind) == written_by.untracked().part_name(kind);
   };
-  const bool unstaged = !shared.has(kStagedKey) && is_kept("allreduce") && is_kept("compress");
-  return {{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)},
-          per_rank,
-          saved_kind(shared, "optimizer"),
-          unstaged ? ranks : 0};
+  ResumePoint point{{global, value(kBatching, "microbatch", batch.integer("microbatch"), global / ranks)},
+                    per_rank,
+                    saved_kind(shared, "optimizer")};
+  if (!is_kept("allreduce") || !is_kept("compress")) return point;
+  if (shared.has(kPlacementKey)) {
+    const std::vector<std::int64_t> nodes = shared.integers(kPlacementKey);
+    point.placement = comm::Topology(std::vector<int>(nodes.begin(), nodes.end()));
+  } else {
+    point.unstaged_ranks = ranks;
+  }
+  return point;
 }
 
 /// The rate of the last of `steps` steps under the config of the run's last start; none when that is gone.
@@ -136,7 +142,9 @@ SavedRun find_saved_run(const Config& config, const std::string& run_directory, 
   if (!run.checkpoint) return run;
   Checkpoint& found = *run.checkpoint;
   const std::optional<Config> before = stored_config(config, run_directory, control);
-  if (found.fingerprint != hash_text(config.fingerprint()))
+  // The fingerprint also changes when a release adds a setting.
+  if (found.fingerprint != hash_text(config.fingerprint()) &&
+      (!before || !changed_settings(config, *before).empty()))
     note_changes(config, before.value_or(config), run.notes);
   add_missing_kinds(found.shared, before);
   run.point = resume_point(StateReader(found.shared), found.ranks, before.value_or(config), config);

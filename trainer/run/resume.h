@@ -15,8 +15,9 @@
 
 namespace lockstep::trainer {
 
-/// In the shared part of a checkpoint, unless the run is RunPlan::unstaged.
-inline constexpr const char* kStagedKey = "staged_allreduce";
+/// The node of each rank for which the all-reduces are planned. It is in the shared part of a checkpoint,
+/// unless the run is RunPlan::unstaged.
+inline constexpr const char* kPlacementKey = "placement";
 
 class Optimizer;
 class StepEngine;

@@ -142,6 +142,10 @@ void RunContext::connect_ranks(std::shared_ptr<const comm::Schedule> schedule) {
   peers_write_gradients_ = schedule->name().starts_with("peer");
   nominal_bytes_ = schedule->library() && world.size() > 1;
   gradients = connect(config, *network, device, std::move(schedule));
+  if (run_plan.placement) {
+    has_moved_ = *run_plan.placement != gradients->topology();
+    gradients->plan_for_placement(*run_plan.placement);
+  }
   if (synchronises_norm(*this)) norm_statistics = gradients->duplicate();
   // Gradients in the transport's own memory, such as a shared window, are all-reduced without a copy.
   ParameterStore& store = replica.store();
@@ -258,12 +262,19 @@ void RunContext::log_start() {
   facts.nominal_bytes = nominal_bytes_;
   facts.compressor = compression_text(config, compressor_.compressor);
   std::set<std::string> patterns;
-  for (const std::string& name : comm::SlotRules(engine->compression().options()).names())
-    patterns.insert(comm::pattern_name(name, engine->compression().options(), gradients->topology()));
+  comm::CompressionOptions compression = engine->compression().options();
+  if (run_plan.unstaged) compression.algorithm = nullptr;  // it does not name the algorithm of all-reduces
+  for (const std::string& name : comm::SlotRules(compression).names())
+    patterns.insert(
+        comm::pattern_name(name, compression, run_plan.unstaged ? world.size() : gradients->topology()));
   if (world.size() > 1) facts.compression_pattern = fmt::format("{}", fmt::join(patterns, " and "));
   facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options.began).count();
   describe_recipe(config, workload->recipe(), criterion_.text, facts);
   log->start(facts);
+  if (has_moved_)
+    note(
+        "the ranks are spread over the nodes differently than before; the run keeps its order of summation, "
+        "which can be slower, until you change allreduce.name or the number of ranks");
   note(criterion_.note);
   note(rate.note());
   note(engine->ema().warning(plan.steps));
@@ -284,7 +295,11 @@ void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
   save_batching(writer, config, plan, workload->training_data().spec().samples);
   save_start(writer, compressor_.compressor, engine->compression());
   save_choice(writer, autotuned_);
-  if (!run_plan.unstaged) writer.integer(kStagedKey, 1);
+  if (run_plan.unstaged) return;
+  std::vector<std::int64_t> nodes(static_cast<std::size_t>(world.size()));
+  std::ranges::generate(
+      nodes, [placement = gradients->topology(), rank = 0]() mutable { return placement.node_of(rank++); });
+  writer.integers(kPlacementKey, nodes);
 }
 
 void RunContext::note_unused_settings() const {

@@ -104,6 +104,7 @@ class RunContext {
   /// The copies of an aborted peer all-reduce still run, and may overwrite gradients during an update. A rank
   /// finds that out only in its next all-reduce (comm/peer/board.h).
   bool peers_write_gradients_ = false;
+  bool has_moved_ = false;      ///< the plans are for the checkpoint's placement, which is not the real one
   bool nominal_bytes_ = false;  ///< see RunFacts
   /// From loading init.weights; none until it is known that no checkpoint replaces them.
   std::optional<std::vector<std::string>> weight_notes_;

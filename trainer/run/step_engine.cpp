@@ -61,7 +61,7 @@ StepEngine::StepEngine(Replica& replica, Optimizer& optimizer, comm::Collectives
                                            : nullptr),
       own_norm_(options.own_norm ? std::make_unique<LocalNorm>(context_) : nullptr),
       microbatches_(context_, reduction_, own_norm_.get(), labels_.get(), options_),
-      graphs_(context_),
+      graphs_(context_, options.exchange.compression.tally),
       overlapped_(collectives, exchange_.stream()) {
   choose_graph_mode();  // before anything is enqueued: it may throw
   std::vector<int> bucket_ends;

@@ -7,6 +7,7 @@
 #include <optional>
 #include <string>
 
+#include "comm/topology.h"
 #include "core/config/options.h"
 #include "data/source.h"
 
@@ -28,6 +29,8 @@ struct ResumePoint {
   /// The ranks of a run that began before all-reduces had stages, if its algorithm and compressor are
   /// unchanged; otherwise 0.
   int unstaged_ranks = 0;
+  /// The placement for which any other run made its plans, on the same condition.
+  std::optional<comm::Topology> placement = {};
 };
 
 /// Constraints that other settings place on a step's microbatches.

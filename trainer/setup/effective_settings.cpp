@@ -4,6 +4,7 @@
 
 #include "core/system/launcher.h"
 #include "trainer/setup/evaluation_settings.h"
+#include "trainer/setup/parts.h"
 
 namespace lockstep::trainer {
 
@@ -30,6 +31,8 @@ Error idle_sweep_error(const std::string& key, const std::string& why) {
 }
 
 void require_effect(const std::vector<Config>& variants, const std::vector<std::string>& swept) {
+  // The default algorithm depends on the placement. Only that for CPUs on one node has settings.
+  for (const Config& variant : variants) static_cast<void>(make_schedule(variant, Device{}, true));
   for (const std::string& assignment : swept) {
     const std::string key = assignment.substr(0, assignment.find('='));
     std::string why;

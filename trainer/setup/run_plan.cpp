@@ -183,8 +183,11 @@ void RunPlanner::plan_all_reduce() {
         name + "' applies to the remaining all-reduces");
   const Config config = config_.used_if(ranks_ > 1, "a single rank sends nothing");
   const int ranks = site_.ranks.value_or(0);
-  plan_.algorithm = schedule_name(config, device_, site_.one_node, ranks);
-  plan_.all_reduce = make_schedule(config, device_, site_.one_node, ranks);
+  if (site_.resumed && site_.resumed->placement && site_.resumed->placement->ranks() == ranks)
+    plan_.placement = site_.resumed->placement;
+  const bool one_node = plan_.placement ? plan_.placement->nodes() == 1 : site_.one_node;
+  plan_.algorithm = schedule_name(config, device_, one_node, ranks);
+  plan_.all_reduce = make_schedule(config, device_, one_node, ranks);
   try {
     if (site_.ranks) static_cast<void>(plan_.all_reduce->plan(0, ranks_, 1));
   } catch (const Error& error) {
@@ -208,9 +211,9 @@ void RunPlanner::plan_all_reduce() {
 /// A resumed run must repeat the bits of the release that began it.
 void RunPlanner::keep_unstaged() {
   plan_.compressed_by = comm::schedule_called("two_shot");
-  if (compressed() && exchange_.compression.algorithm)
+  if (exchange_.compression.algorithm && comm::follows_plans(exchange_.compression))
     plan_.notes.emplace_back(
-        "compression: the run keeps the pattern with which it began, which does not follow allreduce.name");
+        "compression: the run keeps the two-shot exchange with which it began, instead of allreduce.name");
   if (plan_.algorithm != "hierarchical" || config_.untracked().part_name("allreduce") != kDefaultSchedule)
     return;
   const bool is_pair = ranks_ == 2 && !site_.one_node && device_.kind == DeviceKind::cpu;

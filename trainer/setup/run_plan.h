@@ -41,7 +41,9 @@ struct RunPlan {
   std::string algorithm;  ///< the name of `all_reduce`
   std::shared_ptr<const comm::Schedule> all_reduce;
   std::shared_ptr<const comm::Schedule> compressed_by;  ///< for CompressionOptions::algorithm
-  bool unstaged = false;           ///< the run keeps the algorithms with which it began; see ResumePoint
+  bool unstaged = false;  ///< the run keeps the algorithms with which it began; see ResumePoint
+  /// That of the checkpoint, if the resumed run keeps its order of summation.
+  std::optional<comm::Topology> placement = {};
   std::vector<std::string> notes;  ///< for the log
   std::vector<Error> conflicts;    ///< the plan is usable only if this is empty
 };

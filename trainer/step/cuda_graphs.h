@@ -6,6 +6,7 @@
 #include <map>
 #include <memory>
 
+#include "comm/compress/options.h"
 #include "core/device/recording.h"
 #include "trainer/step/context.h"
 
@@ -13,8 +14,9 @@ namespace lockstep::trainer {
 
 class CudaGraphs {
  public:
-  /// `site` must outlive it.
-  explicit CudaGraphs(const StepContext& site) : site_(site) {}
+  /// `site` must outlive it. Replays add to `tally`, unless it is null, what their capture has added.
+  CudaGraphs(const StepContext& site, std::shared_ptr<comm::CompressionTally> tally)
+      : site_(site), tally_(tally ? std::move(tally) : std::make_shared<comm::CompressionTally>()) {}
 
   /// Runs the operations that `work` enqueues on the compute stream. The first call with a given key captures
   /// the graph. Returns true if an existing graph was replayed, in which case `work` was not called.
@@ -28,9 +30,11 @@ class CudaGraphs {
   struct Recorded {
     std::unique_ptr<Recording> work;
     std::int64_t bytes = 0;  ///< sent per replay
+    std::int64_t tallied_sent = 0, tallied_exact = 0;
   };
 
   const StepContext& site_;
+  std::shared_ptr<comm::CompressionTally> tally_;
   std::map<std::int64_t, Recorded> recorded_;
   std::int64_t sent_bytes_ = 0;
 };

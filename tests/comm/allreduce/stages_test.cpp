@@ -85,7 +85,7 @@ TEST(Stages, large_arrays_take_the_fewest_bytes_and_few_messages_on_any_number_o
     double total = 0;
     for (const Plan& plan : plans_of(*schedule_named("hierarchical"), topology, kCount))
       total += static_cast<double>(plan.cost().elements);
-    EXPECT_LT(total, 1.001 * nodes * fewest) << nodes;
+    EXPECT_LT(total, 1.005 * nodes * fewest) << nodes;  // the chunks of unequal groups do not nest exactly
     EXPECT_LE(cost.messages, nodes < 768 ? 2 * 8 * 24 : 100) << nodes;
   }
   EXPECT_EQ(most_of(*schedule_named("halving_doubling"), 3, kCount).elements, 2 * kCount);  // 4/3 suffice

@@ -60,8 +60,17 @@ void record_unused_settings(const fs::path& folder, Point& point) {
   });
 }
 
+/// Returns whether the trainings to a target may use a key although the timed launches do not, because
+/// those override a setting of its section.
+bool is_hidden_by_timing(const Rounds& rounds, const std::string& key) {
+  const std::string section = key.substr(0, key.find('.') + 1);
+  return rounds.seeds > 0 && std::ranges::any_of(rounds.arguments, [&](const std::string& word) {
+           return word.starts_with(section) && std::ranges::count(rounds.training_arguments, word) == 0;
+         });
+}
+
 /// Throws once the launches have shown that a swept setting has no effect at any point.
-void reject_idle_sweep(const Study& study) {
+void reject_idle_sweep(const Rounds& rounds, const Study& study) {
   std::map<std::string, bool> is_idle;
   for (const std::size_t at : wanted_points(study)) {
     const Point& point = study.points[at];
@@ -71,7 +80,8 @@ void reject_idle_sweep(const Study& study) {
     }
   }
   for (const auto& [key, idle] : is_idle)
-    if (idle) throw trainer::idle_sweep_error(key, "no launch has used it");
+    if (idle && !is_hidden_by_timing(rounds, key))
+      throw trainer::idle_sweep_error(key, "no launch has used it");
 }
 
 /// It is kept if the launch fails.
@@ -250,7 +260,7 @@ int missing_launches(const Rounds& rounds, const Study& study) {
 
 bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
              std::vector<Error>& failures) {
-  reject_idle_sweep(study);
+  reject_idle_sweep(rounds, study);
   if (report_only(rounds, study)) return true;
   Budget budget(rounds, study.points.size());
   const int call = next_call(study);
@@ -280,7 +290,7 @@ bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& s
         // Each further launch would run the whole script for nothing.
         if (dynamic_cast<const NoSteps*>(&error) != nullptr && rows_of(study).empty()) return true;
       }
-    reject_idle_sweep(study);
+    reject_idle_sweep(rounds, study);
   }
   if (study.script) return signals.name().empty();
   for (const std::size_t at : order_of(rounds, study, 0))

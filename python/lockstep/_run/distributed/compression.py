@@ -170,8 +170,8 @@ class Average:
             if "allreduce.name" in self.context.options.settings:
                 self.context.warn_once(
                     f"{self.context.options.compressor} does not follow allreduce.name on the "
-                    "script's NCCL group: dense formats take the two-shot exchange, and powersgd "
-                    "takes NCCL's all-reduce"
+                    "script's NCCL group: powersgd, and bf16 and fp16 without error feedback, take "
+                    "NCCL's all-reduce, and the others take the two-shot exchange"
                 )
         else:
             self.exchange = self._library_exchange(gradients)
