@@ -3,7 +3,7 @@
 
 #include "cli/bench_compress.h"
 #include "comm/allreduce/schedule.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/named.h"
 #include "comm/transport/simulated_link.h"
 

@@ -13,10 +13,10 @@ lockstep_library(
           bench/bench_report.cpp
           bench/bench_sweep.cpp
           compress/backends.cpp
-          compress/coded_plan.cpp
+          compress/patterns/coded_plan.cpp
           compress/compression_state.cpp
-          compress/pattern.cpp
-          compress/planned_dense.cpp
+          compress/patterns/pattern.cpp
+          compress/patterns/planned_dense.cpp
           compress/registry.cpp
           compress/rules.cpp
           compress/trial.cpp
@@ -31,7 +31,7 @@ lockstep_library(
           failure/stacks.cpp
           failure/survey.cpp
           failure/symbols.cpp
-          forecast/link_text.cpp
+          link_text.cpp
           forecast/measured_link.cpp
           forecast/registry.cpp
           forecast/wire_shares.cpp
@@ -82,7 +82,7 @@ lockstep_library(
       compress/dense.cpp
       compress/dgc.cpp
       compress/ef_sign.cpp
-      compress/mapped_two_shot.cpp
+      compress/patterns/mapped_two_shot.cpp
       compress/moment_signs.cpp
       compress/onebit_adam.cpp
       compress/phases.cpp
@@ -92,7 +92,7 @@ lockstep_library(
       compress/sign_vote.cpp
       compress/sparse.cpp
       compress/topk.cpp
-      compress/two_shot.cpp
+      compress/patterns/two_shot.cpp
       compress/cpu/arrays.cpp
       compress/cpu/bitmap.cpp
       compress/cpu/block_codec.cpp

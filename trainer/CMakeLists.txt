@@ -124,6 +124,7 @@ lockstep_library(
           setup/presets.cpp
           setup/replay.cpp
           setup/resume_policy.cpp
+          setup/all_reduce_plan.cpp
           setup/run_plan.cpp
           setup/schema.cpp
           setup/synchronisation.cpp

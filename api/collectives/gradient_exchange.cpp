@@ -7,7 +7,7 @@
 #include <string>
 
 #include "comm/compress/compression.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
 #include "core/vector/vector.h"

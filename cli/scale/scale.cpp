@@ -16,7 +16,7 @@
 #include "cli/scale/scale_nodes.h"
 #include "cli/scale/scale_script.h"
 #include "cli/version.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "slurm/submission/submission.h"
 #include "tools/scaling/launch/folder.h"
 #include "trainer/metric/target.h"

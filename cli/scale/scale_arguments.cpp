@@ -7,7 +7,7 @@
 
 #include "cli/config_file.h"
 #include "cli/installation.h"
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "comm/worlds.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"

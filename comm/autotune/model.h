@@ -11,15 +11,9 @@
 #include <vector>
 
 #include "comm/allreduce/schedule.h"
+#include "comm/link_text.h"
 
 namespace lockstep::comm {
-
-/// time = latency_s + bytes * s_per_byte
-struct Line {
-  double latency_s = 0;
-  double s_per_byte = 0;
-  [[nodiscard]] double at(double bytes) const noexcept { return latency_s + bytes * s_per_byte; }
-};
 
 /// The line of least relative error through (bytes, seconds) points; neither number is below 0.
 [[nodiscard]] Line fit_line(std::span<const std::pair<double, double>> points);

@@ -2,7 +2,7 @@
 #include <set>
 
 #include "comm/compress/compression_entry.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/note.h"
 #include "core/error.h"

@@ -1,10 +1,10 @@
 // The compressors that are a codec, along a plan or in the two-shot pattern: casts (bf16, fp16), block-scaled
 // integers (int8, int4; QSGD: Alistarh et al., NIPS 2017), powers of two (natural compression: Horvath et al.
 // 2019).
+#include "comm/compress/patterns/planned_dense.h"
+#include "comm/compress/patterns/two_shot.h"
 #include "comm/compress/payload.h"
-#include "comm/compress/planned_dense.h"
 #include "comm/compress/rows.h"
-#include "comm/compress/two_shot.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {

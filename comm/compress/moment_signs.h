@@ -7,7 +7,7 @@
 // residuals as they are.
 #pragma once
 
-#include "comm/compress/two_shot.h"
+#include "comm/compress/patterns/two_shot.h"
 
 namespace lockstep::comm {
 

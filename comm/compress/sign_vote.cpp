@@ -13,9 +13,9 @@
 //
 // With magnitude `mean` the signs are multiplied by the mean magnitude of their block over ranks, so that a
 // rate means about what it means without compression; `unit` is the paper's: the rate alone is the step.
+#include "comm/compress/patterns/two_shot.h"
 #include "comm/compress/rows.h"
 #include "comm/compress/sparse.h"
-#include "comm/compress/two_shot.h"
 #include "core/vector/vector.h"
 
 namespace lockstep::comm {

@@ -18,7 +18,7 @@
 #include <vector>
 
 #include "comm/collectives.h"
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "comm/mailbox.h"
 #include "core/error.h"
 

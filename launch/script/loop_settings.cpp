@@ -6,10 +6,10 @@
 #include <set>
 
 #include "comm/compress/compressor.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/schema.h"
 

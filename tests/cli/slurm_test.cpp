@@ -162,7 +162,8 @@ TEST_F(SlurmCommand, training_takes_no_notice_of_the_section) {
   const std::string longer = run("$L train " + file("q.yaml") + " --run-dir " + file("run") +
                                  " --resume --set train.steps=2 --set slurm.time=9:00:00");
   EXPECT_PRED2(holds, longer, "train.steps 1, now 2");
-  EXPECT_FALSE(holds(longer, "slurm"));
+  EXPECT_FALSE(holds(longer, ", now 9:00:00"));
+  EXPECT_PRED2(holds, longer, "'slurm.time' has no effect");
 }
 
 }  // namespace

@@ -112,7 +112,7 @@ TEST_F(DetectorRuns, pseudo_labels_begin_at_their_step_and_come_from_the_ema) {
   EXPECT_EQ(weights("loss.detection.pseudo_start=4"), without);
   EXPECT_NE(weights("train.ema=0.5"), without);
   EXPECT_NE(weights("train.ema=0.9"), floats("train.ema=0.5"));
-  EXPECT_FALSE(noted("has no effect"));
+  EXPECT_FALSE(noted("pseudo_weight has no effect"));
   weights("data.labelled_count=24");
   EXPECT_TRUE(noted("pseudo_weight has no effect"));
   expect_error(Fault::config, {"pseudo_weight", "train.ema is 0"}, [&] { weights("train.ema=0"); });

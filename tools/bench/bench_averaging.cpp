@@ -7,7 +7,7 @@
 #include "comm/bench/bench_pattern.h"
 #include "comm/bench/bench_sweep.h"
 #include "comm/compress/compressor.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/named.h"
 #include "core/device/memory.h"
 #include "core/device/recording.h"

@@ -4,7 +4,7 @@
 #include <cmath>
 
 #include "comm/allreduce/whole_round.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/forecast/gather_schedule.h"
 
 namespace lockstep::forecast {

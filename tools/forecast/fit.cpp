@@ -6,7 +6,7 @@
 #include <cmath>
 #include <numbers>
 
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 
 namespace lockstep::forecast {
 

@@ -5,7 +5,7 @@
 #include <algorithm>
 #include <cmath>
 
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "tools/forecast/fit.h"
 #include "tools/scaling/study_forecast.h"
 

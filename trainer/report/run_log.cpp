@@ -8,7 +8,7 @@
 #include <optional>
 #include <utility>
 
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "core/hash.h"
 #include "core/system/host_clock.h"
 #include "core/system/log.h"

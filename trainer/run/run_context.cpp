@@ -10,7 +10,7 @@
 #include <set>
 #include <utility>
 
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
 #include "trainer/optim/parameter_rates.h"
 #include "trainer/run/diagnose.h"

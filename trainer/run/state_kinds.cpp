@@ -53,14 +53,14 @@ std::string saved_kind(const StateReader& shared, const std::string& scope) {
 }
 
 void add_missing_kinds(StateMap& shared, const std::optional<Config>& written_by) {
-  constexpr auto kOptimizer = "optimizer_name", kRule = "sync/rule";
+  constexpr auto kOptimizerName = "optimizer_name", kRule = "sync/rule";
   const StateReader saved(shared);
   if (saved.scope(kKinds).any()) return;
   StateKinds kinds;
-  if (saved.has(kOptimizer) || written_by)
+  if (saved.has(kOptimizerName) || written_by)
     kinds.push_back(
-        {"optimizer", optimizer_kind(saved.has(kOptimizer) ? saved.text(kOptimizer)
-                                                           : written_by->part_name("optimizer"))});
+        {"optimizer", optimizer_kind(saved.has(kOptimizerName) ? saved.text(kOptimizerName)
+                                                               : written_by->part_name("optimizer"))});
   if (saved.has(kRule))
     for (const char* scope : {"sync", kReplicaScope}) kinds.push_back({scope, saved.text(kRule)});
   shared.entries.erase(kRule);

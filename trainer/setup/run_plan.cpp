@@ -9,12 +9,12 @@
 #include <string_view>
 #include <utility>
 
-#include "comm/compress/pattern.h"
 #include "comm/compress/rules.h"
 #include "comm/device_transport.h"
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "core/config/presets.h"
 #include "trainer/optim/parameter_rates.h"
+#include "trainer/setup/all_reduce_plan.h"
 #include "trainer/setup/balancing.h"
 #include "trainer/setup/compression.h"
 #include "trainer/setup/convergence.h"
@@ -56,7 +56,7 @@ class RunPlanner {
 
   RunPlan plan() && {
     plan_batch();
-    attempt([&] { plan_all_reduce(); });
+    attempt([&] { plan_all_reduce(config_, site_, exchange_.compression, plan_); });
     check_saved_optimizer();
     check_components();
     check_reproducible();
@@ -87,8 +87,6 @@ class RunPlanner {
   }
 
   void plan_batch();
-  void plan_all_reduce();
-  void keep_unstaged();
   void check_saved_optimizer();
   void note_resumed_batch(const BatchSize& before);
   void check_components();
@@ -171,54 +169,6 @@ void RunPlanner::check_components() {
   attempt([&] {
     static_cast<void>(comm::split_into_buckets({}, exchange_.bucket_bytes, exchange_.first_bucket_bytes));
   });
-}
-
-void RunPlanner::plan_all_reduce() {
-  if (const std::string name = config_.untracked().part_name("allreduce");
-      config_.section("optimizer").boolean("shard") && ranks_ > 1 && name != kDefaultSchedule &&
-      name != "library")
-    plan_.notes.push_back(
-        "the reduce-scatter and all-gather of optimizer.shard use recursive halving and doubling; "
-        "allreduce.name '" +
-        name + "' applies to the remaining all-reduces");
-  const Config config = config_.used_if(ranks_ > 1, "a single rank sends nothing");
-  const int ranks = site_.ranks.value_or(0);
-  if (site_.resumed && site_.resumed->placement && site_.resumed->placement->ranks() == ranks)
-    plan_.placement = site_.resumed->placement;
-  const bool one_node = plan_.placement ? plan_.placement->nodes() == 1 : site_.one_node;
-  plan_.algorithm = schedule_name(config, device_, one_node, ranks);
-  plan_.all_reduce = make_schedule(config, device_, one_node, ranks);
-  try {
-    if (site_.ranks) static_cast<void>(plan_.all_reduce->plan(0, ranks_, 1));
-  } catch (const Error& error) {
-    if (!site_.resumed) throw;
-    plan_.all_reduce = comm::schedule_called(plan_.algorithm);
-    plan_.notes.push_back(fmt::format("{}; resuming with the algorithm's default settings", error.what()));
-  }
-  if (plan_.all_reduce->shared() && plan_.algorithm != "auto" && ranks_ > 1 &&
-      (!site_.one_node || link_simulation(config_.untracked()).delays(ranks)))
-    plan_.notes.push_back(
-        fmt::format("allreduce.name '{}' runs as halving_doubling between nodes", plan_.algorithm));
-  else if (plan_.algorithm == "peer" && site_.device == DeviceKind::cpu)
-    plan_.notes.emplace_back("allreduce.name 'peer' runs as 'shared' on CPUs, without its settings for GPUs");
-  if (exchange_.compression.algorithm) plan_.compressed_by = plan_.all_reduce;
-  plan_.unstaged = site_.resumed && site_.resumed->unstaged_ranks == ranks_;
-  if (plan_.unstaged) return keep_unstaged();
-  for (const std::string& note : comm::other_pattern_notes(exchange_.compression))
-    if (ranks_ > 1) plan_.notes.push_back("compression: " + note);
-}
-
-/// A resumed run must repeat the bits of the release that began it.
-void RunPlanner::keep_unstaged() {
-  plan_.compressed_by = comm::schedule_called("two_shot");
-  if (exchange_.compression.algorithm && comm::follows_plans(exchange_.compression))
-    plan_.notes.emplace_back(
-        "compression: the run keeps the two-shot exchange with which it began, instead of allreduce.name");
-  if (plan_.algorithm != "hierarchical" || config_.untracked().part_name("allreduce") != kDefaultSchedule)
-    return;
-  const bool is_pair = ranks_ == 2 && !site_.one_node && device_.kind == DeviceKind::cpu;
-  plan_.algorithm = is_pair ? "recursive_doubling" : "halving_doubling";
-  plan_.all_reduce = comm::schedule_called(plan_.algorithm);
 }
 
 void RunPlanner::check_saved_optimizer() {

@@ -100,7 +100,8 @@ __global__ void decode_kernel(const __grid_constant__ Payloads wires, float* out
     out[i] = decoded_at<Code, Single<Word>>(wires, i, Single<float>{wires.add ? out[i] : 0.0f}).of[0];
 }
 
-// ---- written into other GPUs' memory (comm/compress/mapped_two_shot.h): 16 bytes of 2-byte codes a thread
+// ---- written into other GPUs' memory (comm/compress/patterns/mapped_two_shot.h): 16 bytes of 2-byte codes a
+// thread
 
 constexpr int kOct = 8;
 template <class T>

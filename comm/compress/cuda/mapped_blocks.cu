@@ -1,5 +1,5 @@
 // int8 blocks written into other GPUs' memory, and an owner's turn in one pass
-// (comm/compress/mapped_two_shot.h).
+// (comm/compress/patterns/mapped_two_shot.h).
 #include "comm/compress/cuda/int_blocks.cuh"
 
 namespace lockstep::comm {

@@ -3,8 +3,8 @@
 
 #include <functional>
 
-#include "comm/compress/coded_plan.h"
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/coded_plan.h"
+#include "comm/compress/patterns/pattern.h"
 #include "comm/worlds.h"
 #include "tests/comm/plans.h"
 #include "tests/support/compress/compress_rig.h"

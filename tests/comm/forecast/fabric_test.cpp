@@ -7,8 +7,8 @@
 #include <cmath>
 #include <memory>
 
-#include "comm/forecast/link_text.h"
 #include "comm/forecast/virtual_time.h"
+#include "comm/link_text.h"
 #include "comm/named.h"
 #include "core/error.h"
 

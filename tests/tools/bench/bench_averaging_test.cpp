@@ -88,7 +88,9 @@ TEST(AveragingBench, codes_that_were_not_all_added_are_counted_wrong) {
 // .0024 and .0021, fp16 2.9e-4; a grid whose sums fit int8 .072 at 4 (on blocks; one grid for all is worse).
 TEST(AveragingBench, errors_are_those_that_the_reference_found) {
   for (const int ranks : {2, 4}) {
-    const auto rows = rows_of(ranks, bench_of({"int8", "bf16", "fp16", "int4:rotate=false"}, 1 << 18));
+    AveragingBench options = bench_of({"int8", "bf16", "fp16", "int4:rotate=false"}, 1 << 18);
+    options.common.schedules = bench_schedules({"two_shot"});
+    const auto rows = rows_of(ranks, options);
     EXPECT_LT(rows[0].relative_error, 1e-7);
     EXPECT_NEAR(rows[0].cosine, 1, 1e-12);
     EXPECT_NEAR(rows[1].relative_error, ranks == 2 ? .019 : .017, .002);

@@ -6,7 +6,7 @@
 #include <algorithm>
 #include <fstream>
 
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "tests/support/tiny_run.h"
 #include "trainer/builtin/config_schema.h"
 

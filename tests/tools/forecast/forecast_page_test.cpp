@@ -8,7 +8,7 @@
 #include <fstream>
 #include <iterator>
 
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 #include "tests/support/paths.h"
 #include "tools/forecast/forecast.h"
 #include "trainer/builtin/config_schema.h"

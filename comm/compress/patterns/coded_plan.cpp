@@ -1,4 +1,4 @@
-#include "comm/compress/coded_plan.h"
+#include "comm/compress/patterns/coded_plan.h"
 
 #include <algorithm>
 #include <limits>

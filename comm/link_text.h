@@ -1,11 +1,16 @@
-// Parses link specifications such as "100Gbit,2us".
+// The time of a message on a link, and specifications of links such as "100Gbit,2us".
 #pragma once
 
 #include <string>
 
-#include "comm/autotune/model.h"
-
 namespace lockstep::comm {
+
+/// time = latency_s + bytes * s_per_byte
+struct Line {
+  double latency_s = 0;
+  double s_per_byte = 0;
+  [[nodiscard]] double at(double bytes) const noexcept { return latency_s + bytes * s_per_byte; }
+};
 
 /// The default latency, typical of MPI on a fast network.
 inline constexpr double kDefaultLatency_s = 2e-6;

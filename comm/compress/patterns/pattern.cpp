@@ -1,4 +1,4 @@
-#include "comm/compress/pattern.h"
+#include "comm/compress/patterns/pattern.h"
 
 #include <spdlog/fmt/fmt.h>
 

@@ -1,4 +1,4 @@
-#include "comm/forecast/link_text.h"
+#include "comm/link_text.h"
 
 #include <algorithm>
 #include <optional>

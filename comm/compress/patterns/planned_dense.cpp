@@ -1,8 +1,8 @@
-#include "comm/compress/planned_dense.h"
+#include "comm/compress/patterns/planned_dense.h"
 
 #include <vector>
 
-#include "comm/compress/coded_plan.h"
+#include "comm/compress/patterns/coded_plan.h"
 #include "comm/compress/payload.h"
 #include "core/vector/vector.h"
 

@@ -1,4 +1,4 @@
-#include "comm/compress/two_shot.h"
+#include "comm/compress/patterns/two_shot.h"
 
 #include <algorithm>
 

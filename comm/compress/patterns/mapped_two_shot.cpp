@@ -1,4 +1,4 @@
-#include "comm/compress/mapped_two_shot.h"
+#include "comm/compress/patterns/mapped_two_shot.h"
 
 #include <algorithm>
 

@@ -10,7 +10,7 @@
 #include <vector>
 
 #include "comm/compress/cpu/tiled_two_shot.h"
-#include "comm/compress/mapped_two_shot.h"
+#include "comm/compress/patterns/mapped_two_shot.h"
 
 namespace lockstep::comm {
 
