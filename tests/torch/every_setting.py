@@ -17,6 +17,8 @@ VALUES = {
     "train.until": ["accuracy=0.99"],
     "optimizer.rates": ["*=0.5"],
     "optimizer.decays": ["*=2"],
+    "model.mlp.hidden": [48],
+    "data.size": 6,
     "eval.best": "loss",
     "compress.rules": ["*=bf16"],
     "compress.qsgd.bits": 4,

@@ -20,7 +20,7 @@ from scripted import DDP_SCRIPT
 
 SETTINGS = all_settings()
 CONFIG = """
-model: {name: mlp, mlp: {hidden: [40]}, cnn: {channels: [4]}}
+model: {name: mlp, mlp: {hidden: [40]}}
 data: {files: [noise.h5]}
 batch: {global: 12}
 train: {steps: 6}
@@ -78,6 +78,8 @@ def hash_of(summary):
 def test_a_setting_alone_changes_the_weights_or_is_rejected_or_reported(built_in, key):
     kind, *rest = key.split(".")
     selection = (f"{kind}.name={rest[0]}",) if len(rest) == 2 else ()
+    if key.startswith("model.cnn."):
+        selection += ("model.cnn.channels=[4]",)
     plain = built_in.plain(selection)
     summary = plain and built_in.train([*selection, f"{key}={SETTINGS[key]}"])
     if summary is None:
@@ -106,6 +108,7 @@ batch.per_rank train.epochs train.precision train.gradients train.reproducible t
 run.noise_scale run.sinks data.files data.split data.stage_in data.input data.target data.classes
 data.first_label data.boxes data.labelled_fraction data.labelled_count data.unlabelled data.*_axes
 data.shape data.crop_size data.downsample data.sharding data.lead eval.files eval.split init.weights
+eval.every_epochs
 loss.*.class_weights debug.ranks_per_node debug.unsent_from batch.balance
 """.split()
 TRAINING = [key for key in SETTINGS if not any(fnmatchcase(key, each) for each in APART)]
@@ -194,5 +197,5 @@ def test_a_sweep_is_accepted_if_only_the_real_run_uses_its_setting(built_in):
     array = [PROGRAM, "slurm", "config.yaml", "--run-dir=d"]
     assert "#SBATCH" in launch([*array, "--array=allreduce.shared.one_shot=0,8192"], built_in.path)
     study = [PROGRAM, "scale", "config.yaml", "-n", "2", "--repeat=1", "--steps=30", "--seeds=1"]
-    target = overrides(["train.until.accuracy=0.01", "rate_shape.name=cosine"])
+    target = overrides(["train.until.accuracy=0.01", "eval.every_steps=3", "rate_shape.name=cosine"])
     launch([*study, *target, "--output=e", "--sweep=rate_shape.cosine.final=0,0.1"], built_in.path)
