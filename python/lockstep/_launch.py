@@ -32,7 +32,7 @@ def overwrite(path: str, text: str) -> None:
         file.truncate()
 
 
-def record_failure(directory: str, failure: dict) -> None:
+def record_failure(directory: str, failure: "dict[str, object]") -> None:
     """Adds the failure to the outcome in a run directory, if its launch is still starting."""
     import runpy
 

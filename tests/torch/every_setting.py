@@ -26,7 +26,12 @@ VALUES = {
     "debug.unsent_from": 100,
     "allreduce.auto.schedule": "ring",
 }
-BY_TYPE = {"string": "other", "path": "other", "list of strings": ["other"], "list of integers": [1]}
+BY_TYPE = {
+    "string": "other",
+    "path": "other",
+    "list of strings": ["other"],
+    "list of integers": [1],
+}
 
 
 def other_number(default, kind, bounds):
@@ -57,7 +62,9 @@ def all_settings():
         re.MULTILINE,
     )
     values = {key: VALUES.get(key) or other_value(*row) for key, *row in rows}
-    return {key: each if isinstance(each, str) else json.dumps(each) for key, each in values.items()}
+    return {
+        key: each if isinstance(each, str) else json.dumps(each) for key, each in values.items()
+    }
 
 
 def noted_keys(log):

@@ -197,5 +197,7 @@ def test_a_sweep_is_accepted_if_only_the_real_run_uses_its_setting(built_in):
     array = [PROGRAM, "slurm", "config.yaml", "--run-dir=d"]
     assert "#SBATCH" in launch([*array, "--array=allreduce.shared.one_shot=0,8192"], built_in.path)
     study = [PROGRAM, "scale", "config.yaml", "-n", "2", "--repeat=1", "--steps=30", "--seeds=1"]
-    target = overrides(["train.until.accuracy=0.01", "eval.every_steps=3", "rate_shape.name=cosine"])
+    target = overrides(
+        ["train.until.accuracy=0.01", "eval.every_steps=3", "rate_shape.name=cosine"]
+    )
     launch([*study, *target, "--output=e", "--sweep=rate_shape.cosine.final=0,0.1"], built_in.path)
