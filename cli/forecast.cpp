@@ -167,6 +167,10 @@ std::vector<std::string> source_notes(const ForecastSource& source) {
   if (!source.sweep.empty())
     notes.push_back("The forecast starts from the measurements with " + scaling::settings_text(source.sweep) +
                     ".");
+  const std::string link = source.measured_config.section("debug").text("link");
+  if (!link.empty() && !source.measured.points.empty())
+    notes.push_back("The measurements are from a simulated link of " + link + " (debug.link)." +
+                    (source.measured.network ? "" : " To forecast for that link, add --link " + link + "."));
   std::erase_if(changes, [](const std::string& change) {
     return sets_key({change}, "batch.global") || sets_key({change}, "batch.per_rank");
   });

@@ -153,6 +153,8 @@ def test_script_with_all_its_settings_at_once(scripts):
     unused = "compress.sample_every", "compress.int8.rotate", "transport.auto.min_ctas"
     assert_reports_are_true(run, LOOP_KEYS, unused, ["debug.link", "compress.min_elements"])
     assert scripts.read("summary.json")["simulated_link"] == "10Gbit,5us with 1 rank per node"
+    for command in "report", "watch":
+        assert "simulated link" in launch([PROGRAM, command, "run"], scripts.path)
     scripts.run(
         "-n", 2, "--cpu-backend=gloo", *overrides(["allreduce.name=tree", "exchange.overlap=false"])
     )

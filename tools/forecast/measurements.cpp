@@ -70,10 +70,14 @@ std::int64_t scaled_batch(const MeasuredPoint& point, const Config& config, Scal
 Measurements study_measurements(const scaling::Study& study, const scaling::Curve& curve,
                                 const Calibration& calibration) {
   Measurements measured;
+  const bool is_simulated = !scaling::simulated_link_of(study, curve).empty();
+  const int per_node = std::max(
+      1, static_cast<int>(scaling::number_setting(study.config, curve.settings, "debug.ranks_per_node")));
   for (const scaling::Row& row : scaling::rows_of(study)) {
     if (row.curve != &curve) continue;
     measured.points.push_back(measured_point(row));
-    measured.points.back().nodes = nodes_of_point(study, *row.point, calibration);
+    measured.points.back().nodes =
+        is_simulated ? (row.point->ranks - 1) / per_node + 1 : nodes_of_point(study, *row.point, calibration);
   }
   for (const ComputeTime& each : calibration.compute) {
     if (each.settings != scaling::compute_settings(curve.settings) || !(each.step_s > 0)) continue;

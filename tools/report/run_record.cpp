@@ -158,6 +158,7 @@ void add_script_results(const ScriptRecord& script, const RunSummary& summary, R
   add_known("ranks", script.ranks > 0 ? std::to_string(script.ranks) : "");
   add_known("device", script.device);
   add_known("backend", script.backend);
+  add_known("simulated link", summary.facts.simulated_link);
   add_known("optimizer steps", text(run.last_step));
   if (!run.steps.empty()) run.training_loss = run.steps.back().loss;
   add_known("final training loss", text(run.training_loss));

@@ -54,8 +54,8 @@ std::vector<std::string> other_pattern_notes(const CompressionOptions& options) 
     if (!options.point_to_point && follows(compressors().row(name).traits.pattern, *options.algorithm))
       continue;
     notes.push_back(
-        fmt::format("{} cannot follow the {}, which carries only uncompressed data; its pattern is: {}", name,
-                    options.algorithm->name(), pattern_name(name, options, 1)));
+        fmt::format("{} cannot follow the {}, which only the uncompressed tensors take; its pattern is: {}",
+                    name, options.algorithm->name(), pattern_name(name, options, 1)));
   }
   return notes;
 }

@@ -153,6 +153,8 @@ RunView read_view(const std::string& directory, std::int64_t total_steps) {
   view.status = merged(stored.status, logged);
   view.ranks = static_cast<int>(view.status.ranks.size());
   view.of_script = stored.script.has_value();
+  view.simulated_link = trainer::read_settings(directory)["debug.link"];
+  std::erase(view.simulated_link, '"');
   if (stored.script)
     view.name = fmt::format("{}", fmt::join(stored.script->command, " "));
   else if (!view.status.total_steps)

@@ -43,7 +43,8 @@ struct RunView {
   /// read_view() leaves this empty, because finding the mistakes opens a file per rank.
   std::vector<ScriptMistake> mistakes;
   std::string job;
-  SlurmRecord slurm;  ///< its state is empty if it is unknown
+  std::string simulated_link = {};  ///< debug.link; empty: the network is real
+  SlurmRecord slurm;                ///< its state is empty if it is unknown
 };
 
 /// Never throws for missing or damaged files. `total_steps`, if positive, replaces that of the run.

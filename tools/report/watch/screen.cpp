@@ -182,6 +182,8 @@ class Overview {
   void add_verdict() {
     const trainer::Verdict& verdict = status_.verdict;
     const bool is_alarm = verdict.cause != "healthy" && verdict.cause != "unknown";
+    if (!view_.simulated_link.empty())
+      add("Network", words_of("simulated link of " + view_.simulated_link), " ");
     add("Verdict", words_of(verdict_text(verdict), is_alarm ? Style::yellow : Style::plain), " ");
     add("Lines", words_of(trainer::slow_lines_text(verdict)), " ");
     add("Settings", words_of(trainer::observations_text(verdict)), " ");
