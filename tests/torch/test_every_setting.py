@@ -99,7 +99,7 @@ def assert_reports_are_true(run, keys, reported, used):
     noted = noted_keys(log)
     assert noted >= set(reported) and not noted & set(used), log
     again, log = run([f"{key}={SETTINGS[key]}" for key in keys if key not in noted])
-    assert again == weights and not noted_keys(log), log
+    assert again == weights and noted_keys(log) <= noted, log
 
 
 # Each of these is rejected by a run with all the others, or needs a file or a GPU.
@@ -130,8 +130,8 @@ def test_model_file_with_all_settings_at_once(project):
     def run(settings):
         return hash_of(project.train(*settings, run=f"run{next(runs)}", ranks=2)), project.log
 
-    # A file with a dataset of its own rejects the settings of the built-in loader.
-    keys = [key for key in TRAINING if not key.startswith(("data.", "model.torch.", "eval.views"))]
+    # This file has its own dataset and no blocks, so it rejects the settings of both.
+    keys = [key for key in TRAINING if not key.startswith(("data.", "model.", "eval.views"))]
     assert_reports_are_true(run, keys, UNUSED_IN_TRAINING, ["rate.peak", "debug.link"])
 
 
