@@ -80,10 +80,10 @@ Config with_script_settings(const Config& base, std::vector<std::string> overrid
   return config;
 }
 
-nlohmann::json compression_plan(const Config& given) {
+nlohmann::json compression_plan(const Config& config) {
   using nlohmann::json;
-  const Config config = given.untracked();
-  const comm::CompressionOptions options = comm::compression_options(config, {});
+  const Config own = config.untracked();  // records only the reads below
+  const comm::CompressionOptions options = comm::compression_options(own, {});
   json rules = json::array(), on_device{{"none", json::object()}};
   for (const std::string& rule : options.rules)
     rules.push_back(json::array({rule.substr(0, rule.find('=')), rule.substr(rule.find('=') + 1)}));
@@ -97,9 +97,9 @@ nlohmann::json compression_plan(const Config& given) {
   if (int8.boolean("rotate") || int8.text("rounding") != "nearest") on_device.erase("int8");
   on_device["powersgd"]["rank"] = powersgd.integer("rank");
   on_device["powersgd"]["min_ratio"] = powersgd.real("min_ratio");
-  const bool overlap = config.section("exchange").boolean("overlap");
+  const bool overlap = own.section("exchange").boolean("overlap");
   json unread = json::array();
-  for (const UnusedSetting& each : config.unused()) unread.push_back(each.key);
+  for (const UnusedSetting& each : own.unused()) unread.push_back(each.key);
   return {{"name", options.name},  {"rules", rules},   {"min_elements", options.min_elements},
           {"overlap", overlap},    {"unread", unread}, {"pattern_notes", comm::other_pattern_notes(options)},
           {"on_device", on_device}};
