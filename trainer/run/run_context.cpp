@@ -296,9 +296,10 @@ void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
   save_start(writer, compressor_.compressor, engine->compression());
   save_choice(writer, autotuned_);
   if (run_plan.unstaged) return;
-  std::vector<std::int64_t> nodes(static_cast<std::size_t>(world.size()));
-  std::ranges::generate(
-      nodes, [placement = gradients->topology(), rank = 0]() mutable { return placement.node_of(rank++); });
+  const comm::Topology placement = gradients->topology();
+  std::vector<std::int64_t> nodes;
+  nodes.reserve(static_cast<std::size_t>(placement.ranks()));
+  for (int rank = 0; rank < placement.ranks(); ++rank) nodes.push_back(placement.node_of(rank));
   writer.integers(kPlacementKey, nodes);
 }
 
