@@ -1,7 +1,6 @@
 #include "comm/transport/simulated_link.h"
 
 #include <fcntl.h>
-#include <mpi.h>
 #include <spdlog/fmt/fmt.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -21,6 +20,7 @@
 #include "comm/link_text.h"
 #include "comm/mailbox.h"
 #include "core/error.h"
+#include "core/system/launcher.h"
 
 namespace lockstep::comm {
 namespace {
@@ -33,7 +33,6 @@ std::int64_t link_clock_ns() {
 /// For each simulated node, the time until which its link is busy in each direction.
 struct LinkClocks {
   static constexpr std::size_t kMostNodes = 4096;
-  std::int64_t name;  ///< of the shared memory that holds it
   std::array<std::atomic<std::int64_t>, kMostNodes> out, in;
 };
 
@@ -204,9 +203,9 @@ class SimulatedWorld final : public World {
 
 /// A group of ranks keeps the nodes that its members have in the whole job.
 int rank_in_job(const World& world) {
-  int rank = world.rank();
-  if (world.fault_handler() != nullptr) MPI_Comm_rank(MPI_COMM_WORLD, &rank);
-  return rank;
+  const Launch launch = read_launch();
+  const bool is_process = world.fault_handler() != nullptr;  // otherwise, the ranks are threads
+  return is_process && launch.launcher != Launcher::none ? launch.rank : world.rank();
 }
 
 }  // namespace
