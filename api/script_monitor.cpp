@@ -61,6 +61,7 @@ class ScriptMonitor {
             .gradient_values = request.value("gradient_values", 0.0),
             .reductions_per_step = request.value("reductions_per_step", 1),
             .own_collectives = request.value("own_collectives", false),
+            .sending_less = request.value("sending_less", ""),
             .slurm_cpus = read_slurm_job() ? reserved_cores() : 0};
   }
 

@@ -44,8 +44,9 @@ cxxopts::Options script_run_usage() {
   add_restarts_option(options);
   options.add_options()  //
       ("s,set",
-       "a setting of allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s, run.memory_*, "
-       "run.on_nonfinite or run.sinks",
+       "preset, or a setting of allreduce.*, compress.*, sync.*, fsdp.*, exchange.*, transport.*, "
+       "debug.link, "
+       "run.deadline_s, run.memory_*, run.on_nonfinite or run.sinks",
        cxxopts::value<std::vector<std::string>>())  //
       ("run-dir", "directory for the logs; an existing one is continued (default: runs/<script>-<number>)",
        cxxopts::value<std::string>()->default_value(""))                                           //
@@ -163,7 +164,8 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
   const comm::LinkSimulation simulation = trainer::link_simulation(config);
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
-          {"settings", overrides_of(words)},
+          {"settings", launch::without_presets(overrides_of(words))},
+          {"shards_within_nodes", config.section("fsdp").boolean("within_nodes")},
           {"compression", launch::compression_plan(config)},
           {"simulated_link", simulation.link.empty() ? "" : simulation.text()},
           {"ranks_per_link", simulation.ranks_per_node},

@@ -12,6 +12,8 @@
 #include "comm/worlds.h"
 #include "core/device/backends.h"
 #include "core/random.h"
+#include "launch/script/loop_rule.h"
+#include "launch/script/loop_settings.h"
 #include "trainer/external/abi.h"
 #include "trainer/external/python.h"
 
@@ -175,7 +177,8 @@ extern "C" int lockstep_private_unused_settings(const char* const* settings, con
       const char* const reason =
           each.key.starts_with("exchange.")
               ? "it applies only to Lockstep's own gradient exchange, which this script does not use"
-              : "Lockstep executes no collective of this script to which it applies; NCCL and Gloo ignore it";
+              : "Lockstep executes no collective of this script to which it applies; Gloo ignores it, and "
+                "NCCL offers only ring and tree";
       config.used_if(false, reason).mark_used(each.key);
     }
     nlohmann::json notes = nlohmann::json::object();
@@ -183,6 +186,26 @@ extern "C" int lockstep_private_unused_settings(const char* const* settings, con
       notes[each.key] = !each.is_default && is_new_note(each.note()) ? each.note() : "";
     thread_local std::string text;
     text = notes.dump();
+    pointee(json, "json") = text.c_str();
+  });
+}
+
+/// For the Python package. Checks the `settings` of a training loop, and returns a JSON object with the
+/// "settings" without presets, their "rule", and the notes on "unused" settings of rules. Valid until this
+/// thread's next call.
+extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks, int resumed,
+                                          const char** json) {
+  return guarded([&] {
+    std::vector<std::string> overrides;
+    for (; *settings != nullptr; ++settings) overrides.emplace_back(*settings);
+    const Config config = launch::with_python_settings(launch::default_loop_config(), overrides);
+    nlohmann::json answer{{"settings", launch::without_presets(overrides)},
+                          {"rule", launch::loop_rule(config, ranks, resumed != 0)},
+                          {"unused", nlohmann::json::object()}};
+    for (const UnusedSetting& each : config.unused())
+      if (each.key.starts_with("sync.") && !each.is_default) answer["unused"][each.key] = each.note();
+    thread_local std::string text;
+    text = answer.dump();
     pointee(json, "json") = text.c_str();
   });
 }

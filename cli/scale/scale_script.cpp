@@ -55,7 +55,7 @@ struct ScriptSettings {
 ScriptSettings script_settings_of(const cxxopts::ParseResult& words) {
   ScriptSettings settings;
   std::map<std::string, std::string> loop;
-  for (const std::string& setting : overrides_of(words)) {
+  for (const std::string& setting : launch::without_presets(overrides_of(words))) {
     const std::string key = setting.substr(0, setting.find('='));
     if (key == "batch.per_rank" || key == "batch.global") {
       constexpr std::int64_t kLargestBatch = 100'000'000'000;  // times the ranks, it fits 64 bits
@@ -91,8 +91,8 @@ scaling::Wanted script_points(const cxxopts::ParseResult& words, const ScriptSet
   if (wanted.modes.back() == scaling::Mode::weak && wanted.batch % smallest != 0)
     throw Error(Fault::config, fmt::format("batch.global is not a multiple of {} ranks", smallest),
                 "for weak scaling, set batch.per_rank");
-  const Config config = launch::with_loop_settings(launch::default_loop_config(), settings.loop);
-  for (const auto& swept : wanted.settings) static_cast<void>(launch::with_loop_settings(config, swept));
+  const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
+  for (const auto& swept : wanted.settings) static_cast<void>(launch::with_script_settings(config, swept));
   return wanted;
 }
 

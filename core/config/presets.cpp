@@ -44,9 +44,13 @@ void expand_preset(const KnownKeys& known, bool overrides, GivenMap& given) {
   }
 }
 
+GivenMap preset_values(const Config& config) {
+  return preset_values(KnownKeys(config.schema()), config.part_name("preset"));
+}
+
 std::string preset_text(const Config& config) {
   const std::string name = config.part_name("preset");
-  const GivenMap values = preset_values(KnownKeys(config.schema()), name);
+  const GivenMap values = preset_values(config);
   if (values.empty()) return "";
   std::string text;
   for (const YamlLeaf& leaf : yaml_leaves(config.resolved(), "the config")) {

@@ -22,6 +22,9 @@ using GivenMap = std::map<std::string, Given, std::less<>>;
 /// replace other values if `overrides`, and otherwise only defaults.
 void expand_preset(const KnownKeys& known, bool overrides, GivenMap& given);
 
+/// Returns the settings of the selected preset.
+[[nodiscard]] GivenMap preset_values(const Config& config);
+
 /// A note on the selected preset's settings, and on those that were given other values. Empty without one.
 [[nodiscard]] std::string preset_text(const Config& config);
 

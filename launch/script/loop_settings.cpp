@@ -10,69 +10,106 @@
 #include "comm/compress/rules.h"
 #include "comm/exchange_settings.h"
 #include "comm/link_text.h"
+#include "core/config/presets.h"
+#include "launch/script/loop_rule.h"
 #include "trainer/setup/parts.h"
 #include "trainer/setup/schema.h"
 
 namespace lockstep::launch {
 namespace {
 
-void reject_trainer_components(const Config& config) {
-  for (const std::string kind : {"allreduce", "compress"}) {
-    if (config.part_name(kind) == "auto")
-      throw Error(Fault::config, kind + ".name 'auto' needs Lockstep's training loop", "choose one by name");
-  }
+constexpr Setting kFsdp[] = {
+    {"within_nodes", SettingType::boolean, "false",
+     "shard an FSDP2 model within each node and replicate it across nodes, so that no weights cross the "
+     "network"},
+};
+
+constexpr std::array<std::string_view, 7> kLibraryKeys{
+    "allreduce.",           "compress.", "exchange.", "transport.", "run.deadline_s=", "debug.link=",
+    "debug.ranks_per_node="};
+constexpr std::array<std::string_view, 4> kRuleKeys{"sync.", "sync=", "preset.", "preset="};
+constexpr std::array<std::string_view, 4> kScriptKeys{"fsdp.",
+                                                      "run.sinks=", "run.on_nonfinite=", "run.memory_"};
+
+bool is_one_of(std::span<const std::string_view> keys, const std::string& setting) {
+  return std::ranges::any_of(keys, [&](std::string_view key) { return setting.starts_with(key); });
+}
+
+[[noreturn]] void reject(const std::string& setting, const std::string& hint) {
+  throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop", hint);
+}
+
+/// Throws for the components that need Lockstep's trainer, and for an invalid link.
+void check_components(const Config& config) {
+  if (config.part_name("allreduce") == "auto")
+    throw Error(Fault::config, "allreduce.name 'auto' needs Lockstep's training loop", "choose one by name");
   for (const std::string& name : comm::SlotRules(comm::exchange_options(config, {}).compression).names()) {
     if (!comm::fits(name, {}))
       throw Error(Fault::config, "compressor '" + name + "' needs Lockstep's optimizer",
                   "choose another, such as powersgd, or use `lockstep train`");
   }
-}
-
-/// Returns the hint for a KEY=VALUE setting that does not apply to a user's own training loop.
-std::string hint_for_rejected(const std::string& setting) {
-  const std::string section = setting.substr(0, setting.find_first_of(".="));
-  if (section != "sync" && section != "preset")
-    return "the settings are allreduce.*, compress.*, exchange.*, transport.*, run.deadline_s, debug.link "
-           "and debug.ranks_per_node";
-  return "synchronisation rules, such as local SGD, and presets need `lockstep train` with a model file: see "
-         "docs/guides/pytorch.md and docs/reference/synchronisation.md. To send less from your own loop, set "
-         "compress.name";
+  check_loop_rule(config);
+  if (const std::string link = trainer::link_simulation(config).link; !link.empty())
+    static_cast<void>(comm::parse_link(link));
 }
 
 }  // namespace
 
 Config default_loop_config() {
   Schema schema = trainer::trainer_schema();
-  const std::set<std::string> kept{"run", "train", "allreduce", "compress", "exchange", "transport", "debug"};
+  const std::set<std::string> kept{"run",       "train", "allreduce", "compress", "exchange",
+                                   "transport", "debug", "sync",      "preset"};
   std::erase_if(schema.sections, [&](const SectionSchema& section) { return !kept.contains(section.path); });
   std::erase_if(schema.kinds, [&](const KindSchema& kind) { return !kept.contains(kind.kind); });
+  schema.sections.push_back({"fsdp", kFsdp});
   return Config::parse("{}", "settings", {}, std::move(schema));
 }
 
 Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides) {
-  constexpr std::array<std::string_view, 7> kKeys{"allreduce.",           "compress.",       "exchange.",
-                                                  "transport.",           "run.deadline_s=", "debug.link=",
-                                                  "debug.ranks_per_node="};
   for (const std::string& setting : overrides) {
-    if (std::ranges::none_of(kKeys, [&](std::string_view key) { return setting.starts_with(key); }))
-      throw Error(Fault::config, "'" + setting + "' does not apply to your own training loop",
-                  hint_for_rejected(setting));
+    if (is_one_of(kRuleKeys, setting))
+      reject(setting,
+             "synchronisation rules, such as local SGD, and presets need `lockstep run`, "
+             "DistributedOptimizer or "
+             "`lockstep train`: see docs/reference/synchronisation.md. To send less, set compress.name");
   }
-  Config config = base.with(overrides);
-  reject_trainer_components(config.untracked());
-  if (const std::string link = trainer::link_simulation(config.untracked()).link; !link.empty())
-    static_cast<void>(comm::parse_link(link));
+  Config config = with_python_settings(base, overrides);
+  if (config.untracked().part_name("compress") == "auto")
+    throw Error(Fault::config, "compress.name 'auto' needs Lockstep's training loop", "choose one by name");
   return config;
 }
 
+Config with_python_settings(const Config& base, const std::vector<std::string>& overrides) {
+  for (const std::string& setting : overrides) {
+    if (!is_one_of(kLibraryKeys, setting) && !is_one_of(kRuleKeys, setting))
+      reject(setting,
+             "the settings are preset, allreduce.*, compress.*, sync.*, exchange.*, transport.*, "
+             "run.deadline_s, "
+             "debug.link and debug.ranks_per_node");
+  }
+  Config config = base.with(overrides);
+  check_components(config.untracked());
+  return config;
+}
+
+std::vector<std::string> without_presets(const std::vector<std::string>& overrides) {
+  std::vector<std::string> expanded;
+  for (const std::string& setting : overrides) {
+    if (!setting.starts_with("preset")) {
+      expanded.push_back(setting);
+      continue;
+    }
+    for (const auto& [key, given] : preset_values(default_loop_config().with({setting})))
+      if (key != "compress.sample_every")  // only Lockstep's trainer samples the error
+        expanded.push_back(key + "=" + given.value);
+  }
+  return expanded;
+}
+
 Config with_script_settings(const Config& base, std::vector<std::string> overrides) {
-  const auto others = [](const std::string& setting) {
-    return !setting.starts_with("run.sinks=") && !setting.starts_with("run.on_nonfinite=") &&
-           !setting.starts_with("run.memory_");
-  };
-  const auto sinks = std::ranges::stable_partition(overrides, others);
-  Config config =
-      with_loop_settings(base, {overrides.begin(), sinks.begin()}).with({sinks.begin(), sinks.end()});
+  const auto own = std::ranges::stable_partition(
+      overrides, [](const std::string& setting) { return !is_one_of(kScriptKeys, setting); });
+  Config config = with_python_settings(base, {overrides.begin(), own.begin()}).with({own.begin(), own.end()});
   for (const std::string& sink : config.section("run").texts("sinks"))
     if (sink != "tensorboard")
       throw Error(Fault::config, "sink '" + sink + "' does not apply to a script",
@@ -87,14 +124,18 @@ nlohmann::json compression_plan(const Config& config) {
   json rules = json::array(), on_device{{"none", json::object()}};
   for (const std::string& rule : options.rules)
     rules.push_back(json::array({rule.substr(0, rule.find('=')), rule.substr(rule.find('=') + 1)}));
-  const std::set<std::string> names = comm::SlotRules(options).names();
+  std::set<std::string> names = comm::SlotRules(options).names();
+  if (options.name == "auto") names.insert({"bf16", "int8"});
   const auto settings = [&](const char* name) {
     return options.settings(name).used_if(names.contains(name), "it is not selected");
   };
-  for (const char* name : {"bf16", "fp16", "int8", "powersgd"})
+  for (const char* name : {"bf16", "fp16", "int8", "int4", "powersgd"})
     on_device[name]["feedback"] = settings(name).boolean("feedback");
-  const Options int8 = settings("int8"), powersgd = settings("powersgd");
-  if (int8.boolean("rotate") || int8.text("rounding") != "nearest") on_device.erase("int8");
+  for (const char* name : {"int8", "int4"}) {
+    on_device[name]["rotate"] = settings(name).boolean("rotate");
+    if (settings(name).text("rounding") != "nearest") on_device.erase(name);
+  }
+  const Options powersgd = settings("powersgd");
   on_device["powersgd"]["rank"] = powersgd.integer("rank");
   on_device["powersgd"]["min_ratio"] = powersgd.real("min_ratio");
   const bool overlap = own.section("exchange").boolean("overlap");

@@ -14,8 +14,13 @@ namespace lockstep::launch {
 
 /// `base` with "key=value" overrides. Throws Fault::config for settings that need Lockstep's trainer.
 [[nodiscard]] Config with_loop_settings(const Config& base, const std::vector<std::string>& overrides);
-/// The same for a script under `lockstep run`, which also accepts run.sinks=tensorboard.
+/// The same for the Python package, which also has presets, some rules and compress.name=auto.
+[[nodiscard]] Config with_python_settings(const Config& base, const std::vector<std::string>& overrides);
+/// The same for a script under `lockstep run`, which also accepts fsdp.* and some settings of run.*.
 [[nodiscard]] Config with_script_settings(const Config& base, std::vector<std::string> overrides);
+
+/// Returns checked `overrides` with the settings of each preset in its place.
+[[nodiscard]] std::vector<std::string> without_presets(const std::vector<std::string>& overrides);
 
 /// Returns the compression settings for python/lockstep/_run/distributed/device_exchange.py. The key
 /// "on_device" has the settings of each compressor that this module implements, "unread" the given keys

@@ -48,7 +48,7 @@ _TORCH_MODULES = (
     "._loop.asynchronous",
     "._base.batch_norm",
     "._loop.optimizer",
-    "._run.distributed.compression",
+    "._run.distributed.fsdp",
 )
 _TIMELINE = "use torch.profiler"
 _ABSENT = {
@@ -95,7 +95,7 @@ if TYPE_CHECKING:
     )
     from ._loop.calls import grouped_allreduce_, grouped_reducescatter, reducescatter
     from ._loop.optimizer import DistributedOptimizer
-    from ._run.distributed.compression import compress_replicas
+    from ._run.distributed.fsdp import compress_replicas
 else:
 
     def __getattr__(name):

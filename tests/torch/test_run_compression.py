@@ -16,7 +16,6 @@ AS_ON_GPUS = (
     "import lockstep._run.distributed.device_exchange as exchange; exchange.DEVICE_TYPES.add('cpu')"
 )
 HSDP = """
-import lockstep
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 torch.manual_seed(0)
@@ -24,7 +23,6 @@ model = net = torch.nn.Sequential(torch.nn.Linear(64, 96), torch.nn.Tanh(), torc
 mesh = init_device_mesh("cpu", (2, 2), mesh_dim_names=("replicas", "shards"))
 for layer in net[0], net:
     fully_shard(layer, mesh=mesh)
-lockstep.compress_replicas(net)
 optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
 torch.manual_seed(rank)
 """

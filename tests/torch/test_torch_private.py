@@ -105,9 +105,12 @@ def test_no_other_module_uses_private_names():
 def test_every_declared_patch_names_an_attribute():
     import torch._dynamo
     import torch.distributed.checkpoint  # noqa: F401
+    import torch.distributed.fsdp  # noqa: F401
     from lockstep._run import patches
 
-    optional = ("safetensors", "TorchPatcher") + (() if RECENT else ("GradScaler", "async_save"))
+    optional = ("safetensors", "TorchPatcher") + (
+        () if RECENT else ("GradScaler", "async_save", "fsdp")
+    )
     sharding = [name for name in patches.SHARDING_COLLECTIVES if hasattr(dist.ProcessGroup, name)]
     assert len(sharding) >= 3  # under their old names or their new ones
     optional += tuple(set(patches.SHARDING_COLLECTIVES) - set(sharding))
@@ -447,16 +450,36 @@ if RECENT:
         mesh = init_device_mesh("cpu", (1, 1), mesh_dim_names=("replicate", "shard"))
         assert private.is_fsdp_layer(fully_shard(layer, mesh=mesh))
         assert private.fsdp_ranks(nn.Sequential(layer)) == [0]
-        [(group, [record])] = private.fsdp_parameter_groups(layer)
-        assert (
-            group is mesh.get_group("replicate") and private.fsdp_parameter(record) is layer.weight
+        [group] = private.fsdp_parameter_groups(layer)
+        [record] = group.records
+        assert isinstance(group, private.FsdpGroup) and (group.replicas, group.shards) == (
+            None,
+            None,
         )
+        assert "ReduceScatter" in type(group.collective).__name__ and not group.has_own_collectives
+        assert private.fsdp_parameter(record) is layer.weight
+        assert private.uninitialised_fsdp_root(layer._get_fsdp_state()) is layer
         gradients = []
         private.after_fsdp_backward(
             layer, lambda: gradients.append(private.fsdp_parameter(record).grad)
         )
         layer(torch.ones(2)).sum().backward()
         assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
+        assert private.uninitialised_fsdp_root(layer._get_fsdp_state()) is None
+        layer.set_all_reduce_hook(print)
+        assert private.fsdp_parameter_groups(layer)[0].has_own_collectives
+        assert private.accelerator_type() in ("cpu", "cuda")
+
+    def test_coalesced_broadcast(world):
+        private.broadcast_coalesced(dist.group.WORLD, tensors := [torch.ones(2), torch.arange(3)])
+        assert [each.tolist() for each in tensors] == [[1, 1], [0, 1, 2]]
+
+
+def test_gradient_hooks_are_found():
+    parameter = nn.Parameter(torch.ones(1))
+    assert not private.has_gradient_hooks(parameter)
+    parameter.register_post_accumulate_grad_hook(print)
+    assert private.has_gradient_hooks(parameter)
 
 
 def test_nodes_are_numbered_in_the_order_of_their_creation():

@@ -26,17 +26,23 @@ const scaling::Point& point_with_model(const scaling::Study& study) {
 }  // namespace
 
 Config script_config(const scaling::Study& study, const std::vector<std::string>& overrides) {
-  std::vector<std::string> own = overrides;
+  std::vector<std::string> own = study.script ? study.script->settings : std::vector<std::string>{};
+  own.insert(own.end(), overrides.begin(), overrides.end());
   std::erase_if(own, [](const std::string& setting) {
     return setting.starts_with("batch.global=") || setting.starts_with("batch.per_rank=");
   });
-  static_cast<void>(launch::with_loop_settings(launch::default_loop_config(), own));
+  const Config loop = launch::with_script_settings(launch::default_loop_config(), own);
+  if (loop.part_name("sync") != "bulk" || loop.part_name("compress") == "auto")
+    throw Error(Fault::config,
+                "a script cannot be forecast with a synchronisation rule or compress.name=auto",
+                "measure it with `lockstep scale`, or forecast a model file");
 
   std::vector<std::string> settings{"device=cpu", "exchange.bucket_mib=25", "exchange.first_bucket_mib=1"};
   if (point_with_model(study).algorithm != "lockstep") settings.emplace_back("allreduce.name=ring");
   if (study.script)
     settings.insert(settings.end(), study.script->settings.begin(), study.script->settings.end());
   settings.insert(settings.end(), overrides.begin(), overrides.end());
+  std::erase_if(settings, [](const std::string& setting) { return setting.starts_with("fsdp."); });
   return Config::parse("model: mlp", "scaling.json", settings,
                        trainer::config_schema());  // it is never built
 }

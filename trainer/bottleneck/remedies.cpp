@@ -85,6 +85,7 @@ std::string communication_remedy(const JobFacts& facts, double exposed_s, double
                                        : "gradient accumulation ({} times batch.global)";
   const bool one_host = std::ranges::adjacent_find(facts.hosts, std::not_equal_to()) == facts.hosts.end();
   return compressor_advice(facts, exposed_s, step_s) +
+         (facts.sending_less.empty() ? "" : facts.sending_less + "; ") +
          fmt::format(fmt::runtime(larger_steps), kAccumulation) +
          fmt::format(" would save about {:.0f} %", percent_with(kAccumulation)) +
          (one_host ? "" : "; `lockstep doctor` measures the network");

@@ -43,6 +43,7 @@ struct JobFacts {
   int reductions_per_step = 1;               ///< backward passes that all-reduce their gradients
   bool own_collectives = false;              ///< most waiting is outside forward, backward and the optimizer
   std::vector<Compressor> compressors = {};  ///< that the job could switch to
+  std::string sending_less = {};             ///< further settings with which a script would send less
   std::string balancing = {};                ///< how to give a slow rank fewer samples; may be empty
   std::vector<std::string> settings = {};    ///< the costly settings in use; see setting_advice()
   int slurm_cpus = 0;                        ///< per rank; 0 outside a Slurm job

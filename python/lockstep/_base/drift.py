@@ -3,10 +3,33 @@ values itself."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import torch
 
 DRIFTING = "the replicas are drifting apart"
 ROUNDING = 1e-5  # relative distance that different processors or thread counts may cause in fp32
+CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
+INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
+
+
+def checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
+    """Returns two sums of each tensor's bits, which are exact on any device.
+
+    The second sum is strided, which reveals permutations. It waits for a GPU once.
+    """
+    sums = []
+    for tensor in tensors:
+        real = (
+            torch.view_as_real(tensor.data.resolve_conj()) if tensor.is_complex() else tensor.data
+        )
+        chunks = real.reshape(-1).view(INTEGERS[real.itemsize]).split(CHUNK)
+        sums.append(
+            torch.stack([part.sum() for each in chunks for part in (each, each[::7])])
+            .view(-1, 2)
+            .sum(0)
+        )
+    return torch.stack([each.to(sums[0].device) for each in sums]).tolist() if sums else []
 
 
 def next_check(step: int, longest_interval: int) -> int:

@@ -20,6 +20,7 @@ T = TypeVar("T")
 G = TypeVar("G", bound="Group")
 F64, I32, U8, HOST = 0, 5, 7, -1  # include/lockstep/collectives.h
 LOCAL_CALLS = ("comm_check", "comm_stream")  # all other functions of a lockstep_comm are collective
+NO_DEADLINE = {"run.deadline_s": 1e9}  # for connections whose waits have no limit
 ROUND = "the wait for an asynchronous collective"  # the tag of the barrier that starts a round
 
 
@@ -64,6 +65,8 @@ class Group:
         self.requests = Requests(self)
         # These subgroups close with this group. An entry is None if this rank is not a member.
         self.groups: dict[int, Group | None] = {}
+        self.helpers: list[Group] = []  # further subgroups, for synchronisation rules
+        self.before_close: list[Callable[[], None]] = []  # these end the threads that use them
         self.parent_ranks: list[int] | None = None  # the parent's ranks, if this is a subgroup
         self.calls = 0  # collectives that this rank has begun, for hang reports
         self.optimizers = 0
@@ -101,12 +104,14 @@ class Group:
 
     def close(self) -> None:
         """Collective, with no timeout. Frees this group and its subgroups."""
+        for end_thread in self.before_close:
+            end_thread()
         for exchange in self.exchanges:
             exchange.wait_for_readers()
         self.call("comm_free")
         self.comm = c_void_p()
         self.closed = True
-        for group in filter(None, self.groups.values()):
+        for group in filter(None, [*self.groups.values(), *self.helpers]):
             # The subgroups close in the same order on all ranks, because they were created so.
             group.close()
         library().lockstep_finalize(self.context)

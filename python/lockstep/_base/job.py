@@ -19,6 +19,8 @@ class Job(Group):
     def __init__(self, place: Place, process: int) -> None:
         super().__init__(place, process)
         self.settings: dict[str, object] = {}  # the settings of the connection
+        # These also have the settings that Python implements, as defaults for optimizers.
+        self.all_settings: dict[str, object] = {}
         self.places: list[Place] = []  # the places of all ranks, if they are on several nodes
         # The initial weights that rank 0's have replaced are kept until the first step; see
         # _loop/replicas.py.

@@ -16,6 +16,7 @@ FLIGHT_RECORDS_DIRECTORY = "flight-records"
 # These files connect one launch of a script with the next.
 SAVES_FILE = ".saves.json"
 START_FILE = ".start.json"
+OUTER_STATE_FILE = ".outer-state"  # that of a synchronisation rule at the last stop
 REPEATED_FILE = ".repeated"  # a Slurm job gives up if it exists
 
 # These files hold the code of a run, as it was submitted.

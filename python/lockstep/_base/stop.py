@@ -51,6 +51,7 @@ class StopFile:
 
 supervisor: Callable[[], bool] | None = None  # `lockstep run` sets this to implement should_stop()
 on_saved: Callable[[Path], None] | None = None  # `lockstep run` sets this on rank 0
+before_stop: Callable[[], None] | None = None  # collective; a synchronisation rule sets it
 _received: list[int] | None = None
 _stop_file: StopFile | None = None
 
@@ -90,8 +91,14 @@ def should_stop() -> bool:
     through `torch.distributed`. Signal handlers that the script installed before that call still
     run. Raises `LockstepError` under `lockstep train`, which stops by itself.
     """
-    if supervisor is not None:
-        return supervisor()
+    stops = _agree_on_stop() if supervisor is None else supervisor()
+    if stops and before_stop is not None:
+        before_stop()
+    return stops
+
+
+def _agree_on_stop() -> bool:
+    """Collective. Returns whether any rank has a stop request, without `lockstep run`."""
     job = current()
     if job is not None and not job.context:
         raise LockstepError(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from multiprocessing.process import BaseProcess
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -408,6 +408,11 @@ def ddp_comm_hooks(model: nn.Module) -> list[Any]:
     return getattr(model, "_comm_hooks", [])
 
 
+def broadcast_coalesced(group: Any, tensors: Tensors) -> None:
+    """Collective. Broadcasts the tensors of the group's first rank, in buckets of DDP's size."""
+    getattr(dist, BROADCAST_BUFFERS)(group, tensors, 250 << 20, 0)
+
+
 def uses_python_reducer(model: nn.Module) -> bool:
     return getattr(model, "_use_python_reducer", False)
 
@@ -432,14 +437,53 @@ def fsdp_ranks(module: nn.Module) -> list[int]:
     return []
 
 
-def fsdp_parameter_groups(layer: Any) -> list[tuple[Any, list[Any]]]:
-    """For each parameter group of an FSDP2 layer, returns the process group of its replicas, or
-    None, and FSDP's records of its parameters."""
-    groups = layer._get_fsdp_state()._fsdp_param_groups
-    return [
-        (getattr(each.mesh_info, "replicate_process_group", None), each.fsdp_params)
-        for each in groups
-    ]
+class FsdpGroup(NamedTuple):
+    """The parameters of an FSDP2 layer that share a mesh."""
+
+    replicas: Any  # the process group of several replicas, or None
+    shards: Any  # the process group of several shards, or None
+    records: list[Any]  # FSDP's records of the parameters
+    collective: Any  # the all-reduce between the replicas, or else the reduce-scatter
+    has_own_collectives: bool  # the script has replaced that collective, or added a hook to it
+
+
+def fsdp_parameter_groups(layer: Any) -> list[FsdpGroup]:
+    """Returns the parameter groups of an FSDP2 layer."""
+    state, found = layer._get_fsdp_state(), []
+    for each in filter(
+        None, getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]
+    ):
+        groups = (
+            getattr(each.mesh_info, f"{kind}_process_group", None)
+            for kind in ("replicate", "shard")
+        )
+        replicas, shards = (
+            group if group is not None and group.size() > 1 else None for group in groups
+        )
+        collective = getattr(each, "_all_reduce_comm" if replicas else "_reduce_scatter_comm", None)
+        is_replaced = collective is not None and not type(collective).__module__.startswith(
+            "torch."
+        )
+        has_hook = getattr(each, "_all_reduce_hook", None) is not None
+        found.append(
+            FsdpGroup(replicas, shards, each.fsdp_params, collective, is_replaced or has_hook)
+        )
+    return found
+
+
+def uninitialised_fsdp_root(state: Any) -> nn.Module | None:
+    """Returns the module of an FSDP2 state whose first forward pass will make it a root, or
+    None."""
+    return state._modules[0] if state._is_root is None else None
+
+
+def has_gradient_hooks(parameter: torch.Tensor) -> bool:
+    return bool(getattr(parameter, "_post_accumulate_grad_hooks", None))
+
+
+def accelerator_type() -> str:
+    """Returns the device type of the mesh that fully_shard() creates by default."""
+    return str(torch._C._get_accelerator().type)
 
 
 # This returns the current DTensor of one of FSDP's parameter records.

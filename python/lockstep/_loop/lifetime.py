@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 from .._base.job import Job, begin, current, default_settings, shutdown
 from .._base.library import LockstepError, check, library
 from .._base.process_sets import ProcessSet, add_process_set
+from .._base.relaxed.rule import for_library, resolve
 
 
 def init(
@@ -66,6 +67,7 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     with contextlib.suppress(ModuleNotFoundError):
         importlib.import_module("torch")
     chosen = {**default_settings, **(settings or {})}
+    expanded: dict[str, object] = dict(resolve(chosen, ranks=1).settings)
     context = c_void_p()
     if comm is not None:
         check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
@@ -73,8 +75,9 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
         check(library().lockstep_private_init_world(c_double(deadline_s), b"", byref(context)))
     else:  # a script may do any amount of work before init(), so the default timeout does not apply
         check(library().lockstep_init_world(byref(context)))
-    started = Job.connect(context, chosen)
-    started.settings = chosen
+    started = Job.connect(context, for_library(expanded))
+    started.settings = for_library(expanded)
+    started.all_settings = expanded
     begin(started)
     if sys.modules.get("torch"):
         from .._base import batch_norm

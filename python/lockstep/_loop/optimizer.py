@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NoReturn, cast
 
 import torch
 
 from .._base import torch_private
+from .._base.job import job
 from .._base.library import ArgumentError, LockstepError
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
+from .._base.relaxed.local_steps import LocalSteps
+from .._base.relaxed.rule import for_library, resolve
 from .reducer import Reducer
+from .relaxed import LibraryLinks, apply_rule
 from .replicas import Replicas
 
 
@@ -36,6 +42,23 @@ def _component(kind: str, text: str | None) -> dict[str, object]:
     return {f"{kind}.name": name, **{f"{kind}.{name}.{key.strip()}": value for key, value in pairs}}
 
 
+def _adapt_to_adam(settings: dict[str, str]) -> None:
+    """Gives random_k the default that it has with Lockstep's own AdamW, if it is selected."""
+    if "random_k" in settings.get("compress.name", "") + settings.get("compress.rules", ""):
+        feedback = settings.get("compress.random_k.adam_feedback", "false")
+        settings.setdefault("compress.random_k.feedback", feedback)
+
+
+def _own_settings(settings: Mapping[str, str]) -> dict[str, object]:
+    """Returns the settings for an exchange, which inherits those of its connection."""
+    inherited = job().settings
+    own = for_library(settings).items()
+    result: dict[str, object] = {key: value for key, value in own if inherited.get(key) != value}
+    if settings.get("compress.name") == "auto":
+        result["compress.name"] = "auto"
+    return result
+
+
 class DistributedOptimizer(torch.optim.Optimizer):
     """Collective. Makes `optimizer` average the gradients over all ranks before each update.
 
@@ -50,7 +73,9 @@ class DistributedOptimizer(torch.optim.Optimizer):
     - With a `process_set`, its first rank takes the place of rank 0, and each rank outside the set
       trains alone.
     - `algorithm` selects an all-reduce algorithm, as in `"ring"` or `"ring:segment=65536"`.
-    - `settings` maps further setting keys to values, as in `{"exchange.overlap": False}`.
+    - `settings` maps further setting keys to values, as in `{"exchange.overlap": False}`. With
+      `{"sync.name": "diloco"}` or `{"preset": "across_sites"}`, the optimizer applies a
+      synchronisation rule, and `compression` applies to its deltas.
     - With `check_replicas`, all ranks start from the weights of rank 0, as with DDP, and Lockstep
       warns if the weights drift apart later.
     - `backward_passes_per_step`, `gradient_predivide_factor`, `num_groups` and `groups` are
@@ -63,6 +88,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     _reducer: Reducer
     _replicas: Replicas
+    _rule: LocalSteps | None
+    _links: LibraryLinks | None
     _skips_synchronize = False
 
     def __new__(
@@ -112,15 +139,22 @@ class DistributedOptimizer(torch.optim.Optimizer):
             **_component("compress", compression),
             **_component("allreduce", algorithm),
         }
-        if "betas" in optimizer.defaults:  # as with Lockstep's AdamW
-            chosen.setdefault(
-                "compress.random_k.feedback", chosen.get("compress.random_k.adam_feedback", False)
-            )
         names = {id(parameter): name for name, parameter in pairs}
         group = optimizer_group(process_set)
-        self._reducer = Reducer(
-            optimizer, names, op, settings=chosen, group=group, sparse_as_dense=sparse_as_dense
-        )
+        resolved = resolve({**job().all_settings, **chosen}, group.place.size)
+        if "betas" in optimizer.defaults:
+            _adapt_to_adam(resolved.settings)
+        of_gradients = _own_settings(resolved.settings)
+        self._rule = self._links = None
+        if resolved.rule is not None:
+            self._rule, self._links = apply_rule(resolved.rule, group, resolved.settings)
+            of_gradients = {
+                key: value for key, value in of_gradients.items() if not key.startswith("compress.")
+            }
+        for note in resolved.unused.values() if group.place.rank == 0 else ():
+            warnings.warn(note, stacklevel=1)
+        within = None if self._links is None else self._links.within
+        self._reducer = Reducer(optimizer, names, op, of_gradients, group, sparse_as_dense, within)
         self._replicas = Replicas(self._reducer, dict(pairs), enabled=check_replicas)
         self.process_set = process_set or global_process_set
         """The `ProcessSet` that was passed to the constructor, or else `global_process_set`."""
@@ -171,10 +205,17 @@ class DistributedOptimizer(torch.optim.Optimizer):
                 self._reducer.synchronize("step()")
             self._replicas.check()
         self._replicas.record_step(local=self._skips_synchronize and self._reducer.averaged is None)
+        if self._rule is not None:
+            self._reducer.find_parameters()
+            names = {id(each): name for name, each in self._reducer.parameters.items()}
+            self._rule.before_step(self, names)
         try:
-            return step(*arguments, **options)
+            result = step(*arguments, **options)
         finally:
             self._reducer.averaged = None
+        if self._rule is not None:
+            self._rule.after_step(self)
+        return result
 
     def _distribute(self, closure: Callable[[], Any]) -> Callable[[], Any]:
         """Returns a closure that also averages the gradients and the loss."""
@@ -210,17 +251,23 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
     @property
     def bytes_sent(self) -> int:
-        """The total number of bytes that this rank has sent for gradient buckets."""
+        """The total number of bytes that this rank has sent for gradient buckets and deltas."""
         self._reducer.group.require_active()
         exchange = self._reducer.exchange
-        return self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
+        sent = self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
+        return sent + (0 if self._links is None else self._links.bytes_sent)
 
     def compression_state_dict(self) -> dict[str, Any]:
         """Collective. Returns the bucket order and the error-feedback residuals of all ranks.
 
         They are not part of `state_dict()`, which is not collective. Save both to resume a
         compressed run exactly.
+
+        Under a synchronisation rule, it averages the replicas and returns the outer state instead.
         """
+        if self._rule is not None:
+            self._rule.synchronise()
+            return {"outer": copy.deepcopy(self._rule.state_dict())}
         return self._reducer.state_dict()
 
     def load_compression_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -228,7 +275,10 @@ class DistributedOptimizer(torch.optim.Optimizer):
 
         If the number of ranks has changed, every rank gets the mean of the saved residuals.
         """
-        self._reducer.load_state_dict(state)
+        if "outer" not in state:
+            self._reducer.load_state_dict(state if self._rule is None else {})
+        elif self._rule is not None:
+            self._rule.load_state_dict(state["outer"])
 
     def __reduce__(self) -> NoReturn:
         raise LockstepError(

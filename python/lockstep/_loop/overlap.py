@@ -17,6 +17,7 @@ from typing import NamedTuple
 import torch
 
 from .._base.buckets import Bucket
+from .._base.drift import INTEGERS
 from .._base.exchange import Exchange
 from .._base.torch_private import version_of
 
@@ -24,7 +25,6 @@ HISTORY = 8  # steps; covers the usual five critic updates per generator update
 # Overlap pauses for this many steps after an edit, so at most 1 % of the steps repeat an
 # all-reduce.
 PAUSE = 100
-INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
 
 
 class Sent(NamedTuple):

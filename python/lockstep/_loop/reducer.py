@@ -19,10 +19,12 @@ from typing import Any
 import torch
 
 from .._base.collectives import reduce_sparse, reduce_with_gradient
-from .._base.exchange import Exchange
+from .._base.exchange import Exchange, with_chosen_compressor
 from .._base.group import Group, setting_list
 from .._base.library import ArgumentError, LockstepError
 from .._base.reduction import Average, ReduceOp, Reduction, Sum
+from .._base.relaxed.links import nan_unless_finite
+from .._base.relaxed.rule import for_library
 from .._base.torch_private import uncompiled
 from .overlap import Overlap
 
@@ -53,8 +55,11 @@ class Reducer:
         settings: Mapping[str, object],
         group: Group,
         sparse_as_dense: bool,
+        within: Group | None = None,
     ) -> None:
+        """Under a synchronisation rule, gradients are reduced only `within` a part of `group`."""
         self.group = group
+        self.within = within or group
         self.optimizer = weakref.proxy(optimizer)
         self.names = names  # by the id() of a parameter
         self.op = op
@@ -66,7 +71,7 @@ class Reducer:
                 "use lockstep.Average or lockstep.Sum",
             )
         self.sparse_as_dense = sparse_as_dense
-        self.group.call("comm_check", setting_list(settings))
+        self.group.call("comm_check", setting_list(for_library(settings)))
         self.group.optimizers += 1
         self.number = self.group.optimizers
         self.overlap = Overlap()
@@ -161,25 +166,38 @@ class Reducer:
                 gradients[name] = self.parameters[name].grad = self.sparse_result(
                     self.parameters[name]
                 )
+            if self.within is not self.group and gradients:
+                self.share_nonfinite(list(gradients.values()))
         self.overlap.next_step()
         self.reductions += 1
         self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
 
+    def share_nonfinite(self, gradients: list[torch.Tensor]) -> None:
+        """Collective. Makes the gradients of all groups NaN if one has NaN or Inf, so that all skip
+        the same steps. It also scales a group's sum to one over all ranks."""
+        factor = self.allreduce(nan_unless_finite(gradients))
+        factor += self.group.place.size / self.within.place.size if self.op is Sum else 1
+        for each in gradients:
+            each.mul_(factor.to(each.device))
+
     @uncompiled
-    def allreduce(self, tensor: torch.Tensor) -> torch.Tensor:
-        return reduce_with_gradient(tensor, self.reduction, self.group)
+    def allreduce(self, tensor: torch.Tensor, group: Group | None = None) -> torch.Tensor:
+        return reduce_with_gradient(tensor, self.reduction, group or self.group)
 
     def sparse_result(self, parameter: torch.Tensor) -> torch.Tensor:
         """Collective. Returns the reduced gradient of a parameter whose gradient is sparse."""
         if not self.sparse_as_dense:
-            return reduce_sparse(parameter.grad, self.op, self.group).to(parameter.device)
+            own = parameter.grad
+            if own is None and self.within is not self.group:  # only other groups may have one
+                own = torch.zeros_like(parameter).to_sparse(min(parameter.ndim, 1))
+            return reduce_sparse(own, self.op, self.within).to(parameter.device)
         dense = torch.zeros_like(parameter)
         if parameter.grad is not None:
             mine = parameter.grad.coalesce()
             # This avoids to_dense(), which drops a single value with stride 0.
             dense[tuple(mine.indices())] = mine.values()
         # The result is sparse by rows, like the gradient of an embedding.
-        return self.allreduce(dense).to_sparse(min(dense.ndim, 1))
+        return self.allreduce(dense, self.within).to_sparse(min(dense.ndim, 1))
 
     def survey(
         self, tag: str, gradients: Mapping[str, torch.Tensor], rate: float
@@ -250,9 +268,9 @@ class Reducer:
         self.layout = layout
         self.bucketed = set()
         if order:
-            self.exchange = Exchange(
-                self, {name: self.parameters[name] for name in order}, self.settings, self.group
-            )
+            parameters = {name: self.parameters[name] for name in order}
+            self.settings = with_chosen_compressor(self.settings, parameters, self.within)
+            self.exchange = Exchange(self, parameters, self.settings, self.within)
             reports = self.exchange.compresses and self.group.place.rank == 0
             detour = self.exchange.host_detour() if reports else ""
             if detour:
@@ -277,7 +295,7 @@ class Reducer:
                     index, bucket.pack([gradients.get(name) for name in bucket.names]), rate
                 )
             self.exchange.finish(
-                gradients, divisor=self.group.place.size if self.op is Average else 1, rate=rate
+                gradients, divisor=self.within.place.size if self.op is Average else 1, rate=rate
             )
         unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
         if unbucketed:
@@ -289,7 +307,7 @@ class Reducer:
         for each in gradients:
             groups.setdefault((each.dtype, each.device), []).append(each)
         for group in groups.values():
-            total = self.allreduce(torch.cat([each.reshape(-1) for each in group]))
+            total = self.allreduce(torch.cat([each.reshape(-1) for each in group]), self.within)
             for gradient, result in zip(group, total.split([each.numel() for each in group])):
                 gradient.copy_(result.view(gradient.shape))
 

@@ -9,44 +9,23 @@ from __future__ import annotations
 
 import warnings
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import torch
 
 from .._base.collectives import broadcast_from
-from .._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
+from .._base.drift import DRIFTING, checksums, drift, is_comparable, next_check, tolerance_of
 from .._base.group import Group
 from .._base.job import job
 from .._base.messages import listing
 from .._base.nested import tensors_in
 from .broadcasts import copy_optimizer_state
-from .overlap import INTEGERS
 from .reducer import Reducer
 
 LONGEST_INTERVAL = 128  # all-reduces between two checks, each of which reads the weights about once
-CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
 OPT_OUT = "If the replicas differ on purpose, pass check_replicas=False to DistributedOptimizer."
-
-
-def _checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
-    """Returns two sums of each tensor's bits, which are exact on any device.
-
-    The second sum is strided, which reveals permutations. It waits for a GPU once.
-    """
-    sums = []
-    for tensor in tensors:
-        real = (
-            torch.view_as_real(tensor.data.resolve_conj()) if tensor.is_complex() else tensor.data
-        )
-        chunks = real.reshape(-1).view(INTEGERS[real.itemsize]).split(CHUNK)
-        sums.append(
-            torch.stack([part.sum() for each in chunks for part in (each, each[::7])])
-            .view(-1, 2)
-            .sum(0)
-        )
-    return torch.stack([each.to(sums[0].device) for each in sums]).tolist() if sums else []
 
 
 def _all_equal(group: Group, value: object, tag: str) -> bool:
@@ -68,7 +47,7 @@ def _differing_weights(
     """Collective. Returns the parameters whose bits differ between ranks, if their shape and type
     do not."""
     plain = {name: each for name, each in parameters.items() if is_comparable(each)}
-    sums = _checksums(plain.values())
+    sums = checksums(plain.values())
     mine = {
         name: (each.shape, each.dtype, each.is_cuda, total)
         for (name, each), total in zip(plain.items(), sums)
@@ -123,9 +102,7 @@ class Overwritten:
 
     def own_value(self, tensor: torch.Tensor) -> torch.Tensor:
         """Returns what `tensor` would hold if it had not been overwritten."""
-        return (
-            self.own if self.own is not None and _checksums([tensor]) == self.checksum else tensor
-        )
+        return self.own if self.own is not None and checksums([tensor]) == self.checksum else tensor
 
 
 class Replicas:
@@ -150,7 +127,7 @@ class Replicas:
         for name, each in _differing_weights(self.group, {**frozen, **reducer.parameters}).items():
             own = each.data.to("cpu", copy=True) if self.group.place.rank else None
             each.data.copy_(broadcast_from(each.data, 0, self.group))
-            self.overwritten.append(Overwritten(name, each, own, _checksums([each])))
+            self.overwritten.append(Overwritten(name, each, own, checksums([each])))
         job().overwritten += self.overwritten
 
     def _warn(self, text: str) -> None:
@@ -183,6 +160,8 @@ class Replicas:
             return
         first = self.due == 0
         self.due = next_check(self.reducer.reductions, LONGEST_INTERVAL)
+        # Under a synchronisation rule, the replicas are equal only before the first step.
+        self.enabled = self.reducer.within is self.group
         if first:
             self._report_overwritten()
         if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
@@ -230,7 +209,7 @@ class Replicas:
     def _state_differs(self) -> bool:
         state = self.reducer.optimizer.state
         values = [state[each] for each in self.reducer.parameters.values() if each in state]
-        sums = _checksums(filter(is_comparable, tensors_in(values)))
+        sums = checksums(filter(is_comparable, tensors_in(values)))
         return not _all_equal(self.group, sums, "the comparison of optimizer state")
 
     def _adopt_state(self) -> None:

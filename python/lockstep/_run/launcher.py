@@ -8,21 +8,25 @@ not, to report hangs and drift.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import threading
 import time
 from collections.abc import Callable
 from typing import NoReturn, TypeVar
 
+from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
 from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
+from .._base.relaxed.rule import Rule, resolve
 from . import exits, patches, script
 from .check.probe import Probe
-from .distributed import backend, compression, ddp, gpu_setup, rendezvous
+from .distributed import backend, compression, ddp, fsdp, gpu_setup, rendezvous
 from .distributed.groups import Groups
+from .distributed.relaxed import Relaxation
 from .frozen import use as frozen
 from .nonfinite.watch import Watch
 from .observers import Observers
@@ -37,6 +41,7 @@ from .supervision import workers
 from .supervision.drift import Drift
 from .supervision.hangs import Hangs
 from .supervision.mistakes import Mistakes
+from .supervision.rule_state import RuleState
 from .supervision.settings import Settings
 from .supervision.stack_timer import StackTimer
 from .supervision.stop import Stop
@@ -85,12 +90,15 @@ class Launcher:
         self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
         self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
         timed = self.progress, self.hangs.gpu, self.nonfinite.observations, self.mistakes
-        self.monitor = Monitor(groups, directory, models, self.restart, *timed)
+        self.communication = compression.prepare(options, groups, directory)
+        self.monitor = Monitor(self.communication, models, self.restart, *timed)
         try:
             self.log = StepLog(directory.path, groups.world, options, self.progress)
         except OSError as raised:
             directory.abort(as_error(raised, CONFIG))
-        self.settings = Settings(options, self.ranks, self.directory)
+        self.settings = Settings(self.communication)
+        self.relaxation: Relaxation | None = None
+        self.rule_state: RuleState | None = None
         observers.members += [
             self.monitor,  # is first, so that a step's time excludes the other observers
             *filter(None, [self.probe]),
@@ -120,6 +128,8 @@ class Launcher:
     def end(self) -> int:
         """Collective, after the script. Waits for the other ranks, and returns the exit code."""
         self.ended.set()
+        if self.relaxation is not None:
+            self.relaxation.barrier.close()
         for thread in self.threads:
             thread.join()
         return self.guarded(self.finish)
@@ -127,12 +137,13 @@ class Launcher:
     def install(self) -> None:
         """Installs the patches and hooks through which the components see the script."""
         options = self.options
-        job.default_settings.update(options.settings)
+        job.default_settings.update(options.loop_settings)
         stop.supervisor = self.stop.poll
         patches.assign("sys.excepthook", self.except_hook)
         self.restart.install()
         served_by = backend.install(options, self.groups)
-        ddp.install(compression.prepare(options, self.groups, self.directory), self.drift.models)
+        resolved = resolve(options.loop_settings, self.ranks)
+        self.install_communication(resolved.rule)
         self.steps.install(self.observers.before_step, self.after_step)
         if options.measures:
             self.progress.install()
@@ -151,7 +162,22 @@ class Launcher:
             f"running {options.name} on {ranks}; CPU collectives use {served_by}; run directory "
             f"{self.directory.path}"
         )
-        self.settings.install()
+        self.settings.install(resolved.unused)
+        if resolved.rule is not None:
+            self.rule_state = RuleState(resolved.rule, self.groups, self.directory)
+            self.observers.members.append(self.rule_state)
+
+    def install_communication(self, rule: Rule | None) -> None:
+        """Collective. Arranges for the script's models to get the rule or the compressor."""
+        attach: Callable[[DistributedDataParallel], object] | None = None
+        if rule is not None:
+            self.relaxation = Relaxation(rule, self.communication)
+            self.relaxation.install()
+            attach = self.relaxation.attach
+        elif compression.active_context() is not None:
+            attach = functools.partial(ddp.compressing, self.communication)
+        ddp.install(attach, self.drift.models)
+        fsdp.install(self.communication)
 
     def prepare(self) -> None:
         """Collective. Stages the data, and completes the script's command line."""
@@ -168,7 +194,6 @@ class Launcher:
         if not self.groups.own_loop:
             self.groups.own_loop = job.has_optimizers()
         self.observers.after_step(step, optimizer)
-        compression.after_step(step)
         gpu_setup.after_step(step)
         if step == 1 and self.options.steps:
             # A scaling study needs the shapes for its forecast.
@@ -273,7 +298,6 @@ class Launcher:
                 if store is not None:
                     self.drift.poll(store)
         self.drift.finish(stopped=bool(reason))
-        compression.finish()
         nonfinite, divergence = self.nonfinite.finish()
         status, code = ("stopped", STOPPED) if reason else ("done", 0)
         if divergence:
@@ -282,6 +306,8 @@ class Launcher:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
         fields.update(self.settings.finish())
+        if self.rule_state is not None:
+            fields.update(self.rule_state.finish(stopped=bool(reason)))
         self.startup.finish(is_done=not reason)
         self.log.close(
             status, {**fields, **nonfinite, **self.monitor.finish(prints=not divergence)}

@@ -13,7 +13,8 @@ class Options:
 
     name: str  # the script's name
     run_directory: str  # empty: create a new directory
-    settings: dict[str, str]  # the values of --set
+    settings: dict[str, str]  # the values of --set, with those of a preset in its place
+    shards_within_nodes: bool
     compression: dict[str, Any]  # compress.* with the defaults; see launch/script/loop_settings.h
     simulated_link: str  # describes debug.link; empty: none
     ranks_per_link: int
@@ -45,6 +46,16 @@ class Options:
         for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
             fields["settings"].pop(own, None)
         return Options(**fields, command=command)
+
+    @property
+    def exact_steps(self) -> int:
+        """Returns the number of steps before compression begins."""
+        return max(int(self.settings.get("compress.exact_steps", 0)), 0)
+
+    @property
+    def loop_settings(self) -> dict[str, str]:
+        """Returns the settings that also apply to a DistributedOptimizer."""
+        return {key: value for key, value in self.settings.items() if not key.startswith("fsdp.")}
 
     @property
     def compressor(self) -> str:

@@ -8,8 +8,10 @@ from __future__ import annotations
 import functools
 import pickle
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
 from typing import Any, NamedTuple
 
 from .._base.patching import replaced
@@ -21,6 +23,9 @@ COMPILED_CALL = "torch._dynamo.OptimizedModule.__call__"
 CHECKPOINT = "torch.distributed.checkpoint"
 GROUP = "torch.distributed.ProcessGroup"
 DDP = "torch.nn.parallel.DistributedDataParallel"
+DDP_BUFFERS = f"{DDP}._distributed_broadcast_coalesced"
+FSDP = "torch.distributed.fsdp"
+FSDP_START = f"{FSDP}._fully_shard._fsdp_state.FSDPState._lazy_init"
 FILE_FUNCTIONS = (
     *(
         f"{module}.{name}"
@@ -116,11 +121,27 @@ SUPERVISING = (
     ),
     Patch(
         (f"{DDP}.__init__",),
-        "Finds the models whose replicas are compared, and attaches the compressor.",
+        "Finds the models whose replicas are compared, and attaches the compressor or the rule.",
     ),
     Patch(
         (f"{DDP}.register_comm_hook",),
-        "Only with a compressor: gives way to the script's own hook, because DDP accepts only one.",
+        "Only with a compressor or a rule: notices the script's own hook, because DDP accepts "
+        "only one.",
+    ),
+    Patch(
+        (DDP_BUFFERS, "torch.optim.Optimizer.__init__", "torch.distributed.destroy_process_group"),
+        "Only with a synchronisation rule: broadcasts buffers within a group, finds the "
+        "optimizers, and notices a rank that has finished.",
+    ),
+    Patch(
+        ("torch.nn.Module.train", "torch.nn.Module.load_state_dict"),
+        "Only with a synchronisation rule: averages the replicas before an evaluation, and "
+        "restarts the outer optimizer from loaded weights.",
+    ),
+    Patch(
+        (FSDP_START, f"{FSDP}.fully_shard"),
+        "Only with a compressor or `fsdp.within_nodes`: attaches the compressor, and replaces the "
+        "mesh.",
     ),
     Patch(
         (f"{GROUP}.send", f"{GROUP}.recv", f"{GROUP}.recv_anysource"),
@@ -223,6 +244,43 @@ def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:
     """Returns a context manager inside which the attribute is replaced."""
     assert name in DECLARED, f"{name} is not declared in patches.TABLE"
     return replaced(_owner_of(name), name.rpartition(".")[2], replacement)
+
+
+class _AfterImport:
+    """A finder for sys.meta_path that calls `patch` once a module has been imported."""
+
+    def __init__(self, module: str, patch: Callable[[], None]) -> None:
+        self.module = module
+        self.patch = patch
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: object = None
+    ) -> ModuleSpec | None:
+        """Returns a spec that patches the module after its import, or None for other modules."""
+        spec = PathFinder.find_spec(name, path) if name == self.module else None
+        if spec is None or spec.loader is None:
+            return None
+        execute = spec.loader.exec_module
+
+        def execute_and_patch(module: ModuleType) -> None:
+            execute(module)
+            if self in sys.meta_path:
+                sys.meta_path.remove(self)
+                self.patch()
+
+        vars(spec.loader)["exec_module"] = execute_and_patch
+        return spec
+
+
+def after_import(module: str, patch: Callable[[], None]) -> None:
+    """Calls `patch` now if the module is imported, and otherwise at that import.
+
+    Importing the module in advance would slow the start of every script.
+    """
+    if module in sys.modules:
+        patch()
+    else:
+        sys.meta_path.insert(0, _AfterImport(module, patch))
 
 
 class BuiltIn:

@@ -45,6 +45,14 @@ for layer in *net, net:
     model = fully_shard(layer, mesh=mesh)
 lockstep.compress_replicas(net)
 """
+FSDP = """
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+mesh = init_device_mesh(device, (3,))
+for layer in *net, net:
+    model = fully_shard(layer, mesh=mesh)
+"""
+INT4 = ["preset=slow_network"]
 INT8 = ["compress.name=int8", "compress.int8.feedback=true"]
 MIXED = [
     "compress.name=powersgd",
@@ -66,8 +74,8 @@ def train(scripts, settings, device, ranks):
 
 @pytest.mark.parametrize(
     "settings, model, ranks",
-    [(INT8, BUCKETS, 3), (MIXED, BUCKETS, 2), (INT8, HSDP, 4)],
-    ids=["int8", "mixed", "hsdp"],
+    [(INT8, BUCKETS, 3), (MIXED, BUCKETS, 2), (INT8, HSDP, 4), (INT4, BUCKETS, 2), (INT4, FSDP, 3)],
+    ids=["int8", "mixed", "hsdp", "int4", "fsdp"],
 )
 def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     scripts, settings, model, ranks
@@ -116,9 +124,9 @@ def test_backward_continues_while_a_bucket_is_sent(scripts):
 
 def test_other_compressor_reports_its_bytes_through_the_host(scripts):
     scripts.write(START, BUCKETS, TRAIN)
-    (_, counted), _ = train(scripts, ["compress.name=int4"], "cuda", 2)
+    (_, counted), _ = train(scripts, ["compress.name=qsgd"], "cuda", 2)
     megabytes = re.search(
-        r"int4 copies the gradients to the host and back, ([\d.]+) MB per rank and step",
+        r"qsgd copies the gradients to the host and back, ([\d.]+) MB per rank and step",
         scripts.log,
     )
     assert 1e6 * float(megabytes[1]) == pytest.approx(

@@ -49,7 +49,9 @@ def average_with(name, on_device, dtype=torch.float32, **settings):
     given = {**job.options.settings, "compress.name": name, **given}
     options = dataclasses.replace(job.options, compression=plan, settings=given)
     device_exchange.DEVICE_TYPES = {"cpu"} if on_device else set()
-    average = compression.Average(job._replace(options=options, averages=[]), dist.group.WORLD)
+    average = compression.Average(
+        dataclasses.replace(job, options=options, averages=[]), dist.group.WORLD
+    )
     average.reported = True
     average.plan([gradients(0, dtype)])
     return average
@@ -109,6 +111,15 @@ def check_feedback_loses_nothing(name, tolerance, **settings):
     assert total.norm() < tolerance * lost, (name, total.norm(), lost)
 
 
+def check_error_is_like_the_librarys(name, rotate):
+    """The rotations have different signs, so only the size of the error is comparable."""
+    ours, library = (
+        (result_of(average_with(name, on_device, rotate=rotate), 0) - exact(0)).norm()
+        for on_device in (True, False)
+    )
+    assert 0.8 < ours / library < 1.3, (name, rotate, ours, library)
+
+
 def check_matrices_of_lower_rank_are_exact():
     average = average_with("powersgd", True, rank=4, feedback=False)
     for scale in 1, 1e-9, 1e9, 0, 1:
@@ -134,4 +145,7 @@ else:
     job.groups.hosts = [f"n{each // 2}" for each in range(ranks)]
     assert (result_of(average_with("int8", True), 0) - exact(0)).norm() < 0.03 * exact(0).norm()
 check_feedback_loses_nothing("int8", 1e-3)
+check_feedback_loses_nothing("int4", 1e-3)
+for name, rotate in ("int4", True), ("int4", False), ("int8", True):
+    check_error_is_like_the_librarys(name, rotate)
 print("compared")

@@ -27,6 +27,7 @@ class StopCheck:
         self.trials = trials
         self.report = report
         self.fault: Difference | None = None  # why a stop loses steps; the caller prints it
+        self.has_trained = False
         self.ignores_signal = False
         self.job_needs: list[str] = []  # what a job needs besides the options of the check
 
@@ -38,7 +39,8 @@ class StopCheck:
         self.report.line("script", "", f"{shlex.join(self.request.command)}, on {ranks}")
         if hidden := sorted(map(shown, self.trials.outermost_hidden())):
             self.report.line("files", "", f"the script does not see the existing {listing(hidden)}")
-        if self._has_trained(launch):
+        self.has_trained = self._has_trained(launch)
+        if self.has_trained:
             return self._check_save(launch)
         self.report.line("skipped", "resume", "it needs a script that trains and stops")
         return None

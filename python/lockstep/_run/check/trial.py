@@ -31,6 +31,9 @@ from .probe import PLAN_VARIABLE, Plan
 from .saves import INDUCTOR_CACHE, compiler_caches, declared_saves, saves_among
 
 REDIRECT_LIBRARY = "liblockstep_redirect.so"
+# A script's checkpoint has neither the residuals of a compressor nor the optimizer state of other
+# groups, so a restart can only be compared exactly without these settings.
+LOSSY_SETTINGS = "preset", "sync", "compress."
 DEFAULTS = {
     "PYTHONDONTWRITEBYTECODE": "1",
     "TORCH_COMPILE_DISABLE": "1",  # compiling would take minutes
@@ -98,6 +101,7 @@ class Trials:
         self.request = request
         self.directory = directory
         self.ranks = ranks
+        self.settings = [each for each in request.settings if not each.startswith(LOSSY_SETTINGS)]
         self.trial = directory / "trial"
         self.hidden: set[Path] = set()  # the user's files that the script does not see
         self.clock = Clock(request.time_limit_min)
@@ -207,7 +211,7 @@ class Trials:
             f"--run-dir={self.trial}/run",
         ]
         options += [f"--python-variable={name}={value}" for name, value in variables.items()]
-        options += [f"--set={each}" for each in request.settings]
+        options += [f"--set={each}" for each in self.settings]
         if steps:
             options.append(f"--steps={steps}")
         if checkpoints:

@@ -18,8 +18,9 @@ from pathlib import Path
 from ..._base.library import STOPPED, LockstepError
 from . import existing
 from .clock import OutOfTime
+from .probe import Plan
 from .report import Report
-from .restart_check import RestartCheck
+from .restart_check import WARNING_PREFIX, RestartCheck
 from .stop_check import StopCheck
 from .trial import Request, Trials, default_ranks
 
@@ -70,6 +71,8 @@ def _run_checks(trials: Trials, report: Report) -> int:
         stopped = stop.run()
         if stopped is not None:
             restart.run(stopped)
+        if trials.settings != trials.request.settings and stop.has_trained:
+            _check_lossy_settings(trials, report)
     except OutOfTime as error:
         hint = "raise --time-limit, or pass the script a smaller model or batch"
         report.line("FAILED", "time", str(error), hint)
@@ -82,6 +85,27 @@ def _run_checks(trials: Trials, report: Report) -> int:
         report.line("note", "jobs", f"the script called '{command}', which the check did not run")
     _print_conclusion(stop, restart, report)
     return report.verdict()
+
+
+def _check_lossy_settings(trials: Trials, report: Report) -> None:
+    """Checks that the script also trains and stops with its compressor or its rule."""
+    lossy = " ".join(each for each in trials.request.settings if each not in trials.settings)
+    trials.settings = trials.request.settings
+    trials.begin()
+    launch = trials.launch("with all settings", Plan(signal_at=trials.request.steps))
+    if launch.failed:
+        report.error("settings", launch)
+        return
+    text = f"the script trains with {lossy}"
+    hint = (
+        "the results above are without that, because a restart drops the residuals of a "
+        "compressor, and gives all groups of a rule the optimizer state that the script has saved"
+    )
+    report.line("ok", "settings", text)
+    report.line("note", "", hint)
+    for line in dict.fromkeys(launch.output):
+        if line.startswith(WARNING_PREFIX) and " not applied" in line:
+            report.line("warning", "settings", line.removeprefix(WARNING_PREFIX))
 
 
 def _print_conclusion(stop: StopCheck, restart: RestartCheck, report: Report) -> None:

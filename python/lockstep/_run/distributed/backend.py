@@ -21,6 +21,7 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
+from ..._base.relaxed.rule import for_library
 from ..options import Options
 from .connections import Connection, Connections
 from .groups import Groups
@@ -279,7 +280,9 @@ def install(options: Options, groups: Groups) -> str:
         _delegate(method)
     place = groups.world.place
     settings = {
-        key: value for key, value in options.settings.items() if not key.startswith("compress.")
+        key: value
+        for key, value in for_library(options.settings).items()
+        if not key.startswith("compress.")
     }
     connections = Connections(groups, settings)
 

@@ -1,5 +1,5 @@
-"""Applies Lockstep's compressors to the gradients of DDP (see ddp.py), and between the replicas of
-HSDP.
+"""Applies Lockstep's compressors to the gradients of DDP (ddp.py) and HSDP (fsdp.py), and to the
+deltas of a synchronisation rule (relaxed.py).
 
 A backend cannot do this, because it sees neither shapes nor which tensors are gradients. The
 residuals are not part of the script's checkpoints, so a restart drops them. GPU gradients use
@@ -9,17 +9,20 @@ device_exchange.py if it has their compressors.
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any
 
 import torch
 import torch.distributed as dist
 
-from ..._base import torch_private
+from ..._base.auto_compression import choose_compressor
 from ..._base.buckets import Bucket
 from ..._base.exchange import Exchange
-from ..._base.library import LockstepError
+from ..._base.relaxed.rule import for_library
 from ..options import Options
 from ..run_directory import RunDirectory
 from . import device_exchange
@@ -30,6 +33,9 @@ RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's o
 # Small buckets let encoding overlap with sending, as under `lockstep train`.
 CPU_BUCKETS = {"exchange.bucket_mib": 4}
 SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
+# Uncompressed steps and a slow first step must not time out before the script's own collectives
+# would.
+PATIENT = {"run.deadline_s": 1800}
 MEASURED_STEPS = 3
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
 NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
@@ -37,32 +43,49 @@ COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
 Predicate = Callable[[Bucket], bool]
 
 
-class Context(NamedTuple):
-    """What all compressed models of a job share."""
+@dataclass
+class Context:
+    """What all models of a job share whose communication Lockstep changes."""
 
     options: Options
     groups: Groups
     directory: RunDirectory
-    averages: list[Average]
-    reasons: set[str]  # those that warn_not_applied() has printed
-    warnings: set[str]  # those that warn_once() has printed
+    averages: list[Average] = field(default_factory=list)
+    reduce_scatters: list[object] = field(default_factory=list)  # those that fsdp.py compresses
+    reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
+    notes: set[str] = field(default_factory=set)  # those that note_once() has printed
+    shards: bool = False  # fsdp.within_nodes has seen a call of fully_shard()
+
+    def nodes(self) -> list[str]:
+        """Returns the node of each rank, which is a simulated one under debug.link."""
+        if not self.options.simulated_link:
+            return self.groups.hosts
+        return [str(rank // self.options.ranks_per_link) for rank in self.groups.everyone]
+
+    def note_once(self, text: str) -> None:
+        if text not in self.notes:
+            self.notes.add(text)
+            self.directory.note(text)
 
     def warn_once(self, text: str) -> None:
-        if text not in self.warnings:
-            self.warnings.add(text)
-            self.directory.note(f"warning: {text}")
+        self.note_once(f"warning: {text}")
 
     def warn_not_applied(self, reason: str) -> None:
         self.reasons.add(reason)
         self.warn_once(f"{self.options.compressor} is not applied{reason}")
 
     def warn_if_unused(self) -> None:
-        if not (self.averages or self.reasons or self.groups.own_loop):
-            # A script with Lockstep's DistributedOptimizer needs no warning, because that
-            # compresses too.
+        """Warns if no model has taken the compressor, or fsdp.within_nodes."""
+        # Lockstep's DistributedOptimizer compresses too.
+        is_used = self.averages or self.reduce_scatters or self.groups.own_loop
+        if self is _context and not (is_used or self.reasons):
             self.warn_not_applied(
-                ": the script uses neither DistributedDataParallel on several ranks nor "
-                "lockstep.compress_replicas()"
+                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks"
+            )
+        if self.options.shards_within_nodes and not self.shards:
+            self.warn_once(
+                "fsdp.within_nodes is not applied, because the script does not call "
+                "torch.distributed.fsdp.fully_shard()"
             )
 
 
@@ -138,67 +161,102 @@ class LibraryExchange:
 class Average:
     """Averages named gradients over the ranks of a process group."""
 
-    def __init__(self, context: Context, process_group: Any) -> None:
-        """Collective over the group."""
+    def __init__(self, context: Context, process_group: Any, period: int = 1) -> None:
+        """Collective over the group. It exchanges once in `period` steps."""
         self.context = context
         self.process_group = process_group
         self.members = dist.get_process_group_ranks(process_group)
-        # Uncompressed steps and a slow first step must not time out before the script's own
-        # collectives would.
-        settings = {"run.deadline_s": 1800, **context.options.settings}
+        settings = {**PATIENT, **for_library(context.options.settings)}
         self.group = context.groups.connect(self.members, settings, name="compression")
+        self.name: str = context.options.compression["name"]
         self.exchange: LibraryExchange | device_exchange.DeviceExchange | None = None
         self.steps = 0
         self.exact_bytes = 0  # per step, without compression
         self.earlier_bytes = 0  # sent during the warm-up
-        self.warm_up = max(int(context.options.settings.get("compress.exact_steps", 0)), 0)
+        self.warm_up = math.ceil(context.options.exact_steps / period)
         self.reported = False
         context.averages.append(self)
 
+    @property
+    def compressor(self) -> str:
+        """Returns the name of the compressor for messages, or "" without compression."""
+        if self.name != "none":
+            return self.name
+        return "compress.rules" if self.context.options.compression["rules"] else ""
+
     def plan(self, buckets: Sequence[Mapping[str, torch.Tensor]]) -> None:
-        """Collective. Creates the exchange. The gradients are in the order in which they
-        complete."""
+        """Collective. Creates or replaces the exchange. The gradients are in the order in which
+        they complete."""
         gradients = {name: each for bucket in buckets for name, each in bucket.items()}
-        plan = self.context.options.compression
-        if device_exchange.is_supported(
-            plan, next(iter(gradients.values())).device, self.process_group
-        ):
-            group = Ranks.of(
-                self.process_group, [self.context.groups.hosts[each] for each in self.members]
-            )
-            self.exchange = device_exchange.DeviceExchange(plan, group, buckets, self.warm_up)
-            if "allreduce.name" in self.context.options.settings:
-                self.context.warn_once(
-                    f"{self.context.options.compressor} does not follow allreduce.name on the "
-                    "script's NCCL group: powersgd, and bf16 and fp16 without error feedback, take "
-                    "NCCL's all-reduce, and the others take the two-shot exchange"
-                )
-        else:
-            self.exchange = self._library_exchange(gradients)
-            for text in plan["pattern_notes"]:
-                self.context.warn_once(text)
+        if self.exchange is not None:
+            self.exchange.free()
+        if self.name == "auto":
+            trial = functools.partial(self._trial, buckets)
+            device = next(iter(gradients.values())).device
+            self.name, reason = choose_compressor(trial, self.group, device)
+            self.context.note_once(reason)
+        self.exchange = self._new_exchange(self.name, buckets, self.warm_up)
+        self._warn_about_route(self.exchange)
         self.steps = 0
         ranks = len(self.members)
         self.exact_bytes = (
             2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
         )
 
-    def _library_exchange(self, gradients: Mapping[str, torch.Tensor]) -> LibraryExchange:
+    @contextlib.contextmanager
+    def _trial(
+        self, buckets: Sequence[Mapping[str, torch.Tensor]], name: str
+    ) -> Iterator[Callable[[], object]]:
+        """Provides a function that exchanges zeros of the gradients' shapes with a compressor."""
+        zeros = {key: torch.zeros_like(each) for bucket in buckets for key, each in bucket.items()}
+        exchange = self._new_exchange(name, buckets, exact_steps=0)
+        yield functools.partial(exchange.send, zeros, complete=True)
+        exchange.free()
+
+    def _new_exchange(
+        self, name: str, buckets: Sequence[Mapping[str, torch.Tensor]], exact_steps: int
+    ) -> LibraryExchange | device_exchange.DeviceExchange:
+        """Collective. Returns an exchange with this compressor, on the device if it can."""
+        options = self.context.options
+        plan = {**options.compression, "name": name}
+        gradients = {key: each for bucket in buckets for key, each in bucket.items()}
         first = next(iter(gradients.values()))
-        settings = (
-            {}
-            if first.is_cuda or "exchange.bucket_mib" in self.context.options.settings
-            else CPU_BUCKETS
-        )
+        if device_exchange.is_supported(plan, first.device, self.process_group):
+            nodes = self.context.nodes()
+            ranks = Ranks.of(self.process_group, [nodes[each] for each in self.members])
+            return device_exchange.DeviceExchange(plan, ranks, buckets, exact_steps)
+        settings: dict[str, object] = {}
+        if name != options.compression["name"]:
+            settings["compress.name"] = name
+        if exact_steps != options.exact_steps:
+            settings["compress.exact_steps"] = exact_steps
+        if not (first.is_cuda or "exchange.bucket_mib" in options.settings):
+            settings.update(CPU_BUCKETS)
         with _exclusively(first.device):
             exchange = Exchange(self, gradients, settings, self.group)
-        if detour := exchange.host_detour():
-            self.context.directory.note(
-                f"warning: {self.context.options.compressor} {detour}. With an NCCL process "
-                "group, bf16, fp16, powersgd and int8 without rotation or stochastic rounding "
-                "stay on the GPU"
-            )
         return LibraryExchange(exchange, len(self.members))
+
+    def _warn_about_route(self, exchange: LibraryExchange | device_exchange.DeviceExchange) -> None:
+        """Warns if the data takes another way than the settings suggest."""
+        context = self.context
+        if isinstance(exchange, LibraryExchange):
+            if detour := exchange.exchange.host_detour():
+                context.warn_once(
+                    f"{self.compressor or 'the exchange'} {detour}. With an NCCL process group, "
+                    "bf16, fp16, powersgd, and int8 and int4 without stochastic rounding, stay on "
+                    "the GPU"
+                )
+            for text in context.options.compression["pattern_notes"]:
+                context.warn_once(text)
+        elif "allreduce.name" in context.options.settings and exchange.has_two_shot():
+            context.warn_once(
+                f"{self.compressor} does not follow allreduce.name on the script's NCCL group, "
+                "where it takes the two-shot exchange; powersgd, and bf16 and fp16 without error "
+                "feedback, follow ring and tree"
+            )
+
+    def bytes_sent(self) -> int:
+        return 0 if self.exchange is None else self.exchange.bytes_sent()
 
     def send(self, gradients: Mapping[str, torch.Tensor], complete: bool) -> None:
         """Starts the buckets whose gradients are all there. If `complete`, it writes the averages
@@ -215,7 +273,12 @@ class Average:
 
     def report(self) -> None:
         """Prints once which share of the uncompressed bytes the compressor has really sent."""
-        if self.exchange is None or self.reported or self.steps <= self.warm_up:
+        if (
+            self.exchange is None
+            or self.reported
+            or self.steps <= self.warm_up
+            or not self.compressor
+        ):
             return
         self.reported = True
         share = (
@@ -224,7 +287,7 @@ class Average:
             / self.exact_bytes
         )
         text = (
-            f"{self.context.options.compressor} sends {100 * share:.3g} % of the bytes of an "
+            f"{self.compressor} sends {100 * share:.3g} % of the bytes of an "
             "uncompressed all-reduce"
         )
         if share >= NO_SAVING:
@@ -236,24 +299,34 @@ class Average:
         self.context.directory.note(text)
 
 
-def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Context | None:
-    """Returns the context of compression, or None if the job does not compress."""
+def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Context:
+    """Returns the job's context. It is the active one if the job compresses."""
     global _context
+    context = Context(options, groups, directory)
     if options.compressor and len(groups.everyone) > 1:
-        _context = Context(options, groups, directory, averages=[], reasons=set(), warnings=set())
+        _context = context
+    return context
+
+
+def active_context() -> Context | None:
     return _context
 
 
 def is_applied() -> bool:
-    return _context is not None and bool(_context.averages)
+    return _context is not None and bool(_context.averages or _context.reduce_scatters)
 
 
 def has_read(key: str) -> bool:
-    """Returns whether a DeviceExchange, which bypasses the library, has used this setting."""
+    """Returns whether code that bypasses the library has used this setting."""
     if _context is None or key in _context.options.compression["unread"]:
         return False
     exchanges = (each.exchange for each in _context.averages)
-    return any(isinstance(each, device_exchange.DeviceExchange) for each in exchanges)
+    if any(isinstance(each, device_exchange.DeviceExchange) for each in exchanges):
+        return True
+    if key == "compress.exact_steps":  # the library may have got it in units of periods
+        return is_applied()
+    is_of_format = key == "compress.name" or key.endswith((".rotate", ".rounding"))
+    return is_of_format and bool(_context.reduce_scatters)
 
 
 def has_warned_about(key: str) -> bool:
@@ -261,20 +334,7 @@ def has_warned_about(key: str) -> bool:
     return _context is not None and bool(_context.reasons) and key.startswith("compress.")
 
 
-def after_step(step: int) -> None:
-    if _context is not None and step == EXPECTED_BY_STEP:
-        _context.warn_if_unused()
-
-
-def finish() -> None:
-    if _context is None:
-        return
-    for average in _context.averages:
-        average.report()
-    _context.warn_if_unused()
-
-
-def _in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
+def in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
     """Returns the shards in groups of about SHARD_BUCKET_VALUES values."""
     buckets: dict[int, dict[str, torch.Tensor]] = {}
     for (name, shard), end in zip(
@@ -282,89 +342,3 @@ def _in_buckets(shards: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tens
     ):
         buckets.setdefault(end // SHARD_BUCKET_VALUES, {})[name] = shard
     return list(buckets.values())
-
-
-class Replicas:
-    """Takes the place of HSDP's all-reduce, and averages the shards of all layers after the
-    backward pass instead.
-
-    FSDP reduces each layer as one flat tensor. Afterwards the shards have their shapes again, which
-    low-rank compressors need, and one connection serves all layers.
-    """
-
-    def __init__(self, average: Average) -> None:
-        self.average = average
-        self.pending = False
-        # These are FSDP's records of the parameters, because to_empty() and loading replace the
-        # tensors.
-        self.parameters: dict[str, Any] = {}
-
-    def __call__(self, tensor: torch.Tensor, group: Any, op: Any, async_op: bool = False) -> None:
-        if op != dist.ReduceOp.AVG:
-            tensor.mul_(group.size())  # so that the later average is the sum
-        self.pending = True
-
-    @torch.no_grad()
-    def after_backward(self) -> None:
-        """Averages the gradient shards of all layers over the replicas."""
-        if not self.pending:
-            return
-        self.pending = False
-        gradients = {
-            name: torch_private.fsdp_parameter(each).grad for name, each in self.parameters.items()
-        }
-        shards = {name: each.to_local() for name, each in gradients.items() if each is not None}
-        shards = {name: each for name, each in shards.items() if each.numel()}
-        if self.average.exchange is None or shards.keys() - set(self.average.exchange.names):
-            if self.average.exchange is not None:  # parameters were unfrozen
-                self.average.exchange.free()
-            if not shards:
-                return
-            self.average.plan(_in_buckets(shards))
-        self.average.send(shards, complete=True)
-
-
-def compress_replicas(model: torch.nn.Module) -> None:
-    """Collective. Compresses the gradients that the replicas of an FSDP2 model exchange (HSDP).
-
-    Call it after `fully_shard()` with a two-dimensional mesh of replicas and shards. It applies the
-    compressor of `lockstep run --set compress.name=NAME`, and does nothing without one. It warns if
-    the model has no replicas, and raises `LockstepError` if the FSDP2 of this PyTorch release has
-    no `set_custom_all_reduce()`.
-    """
-    if _context is None:
-        return
-    layers: list[Any] = list(filter(torch_private.is_fsdp_layer, model.modules()))
-    if layers and not hasattr(layers[0], "set_custom_all_reduce"):
-        raise LockstepError(
-            f"FSDP2 of PyTorch {torch.__version__} has no set_custom_all_reduce()",
-            "upgrade PyTorch",
-        )
-    names = {id(each): name for name, each in model.named_parameters()}
-    by_group: dict[Any, Replicas] = {}
-    for layer in layers:
-        for group, records in torch_private.fsdp_parameter_groups(layer):
-            parameters = list(map(torch_private.fsdp_parameter, records))
-            if (
-                group is None
-                or group.size() == 1
-                or any(each.dtype not in COMPRESSIBLE for each in parameters)
-            ):
-                continue
-            if group not in by_group:
-                by_group[group] = Replicas(Average(_context, group))
-            known = by_group[group].parameters
-            keys = [
-                names.get(id(each), f"{len(known)}.{index}")
-                for index, each in enumerate(parameters)
-            ]
-            known.update(zip(keys, records))
-            layer.set_custom_all_reduce(by_group[group])
-    for replicas, layer in itertools.product(by_group.values(), layers):
-        torch_private.after_fsdp_backward(layer, replicas.after_backward)
-    if not by_group:
-        hint = (
-            "call it after fully_shard(), with a 2-D mesh whose first dimension has several "
-            "replicas"
-        )
-        _context.warn_not_applied(f": compress_replicas() found no replicas; {hint}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import functools
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -14,6 +15,7 @@ from torch.nn.parallel import DistributedDataParallel
 from ..._base import torch_private
 from .. import patches
 from .compression import COMPRESSIBLE, Average, Context
+from .groups import Groups
 
 
 class Hook:
@@ -37,7 +39,7 @@ class Hook:
         if self.replacement is not None:
             return self.replacement(bucket)  # type: ignore[no-any-return]
         buffer = bucket.buffer()
-        planned = self.average.exchange is not None
+        planned = self.average.exchange is not None and bool(self.average.compressor)
         compressible = (
             not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
         )
@@ -58,6 +60,11 @@ class Hook:
         if bucket.is_last():
             self._end_step()
         return result
+
+    def give_way(self, hook: Callable[[Any], Any]) -> None:
+        """Passes all later buckets to the script's own hook."""
+        self.replacement = hook
+        self.average.context.warn_not_applied(", because the script registers its own DDP hook")
 
     def _gradients_of(self, bucket: Any, buffer: torch.Tensor) -> dict[str, torch.Tensor]:
         """Returns the gradients in a bucket by name. The views are cached, because they cost host
@@ -86,7 +93,7 @@ class Hook:
         self.waiting = []
 
 
-def _call_hook(state: Hook, bucket: Any) -> Any:
+def _call_hook(state: Callable[[Any], Any], bucket: Any) -> Any:
     return state(bucket)
 
 
@@ -94,26 +101,25 @@ def _call_hook(state: Hook, bucket: Any) -> Any:
 _call_hook.__annotations__ = {}
 
 
-def _attach(context: Context, model: DistributedDataParallel) -> Hook | None:
-    """Registers and returns a Hook for the model, or returns None if it cannot have one."""
+def obstacle(model: DistributedDataParallel, groups: Groups) -> str:
+    """Returns what keeps the model from getting a hook of ours, or an empty string."""
+    if torch_private.ddp_comm_hooks(model):
+        return "a communication hook that DDP already has"
+    if torch_private.uses_python_reducer(model):
+        return "DDP's Python reducer"
+    if getattr(model, "skip_all_reduce_unused_params", False):
+        return "DDP's skip_all_reduce_unused_params"
+    return "" if groups.has_torch_ranks() else "a script that numbers its ranks itself"
+
+
+def compressing(context: Context, model: DistributedDataParallel) -> Hook | None:
+    """Returns a Hook for the model, or None if it cannot have one."""
     if model.process_group.size() == 1:
         return None
-    registered = torch_private.ddp_comm_hooks(model)
-    if (
-        registered
-        or torch_private.uses_python_reducer(model)
-        or not context.groups.has_torch_ranks()
-    ):
-        context.warn_not_applied(
-            ": DDP already has a communication hook or uses its Python reducer, or the script "
-            "numbers its ranks itself"
-        )
+    if found := obstacle(model, context.groups):
+        context.warn_not_applied(f", because of {found}")
         return None
-    hook = Hook(context, model)
-    model.register_comm_hook(hook, _call_hook)
-    # DDP would register the hook in a copy of the model, which could not share the connection.
-    registered.clear()
-    return hook
+    return Hook(context, model)
 
 
 def alive(models: list[weakref.ref[DistributedDataParallel]]) -> list[DistributedDataParallel]:
@@ -127,11 +133,17 @@ def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list
     return [list(each.shape) for each in parameters if each.requires_grad and each.numel()]
 
 
-def install(context: Context | None, models: list[weakref.ref[DistributedDataParallel]]) -> None:
-    """Appends each new model to `models`. With a `context`, it gets a Hook."""
+def install(
+    attach: Callable[[DistributedDataParallel], Any] | None,
+    models: list[weakref.ref[DistributedDataParallel]],
+) -> None:
+    """Appends each new model to `models`, and registers the hook that `attach` returns for it.
+
+    That hook's give_way() gets any hook that the script registers later.
+    """
     construct = DistributedDataParallel.__init__
     register = DistributedDataParallel.register_comm_hook
-    hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Hook] = weakref.WeakKeyDictionary()
+    hooks: weakref.WeakKeyDictionary[DistributedDataParallel, Any] = weakref.WeakKeyDictionary()
 
     @functools.wraps(construct)
     def construct_and_attach(
@@ -139,8 +151,12 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
     ) -> None:
         construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
-        hook = None if context is None else _attach(context, model)
+        hook = None if attach is None else attach(model)
         if hook is not None:
+            register(model, hook, _call_hook)
+            # DDP would register the hook in a copy of the model, which could not share the
+            # connection.
+            torch_private.ddp_comm_hooks(model).clear()
             hooks[model] = hook
 
     @functools.wraps(register)
@@ -148,10 +164,9 @@ def install(context: Context | None, models: list[weakref.ref[DistributedDataPar
         """Lets the script's hook replace ours, because DDP accepts only one."""
         if (ours := hooks.pop(model, None)) is None:
             return register(model, state, hook)
-        ours.replacement = functools.partial(hook, state)
+        ours.give_way(functools.partial(hook, state))
         torch_private.ddp_comm_hooks(model).append((hook, state))
-        ours.average.context.warn_not_applied(", because the script registers its own DDP hook")
 
     patches.assign(f"{patches.DDP}.__init__", construct_and_attach)
-    if context is not None:
+    if attach is not None:
         patches.assign(f"{patches.DDP}.register_comm_hook", register_or_replace)

@@ -19,7 +19,8 @@ import torch.distributed as dist
 Tensors = Mapping[str, torch.Tensor]
 HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
 BLOCK = 256  # values that share a scale
-LEVELS = 127
+LEVELS = {"int8": 127, "int4": 7}
+ROTATION_NORM = 16  # the square root of BLOCK
 ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
@@ -112,6 +113,87 @@ class Codec:
         self.pending = []
 
 
+def _rotation(device: torch.device) -> torch.Tensor:
+    """Returns a Hadamard matrix with fixed random signs. Its entries are 1 and -1."""
+    matrix = torch.ones(1, 1, device="cpu", dtype=torch.float32)
+    while len(matrix) < BLOCK:
+        matrix = torch.cat([torch.cat([matrix, matrix], 1), torch.cat([matrix, -matrix], 1)])
+    generator = torch.Generator("cpu").manual_seed(0)
+    signs = torch.randint(2, (BLOCK, 1), generator=generator, device="cpu") * 2 - 1
+    return (matrix * signs).to(device)
+
+
+class Encoding:
+    """Encodes blocks, the rows of an fp32 matrix, as bf16, fp16, int8 or int4.
+
+    A rotation spreads the outliers of a block over all its values, so that one scale fits them. It
+    is linear, so it is applied once before all sums, and undone once after them.
+    """
+
+    def __init__(self, name: str, settings: Mapping[str, Any], device: torch.device) -> None:
+        self.half = HALVES.get(name)
+        self.levels = LEVELS.get(name, 0)
+        self.code_bytes = BLOCK // 2 if name == "int4" else BLOCK
+        self.bytes_per_value = 2 if self.half else (self.code_bytes + 2) / BLOCK
+        self.rotation = _rotation(device) if settings.get("rotate") else None
+        self.one = torch.ones(1, device=device, dtype=torch.float32)
+
+    def rotate(self, blocks: torch.Tensor) -> torch.Tensor:
+        return blocks if self.rotation is None else (blocks @ self.rotation).div_(ROTATION_NORM)
+
+    def rotate_back(self, blocks: torch.Tensor) -> torch.Tensor:
+        return blocks if self.rotation is None else (blocks @ self.rotation.T).div_(ROTATION_NORM)
+
+    def encode(self, blocks: torch.Tensor) -> torch.Tensor:
+        """Returns the payload of the blocks.
+
+        For integers, a row is the codes and a bfloat16 scale. The scale is rounded up, and is
+        infinite if a value is not finite. A byte of int4 is one code plus 16 times another.
+        """
+        if self.half:
+            return blocks.to(self.half)
+        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(self.levels)
+        scales.nan_to_num_(math.inf, math.inf).view(torch.int32).add_(0xFFFF)
+        upper_halves = scales.view(torch.bfloat16)[:, 1:]
+        payload = blocks.new_empty(len(blocks), self.code_bytes + 2, dtype=torch.int8)
+        payload.view(torch.bfloat16)[:, -1:].copy_(upper_halves)
+        codes = blocks.mul(self.one / upper_halves).round_()
+        if self.code_bytes < BLOCK:
+            codes = codes[:, : self.code_bytes].add(codes[:, self.code_bytes :], alpha=16)
+        payload[:, : self.code_bytes].copy_(codes)
+        return payload
+
+    def decode(self, payload: torch.Tensor, rotates_back: bool = False) -> torch.Tensor:
+        """Returns the blocks of a payload, with the same bits on every device.
+
+        It rotates the integer codes, whose sums are exact in any order and also with TF32.
+        """
+        if self.half:
+            return payload.float()
+        codes = payload[:, : self.code_bytes].float()
+        if self.code_bytes < BLOCK:
+            upper = codes.div(16).round_()
+            codes = torch.cat([codes.sub_(upper, alpha=16), upper], 1)
+        if rotates_back:
+            codes = self.rotate_back(codes)
+        return codes.mul_(payload.view(torch.bfloat16)[:, -1:].float())
+
+
+def reduce_scatter(encoding: Encoding, ranks: Ranks, whole: torch.Tensor) -> torch.Tensor:
+    """Collective. Returns the fp32 sum of this rank's part of a flat tensor, sent in this
+    encoding."""
+    # The stages deliver the parts by local rank, and then by node.
+    parts = whole.view(-1, ranks.per_node, len(whole) // ranks.size).transpose(0, 1)
+    size = parts.shape[2]
+    padded = whole.new_zeros(*parts.shape[:2], size + -size % BLOCK, dtype=torch.float32)
+    padded[..., :size] = parts
+    blocks = encoding.rotate(padded.view(-1, BLOCK))
+    for peers in ranks.stages():
+        received = ranks.all_to_all(encoding.encode(blocks), peers)
+        blocks = encoding.decode(received).view(len(peers), -1, BLOCK).sum(0)
+    return encoding.rotate_back(blocks).view(-1)[:size]
+
+
 class TwoShot(Codec):
     """Each rank receives its chunk of all ranks' encoded values, and sends the encoded mean to all.
 
@@ -119,8 +201,9 @@ class TwoShot(Codec):
     the node's link, which together is more than an uncompressed all-reduce sends.
     """
 
-    def __init__(self, ranks: Ranks, tensors: Tensors, dtype: torch.dtype, feedback: bool) -> None:
-        super().__init__(ranks, tensors, dtype)
+    def __init__(self, ranks: Ranks, tensors: Tensors, encoding: Encoding, feedback: bool) -> None:
+        super().__init__(ranks, tensors)
+        self.encoding = encoding
         self.stages = ranks.stages()
         self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
         self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
@@ -128,50 +211,26 @@ class TwoShot(Codec):
         blocks = [sum(self.sizes.values()) // BLOCK]
         for peers in self.stages:
             blocks.append(blocks[-1] // len(peers))
-        self.bytes = (
-            2 * (blocks[0] - blocks[-1]) * (BLOCK + 2 if dtype == torch.int8 else 2 * BLOCK)
-        )
-        self.one = torch.ones(1, device=next(iter(tensors.values())).device, dtype=torch.float32)
+        self.bytes = round(2 * (blocks[0] - blocks[-1]) * BLOCK * encoding.bytes_per_value)
         if feedback:
-            self.state = [self.one.new_zeros(count, BLOCK) for count in blocks]
+            self.state = [encoding.one.new_zeros(count, BLOCK) for count in blocks]
 
     def average(self, values: torch.Tensor) -> torch.Tensor:
         self.pending = []
-        blocks = values.float().view(-1, BLOCK)
+        blocks = self.encoding.rotate(values.float().view(-1, BLOCK))
         for peers in self.stages:
             received = self.ranks.all_to_all(self._with_feedback(blocks), peers)
-            blocks = self._decode(received).view(len(peers), -1, BLOCK).sum(0)
+            blocks = self.encoding.decode(received).view(len(peers), -1, BLOCK).sum(0)
         mean = self._with_feedback(blocks.mul_(1 / self.ranks.size))
-        return self._decode(self.ranks.all_gather(mean)).view(-1)
+        return self.encoding.decode(self.ranks.all_gather(mean), rotates_back=True).view(-1)
 
     def _with_feedback(self, blocks: torch.Tensor) -> torch.Tensor:
         """Returns the payload of the blocks plus their residual, and computes the new residual."""
         if not self.state:
-            return self._encode(blocks)
-        payload = self._encode(blocks.add_(self.state[len(self.pending)]))
-        self.pending.append(blocks.sub_(self._decode(payload)))
+            return self.encoding.encode(blocks)
+        payload = self.encoding.encode(blocks.add_(self.state[len(self.pending)]))
+        self.pending.append(blocks.sub_(self.encoding.decode(payload)))
         return payload
-
-    def _encode(self, blocks: torch.Tensor) -> torch.Tensor:
-        """Returns the payload of the blocks.
-
-        For int8, a row is the codes and a bfloat16 scale. The scale is rounded up, and is infinite
-        if a value is not finite.
-        """
-        if self.dtype != torch.int8:
-            return blocks.to(self.dtype)
-        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(LEVELS)
-        scales.nan_to_num_(math.inf, math.inf).view(torch.int32).add_(0xFFFF)
-        upper_halves = scales.view(torch.bfloat16)[:, 1:]
-        payload = blocks.new_empty(len(blocks), BLOCK + 2, dtype=torch.int8)
-        payload.view(torch.bfloat16)[:, -1:].copy_(upper_halves)
-        payload[:, :BLOCK].copy_(blocks.mul(self.one / upper_halves).round_())
-        return payload
-
-    def _decode(self, payload: torch.Tensor) -> torch.Tensor:
-        if self.dtype != torch.int8:
-            return payload.float()
-        return payload[:, :BLOCK] * payload.view(torch.bfloat16)[:, -1:].float()
 
 
 def matrix_shape(tensor: torch.Tensor) -> tuple[int, int]:
@@ -273,4 +332,5 @@ def make_codec(name: str, settings: Mapping[str, Any], ranks: Ranks, tensors: Te
         # Without error feedback, a plain all-reduce suffices. It would not reveal its rounding
         # errors.
         return Codec(ranks, tensors, HALVES[name])
-    return TwoShot(ranks, tensors, HALVES.get(name, torch.int8), settings["feedback"])
+    device = next(iter(tensors.values())).device
+    return TwoShot(ranks, tensors, Encoding(name, settings, device), settings["feedback"])

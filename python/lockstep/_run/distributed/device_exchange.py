@@ -17,7 +17,7 @@ import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
-from .device_codecs import Codec, Ranks, Tensors, make_codec, matrix_shape
+from .device_codecs import Codec, Ranks, Tensors, TwoShot, make_codec, matrix_shape
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
 # Uncompressed tensors wait for later buckets until they have this many values, and share an
@@ -176,6 +176,10 @@ class DeviceExchange:
         self.sent = 0
         self.norms = []
         self.exact_steps = max(self.exact_steps - 1, 0)
+
+    def has_two_shot(self) -> bool:
+        """Returns whether a part is sent by other collectives than all-reduces."""
+        return any(isinstance(part.codec, TwoShot) for part in self.compressed)
 
     def bytes_sent(self) -> int:
         return self.total_bytes

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple, NoReturn
 import torch.distributed as dist
 
 from ..._base import torch_private
+from ..._base.group import NO_DEADLINE as NO_DEADLINE
 from ..._base.group import Group
 from ..._base.job import current
 from ..._base.library import LockstepError, library
 from .. import patches
 from ..exits import flush_files
-from ..startup.early import NO_DEADLINE as NO_DEADLINE
 
 # How long the end of the job waits for collectives that the script has not waited for.
 LAST_COLLECTIVES_S = 5

@@ -9,9 +9,7 @@ import collections
 import functools
 import os
 import sys
-import types
-from collections.abc import Callable, Sequence
-from importlib.machinery import ModuleSpec, PathFinder
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -30,11 +28,7 @@ class Call(NamedTuple):
 
 
 class AsyncSaves:
-    """Records this rank's calls of async_save().
-
-    It waits in sys.meta_path until the script imports the package, and then patches the function.
-    Importing the package in advance would slow the start of every script.
-    """
+    """Records this rank's calls of async_save()."""
 
     def __init__(self, moment: Callable[[], tuple[float, int]], on_saved: Callable[[Call], None]):
         """`moment` returns the time and the step. Any thread may call `on_saved`."""
@@ -45,28 +39,7 @@ class AsyncSaves:
 
     def install(self) -> None:
         """Patches async_save() now if its package is imported, and otherwise at that import."""
-        if PACKAGE in sys.modules:
-            self._patch()
-        else:
-            sys.meta_path.insert(0, self)
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: object = None
-    ) -> ModuleSpec | None:
-        """Returns a spec that patches the package after its import, or None for other modules."""
-        spec = PathFinder.find_spec(name, path) if name == PACKAGE else None
-        if spec is None or spec.loader is None:
-            return None
-        execute = spec.loader.exec_module
-
-        def execute_and_patch(module: types.ModuleType) -> None:
-            execute(module)
-            if self in sys.meta_path:
-                sys.meta_path.remove(self)
-                self._patch()
-
-        vars(spec.loader)["exec_module"] = execute_and_patch
-        return spec
+        patches.after_import(PACKAGE, self._patch)
 
     def _patch(self) -> None:
         if hasattr(sys.modules[PACKAGE], "async_save"):  # from PyTorch 2.3 on

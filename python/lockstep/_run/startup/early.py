@@ -9,11 +9,9 @@ import sys
 import time
 from ctypes import byref, c_double, c_void_p
 
-from ..._base.group import Group
+from ..._base.group import NO_DEADLINE, Group
 from ..._base.library import check, library
 from ..options import Options
-
-NO_DEADLINE = {"run.deadline_s": 1e9}  # the detection of hangs reports long waits instead
 
 
 def _is_loaded(path: str) -> bool:

@@ -20,6 +20,7 @@ from torch.optim import Optimizer
 from ..._base import job, torch_private
 from ..._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
 from ..._base.messages import listing
+from ..._base.relaxed import local_steps
 from ..distributed import ddp
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Store, peek
@@ -77,8 +78,12 @@ class Drift(Observer):
         self.enabled = self.enabled and not self.averaging.seen
         if completed < self.due or not self.enabled:
             return
+        # Under a synchronisation rule, the replicas are equal only after an outer step.
+        rules = local_steps.instances()
+        if any(each.steps_in_period for each in rules):
+            return
         self.due = next_check(completed, LONGEST_INTERVAL)
-        if completed <= ALONE_AFTER:
+        if completed <= ALONE_AFTER and not rules:
             self._check_alone(completed)
         if self.enabled and not self.groups.own_loop:
             # DistributedOptimizer, the sign of an own loop, compares its replicas itself.

@@ -13,24 +13,37 @@ from torch.optim import Optimizer
 
 from ..._base.group import setting_list
 from ..._base.library import check, library
-from ..distributed import compression
+from ..._base.relaxed import local_steps
+from ..._base.relaxed.rule import for_library
+from ..distributed import compression, nccl_algorithm
 from ..observers import Observer
-from ..options import Options
-from ..run_directory import RunDirectory
 
 
 class Settings(Observer):
     """Notes the unused settings once the script's first steps have set up all communication."""
 
-    def __init__(self, options: Options, ranks: int, directory: RunDirectory) -> None:
-        self.directory = directory
+    def __init__(self, context: compression.Context) -> None:
+        self.context = context
+        self.directory = context.directory
+        options, ranks = context.options, len(context.groups.everyone)
+        self.is_reported = False
+        self.unused_by_rule: list[str] = []
+        self.reaches_nccl = False  # allreduce.name has selected an algorithm of NCCL
         # The supervisor reads the settings of the section `run` on every route.
         self.settings = {
-            key: value for key, value in options.settings.items() if not key.startswith("run.")
+            key: value
+            for key, value in for_library(options.settings).items()
+            if not key.startswith("run.")
         }
         self.link = options.simulated_link if ranks > options.ranks_per_link else ""
 
-    def install(self) -> None:
+    def install(self, unused_by_rule: dict[str, str]) -> None:
+        """Selects NCCL's algorithm, and prints the notes that are known before the script
+        starts."""
+        nccl_algorithm.select(self.settings.get("allreduce.name", ""))
+        self.unused_by_rule = list(unused_by_rule)
+        for note in unused_by_rule.values():
+            self.context.note_once(note)
         if self.link:
             self.directory.note(
                 f"a simulated link of {self.link} delays the collectives that Lockstep executes, "
@@ -38,19 +51,29 @@ class Settings(Observer):
             )
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
-        if step == compression.EXPECTED_BY_STEP:
+        if self.is_reported or step < compression.EXPECTED_BY_STEP:
+            return
+        # A synchronisation rule reads the settings of its exchange at its first outer step.
+        if all(each.outer_steps for each in local_steps.instances()):
+            self.is_reported = True
             self.report()
 
     def report(self) -> list[str]:
         """Prints each note once, and returns the keys that have had no effect so far."""
+        self.context.warn_if_unused()
         if not self.settings:
             return []
+        if note := nccl_algorithm.effect():
+            self.reaches_nccl = True
+            self.context.note_once(note)
         answer = c_char_p()
         check(
             library().lockstep_private_unused_settings(setting_list(self.settings), byref(answer))
         )
         notes = json.loads(answer.value or b"{}")
         unused = [key for key in notes if not compression.has_read(key)]
+        if self.reaches_nccl and "allreduce.name" in unused:
+            unused.remove("allreduce.name")
         for key in unused:
             if notes[key] and not compression.has_warned_about(key):
                 self.directory.note(notes[key])
@@ -58,7 +81,9 @@ class Settings(Observer):
 
     def finish(self) -> dict[str, object]:
         """Returns fields of summary.json."""
-        unused = self.report()
+        for average in self.context.averages:
+            average.report()
+        unused = self.report() + self.unused_by_rule
         fields: dict[str, object] = {"unused_settings": unused} if unused else {}
         if self.link and "debug.link" not in unused:
             fields["simulated_link"] = self.link

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from ..._base.group import Group
+from ..._base.relaxed.local_steps import before_stop
 from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
 from ..distributed.groups import NO_DEADLINE, Groups
 from ..observers import Observers
@@ -199,6 +200,7 @@ class Stop:
         last_step, last_collective = passed
         if step <= last_step or self.groups.collectives() <= last_collective:
             return
+        before_stop()
         if not self._is_handled():
             self.reason = self._name()
             raise Ended

@@ -17,17 +17,17 @@ from torch.optim import Optimizer
 
 from ..._base import lines
 from ..._base.library import check, library
+from ..._base.relaxed import local_steps
 from ..._base.torch_private import ddp_comm_hooks
 from ..distributed import compression, ddp
-from ..distributed.groups import Groups
 from ..nonfinite.observations import Observations
 from ..observers import Observer
 from ..progress.progress import Progress
 from ..progress.step_log import device_of
 from ..restart.restart import Restart
-from ..run_directory import RunDirectory
 from ..supervision.gpu_position import GpuPosition
 from ..supervision.mistakes import Mistakes
+from .levers import sending_less
 from .phases import Phases
 from .timeline import BACKWARD, FORWARD, Timeline, failsafe
 from .waits import Waits
@@ -73,8 +73,7 @@ class Monitor(Observer):
 
     def __init__(
         self,
-        groups: Groups,
-        directory: RunDirectory,
+        communication: compression.Context,
         models: list[weakref.ref[DistributedDataParallel]],
         restart: Restart,
         progress: Progress,
@@ -83,7 +82,9 @@ class Monitor(Observer):
         mistakes: Mistakes,
     ) -> None:
         """Collective. Opens the diagnosis in liblockstep."""
-        self.directory = directory
+        self.communication = communication
+        groups = communication.groups
+        self.directory = directory = communication.directory
         self.ranks = groups.world.place.size
         self.models = models
         self.progress = progress
@@ -143,13 +144,15 @@ class Monitor(Observer):
         """Describes the device, the parameters and the gradients, for the remedy of a verdict."""
         updated = [each for group in optimizer.param_groups for each in group["params"]]
         models = ddp.alive(self.models)
-        gradients = _plain_gradients(models)
+        is_changed = compression.is_applied() or bool(local_steps.instances())
+        gradients = [] if is_changed else _plain_gradients(models)
         reductions = self.waits.reductions
         self.facts = dict(
             _device_facts(device_of(optimizer)),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
-            gradient_values=0 if compression.is_applied() else _compressible_values(gradients),
+            gradient_values=_compressible_values(gradients),
+            sending_less=sending_less(self.communication, updated, bool(_plain_gradients(models))),
             reductions_per_step=max(reductions, 1) if len(models) == 1 else 1,
         )
         if gradients:

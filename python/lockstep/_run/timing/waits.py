@@ -22,6 +22,7 @@ from torch.nn.parallel import DistributedDataParallel
 from ..._base import torch_private
 from ..._base.exchange import Exchange
 from ..._base.group import Group
+from ..._base.relaxed.barrier import OptionalBarrier
 from .. import patches
 from ..distributed import backend
 from ..supervision.gpu_position import GpuPosition
@@ -96,6 +97,7 @@ class Waits:
                 patches.install(name, self._marked)
         backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
+        OptionalBarrier.wait = self._timed(OptionalBarrier.wait)  # type: ignore[method-assign]
         Exchange.finish = self._timed(Exchange.finish, of_gradients=True)  # type: ignore[method-assign]
 
     def _timed(self, function: Callable[..., Any], of_gradients: bool = False) -> Any:

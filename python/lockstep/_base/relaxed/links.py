@@ -1,0 +1,100 @@
+"""Averages tensors over the groups, so that each value crosses the links between them once.
+
+The ranks of a group, its *members*, hold equal tensors. Each member averages a share of them with
+its counterparts in the other groups, and broadcasts the result within its group.
+"""
+
+from __future__ import annotations
+
+import abc
+import functools
+from collections.abc import Callable, Mapping, Sequence
+
+import torch
+
+Tensors = Mapping[str, torch.Tensor]
+
+
+def nan_unless_finite(gradients: Sequence[torch.Tensor]) -> torch.Tensor:
+    """Returns a scalar that is 0 if all values are finite, and else NaN. The host does not wait."""
+    values = (each.coalesce().values() if each.is_sparse else each for each in gradients)
+    sums = [each.sum(dtype=torch.promote_types(each.dtype, torch.float32)).real for each in values]
+    return torch.stack([each.to(sums[0].device) for each in sums]).mul(0).sum(dtype=torch.float32)
+
+
+def _as_flat(tensors: Tensors, change: Callable[[torch.Tensor], object]) -> None:
+    """Lets `change` modify one flat copy of the tensors, in at least fp32, and copies it back."""
+    parts = list(tensors.values())
+    flat = torch.cat([each.reshape(-1).to(parts[0].device) for each in parts])
+    flat = flat.to(torch.promote_types(flat.dtype, torch.float32))
+    change(flat)
+    for each, result in zip(parts, flat.split([each.numel() for each in parts])):
+        each.copy_(result.view(each.shape))
+
+
+class Links(abc.ABC):
+    """The connections within a group and between groups. Each route provides the collectives."""
+
+    def __init__(self, rank: int, ranks: int, groups: int) -> None:
+        self.groups = groups
+        self.members = ranks // groups
+        self.member = rank % self.members
+        self.ranks_within = list(range(rank - self.member, rank - self.member + self.members))
+        self.ranks_across = list(range(self.member, ranks, self.members))
+        self.planned: list[str] = []  # the deltas of the current exchange; clearing it drops that
+
+    @abc.abstractmethod
+    def plan(self, deltas: Tensors) -> None:
+        """Collective across groups. Creates or replaces the exchange, without residuals."""
+
+    @abc.abstractmethod
+    def send_deltas(self, deltas: Tensors) -> float:
+        """Collective across groups. Averages fp32 tensors in place with the job's compressor, and
+        returns the share of the uncompressed bytes that it has sent."""
+
+    @abc.abstractmethod
+    def average_across(self, flat: torch.Tensor) -> None:
+        """Collective across groups. Averages a tensor in place, without compression."""
+
+    @abc.abstractmethod
+    def broadcast_within(self, flat: torch.Tensor, member: int) -> None:
+        """Collective in the group. Overwrites the tensor with that of `member`."""
+
+    def is_open(self) -> bool:
+        """Returns whether the collectives can still be called."""
+        return True
+
+    def share_buffers(self) -> None:  # noqa: B027 (only DDP shares buffers)
+        """Collective. Makes the models' buffers equal, such as the statistics of batch norm."""
+
+    def average(self, tensors: Tensors, compresses: bool = False) -> float:
+        """Collective. Replaces the tensors by their means over the groups.
+
+        Returns the share of the uncompressed bytes that this rank has sent between the groups.
+        """
+        sent = 0.0
+        if self.groups == 1:
+            return sent
+        shares = self._shares(tensors)
+        if shares[self.member] and compresses:
+            if self.planned != list(shares[self.member]):
+                self.planned = list(shares[self.member])
+                self.plan(shares[self.member])
+            sent = self.send_deltas(shares[self.member])
+        elif shares[self.member]:
+            _as_flat(shares[self.member], self.average_across)
+        for member, share in enumerate(shares):
+            if share and self.members > 1:
+                _as_flat(share, functools.partial(self.broadcast_within, member=member))
+        return sent
+
+    def _shares(self, tensors: Tensors) -> list[dict[str, torch.Tensor]]:
+        """Returns the tensors of each member. The largest remaining one goes to the smallest
+        share."""
+        shares: list[dict[str, torch.Tensor]] = [{} for _ in range(self.members)]
+        sizes = [0] * self.members
+        for name, each in sorted(tensors.items(), key=lambda item: -item[1].numel()):
+            member = sizes.index(min(sizes))
+            shares[member][name] = each
+            sizes[member] += each.numel()
+        return shares

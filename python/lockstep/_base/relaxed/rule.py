@@ -1,0 +1,75 @@
+"""Separates the settings that the Python package implements from those of the library. It does not
+import PyTorch."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from ctypes import byref, c_char_p
+from typing import NamedTuple, TypeVar
+
+from ..group import setting_list
+from ..library import check, library
+
+T = TypeVar("T")
+
+
+class Rule(NamedTuple):
+    """A synchronisation rule, as launch/script/loop_rule.cpp has checked it."""
+
+    name: str
+    period: int
+    groups: int
+    rate: float  # the learning rate of the outer optimizer
+    momentum: float  # its Nesterov momentum
+    optimizer_state: str  # "average", "keep" or "reset" at an outer step
+
+    def describe(self, ranks: int) -> str:
+        """Returns a sentence for the log of a job with this number of ranks."""
+        members = ranks // self.groups
+        who = "each rank updates its own replica"
+        if members > 1:
+            who = f"{self.groups} group(s) of {members} ranks average their gradients"
+        what = "the replicas are averaged"
+        if (self.rate, self.momentum) != (1, 0):
+            what = (
+                f"an outer optimizer with learning rate {self.rate:g} and momentum "
+                f"{self.momentum:g} applies the mean of their deltas"
+            )
+        return f"{self.name}: {who} in every step; every {self.period} step(s), {what}"
+
+
+class Resolved(NamedTuple):
+    """The result of resolve()."""
+
+    settings: dict[str, str]  # with the values of a preset in its place
+    rule: Rule | None
+    unused: dict[str, str]  # a note for each setting of a rule that has no effect
+
+
+def _is_for_python(key: str, value: object) -> bool:
+    is_automatic = key == "compress.name" and value == "auto"
+    return is_automatic or key.partition(".")[0] in ("sync", "preset", "fsdp")
+
+
+def for_library(settings: Mapping[str, T]) -> dict[str, T]:
+    """Returns the settings that the library's connections and exchanges accept."""
+    return {key: value for key, value in settings.items() if not _is_for_python(key, value)}
+
+
+def resolve(settings: Mapping[str, object], ranks: int) -> Resolved:
+    """Checks the settings for this number of ranks, and raises LockstepError if one is invalid."""
+    is_requeued = os.environ.get("SLURM_RESTART_COUNT", "0") != "0"
+    reply = c_char_p()
+    check(
+        library().lockstep_private_loop_rule(
+            setting_list(settings), ranks, is_requeued, byref(reply)
+        )
+    )
+    answer = json.loads(reply.value or b"{}")
+    return Resolved(
+        settings=dict(each.split("=", 1) for each in answer["settings"]),
+        rule=Rule(**answer["rule"]) if answer["rule"] else None,
+        unused=answer["unused"],
+    )

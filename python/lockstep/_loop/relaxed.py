@@ -1,0 +1,102 @@
+"""Gives a DistributedOptimizer a synchronisation rule, on the connections of the library."""
+
+from __future__ import annotations
+
+import functools
+import warnings
+from collections.abc import Mapping
+
+import torch
+
+from .._base.collectives import broadcast_from, reduce_with_gradient
+from .._base.exchange import Exchange, with_chosen_compressor
+from .._base.group import NO_DEADLINE, Group
+from .._base.job import job
+from .._base.library import library
+from .._base.reduction import Average, Reduction
+from .._base.relaxed.barrier import OptionalBarrier
+from .._base.relaxed.links import Links, Tensors
+from .._base.relaxed.local_steps import LocalSteps
+from .._base.relaxed.rule import Rule, for_library
+
+
+class LibraryLinks(Links):
+    """The subgroups of one DistributedOptimizer. They close with `group`."""
+
+    def __init__(self, group: Group, rule: Rule, settings: Mapping[str, object]) -> None:
+        """Collective over `group`."""
+        super().__init__(group.place.rank, group.place.size, rule.groups)
+        self.settings = dict(settings)
+        if "compress.exact_steps" in settings:  # the library counts exchanges
+            steps = int(str(settings["compress.exact_steps"]))
+            self.settings["compress.exact_steps"] = max(-(-steps // rule.period), 0)
+        inherited = job().settings.items()
+        exact = {key: value for key, value in inherited if not key.startswith("compress.")}
+        self.within = _subgroup(group, self.ranks_within, exact)
+        self.across = _subgroup(group, self.ranks_across, job().settings)
+        self.exchange: Exchange | None = None
+        self.bytes_sent = 0
+
+    def plan(self, deltas: Tensors) -> None:
+        if self.exchange is not None:
+            self.exchange.free()
+        self.settings = with_chosen_compressor(self.settings, deltas, self.across)
+        self.exchange = Exchange(self, deltas, for_library(self.settings), self.across)
+
+    def send_deltas(self, deltas: Tensors) -> float:
+        assert self.exchange is not None
+        before = self.exchange.bytes_sent()
+        self.exchange.average(deltas)
+        sent = self.exchange.bytes_sent() - before
+        self.bytes_sent += sent
+        exact = 2 * (self.groups - 1) / self.groups * sum(each.nbytes for each in deltas.values())
+        return sent / exact
+
+    def average_across(self, flat: torch.Tensor) -> None:
+        flat.copy_(reduce_with_gradient(flat, Reduction(Average), self.across))
+
+    def broadcast_within(self, flat: torch.Tensor, member: int) -> None:
+        flat.copy_(broadcast_from(flat, member, self.within))
+
+    def is_open(self) -> bool:
+        return self.across.active
+
+
+def _subgroup(group: Group, ranks: list[int], settings: Mapping[str, object]) -> Group:
+    """Collective over `ranks`. Returns their group, which closes with `group`."""
+    child = group.subgroup(ranks, settings)
+    if group.place.rank > 0:  # the first rank of each subgroup would print the same notes
+        library().lockstep_private_quiet(child.comm)
+    group.helpers.append(child)
+    return child
+
+
+def _position(group: Group) -> dict[str, int]:
+    """Returns the counts of collectives that show how far this rank is in the program."""
+    groups = [job(), group, *group.helpers[1:]]  # the first helper is the barrier's connection
+    return {f"{index} {each.parent_ranks}": each.calls for index, each in enumerate(groups)}
+
+
+@functools.cache
+def _barrier_of(group: Group) -> OptionalBarrier:
+    """Collective at the first call. Returns the barrier that the group's optimizers share."""
+    connection = _subgroup(group, list(range(group.place.size)), NO_DEADLINE)
+    barrier = OptionalBarrier(connection, functools.partial(_position, group))
+    group.before_close.append(barrier.close)
+    return barrier
+
+
+def apply_rule(
+    rule: Rule, group: Group, settings: Mapping[str, object]
+) -> tuple[LocalSteps, LibraryLinks]:
+    """Collective. Returns the rule for a new optimizer of this group, and its connections."""
+
+    def warn(text: str) -> None:
+        if group.place.rank == 0:
+            warnings.warn(text, stacklevel=1)
+
+    barrier = _barrier_of(group)
+    links = LibraryLinks(group, rule, settings)
+    compresses = settings.get("compress.name", "none") != "none" or "compress.rules" in settings
+    steps = LocalSteps(rule, links, barrier, f"optimizer {len(group.helpers)}", compresses, warn)
+    return steps, links

@@ -1,0 +1,240 @@
+"""Compresses the gradients of FSDP2 models. Weights are always sent exactly.
+
+With replicas (HSDP), the compressor applies between them, and the reduce-scatter among the shards
+stays exact. Without replicas, it applies to the reduce-scatter.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._base import torch_private
+from ..._base.auto_compression import choose_compressor
+from ..._base.library import LockstepError
+from .. import patches
+from . import compression, sharding
+from .compression import COMPRESSIBLE, Average, Context, in_buckets
+from .device_codecs import Encoding, Ranks, reduce_scatter
+
+
+class Replicas:
+    """Takes the place of HSDP's all-reduce, and averages the shards of all layers after the
+    backward pass instead.
+
+    FSDP reduces each layer as one flat tensor. Afterwards the shards have their shapes again, which
+    low-rank compressors need, and one connection serves all layers.
+    """
+
+    def __init__(self, average: Average) -> None:
+        self.average = average
+        self.pending = False
+        # These are FSDP's records of the parameters, because to_empty() and loading replace the
+        # tensors.
+        self.parameters: dict[str, Any] = {}
+
+    def __call__(self, tensor: torch.Tensor, group: Any, op: Any, async_op: bool = False) -> None:
+        if op != dist.ReduceOp.AVG:
+            tensor.mul_(group.size())  # so that the later average is the sum
+        self.pending = True
+
+    @torch.no_grad()
+    def after_backward(self) -> None:
+        """Averages the gradient shards of all layers over the replicas."""
+        if not self.pending:
+            return
+        self.pending = False
+        gradients = {
+            name: torch_private.fsdp_parameter(each).grad for name, each in self.parameters.items()
+        }
+        shards = {name: each.to_local() for name, each in gradients.items() if each is not None}
+        shards = {name: each for name, each in shards.items() if each.numel()}
+        if not shards and self.average.exchange is None:
+            return
+        # A parameter may have been unfrozen since the exchange was planned.
+        if self.average.exchange is None or shards.keys() - set(self.average.exchange.names):
+            self.average.plan(in_buckets(shards))
+        self.average.send(shards, complete=True)
+
+
+class ReduceScatter:
+    """Takes the place of FSDP's reduce-scatter in one process group.
+
+    It has no error feedback, because the residuals would be as large as the unsharded model.
+    """
+
+    def __init__(self, context: Context, group: Any) -> None:
+        self.context = context
+        self.members = dist.get_process_group_ranks(group)
+        nodes = context.nodes()
+        self.ranks = Ranks.of(group, [nodes[each] for each in self.members])
+        self.name: str = context.options.compression["name"]
+        self.encodings: dict[str, Encoding] = {}
+        self.is_reported = False
+        context.reduce_scatters.append(self)
+
+    @staticmethod
+    def allocate(size: Sequence[int], *, dtype: torch.dtype, device: torch.device) -> torch.Tensor:
+        return torch.empty(size, dtype=dtype, device=device)
+
+    def __call__(
+        self,
+        output_tensor: torch.Tensor,
+        input_tensor: torch.Tensor,
+        group: Any,
+        op: Any,
+        async_op: bool = False,
+    ) -> None:
+        if self.name == "auto":
+            self._choose(output_tensor, input_tensor)
+        is_warming_up = self.context.directory.step < self.context.options.exact_steps
+        name = "none" if is_warming_up else self.name
+        share = self._reduce(name, output_tensor, input_tensor, op)
+        if name != "none" and not self.is_reported:
+            self.is_reported = True
+            self.context.note_once(
+                f"{name} sends {100 * share:.0f} % of the bytes of FSDP's reduce-scatter; the "
+                "all-gathers of the weights stay exact"
+            )
+
+    def _reduce(self, name: str, output: torch.Tensor, whole: torch.Tensor, op: Any) -> float:
+        """Collective. Reduces with this compressor, and returns the share of the bytes sent."""
+        if name == "none":
+            exact = getattr(dist, "reduce_scatter_single", None) or dist.reduce_scatter_tensor
+            exact(output, whole, op, self.ranks.group)
+            return 1
+        if name not in self.encodings:
+            settings = self.context.options.compression["on_device"][name]
+            self.encodings[name] = Encoding(name, settings, whole.device)
+        factor = 1.0
+        if op == dist.ReduceOp.AVG:
+            factor = 1 / self.ranks.size
+        elif op != dist.ReduceOp.SUM:
+            factor = op.factor  # set_gradient_divide_factor() selects PREMUL_SUM
+        with torch_private.without_autocast():
+            output.copy_(reduce_scatter(self.encodings[name], self.ranks, whole).mul_(factor))
+        return self.encodings[name].bytes_per_value / whole.itemsize
+
+    def _choose(self, output: torch.Tensor, whole: torch.Tensor) -> None:
+        """Collective. Selects the compressor for compress.name=auto, on the first layer."""
+
+        @contextlib.contextmanager
+        def trial(name: str) -> Iterator[Callable[[], object]]:
+            yield functools.partial(self._reduce, name, output, whole, dist.ReduceOp.SUM)
+
+        connection = self.context.groups.connect(self.members, compression.PATIENT)
+        self.name, reason = choose_compressor(trial, connection, whole.device)
+        self.context.note_once(reason)
+
+
+def _obstacle(context: Context, layer: Any, groups: list[torch_private.FsdpGroup]) -> str:
+    """Returns why the gradients of a layer cannot be compressed, or an empty string."""
+    first, plan = groups[0], context.options.compression
+    parameters = list(map(torch_private.fsdp_parameter, first.records))
+    if len(groups) > 1:
+        return "whose parameters have several meshes"
+    if first.has_own_collectives:
+        return "with the script's own collectives"
+    if any(each.dtype not in COMPRESSIBLE for each in parameters if each.requires_grad):
+        return "without fp32, bf16 or fp16 gradients"
+    method = "set_custom_all_reduce" if first.replicas else "set_custom_reduce_scatter"
+    if not hasattr(layer, method):
+        return f"in PyTorch {torch.__version__}, which has no {method}()"
+    if first.replicas and any(map(torch_private.has_gradient_hooks, parameters)):
+        return "with an optimizer in the backward pass"
+    is_dense = plan["name"] in plan["on_device"].keys() - {"powersgd"} | {"auto"}
+    if not first.replicas and (plan["rules"] or not is_dense):
+        return (
+            "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "
+            "compress.rules or stochastic rounding; fsdp.within_nodes=true creates replicas"
+        )
+    return ""
+
+
+def _layers_to_compress(
+    context: Context, layers: list[Any]
+) -> Iterator[tuple[Any, torch_private.FsdpGroup]]:
+    """Yields each layer that communicates and can be compressed, and warns about the others."""
+    for layer in layers:
+        groups = torch_private.fsdp_parameter_groups(layer)
+        is_done = any(isinstance(each.collective, (Replicas, ReduceScatter)) for each in groups)
+        if is_done or not any(each.replicas or each.shards for each in groups):
+            continue
+        if obstacle := _obstacle(context, layer, groups):
+            context.warn_not_applied(f" to FSDP2 layers {obstacle}")
+        else:
+            yield layer, groups[0]
+
+
+def _compress(context: Context, model: torch.nn.Module) -> None:
+    """Collective. Attaches the compressor to the model's FSDP2 layers that do not have it yet."""
+    layers: list[Any] = list(filter(torch_private.is_fsdp_layer, model.modules()))
+    names = {id(each): name for name, each in model.named_parameters()}
+    replicas: dict[Any, Replicas] = {}
+    scatters: dict[Any, ReduceScatter] = {}
+    for layer, group in _layers_to_compress(context, layers):
+        if not group.replicas:
+            if group.shards not in scatters:
+                scatters[group.shards] = ReduceScatter(context, group.shards)
+            layer.set_custom_reduce_scatter(scatters[group.shards])
+            continue
+        if group.replicas not in replicas:
+            replicas[group.replicas] = Replicas(Average(context, group.replicas))
+        known = replicas[group.replicas].parameters
+        for record in group.records:
+            known[names.get(id(torch_private.fsdp_parameter(record)), str(len(known)))] = record
+        layer.set_custom_all_reduce(replicas[group.replicas])
+    for each, layer in itertools.product(replicas.values(), layers):
+        torch_private.after_fsdp_backward(layer, each.after_backward)
+
+
+def compress_replicas(model: torch.nn.Module) -> None:
+    """Collective. Applies the compressor of `lockstep run --set compress.name=NAME` to the
+    gradients of an FSDP2 model now.
+
+    `lockstep run` does this by itself at the model's first forward pass, so the call is optional.
+    It does nothing without a compressor. It raises `LockstepError` if the FSDP2 of this PyTorch
+    release has no `set_custom_all_reduce()`.
+    """
+    if (context := compression.active_context()) is None:
+        return
+    layers = list(filter(torch_private.is_fsdp_layer, model.modules()))
+    if layers and not hasattr(layers[0], "set_custom_all_reduce"):
+        raise LockstepError(
+            f"FSDP2 of PyTorch {torch.__version__} has no set_custom_all_reduce()",
+            "upgrade PyTorch",
+        )
+    _compress(context, model)
+
+
+def install(context: Context) -> None:
+    """Patches FSDP2 when the script imports it, if the job compresses or shards within nodes."""
+    within_nodes = sharding.WithinNodes(context) if context.options.shards_within_nodes else None
+    compresses = compression.active_context() is not None
+
+    def preparing(initialise: Callable[[Any], None]) -> Callable[[Any], None]:
+        @functools.wraps(initialise)
+        def initialise_and_prepare(state: Any) -> None:
+            root = torch_private.uninitialised_fsdp_root(state)
+            initialise(state)
+            if root is not None and within_nodes is not None:
+                within_nodes.before_first_pass(root)
+            if root is not None and compresses:
+                _compress(context, root)
+
+        return initialise_and_prepare
+
+    def patch() -> None:
+        with contextlib.suppress(KeyError, AttributeError):  # FSDP2 is there from PyTorch 2.6 on
+            patches.install(patches.FSDP_START, preparing)
+            if within_nodes is not None:
+                patches.install(f"{patches.FSDP}.fully_shard", within_nodes.with_node_mesh)
+
+    if compresses or within_nodes is not None:
+        patches.after_import(patches.FSDP, patch)

@@ -1,0 +1,152 @@
+"""fsdp.within_nodes: shards an FSDP2 model within each node, and replicates it across the nodes.
+
+The all-gathers of the weights then stay within a node, and only gradient shards cross the network.
+The result is the same up to rounding, but a node must hold the whole model and its optimizer state.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import socket
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from ..._base import torch_private
+from ..._base.drift import checksums
+from .compression import Context
+
+SETTING = "fsdp.within_nodes"
+COPIES_OF_TRAINED = 4  # the parameter, its gradient, and the two moments of Adam
+
+
+def memory_text(parameters: Iterable[torch.Tensor], per_node: int, ranks: int) -> str:
+    """Returns what a rank needs for the state of these parameters, and what it needs otherwise."""
+    size = sum(
+        each.numel() * each.itemsize * (COPIES_OF_TRAINED if each.requires_grad else 1)
+        for each in parameters
+    )
+    unit, name = (2**30, "GiB") if size / per_node >= 2**30 else (2**20, "MiB")
+    return (
+        f"parameters, gradients and Adam's state take {size / per_node / unit:.1f} {name} per rank "
+        f"instead of {size / ranks / unit:.1f}"
+    )
+
+
+def ranks_per_node(hosts: list[str]) -> int:
+    """Returns the ranks of each node, or 0 unless all nodes have equally many consecutive ones."""
+    counts = [len(list(ranks)) for _, ranks in itertools.groupby(hosts)]
+    is_regular = len(set(counts)) == 1 and len(counts) == len(set(hosts))
+    return counts[0] if is_regular else 0
+
+
+class WithinNodes:
+    """Replaces the mesh that the script gives to fully_shard()."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self.meshes: dict[tuple[Any, str], Any] = {}  # by default process group and device type
+
+    def with_node_mesh(self, fully_shard: Callable[..., Any]) -> Callable[..., Any]:
+        """Returns a wrapper of fully_shard() that replaces a mesh of all ranks."""
+
+        @functools.wraps(fully_shard)
+        def shard_within_nodes(module: Any, **options: Any) -> Any:
+            if not dist.is_initialized():
+                dist.init_process_group()  # as fully_shard() does
+            per_node = ranks_per_node(self._nodes())
+            self.context.shards = True
+            if obstacle := self._obstacle(module, options, per_node):
+                self.context.warn_once(f"{SETTING} is not applied, because {obstacle}")
+                return fully_shard(module, **options)
+            mesh = options.get("mesh")
+            device = torch_private.accelerator_type() if mesh is None else mesh.device_type
+            options["mesh"] = self._mesh(device, per_node)
+            reshards = options.get("reshard_after_forward")
+            if type(reshards) is int and per_node % reshards != 0:
+                options["reshard_after_forward"] = True  # a number must divide the shards
+            return fully_shard(module, **options)
+
+        return shard_within_nodes
+
+    def _nodes(self) -> list[str]:
+        """Returns the node of each rank of torch.distributed."""
+        groups = self.context.groups
+        if groups.has_torch_ranks():
+            return self.context.nodes()
+        hosts = [""] * dist.get_world_size()
+        dist.all_gather_object(hosts, socket.gethostname())
+        return hosts
+
+    @staticmethod
+    def _obstacle(module: Any, options: dict[str, Any], per_node: int) -> str:
+        """Returns why the script's mesh must stay as it is, or an empty string."""
+        mesh, ranks = options.get("mesh"), dist.get_world_size()
+        if per_node == ranks:
+            return "the job has one node"
+        if per_node == 0:
+            return "the nodes do not have equally many consecutive ranks"
+        if options.get("dp_mesh_dims") is not None:
+            return "the script passes dp_mesh_dims; set its own degree of replication instead"
+        if mesh is not None and mesh.mesh.reshape(-1, mesh.shape[-1]).tolist() != [[*range(ranks)]]:
+            return f"the script's mesh {tuple(mesh.shape)} does not simply shard over all ranks"
+        modules = module if isinstance(module, list) else [module]
+        parameters = (each for module in modules for each in _unsharded_parameters(module))
+        if any(hasattr(each, "device_mesh") for each in parameters):
+            return "the model uses tensor parallelism"
+        return ""
+
+    def _mesh(self, device: str, per_node: int) -> Any:
+        """Collective at the first call. Returns the mesh of nodes by ranks."""
+        from torch.distributed.device_mesh import init_device_mesh
+
+        key = dist.group.WORLD, device
+        if key not in self.meshes:
+            shape = dist.get_world_size() // per_node, per_node
+            names = "dp_replicate", "dp_shard"
+            self.meshes[key] = init_device_mesh(device, shape, mesh_dim_names=names)
+        return self.meshes[key]
+
+    def before_first_pass(self, model: nn.Module) -> None:
+        """Collective. Makes the replicas equal, and prints the memory that the model needs."""
+        for mesh in self.meshes.values():
+            own = [
+                each for each in model.parameters() if getattr(each, "device_mesh", None) is mesh
+            ]
+            if own:
+                _copy_first_replica([each.data.to_local() for each in own], mesh)
+                nodes, per_node = mesh.shape
+                self.context.note_once(
+                    f"{SETTING}: each of {nodes} nodes shards its own replica over {per_node} "
+                    f"rank(s); {memory_text(own, per_node, nodes * per_node)}"
+                )
+
+
+def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
+    """Yields the module's parameters that no earlier call of fully_shard() has taken."""
+    yield from module.parameters(recurse=False)
+    for child in module.children():
+        if not torch_private.is_fsdp_layer(child):
+            yield from _unsharded_parameters(child)
+
+
+def _copy_first_replica(shards: list[torch.Tensor], mesh: Any) -> None:
+    """Collective. Broadcasts the shards that differ between nodes.
+
+    A script that expects no replicas may initialise each rank's shard from another seed.
+    """
+    group, shards = mesh.get_group(0), [each for each in shards if each.numel()]
+    if not shards:
+        return
+    own = torch.tensor(checksums(shards), device=mesh.device_type)
+    everyone = [torch.empty_like(own) for _ in range(group.size())]
+    dist.all_gather(everyone, own, group=group)
+    differs = (torch.stack(everyone) != everyone[0]).any(2).any(0).tolist()
+    for shard in itertools.compress(shards, differs):
+        staged = shard.to(mesh.device_type).contiguous()  # it may be offloaded to the CPU
+        dist.broadcast(staged, dist.get_global_rank(group, 0), group=group)
+        shard.copy_(staged)

@@ -1,0 +1,74 @@
+"""Synchronisation rules and NCCL's algorithms for scripts, on the simulated GPU."""
+
+import pytest
+import torch
+from harness import overrides
+from scripted import SCRIPTS
+
+SCENARIOS = (
+    "host_waits infinity skipped_steps early_stopping evaluation_on_one_rank accumulation "
+    "batch_norm"
+).split()
+SCRIPT = """
+import os, signal, sys, torch, torch.distributed as dist, simulated_gpu as gpu
+gpu.configure(order=gpu.DEFERRED)
+dist.init_process_group("nccl")
+rank = dist.get_rank()
+torch.cuda.set_device(rank)
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(64, 64).cuda())
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+x = torch.randn(8, 64, generator=torch.Generator().manual_seed(rank)).cuda()
+
+def step():
+    optimizer.zero_grad()
+    model(x).square().mean().backward()
+    optimizer.step()
+"""
+
+
+def test_ranks_neither_hang_nor_part_ways_nor_wait_for_the_gpu(scripts):
+    settings = overrides(["preset=across_sites", "sync.period=4", "run.deadline_s=100"])
+    scripts.run(*settings, SCRIPTS / "relaxed.py", "cuda", *SCENARIOS, ranks=4)
+    first, *others = scripts.saved("results", 4)
+    assert [each.pop("host_waits") for each in (first, *others)] == [0] * 4
+    torch.testing.assert_close(others, [first] * 3, rtol=0, atol=0)
+    assert "to the host" not in scripts.log and "drifting" not in scripts.log
+
+
+def test_stop_in_mid_period_gives_equal_replicas(scripts):
+    stops = """
+    def save(*_):
+        torch.save(model.module.weight.cpu(), f"stopped.{rank}")
+        sys.exit()
+    signal.signal(signal.SIGTERM, save)
+    for number in range(100_000):
+        step()
+        if number == 5 and rank == 1:
+            os.kill(os.getpid(), signal.SIGTERM)
+    """
+    scripts.write(SCRIPT, stops)
+    scripts.run(*overrides(["preset=across_sites", "sync.period=100000"]), ranks=4, status=75)
+    first, *others = scripts.saved("stopped", 4)
+    assert all(torch.equal(first, each) for each in others)
+    assert (scripts.path / "run/.outer-state").exists()
+
+
+@pytest.mark.parametrize(
+    "name, variable, note",
+    [
+        ("tree", "ring;allreduce:tree", "follow allreduce.name"),
+        ("halving_doubling", "ring", "NCCL offers only ring and tree"),
+    ],
+)
+def test_allreduce_name_selects_the_algorithm_of_nccl(scripts, name, variable, note):
+    scripts.write(SCRIPT, "for _ in range(4): step()", "print('is', os.environ['NCCL_ALGO'])")
+    log = scripts.run("--set", f"allreduce.name={name}", ranks=2, env={"NCCL_ALGO": "ring"})
+    assert f"is {variable}\n" in log and note in log and ("no effect" in log) == (name != "tree")
+
+
+def test_older_nccl_gets_the_plain_name(scripts):
+    scripts.write(
+        "from lockstep._run.distributed.nccl_algorithm import value_for",
+        "print('is', value_for('tree', 22305, 'Ring'), value_for('ring', 22403, ''))",
+    )
+    assert "is Tree allreduce:ring" in scripts.run()

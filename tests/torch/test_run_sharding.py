@@ -1,0 +1,132 @@
+"""Less traffic for unchanged FSDP2 scripts, and compress.name=auto."""
+
+import re
+
+import pytest
+import torch
+from harness import overrides
+from scripted import DDP_SCRIPT
+
+FSDP = """
+import sys, torch, torch.distributed as dist, torch.distributed.checkpoint as checkpoint
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+dist.init_process_group("gloo")
+rank, ranks = dist.get_rank(), dist.get_world_size()
+torch.manual_seed(rank if "unseeded" in sys.argv else 0)
+net = torch.nn.Sequential(torch.nn.Linear(67, 259), torch.nn.Tanh(), torch.nn.Linear(259, 67))
+shape = (2, ranks // 2) if "hybrid" in sys.argv else (ranks,)
+mesh = init_device_mesh("cpu", shape, mesh_dim_names=("replicas", "shards")[-len(shape):])
+for layer in net[0], net:
+    fully_shard(layer, mesh=mesh, reshard_after_forward=shape[-1] if shape[-1] > 1 else True)
+    if "summed" in sys.argv:
+        layer.set_force_sum_reduction_for_comms(True)
+if "load" in sys.argv:
+    checkpoint.load(net.state_dict(), checkpoint_id="saved")
+optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
+torch.manual_seed(rank)
+for _ in range(0 if "load" in sys.argv else 8):
+    optimizer.zero_grad()
+    for x in torch.randn(2, 16, 67):
+        (net(x) - x).square().mean().backward()
+    torch.nn.utils.clip_grad_norm_(net.parameters(), 0.5)
+    optimizer.step()
+if "save" in sys.argv:
+    checkpoint.save(net.state_dict(), checkpoint_id="saved")
+torch.save([each.full_tensor().detach() for each in net.parameters()], f"weights.{rank}")
+"""
+TWO_NODES = ["debug.link=10Gbit,5us", "debug.ranks_per_node=2"]
+
+
+def train(scripts, settings, *arguments, ranks=4):
+    scripts.run(*overrides(settings), "train.py", *arguments, ranks=ranks)
+    first, *others = scripts.saved("weights", ranks)
+    torch.testing.assert_close(others, [first] * len(others), rtol=0, atol=0)
+    return first
+
+
+def distance(weights, exact):
+    return max((one - other).abs().max() for one, other in zip(weights, exact))
+
+
+def percent_sent(scripts):
+    return float(re.search(r"sends ([\d.]+) % of the bytes", scripts.log)[1])
+
+
+def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):
+    scripts.write(FSDP)
+    exact = train(scripts, [])
+    within = [*TWO_NODES, "fsdp.within_nodes=true"]
+    assert distance(train(scripts, within), exact) < 1e-6
+    assert "each of 2 nodes shards its own replica over 2 rank(s)" in scripts.log
+    assert "take 0.3 MiB per rank instead of 0.1" in scripts.log and not scripts.warnings()
+    train(scripts, within, "unseeded")  # the replicas must still be equal
+
+    weights = train(scripts, [*within, "preset=slow_network"], "save")
+    assert 1e-5 < distance(weights, exact) < 0.005 and percent_sent(scripts) < 16
+    assert not scripts.warnings() and "has no effect" not in scripts.log
+    scripts.torchrun("train.py", "load", ranks=3)
+    assert distance(scripts.saved("weights", 1)[0], weights) == 0
+
+    train(scripts, within, "hybrid")
+    assert "the script's mesh (2, 2)" in scripts.warnings()[0]
+
+
+@pytest.mark.parametrize(
+    "ranks, layout, arguments", [(3, [], []), (4, TWO_NODES, ["summed"])], ids=["odd", "stages"]
+)
+def test_reduce_scatter_of_plain_fsdp_is_compressed(scripts, ranks, layout, arguments):
+    scripts.write(FSDP)
+    exact = train(scripts, [], *arguments, ranks=ranks)
+    for name, percent, error in ("int8", 25, 3e-4), ("int4", 13, 5e-3):
+        weights = train(scripts, [*layout, f"compress.name={name}"], *arguments, ranks=ranks)
+        assert 1e-6 < distance(weights, exact) < error and percent_sent(scripts) == percent
+        assert not scripts.warnings() and "has no effect" not in scripts.log
+
+
+def test_settings_that_cannot_apply_say_so(scripts):
+    scripts.write(FSDP)
+    train(scripts, ["compress.name=powersgd", "fsdp.within_nodes=true"], ranks=2)
+    one_node, not_applied = scripts.warnings()
+    assert "the job has one node" in one_node and "powersgd is not applied to FSDP2" in not_applied
+    scripts.write(DDP_SCRIPT, "for _ in range(4): step()")
+    scripts.run("--set", "fsdp.within_nodes=true", ranks=2)
+    assert "does not call torch.distributed.fsdp.fully_shard()" in scripts.warnings()[0]
+
+
+OWN_LOOP = """
+import lockstep
+lockstep.init()
+optimizer = lockstep.DistributedOptimizer(optimizer, net.named_parameters())
+"""
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        DDP_SCRIPT + "for _ in range(8): step()",
+        DDP_SCRIPT.replace("DDP(net)", "net") + OWN_LOOP + "for _ in range(3): step()",
+        FSDP.replace("else 8", "else 1"),
+    ],
+    ids=["ddp", "own_loop", "fsdp"],
+)
+def test_auto_selects_int8_on_a_slow_link(scripts, script):
+    scripts.write(script)
+    scripts.run(*overrides(["compress.name=auto", "debug.link=2Mbit,50us"]), ranks=2)
+    assert scripts.log.count("compress.name=auto selects int8") == 1 and not scripts.warnings()
+
+
+@pytest.mark.parametrize(
+    "script, settings, advice",
+    [
+        (DDP_SCRIPT + "for _ in range(16): step()", [], "--set preset=across_sites"),
+        (DDP_SCRIPT + "for _ in range(24): step()", ["sync.name=hybrid"], "--set sync.period=4"),
+        (FSDP.replace("else 8", "else 13"), [], "--set fsdp.within_nodes=true"),
+    ],
+    ids=["ddp", "rule", "fsdp"],
+)
+def test_verdict_recommends_what_applies_to_the_script(scripts, script, settings, advice):
+    scripts.write(script)
+    scripts.run(*overrides([*settings, "debug.link=10Mbit,50us"]), ranks=2)
+    (verdict,) = re.findall("verdict: .*", scripts.log)
+    assert advice in verdict and len(re.findall("--set (?:preset|sync|fsdp)", verdict)) == 1
