@@ -20,11 +20,12 @@ if(Python3_FOUND)
                                               ${CMAKE_CURRENT_SOURCE_DIR}/slurm_elastic.py $<TARGET_FILE:lockstep>)
   add_test(NAME cluster.slurm_study COMMAND ${slurm} --nodes 2 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_study.py $<TARGET_FILE:lockstep>)
   add_test(NAME cluster.slurm_scripts COMMAND ${slurm} -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_scripts.py $<TARGET_FILE:lockstep>)
+  add_test(NAME cluster.slurm_rules COMMAND ${slurm} --nodes 4 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_rules.py $<TARGET_FILE:lockstep>)
   add_test(NAME cluster.slurm_sweep COMMAND ${slurm} -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_sweep.py $<TARGET_FILE:lockstep>)
   add_test(NAME cluster.slurm_ranks COMMAND ${slurm} --nodes 2 --cores 8 --gpus 2 -- python3 -B ${CMAKE_CURRENT_SOURCE_DIR}/slurm_ranks.py
                                             $<TARGET_FILE:lockstep>)
   set_tests_properties(cluster.slurm cluster.slurm_cores cluster.slurm_elastic cluster.slurm_ranks cluster.slurm_scripts cluster.slurm_study
-                       cluster.slurm_sweep
+                       cluster.slurm_rules cluster.slurm_sweep
                        PROPERTIES LABELS mpi SKIP_RETURN_CODE 77 TIMEOUT 600 RUN_SERIAL TRUE)
 endif()
 # GPU jobs on nodes with synthetic sockets: compared with plain jobs on both releases of Slurm, and trained on the simulated GPU.

@@ -468,7 +468,6 @@ if RECENT:
         assert private.uninitialised_fsdp_root(layer._get_fsdp_state()) is None
         layer.set_all_reduce_hook(print)
         assert private.fsdp_parameter_groups(layer)[0].has_own_collectives
-        assert private.accelerator_type() in ("cpu", "cuda")
 
     def test_coalesced_broadcast(world):
         private.broadcast_coalesced(dist.group.WORLD, tensors := [torch.ones(2), torch.arange(3)])
@@ -477,9 +476,9 @@ if RECENT:
 
 def test_gradient_hooks_are_found():
     parameter = nn.Parameter(torch.ones(1))
-    assert not private.has_gradient_hooks(parameter)
+    assert not private.gradient_hooks(parameter)
     parameter.register_post_accumulate_grad_hook(print)
-    assert private.has_gradient_hooks(parameter)
+    assert private.gradient_hooks(parameter)
 
 
 def test_nodes_are_numbered_in_the_order_of_their_creation():

@@ -81,6 +81,11 @@ def after_backward(callback: Callable[[], None]) -> None:
     torch.autograd.Variable._execution_engine.queue_callback(callback)
 
 
+# This returns the hooks that read a parameter's gradient during the backward pass, or None.
+gradient_hooks: Callable[[torch.Tensor], object] = operator.attrgetter(
+    "_post_accumulate_grad_hooks"
+)
+
 # Modules and optimizers
 
 BatchNorm = nn.modules.batchnorm._BatchNorm  # the base class of all batch norm layers
@@ -475,15 +480,6 @@ def uninitialised_fsdp_root(state: Any) -> nn.Module | None:
     """Returns the module of an FSDP2 state whose first forward pass will make it a root, or
     None."""
     return state._modules[0] if state._is_root is None else None
-
-
-def has_gradient_hooks(parameter: torch.Tensor) -> bool:
-    return bool(getattr(parameter, "_post_accumulate_grad_hooks", None))
-
-
-def accelerator_type() -> str:
-    """Returns the device type of the mesh that fully_shard() creates by default."""
-    return str(torch._C._get_accelerator().type)
 
 
 # This returns the current DTensor of one of FSDP's parameter records.

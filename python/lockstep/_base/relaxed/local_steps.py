@@ -101,7 +101,7 @@ class LocalSteps:
         self.steps_apart = 0  # the steps since the replicas were last equal
         self.is_stopping = False
         self.is_busy = False  # a signal handler must not synchronise in the middle of that
-        self.may_evaluate = False  # no evaluation has tried to synchronise since the last step
+        self.evaluated_at: object = None  # the barrier's position at the last evaluation
         self.updated: set[int] = set()  # the id() of each parameter with a step in this period
         self.before_load: list[list[int]] | None = None  # checksums of the overwritten weights
         self.restarts = False
@@ -140,7 +140,6 @@ class LocalSteps:
         if self.steps == 1 and not self.outer.restored:
             self.steps_in_period = 1
         self.steps_apart = max(self.steps_apart, 1)
-        self.may_evaluate = True
         ends_period = self.steps_in_period >= self.rule.period
         if self.cycle.ends_with(optimizer) and (ends_period or self.is_stopping):
             self.synchronise(ends_period)
@@ -217,10 +216,13 @@ class LocalSteps:
 
     def before_evaluation(self, module: nn.Module) -> None:
         """Averages the replicas if the module is the model, and all ranks evaluate it."""
-        is_wanted = self.may_evaluate and self.steps_apart and not self.barrier.has_timed_out
-        if not (is_wanted and self.is_model(module)):
+        if not self.steps_apart or self.barrier.has_timed_out or not self.is_model(module):
             return
-        self.may_evaluate = False
+        # If the other ranks have not come for the model, they will not come for its submodules.
+        position = self.steps, self.barrier.position()
+        if position == self.evaluated_at:
+            return
+        self.evaluated_at = position
         self.synchronise()
         if self.barrier.has_timed_out:
             self.warn(

@@ -146,7 +146,7 @@ def _obstacle(context: Context, layer: Any, groups: list[torch_private.FsdpGroup
     method = "set_custom_all_reduce" if first.replicas else "set_custom_reduce_scatter"
     if not hasattr(layer, method):
         return f"in PyTorch {torch.__version__}, which has no {method}()"
-    if first.replicas and any(map(torch_private.has_gradient_hooks, parameters)):
+    if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
     is_dense = plan["name"] in plan["on_device"].keys() - {"powersgd"} | {"auto"}
     if not first.replicas and (plan["rules"] or not is_dense):

@@ -63,9 +63,7 @@ class WithinNodes:
             if obstacle := self._obstacle(module, options, per_node):
                 self.context.warn_once(f"{SETTING} is not applied, because {obstacle}")
                 return fully_shard(module, **options)
-            mesh = options.get("mesh")
-            device = torch_private.accelerator_type() if mesh is None else mesh.device_type
-            options["mesh"] = self._mesh(device, per_node)
+            options["mesh"] = self._mesh(_device_type(options.get("mesh")), per_node)
             reshards = options.get("reshard_after_forward")
             if type(reshards) is int and per_node % reshards != 0:
                 options["reshard_after_forward"] = True  # a number must divide the shards
@@ -124,6 +122,14 @@ class WithinNodes:
                     f"{SETTING}: each of {nodes} nodes shards its own replica over {per_node} "
                     f"rank(s); {memory_text(own, per_node, nodes * per_node)}"
                 )
+
+
+def _device_type(mesh: Any) -> str:
+    """Returns the device type of the script's mesh, or that of the default mesh of FSDP2."""
+    if mesh is not None:
+        return str(mesh.device_type)
+    accelerator = torch.accelerator.current_accelerator()
+    return "cpu" if accelerator is None else accelerator.type
 
 
 def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
