@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs train.py under torchrun and under `lockstep run`, on two emulated hosts with two ranks each.
 
-Prints the tables of docs/benchmarks/less-traffic.md. The hosts of tests/cluster/slow_link.sh use
-TCP through the kernel's rate limiter, and need root.
+Prints the tables of "Scripts on a slow link" in docs/benchmarks/communication.md. The hosts of
+tests/cluster/slow_link.sh use TCP through the kernel's rate limiter, and need root.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@
 # - A file includes only from its own row or from earlier ones, and comm, data and models never from each other.
 # - A file is in the namespace of its directory, such as lockstep::comm or, for tools/bench/, lockstep::bench. No header has a using-directive.
 # - The generic trainer reaches no graph or HDF5 header, not even indirectly.
+# - Only the files that the wheel compiles for each MPI ABI reach mpi.h: api/, and mpi*.cpp and peer_loss.cpp in comm/.
 # - Only the backend registries have preprocessor switches for GPUs.
 set -euo pipefail
 cd "$1"
@@ -24,6 +25,13 @@ find core comm data models trainer launch slurm tools cli api include tests -nam
     chain[file] = ""
     for (i = 1; i <= count[file]; ++i) if ((rest = leak(includes[file, i])) != "") return chain[file] = file " -> " rest
     return ""
+  }
+  function reaches_mpi(file,    i) {
+    if (file == "mpi.h") return 1
+    if (file in has_mpi) return has_mpi[file]
+    has_mpi[file] = 0
+    for (i = 1; i <= count[file]; ++i) if (reaches_mpi(includes[file, i])) return has_mpi[file] = 1
+    return 0
   }
   BEGIN {
     while ((getline line < "docs/architecture.md") > 0) {
@@ -57,6 +65,8 @@ find core comm data models trainer launch slurm tools cli api include tests -nam
       file = files[n]
       generic = file ~ /^trainer\/(optim|step|sync|metric|report|setup|run)\/|^tests\/trainer\/custom\/module_test/
       if (generic && leak(file) != "") fail("the generic trainer depends on a graph or on HDF5: " leak(file))
+      compiled_once = file ~ /\.cpp$/ && file !~ /^(api|tests)\/|^comm\/.*\/(mpi(_.*)?|peer_loss)\.cpp$/
+      if (compiled_once && reaches_mpi(file)) fail(file " reaches mpi.h, but the wheel compiles it once for all MPI ABIs")
       if (!(directory(file) in row)) continue
       for (i = 1; i <= count[file]; ++i) {
         header = includes[file, i]

@@ -29,6 +29,7 @@ rejects 'depends on a graph' '#include "models/graph/executor.h"' trainer/step/w
 rejects 'builtin/data_sets.h ->' '#include "trainer/builtin/data_sets.h"' tests/trainer/custom/module_test_wrong.h
 rejects 'belongs in namespace lockstep::forecast' 'namespace lockstep::trainer {' tools/forecast/wrong.h
 rejects 'belongs in namespace lockstep::comm' 'namespace lockstep {' comm/wrong.cpp
+rejects 'reaches mpi.h' '#include "comm/transport/mpi_job.h"' comm/transport/wrong.cpp
 rejects 'using-directive' 'using namespace report;' tools/scaling/wrong.h
 rejects 'is missing from' '' trainer/unlisted/wrong.h
 rejects 'split it' '' slurm/wrong{1..40}.h

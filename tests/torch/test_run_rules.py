@@ -38,6 +38,7 @@ for x, y in zip(inputs, labels):
     torch.nn.functional.cross_entropy(model(x), y.flatten()).backward()
     optimizer.step()
 torch.save(inner.state_dict(), f"weights.{rank}")
+del optimizer, model
 """
 GROUPS = [
     "sync.name=hybrid",
@@ -203,6 +204,10 @@ def test_own_loop_under_mpirun_skips_alike_and_resumes_its_outer_state(scripts):
             train(*pair, range(8, 13))
         assert torch.equal(model.weight, other.weight)
         assert torch.equal(model.weight, lockstep.broadcast(model.weight.detach(), 0))
+        added = torch.nn.Parameter(torch.full((2,), float(lockstep.rank())))
+        optimizer.add_param_group({"params": [added]})
+        train(model, optimizer, range(13, 15))
+        assert added.tolist() == [0, 0]
         lockstep.shutdown()
         print("compared")
         """
@@ -246,6 +251,25 @@ def test_script_without_torch_optim_keeps_ddp_and_is_told(scripts):
     scripts.run("--set", "sync.name=local_sgd", ranks=2)
     assert "local_sgd was not applied" in scripts.warnings()[0]
     assert torch.equal(*scripts.saved("gradient", 2))
+
+
+def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        from lockstep._base.relaxed import barrier
+        barrier.TIMEOUT_S = 1
+        for epoch in range(3):
+            step()
+            if rank == 0:
+                model.eval(), model.train(), open(f"evaluated-{epoch}", "w").close()
+            while not os.path.exists(f"evaluated-{epoch}"):
+                time.sleep(0.01)
+        """,
+    )
+    scripts.run(*overrides(["sync.name=local_sgd", "sync.period=3"]), ranks=2)
+    (warning,) = scripts.warnings()
+    assert "waited in vain" in warning
 
 
 def test_warnings_know_the_rule(scripts):

@@ -21,6 +21,11 @@ for layer in net[0], net:
     fully_shard(layer, mesh=mesh, reshard_after_forward=shape[-1] if shape[-1] > 1 else True)
     if "summed" in sys.argv:
         layer.set_force_sum_reduction_for_comms(True)
+is_manual = "manual" in sys.argv  # as in a pipeline
+if is_manual:
+    net.set_manual_backward_finalization(True)
+if "unseeded" in sys.argv:
+    net.unshard()
 if "load" in sys.argv:
     checkpoint.load(net.state_dict(), checkpoint_id="saved")
 optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
@@ -29,6 +34,8 @@ for _ in range(0 if "load" in sys.argv else 8):
     optimizer.zero_grad()
     for x in torch.randn(2, 16, 67):
         (net(x) - x).square().mean().backward()
+        if is_manual:
+            net.finalize_backward()
     torch.nn.utils.clip_grad_norm_(net.parameters(), 0.5)
     optimizer.step()
 if "save" in sys.argv:
@@ -60,7 +67,7 @@ def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):
     assert distance(train(scripts, within), exact) < 1e-6
     assert "each of 2 nodes shards its own replica over 2 rank(s)" in scripts.log
     assert "take 0.3 MiB per rank instead of 0.1" in scripts.log and not scripts.warnings()
-    train(scripts, within, "unseeded")  # the replicas must still be equal
+    train(scripts, [*within, "compress.name=int8"], "unseeded", "manual")  # the replicas stay equal
 
     weights = train(scripts, [*within, "preset=slow_network"], "save")
     assert 1e-5 < distance(weights, exact) < 0.005 and percent_sent(scripts) < 16

@@ -16,10 +16,12 @@ from torch import nn
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
 from lockstep._base import torch_private as private  # noqa: E402
+from lockstep._base import torch_private_fsdp as private_fsdp  # noqa: E402
 
 pytestmark = pytest.mark.basic
 MODULE = Path(private.__file__)
-HOMES = (MODULE, MODULE.parents[1] / "_run/patches.py")
+FSDP_MODULE = Path(private_fsdp.__file__)
+HOMES = (MODULE, FSDP_MODULE, MODULE.parents[1] / "_run/patches.py")
 RECENT = torch.__version__ >= "2.16"  # earlier versions may lack the names of optional features
 CUDA_BUILD = torch.version.cuda is not None
 # The other private names that modules use without defining them.
@@ -140,10 +142,16 @@ def test_the_search_finds_private_names(source):
 
 def test_every_name_of_the_module_is_tested():
     defined = set(
-        re.findall(r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)", MODULE.read_text(), re.M)
+        re.findall(
+            r"^(?:def |class )?([A-Za-z]\w*)(?:\(|:| =)",
+            MODULE.read_text() + FSDP_MODULE.read_text(),
+            re.M,
+        )
     )
     files = Path(__file__).parent.glob("test_torch_private*.py")
-    tested = set(re.findall(r"\bprivate\.(\w+)", "".join(each.read_text() for each in files)))
+    tested = set(
+        re.findall(r"\bprivate(?:_fsdp)?\.(\w+)", "".join(each.read_text() for each in files))
+    )
     assert defined - tested == {"F", "Scope", "Tensors"}  # only for annotations
 
 
@@ -446,28 +454,31 @@ if RECENT:
         from torch.distributed.fsdp import fully_shard
 
         layer = nn.Linear(2, 2, bias=False)
-        assert not private.is_fsdp_layer(layer) and private.fsdp_ranks(layer) == []
+        assert not private_fsdp.is_fsdp_layer(layer) and private_fsdp.fsdp_ranks(layer) == []
         mesh = init_device_mesh("cpu", (1, 1), mesh_dim_names=("replicate", "shard"))
-        assert private.is_fsdp_layer(fully_shard(layer, mesh=mesh))
-        assert private.fsdp_ranks(nn.Sequential(layer)) == [0]
-        [group] = private.fsdp_parameter_groups(layer)
+        assert private_fsdp.is_fsdp_layer(fully_shard(layer, mesh=mesh))
+        assert private_fsdp.fsdp_ranks(nn.Sequential(layer)) == [0]
+        [group] = private_fsdp.fsdp_parameter_groups(layer)
         [record] = group.records
-        assert isinstance(group, private.FsdpGroup) and (group.replicas, group.shards) == (
+        assert isinstance(group, private_fsdp.FsdpGroup) and (group.replicas, group.shards) == (
             None,
             None,
         )
         assert "ReduceScatter" in type(group.collective).__name__ and not group.has_own_collectives
-        assert private.fsdp_parameter(record) is layer.weight
-        assert private.uninitialised_fsdp_root(layer._get_fsdp_state()) is layer
+        assert private_fsdp.fsdp_parameter(record) is layer.weight
+        assert private_fsdp.uninitialised_fsdp_root(layer._get_fsdp_state()) is layer
         gradients = []
-        private.after_fsdp_backward(
-            layer, lambda: gradients.append(private.fsdp_parameter(record).grad)
+        private_fsdp.after_fsdp_backward(
+            layer, lambda: gradients.append(private_fsdp.fsdp_parameter(record).grad)
         )
         layer(torch.ones(2)).sum().backward()
         assert [each.to_local().tolist() for each in gradients] == [[[1, 1], [1, 1]]]
-        assert private.uninitialised_fsdp_root(layer._get_fsdp_state()) is None
+        assert private_fsdp.uninitialised_fsdp_root(layer._get_fsdp_state()) is None
+        assert private_fsdp.fsdp_parameter_name(record) == "weight"
+        layer.unshard()
+        assert private_fsdp.fsdp_parameters(layer) == [private_fsdp.fsdp_parameter(record)]
         layer.set_all_reduce_hook(print)
-        assert private.fsdp_parameter_groups(layer)[0].has_own_collectives
+        assert private_fsdp.fsdp_parameter_groups(layer)[0].has_own_collectives
 
     def test_coalesced_broadcast(world):
         private.broadcast_coalesced(dist.group.WORLD, tensors := [torch.ones(2), torch.arange(3)])

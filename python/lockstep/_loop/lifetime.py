@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 from .._base.job import Job, begin, current, default_settings, shutdown
 from .._base.library import LockstepError, check, library
 from .._base.process_sets import ProcessSet, add_process_set
-from .._base.relaxed.rule import for_library, resolve
+from .._base.relaxed.rule import for_library, merged, resolve
 
 
 def init(
@@ -66,7 +66,7 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     # PyTorch is loaded before the library, so that it gets its own NCCL, cuDNN and OpenMP.
     with contextlib.suppress(ModuleNotFoundError):
         importlib.import_module("torch")
-    chosen = {**default_settings, **(settings or {})}
+    chosen = merged(default_settings, settings or {})
     expanded: dict[str, object] = dict(resolve(chosen, ranks=1).settings)
     context = c_void_p()
     if comm is not None:

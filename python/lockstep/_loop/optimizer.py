@@ -17,7 +17,7 @@ from .._base.library import ArgumentError, LockstepError
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
-from .._base.relaxed.rule import for_library, resolve
+from .._base.relaxed.rule import for_library, merged, resolve
 from .reducer import Reducer
 from .relaxed import LibraryLinks, apply_rule
 from .replicas import Replicas
@@ -134,14 +134,15 @@ class DistributedOptimizer(torch.optim.Optimizer):
             raise ArgumentError(
                 "named_parameters must be (name, parameter) pairs with unique names"
             )
-        chosen = {
-            **(settings or {}),
-            **_component("compress", compression),
-            **_component("allreduce", algorithm),
-        }
+        chosen = merged(
+            job().all_settings,
+            settings or {},
+            _component("compress", compression),
+            _component("allreduce", algorithm),
+        )
         names = {id(parameter): name for name, parameter in pairs}
         group = optimizer_group(process_set)
-        resolved = resolve({**job().all_settings, **chosen}, group.place.size)
+        resolved = resolve(chosen, group.place.size)
         if "betas" in optimizer.defaults:
             _adapt_to_adam(resolved.settings)
         of_gradients = _own_settings(resolved.settings)

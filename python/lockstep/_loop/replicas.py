@@ -160,8 +160,9 @@ class Replicas:
             return
         first = self.due == 0
         self.due = next_check(self.reducer.reductions, LONGEST_INTERVAL)
-        # Under a synchronisation rule, the replicas are equal only before the first step.
-        self.enabled = self.reducer.within is self.group
+        if not first and self.reducer.within is not self.group:
+            self._check_new(parameters)
+            return
         if first:
             self._report_overwritten()
         if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
@@ -181,6 +182,14 @@ class Replicas:
         self.known = set(parameters)
         self.checked_steps = self.steps
         self.rates = 0
+
+    def _check_new(self, parameters: Mapping[str, torch.Tensor]) -> None:
+        """Collective. Makes new parameters equal. Under a synchronisation rule, the others
+        differ."""
+        new = {name: each for name, each in parameters.items() if name not in self.known}
+        with torch.inference_mode(False), torch.no_grad():
+            self._adopt_new(list(_differing_weights(self.group, new)))
+        self.known = set(parameters)
 
     def _report_overwritten(self) -> None:
         pending = job().overwritten

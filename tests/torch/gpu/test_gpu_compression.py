@@ -98,6 +98,15 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
         )
 
 
+def test_sharding_within_nodes_compresses_between_them_without_waits(scripts):
+    scripts.write(START, FSDP.replace("(3,)", "(4,)"), TRAIN)
+    settings = [*INT4, "fsdp.within_nodes=true", "debug.link=1Gbit,5us", "debug.ranks_per_node=2"]
+    results = train(scripts, settings, "cuda", 4)
+    torch.testing.assert_close(results[0][0], results[2][0], rtol=0, atol=0)
+    assert "each of 2 nodes" in scripts.log and not scripts.warnings()
+    assert [counted["host_waits"] for _, counted in results] == [0] * 4
+
+
 def test_backward_continues_while_a_bucket_is_sent(scripts):
     """Rank 1 starts its backward pass only when rank 0's GPU has got beyond its first buckets."""
     meet = """

@@ -143,7 +143,8 @@ def batch_norm():
     model, optimizer = start(nn.BatchNorm1d(48), find_unused_parameters=True)
     train(model, optimizer, 7)
     assert b"lockstep" not in pickle.dumps(copy.deepcopy(model.module).cpu())
-    return validate(model), state(model)
+    model.cpu().eval()  # as before an export
+    return state(model)
 
 
 def two_optimizers():

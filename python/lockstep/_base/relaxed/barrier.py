@@ -19,9 +19,11 @@ from ..group import Group
 from ..library import LockstepError
 
 INTERVAL_S = 0.1  # between two reports of a rank that is not at the barrier
-# A rank may wait for another one without a collective, such as by polling a file. Only a timeout
-# resolves that. It is long enough for rank 0 to save a large checkpoint before it arrives.
+# Other ranks may wait for rank 0 without a collective, such as by polling a file. Only a timeout
+# resolves that.
 TIMEOUT_S = 120.0
+# Rank 0 may save or upload for a long time before it comes. This is the default timeout of Gloo.
+TIMEOUT_OF_OTHERS_S = 1800.0
 
 
 class Report(NamedTuple):
@@ -103,7 +105,8 @@ class OptionalBarrier:
         self.connection.allreduce_counts(counts, "a round of the synchronisation rule")
         waiting, ended = counts
         if waiting:
-            is_overdue = offer is not None and time.monotonic() - self.arrived_at > TIMEOUT_S
+            timeout_s = TIMEOUT_S if self.connection.place.rank == 0 else TIMEOUT_OF_OTHERS_S
+            is_overdue = offer is not None and time.monotonic() - self.arrived_at > timeout_s
             own = Report(offer, self.position(), has_ended, is_overdue)
             self._answer(own, self.connection.allgather_object(own))
         return ended < self.connection.place.size

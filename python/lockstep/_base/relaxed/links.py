@@ -22,10 +22,12 @@ def nan_unless_finite(gradients: Sequence[torch.Tensor]) -> torch.Tensor:
     return torch.stack([each.to(sums[0].device) for each in sums]).mul(0).sum(dtype=torch.float32)
 
 
-def _as_flat(tensors: Tensors, change: Callable[[torch.Tensor], object]) -> None:
+def _as_flat(
+    tensors: Tensors, device: torch.device, change: Callable[[torch.Tensor], object]
+) -> None:
     """Lets `change` modify one flat copy of the tensors, in at least fp32, and copies it back."""
     parts = list(tensors.values())
-    flat = torch.cat([each.reshape(-1).to(parts[0].device) for each in parts])
+    flat = torch.cat([each.reshape(-1).to(device) for each in parts])
     flat = flat.to(torch.promote_types(flat.dtype, torch.float32))
     change(flat)
     for each, result in zip(parts, flat.split([each.numel() for each in parts])):
@@ -64,11 +66,12 @@ class Links(abc.ABC):
         """Returns whether the collectives can still be called."""
         return True
 
-    def share_buffers(self) -> None:  # noqa: B027 (only DDP shares buffers)
+    def share_buffers(self, device: torch.device) -> None:  # noqa: B027 (only DDP shares buffers)
         """Collective. Makes the models' buffers equal, such as the statistics of batch norm."""
 
-    def average(self, tensors: Tensors, compresses: bool = False) -> float:
-        """Collective. Replaces the tensors by their means over the groups.
+    def average(self, tensors: Tensors, device: torch.device, compresses: bool = False) -> float:
+        """Collective. Replaces the tensors by their means over the groups. They are sent from
+        `device`, because a script may move its model to the CPU, which NCCL does not serve.
 
         Returns the share of the uncompressed bytes that this rank has sent between the groups.
         """
@@ -82,10 +85,10 @@ class Links(abc.ABC):
                 self.plan(shares[self.member])
             sent = self.send_deltas(shares[self.member])
         elif shares[self.member]:
-            _as_flat(shares[self.member], self.average_across)
+            _as_flat(shares[self.member], device, self.average_across)
         for member, share in enumerate(shares):
             if share and self.members > 1:
-                _as_flat(share, functools.partial(self.broadcast_within, member=member))
+                _as_flat(share, device, functools.partial(self.broadcast_within, member=member))
         return sent
 
     def _shares(self, tensors: Tensors) -> list[dict[str, torch.Tensor]]:

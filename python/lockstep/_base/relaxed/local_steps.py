@@ -19,7 +19,7 @@ from torch.nn.modules.module import register_module_forward_pre_hook
 from torch.optim import Optimizer
 
 from .. import stop, torch_private
-from .barrier import TIMEOUT_S, OptionalBarrier
+from .barrier import OptionalBarrier
 from .links import Links
 from .outer import OuterOptimizer
 from .rule import Rule
@@ -100,6 +100,7 @@ class LocalSteps:
         self.averages = 0
         self.steps_apart = 0  # the steps since the replicas were last equal
         self.is_stopping = False
+        self.has_warned = False
         self.is_busy = False  # a signal handler must not synchronise in the middle of that
         self.evaluated_at: object = None  # the barrier's position at the last evaluation
         self.updated: set[int] = set()  # the id() of each parameter with a step in this period
@@ -143,6 +144,13 @@ class LocalSteps:
         ends_period = self.steps_in_period >= self.rule.period
         if self.cycle.ends_with(optimizer) and (ends_period or self.is_stopping):
             self.synchronise(ends_period)
+        if self.barrier.has_timed_out and not self.has_warned:
+            self.has_warned = True
+            self.warn(
+                "a rank has waited in vain for the others to synchronise, so from now on each "
+                "group evaluates its own replica; call barrier() after work that only some ranks "
+                "do"
+            )
         self._expect_forward()
 
     def synchronise(self, ends_period: bool = False) -> None:
@@ -178,7 +186,7 @@ class LocalSteps:
         else:
             self.outer.average(self.links)
             self.averages += 1
-        self.links.share_buffers()
+        self.links.share_buffers(self.outer.device)
         self.steps_apart = 0
 
     def _end_period(self, offers: list[Offer]) -> None:
@@ -206,6 +214,10 @@ class LocalSteps:
         self.updated = set()
         self.before_load = None
 
+    def has_optimizer(self) -> bool:
+        """Returns whether the script still has an optimizer whose parameters the rule follows."""
+        return any(each.optimizer() is not None for each in self.outer.entries.values())
+
     def is_model(self, module: nn.Module) -> bool:
         """Returns whether the module has a large share of the parameters that the rule follows."""
         entries = self.outer.entries
@@ -224,11 +236,6 @@ class LocalSteps:
             return
         self.evaluated_at = position
         self.synchronise()
-        if self.barrier.has_timed_out:
-            self.warn(
-                f"a rank has waited {TIMEOUT_S:.0f} s for the others to evaluate too, so from now "
-                "on each group evaluates its own replica"
-            )
         if self.steps_apart == 0 and self.averages == FREQUENT_AVERAGES > self.steps / 2:
             self.warn(
                 f"{self.rule.name} saves little, because the script evaluates after most steps, "

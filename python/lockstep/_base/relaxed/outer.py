@@ -40,7 +40,7 @@ class Entry:
 
     def delta(self, device: torch.device) -> torch.Tensor:
         """Returns anchor - weights in fp32, without the rounding error of 16-bit weights."""
-        weights = _real(self.parameter)
+        weights = _real(self.parameter).to(self.anchor.device)
         start = self.anchor.to(weights.dtype).to(self.anchor.dtype)
         return (start - weights).to(device, torch.float32).contiguous()
 
@@ -69,6 +69,11 @@ class OuterOptimizer:
         # one.
         self.deltas_sent = 0.0
         self.last_share = 0.0
+
+    @property
+    def device(self) -> torch.device:
+        """Returns the device on which training began."""
+        return next(iter(self.entries.values())).anchor.device
 
     def add(self, name: str, parameter: torch.Tensor, optimizer: Optimizer) -> None:
         """Begins to follow a parameter, which must be equal on all ranks.
@@ -129,8 +134,8 @@ class OuterOptimizer:
     def step(self, links: Links, averages_state: bool) -> None:
         """Collective. Makes an outer step, after which all ranks have the same weights."""
         entries = list(self.entries.values())
-        deltas = {each.name: each.delta(entries[0].anchor.device) for each in entries}
-        self.last_share = links.average(deltas, compresses=True)
+        deltas = {each.name: each.delta(self.device) for each in entries}
+        self.last_share = links.average(deltas, self.device, compresses=True)
         self.deltas_sent += self.last_share
         for each in entries:
             delta = deltas.pop(each.name).to(each.anchor.device)
@@ -139,7 +144,7 @@ class OuterOptimizer:
                 delta.add_(each.momentum, alpha=self.rule.momentum)
             _real(each.parameter).copy_(each.anchor.sub_(delta, alpha=self.rule.rate))
         if averages_state:
-            links.average(self._optimizer_state())
+            links.average(self._optimizer_state(), self.device)
             self.deltas_sent = 0
         elif self.rule.optimizer_state == "reset":
             for state in map(Entry.optimizer_state, entries):
@@ -149,7 +154,7 @@ class OuterOptimizer:
     def average(self, links: Links) -> None:
         """Collective. Replaces the weights by their exact mean. The next outer step is unaffected,
         because the mean delta stays the same."""
-        links.average(self._weights())
+        links.average(self._weights(), self.device)
 
     def restart(self, links: Links) -> None:
         """Collective. Begins again from the mean of the weights, without momentum and residuals."""

@@ -58,6 +58,14 @@ def for_library(settings: Mapping[str, T]) -> dict[str, T]:
     return {key: value for key, value in settings.items() if not _is_for_python(key, value)}
 
 
+def merged(*layers: Mapping[str, object]) -> dict[str, object]:
+    """Returns the settings of all layers in their order, so that later ones override a preset."""
+    result: dict[str, object] = {}
+    for layer in layers:
+        result = {key: value for key, value in result.items() if key not in layer} | dict(layer)
+    return result
+
+
 def resolve(settings: Mapping[str, object], ranks: int) -> Resolved:
     """Checks the settings for this number of ranks, and raises LockstepError if one is invalid."""
     is_requeued = os.environ.get("SLURM_RESTART_COUNT", "0") != "0"

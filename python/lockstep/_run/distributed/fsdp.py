@@ -16,6 +16,7 @@ import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
+from ..._base import torch_private_fsdp as private
 from ..._base.auto_compression import choose_compressor
 from ..._base.library import LockstepError
 from .. import patches
@@ -51,7 +52,7 @@ class Replicas:
             return
         self.pending = False
         gradients = {
-            name: torch_private.fsdp_parameter(each).grad for name, each in self.parameters.items()
+            name: private.fsdp_parameter(each).grad for name, each in self.parameters.items()
         }
         shards = {name: each.to_local() for name, each in gradients.items() if each is not None}
         shards = {name: each for name, each in shards.items() if each.numel()}
@@ -133,10 +134,10 @@ class ReduceScatter:
         self.context.note_once(reason)
 
 
-def _obstacle(context: Context, layer: Any, groups: list[torch_private.FsdpGroup]) -> str:
+def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> str:
     """Returns why the gradients of a layer cannot be compressed, or an empty string."""
     first, plan = groups[0], context.options.compression
-    parameters = list(map(torch_private.fsdp_parameter, first.records))
+    parameters = list(map(private.fsdp_parameter, first.records))
     if len(groups) > 1:
         return "whose parameters have several meshes"
     if first.has_own_collectives:
@@ -159,10 +160,10 @@ def _obstacle(context: Context, layer: Any, groups: list[torch_private.FsdpGroup
 
 def _layers_to_compress(
     context: Context, layers: list[Any]
-) -> Iterator[tuple[Any, torch_private.FsdpGroup]]:
+) -> Iterator[tuple[Any, private.FsdpGroup]]:
     """Yields each layer that communicates and can be compressed, and warns about the others."""
     for layer in layers:
-        groups = torch_private.fsdp_parameter_groups(layer)
+        groups = private.fsdp_parameter_groups(layer)
         is_done = any(isinstance(each.collective, (Replicas, ReduceScatter)) for each in groups)
         if is_done or not any(each.replicas or each.shards for each in groups):
             continue
@@ -174,7 +175,7 @@ def _layers_to_compress(
 
 def _compress(context: Context, model: torch.nn.Module) -> None:
     """Collective. Attaches the compressor to the model's FSDP2 layers that do not have it yet."""
-    layers: list[Any] = list(filter(torch_private.is_fsdp_layer, model.modules()))
+    layers: list[Any] = list(filter(private.is_fsdp_layer, model.modules()))
     names = {id(each): name for name, each in model.named_parameters()}
     replicas: dict[Any, Replicas] = {}
     scatters: dict[Any, ReduceScatter] = {}
@@ -188,10 +189,14 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
             replicas[group.replicas] = Replicas(Average(context, group.replicas))
         known = replicas[group.replicas].parameters
         for record in group.records:
-            known[names.get(id(torch_private.fsdp_parameter(record)), str(len(known)))] = record
+            # FSDP names its records at the first pass, which may come after compress_replicas().
+            name = private.fsdp_parameter_name(record) or names.get(
+                id(private.fsdp_parameter(record))
+            )
+            known[name or str(len(known))] = record
         layer.set_custom_all_reduce(replicas[group.replicas])
     for each, layer in itertools.product(replicas.values(), layers):
-        torch_private.after_fsdp_backward(layer, each.after_backward)
+        private.after_fsdp_backward(layer, each.after_backward)
 
 
 def compress_replicas(model: torch.nn.Module) -> None:
@@ -204,7 +209,7 @@ def compress_replicas(model: torch.nn.Module) -> None:
     """
     if (context := compression.active_context()) is None:
         return
-    layers = list(filter(torch_private.is_fsdp_layer, model.modules()))
+    layers = list(filter(private.is_fsdp_layer, model.modules()))
     if layers and not hasattr(layers[0], "set_custom_all_reduce"):
         raise LockstepError(
             f"FSDP2 of PyTorch {torch.__version__} has no set_custom_all_reduce()",
@@ -221,7 +226,7 @@ def install(context: Context) -> None:
     def preparing(initialise: Callable[[Any], None]) -> Callable[[Any], None]:
         @functools.wraps(initialise)
         def initialise_and_prepare(state: Any) -> None:
-            root = torch_private.uninitialised_fsdp_root(state)
+            root = private.uninitialised_fsdp_root(state)
             initialise(state)
             if root is not None and within_nodes is not None:
                 within_nodes.before_first_pass(root)

@@ -86,13 +86,15 @@ class TorchLinks(Links):
     def is_open(self) -> bool:
         return dist.group.WORLD is self.world and os.getpid() == self.process
 
-    def share_buffers(self) -> None:
+    def share_buffers(self, device: torch.device) -> None:
         """Gives all ranks the buffers of rank 0, as DDP does before each forward pass."""
         modules, self.modules = self.modules, {}
         for module, ignored in modules.values():
             buffers = [each.data for name, each in module.named_buffers() if name not in ignored]
+            staged = [each.to(device) for each in buffers]
             if buffers:
-                torch_private.broadcast_coalesced(self.world, buffers)
+                torch_private.broadcast_coalesced(self.world, staged)
+                torch_private.foreach_copy_(buffers, staged)
 
 
 class GroupHook:

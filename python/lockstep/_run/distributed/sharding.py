@@ -16,8 +16,8 @@ import torch
 import torch.distributed as dist
 from torch import nn
 
-from ..._base import torch_private
 from ..._base.drift import checksums
+from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
 from .compression import Context
 
 SETTING = "fsdp.within_nodes"
@@ -112,9 +112,7 @@ class WithinNodes:
     def before_first_pass(self, model: nn.Module) -> None:
         """Collective. Makes the replicas equal, and prints the memory that the model needs."""
         for mesh in self.meshes.values():
-            own = [
-                each for each in model.parameters() if getattr(each, "device_mesh", None) is mesh
-            ]
+            own = [each for each in fsdp_parameters(model) if each.device_mesh == mesh]
             if own:
                 _copy_first_replica([each.data.to_local() for each in own], mesh)
                 nodes, per_node = mesh.shape
@@ -136,7 +134,7 @@ def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
     """Yields the module's parameters that no earlier call of fully_shard() has taken."""
     yield from module.parameters(recurse=False)
     for child in module.children():
-        if not torch_private.is_fsdp_layer(child):
+        if not is_fsdp_layer(child):
             yield from _unsharded_parameters(child)
 
 

@@ -24,7 +24,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.utils.data import DistributedSampler
 
-from ..._base import torch_private
+from ..._base.torch_private_fsdp import fsdp_ranks
 from .. import patches
 from ..distributed import ddp
 from ..distributed.groups import Groups
@@ -247,7 +247,7 @@ class Mistakes(Isolated, Observer):
         """
         models = ddp.alive(self.models)
         module = self.module()
-        members = [] if module is None else torch_private.fsdp_ranks(module)
+        members = [] if module is None else fsdp_ranks(module)
         if models and not members:
             members = dist.get_process_group_ranks(models[0].process_group)
         if members:

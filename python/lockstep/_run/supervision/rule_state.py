@@ -35,7 +35,8 @@ class RuleState(Observer):
         self.rule = rule
         self.directory = directory
         self.path = Path(directory.path, OUTER_STATE_FILE)
-        self.is_reported = False
+        # These references keep the state of a DistributedOptimizer after the script has dropped it.
+        self.instances: list[local_steps.LocalSteps] = []
         stored = self._read()
         launches = groups.world.allgather_object(stored.get("launch"))
         self.has_stored = launches[0] is not None
@@ -56,6 +57,7 @@ class RuleState(Observer):
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """Says after the first step whether the stored state belongs to the script's weights."""
+        self.instances = [each for each in local_steps.instances() if each.has_optimizer()]
         if step != 1 or not self.has_stored:
             return
         if any(each.outer.restored for each in local_steps.instances()):
@@ -68,10 +70,10 @@ class RuleState(Observer):
 
     def finish(self, stopped: bool) -> dict[str, object]:
         """Stores or removes the outer state on rank 0, and returns fields of summary.json."""
-        instances = [each for each in local_steps.instances() if each.steps]
+        instances = self.instances
         if self.directory.rank != 0:
             return {}
-        if not any(each.outer.entries for each in instances):
+        if not instances:
             self.directory.note(
                 f"warning: sync.name={self.rule.name} was not applied, because no optimizer of "
                 "torch.optim has updated a DistributedDataParallel model"
