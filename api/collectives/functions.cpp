@@ -174,11 +174,11 @@ extern "C" int lockstep_private_unused_settings(const char* const* settings, con
     const Config config = process_config(settings);
     for (const UnusedSetting& each : config.unused()) {
       if (each.is_certain || each.key.starts_with("compress.")) continue;
-      const char* const reason =
-          each.key.starts_with("exchange.")
-              ? "it applies only to Lockstep's own gradient exchange, which this script does not use"
-              : "Lockstep executes no collective of this script to which it applies; Gloo ignores it, and "
-                "NCCL offers only ring and tree";
+      std::string reason = "Lockstep executes no collective of this script to which it applies; ";
+      reason += each.key == "allreduce.name" ? "Gloo ignores it, and NCCL offers only ring and tree"
+                                             : "NCCL and Gloo ignore it";
+      if (each.key.starts_with("exchange."))
+        reason = "it applies only to Lockstep's own gradient exchange, which this script does not use";
       config.used_if(false, reason).mark_used(each.key);
     }
     nlohmann::json notes = nlohmann::json::object();

@@ -71,9 +71,8 @@ class Settings(Observer):
             library().lockstep_private_unused_settings(setting_list(self.settings), byref(answer))
         )
         notes = json.loads(answer.value or b"{}")
-        unused = [key for key in notes if not compression.has_read(key)]
-        if self.reaches_nccl and "allreduce.name" in unused:
-            unused.remove("allreduce.name")
+        is_read = {"allreduce.name": self.reaches_nccl, "debug.ranks_per_node": self.context.shards}
+        unused = [key for key in notes if not (is_read.get(key) or compression.has_read(key))]
         for key in unused:
             if notes[key] and not compression.has_warned_about(key):
                 self.directory.note(notes[key])
