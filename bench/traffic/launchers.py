@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Runs train.py under torchrun and under `lockstep run`, on two emulated hosts with two ranks each.
+"""Runs char_gpt.py under torchrun and under `lockstep run`, on two emulated hosts with two ranks
+each.
 
 Prints the tables of "Scripts on a slow link" in docs/benchmarks/communication.md. The hosts of
 tests/cluster/slow_link.sh use TCP through the kernel's rate limiter, and need root.
@@ -18,7 +19,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 HOSTS = [str(HERE.parents[1] / "tests/cluster/slow_link.sh"), "--ranks-per-host", "2"]
 WITHIN_NODES = "fsdp.within_nodes=true"
-# Each variant is a method of train.py, and the settings of `lockstep run`, or None for torchrun.
+# Each variant is a method of char_gpt.py, and the settings of `lockstep run`, or None for torchrun.
 VARIANTS: list[tuple[str, list[str] | None]] = [
     ("ddp", None),
     ("ddp", ["preset=slow_network"]),
@@ -46,7 +47,7 @@ def launch_command(program: Path, settings: list[str] | None, script: list[str])
 
 
 def measure(mbit: int, command: list[str]) -> dict[str, float]:
-    """Returns the result that train.py prints."""
+    """Returns the result that char_gpt.py prints."""
     with tempfile.TemporaryDirectory() as directory:
         hosts = [*HOSTS, "--mbit", str(mbit), "--"]
         done = subprocess.run(
@@ -67,7 +68,7 @@ def main() -> None:
     columns = "validation loss for each seed" if args.seeds else "bytes per parameter | step (ms)"
     print(f"| script | launcher | {columns} |")
     for method, settings in VARIANTS:
-        script = [str(HERE / "train.py"), str(args.text.resolve()), f"--method={method}"]
+        script = [str(HERE / "char_gpt.py"), str(args.text.resolve()), f"--method={method}"]
         if not args.seeds:
             result = measure(
                 args.mbit, launch_command(args.program.resolve(), settings, script + FOR_SPEED)
