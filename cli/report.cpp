@@ -9,6 +9,7 @@
 #include "cli/scale/scale_arguments.h"
 #include "core/system/path_text.h"
 #include "data/hdf5/output_file.h"
+#include "tools/report/chart.h"
 #include "tools/report/page.h"
 #include "tools/report/runs_page.h"
 #include "tools/report/runs_text.h"
@@ -40,7 +41,9 @@ cxxopts::Options report_usage() {
        cxxopts::value<std::string>()->default_value(""))  //
       ("min-efficiency", "for a scaling study: name the largest size that keeps this efficiency",
        cxxopts::value<double>())  //
-      ("o,output", "output file (default: RUN_DIR/report.html, or ./report.html for several runs)",
+      ("o,output",
+       "output file: a page, or FILE.svg for only the curves against time (default: RUN_DIR/report.html, or "
+       "./report.html for several runs)",
        cxxopts::value<std::string>()->default_value(""))  //
       ("h,help", "show this help");
   options.parse_positional({"runs"});
@@ -56,6 +59,13 @@ std::vector<std::string> repeats_in(const std::string& folder) {
       if (report::is_run_directory(entry.path())) found.push_back(entry.path());
   std::ranges::sort(found);
   return found.empty() ? std::vector<std::string>{folder} : found;
+}
+
+std::vector<std::string> all_runs(const std::vector<std::string>& directories) {
+  std::vector<std::string> all;
+  for (const std::string& directory : directories)
+    std::ranges::move(repeats_in(directory), std::back_inserter(all));
+  return all;
 }
 
 /// Runs whose folders have one name are called by their paths.
@@ -108,9 +118,7 @@ struct RenderedReport {
 /// A few runs are shown side by side. More would need sideways scrolling, so they are ranked.
 RenderedReport report_of_runs(const std::vector<std::string>& directories, const std::string& rank_by) {
   constexpr std::size_t kMostSideBySide = 4;
-  std::vector<std::string> all;
-  for (const std::string& directory : directories)
-    std::ranges::move(repeats_in(directory), std::back_inserter(all));
+  const std::vector<std::string> all = all_runs(directories);
   const std::vector<report::RunRecord> runs = runs_in(all);
   if (all == directories && runs.size() <= kMostSideBySide && rank_by.empty())
     return {report::runs_page(runs), report::runs_text(runs)};
@@ -131,6 +139,29 @@ void report_study(const std::string& folder, const std::string& output, const cx
   std::printf("%swrote %s\n", scaling::terminal_text(report).c_str(), written.c_str());
 }
 
+/// Returns the figure of a study that has the name of `output`, or else its curves, or else its first one.
+std::string study_figure(const std::string& folder, const std::string& output) {
+  std::vector<scaling::StudyFigure> figures =
+      scaling::study_report(scaling::load_study(folder + "/scaling.json")).figures;
+  std::erase_if(figures, [](const scaling::StudyFigure& each) { return each.svg.empty(); });
+  for (const std::string& name : {fs::path(output).filename().string(), std::string("curves.svg")})
+    if (const auto found = std::ranges::find(figures, name, &scaling::StudyFigure::file);
+        found != figures.end())
+      return found->svg;
+  return figures.empty() ? "" : figures.front().svg;
+}
+
+void write_figure(const std::vector<std::string>& directories, const std::string& output) {
+  const bool of_study = directories.size() == 1 && is_study(directories.front());
+  const std::string figure = of_study ? study_figure(directories.front(), output)
+                                      : report::curves_figure(runs_in(all_runs(directories)));
+  if (figure.empty())
+    throw Error(Fault::config, "there is nothing to draw in '" + directories.front() + "'",
+                "a figure needs logged steps or measurements");
+  write_page(output, report::svg_file(figure));
+  std::printf("wrote %s\n", output.c_str());
+}
+
 int run_report(Context& context) {
   const auto words = parse_words(report_usage(), context);
   if (!words || !context.works_alone()) return 0;
@@ -143,8 +174,12 @@ int run_report(Context& context) {
   if (output.empty())
     output =
         directories.size() == 1 ? (fs::path(directories.front()) / "report.html").string() : "report.html";
-  data::check_extension(output, "a report as HTML", {".html", ".htm"});
   const bool compares = words->count("compare") > 0;
+  if (output.ends_with(".svg") && !compares && words->count("rank-by") == 0) {
+    write_figure(directories, output);
+    return 0;
+  }
+  data::check_extension(output, "a report as HTML", {".html", ".htm"});
   if (const auto study = std::ranges::find_if(directories, is_study);
       study != directories.end() && !compares) {
     if (directories.size() > 1)

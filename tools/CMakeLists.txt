@@ -76,6 +76,7 @@ lockstep_library(
           scaling/launch/script_launch.cpp
           scaling/launch/target.cpp
           scaling/machine.cpp
+          scaling/panels.cpp
           scaling/plan.cpp
           scaling/recommendation.cpp
           scaling/run_times.cpp

@@ -7,6 +7,7 @@
 #include <filesystem>
 #include <fstream>
 #include <map>
+#include <nlohmann/json.hpp>
 #include <regex>
 #include <sstream>
 
@@ -15,6 +16,7 @@
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 #include "core/random.h"
+#include "launch/script/loop_rule.h"
 #include "launch/script/loop_settings.h"
 #include "launch/script/script_command.h"
 #include "tools/scaling/launch/script_launch.h"
@@ -159,7 +161,14 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
   if (script.cpu_backend != "lockstep" && script.cpu_backend != "gloo")
     throw unknown_name("CPU backend", script.cpu_backend, {"lockstep", "gloo"});
   scaling::Study study = scaling::plan_study(script_points(words, settings, script.passes_batch));
-  for (scaling::Point& point : study.points) point.batch_is_known = batch_is_known;
+  const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
+  for (scaling::Point& point : study.points) {
+    point.batch_is_known = batch_is_known;
+    const Config own = config.with(point.settings);
+    const nlohmann::json rule = launch::loop_rule(own, point.ranks, false);
+    point.sync = {own.part_name("sync"), own.part_name("compress"),
+                  rule.is_null() ? 1 : rule.value("period", 1)};
+  }
   study.recipe = command.name();
   study.script = script;
   return study;

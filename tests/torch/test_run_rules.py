@@ -66,8 +66,8 @@ def train(scripts, settings, *arguments, ranks):
     [
         pytest.param(["sync.name=local_sgd", "sync.period=4"], 3, marks=pytest.mark.basic),
         (["sync.name=local_sgd", "sync.period=5", "sync.local_sgd.momentum=reset"], 2),
-        (["sync.name=diloco", "sync.period=5"], 2),
-        (["sync.name=diloco", "sync.period=5"], 1),
+        (["sync.name=diloco", "sync.period=5", "sync.diloco.momentum=0.8"], 2),
+        (["sync.name=diloco", "sync.period=5", "sync.diloco.momentum=0.8"], 1),
         (GROUPS, 4),
     ],
     ids=["local_sgd", "reset", "diloco", "one_rank", "hybrid"],
@@ -239,6 +239,13 @@ def test_what_cannot_work_is_rejected_before_the_first_update(scripts, change, m
     assert log.count(message) == 1 and "sync.name=bulk" in log and "stepped" not in log
 
 
+def test_groups_that_do_not_divide_the_ranks_are_a_plain_error(scripts):
+    scripts.write("print('started')")
+    log = scripts.run("--set", "preset=across_sites", ranks=3, status=2)
+    assert log.count("cannot be split into 2 equal groups") == 1 and "Traceback" not in log
+    assert scripts.read("outcome.json")["exit_code"] == 2 and "started" not in log
+
+
 def test_script_without_torch_optim_keeps_ddp_and_is_told(scripts):
     scripts.write(
         DDP_SCRIPT.replace("torch.optim.SGD(net.parameters(), lr=0.5)", "None"),
@@ -281,7 +288,8 @@ def test_warnings_know_the_rule(scripts):
     assert scripts.read("summary.json")["unused_settings"] == ["sync.hybrid.rate"]
     scripts.write(DDP_SCRIPT, "net[0].bias.data += rank", "for _ in range(20): step()")
     scripts.run(*overrides(["sync.name=diloco", "sync.period=4"]), ranks=2)
-    assert "drifting apart: '0.bias'" in scripts.warnings()[0]
+    momentum, drift = scripts.warnings()
+    assert "sync.diloco.momentum=0.6" in momentum and "drifting apart: '0.bias'" in drift
 
 
 @pytest.mark.parametrize("framework", ["lightning", "accelerate", "trainer"])

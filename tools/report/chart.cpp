@@ -21,14 +21,6 @@ constexpr double kWidth = 430, kHeight = 270, kLeft = 58, kRight = 22, kTop = 34
 /// Intervals of few launches can be endless: no more than so many times their value is drawn.
 constexpr double kMostAbove = 1.5;
 
-/// 1, 2 or 5 times a power of ten, so that `span` has about five steps.
-double round_step(double span) {
-  const double rough = span / 5, power = std::pow(10, std::floor(std::log10(rough)));
-  for (const double factor : {1.0, 2.0, 5.0})
-    if (rough <= factor * power) return factor * power;
-  return 10 * power;
-}
-
 /// Where values lie on the paper.
 struct Axis {
   double low = 0, high = 1;
@@ -113,12 +105,14 @@ std::string axes(const LineChart& chart, const Axis& x, const Axis& y) {
 
 /// Lines that lie on each other still differ in the shape of their marks.
 std::string mark(std::size_t kind, double x, double y, const char* colour) {
-  switch (kind % 3) {
+  switch (kind % 4) {
     case 0:
       return fmt::format("<circle cx=\"{:.1f}\" cy=\"{:.1f}\" r=\"3.5\" fill=\"{}\"/>", x, y, colour);
     case 1:
       return fmt::format("<rect x=\"{:.1f}\" y=\"{:.1f}\" width=\"7\" height=\"7\" fill=\"{}\"/>", x - 3.5,
                          y - 3.5, colour);
+    case 3:
+      return fmt::format("<path d=\"M{:.1f} {:.1f}l5 5-5 5-5-5z\" fill=\"{}\"/>", x, y - 5, colour);
     default:
       return fmt::format("<path d=\"M{:.1f} {:.1f}l5 8h-10z\" fill=\"{}\"/>", x, y - 5, colour);
   }
@@ -132,6 +126,14 @@ struct Pen {
   bool marks = false;
 };
 
+/// A line without a colour is grey, and one without a marker has none.
+Pen shared_pen(const LineChart& chart, const Line& line) {
+  const auto colour = static_cast<std::size_t>(line.colour), marker = static_cast<std::size_t>(line.marker);
+  const bool dashed = line.marker >= 0 && !chart.solid;
+  return {marker, line.colour < 0 ? "#777777" : kColours[colour % kColours.size()],
+          dashed ? kDashes[marker % kDashes.size()] : "none", line.marker >= 0 && line.dots};
+}
+
 std::vector<Pen> pens_of(const LineChart& chart) {
   std::vector<Pen> pens;
   std::size_t kind = 0;
@@ -140,6 +142,8 @@ std::vector<Pen> pens_of(const LineChart& chart) {
       pens.emplace_back();
     } else if (line.forecast && !pens.empty()) {
       pens.push_back({.colour = pens.back().colour, .dashes = "6 4"});
+    } else if (line.colour >= 0) {
+      pens.push_back(shared_pen(chart, line));
     } else {
       pens.push_back({kind, kColours[kind % kColours.size()],
                       chart.solid ? "none" : kDashes[kind % kDashes.size()], line.dots});
@@ -203,6 +207,13 @@ Axis y_axis(const LineChart& chart) {
 
 }  // namespace
 
+double round_step(double span) {
+  const double rough = span / 5, power = std::pow(10, std::floor(std::log10(rough)));
+  for (const double factor : {1.0, 2.0, 5.0})
+    if (rough <= factor * power) return factor * power;
+  return 10 * power;
+}
+
 std::string svg(const LineChart& chart) {
   Range xs;
   for (const Line& line : chart.lines)
@@ -215,8 +226,11 @@ std::string svg(const LineChart& chart) {
   const std::vector<Pen> pens = pens_of(chart);
   std::string text = axes(chart, x, y);
   double bottom = kHeight + 12;
-  for (std::size_t line = 0; line < pens.size(); ++line)
-    text += drawn(chart.lines[line], pens[line], x, y) + legend_entry(chart.lines[line], pens[line], bottom);
+  for (const Line& entry : chart.legend) text += legend_entry(entry, shared_pen(chart, entry), bottom);
+  for (std::size_t line = 0; line < pens.size(); ++line) {
+    text += drawn(chart.lines[line], pens[line], x, y);
+    if (!chart.lines[line].name.empty()) text += legend_entry(chart.lines[line], pens[line], bottom);
+  }
   return svg_element(chart.title, text, bottom - 4, chart.note);
 }
 
@@ -233,6 +247,28 @@ std::string svg_element(const std::string& title, const std::string& drawing, do
       "<svg viewBox=\"0 0 {0:g} {1:g}\" role=\"img\" aria-label=\"{2}\"><text class=\"title\" x=\"8\" "
       "y=\"18\">{2}</text>\n{3}{4}</svg>\n",
       kWidth, height, html_text(title), drawing, notes);
+}
+
+std::string svg_panels(const std::string& title, std::vector<std::string> charts) {
+  constexpr std::size_t kColumns = 3;
+  std::erase(charts, "");
+  if (charts.size() < 2) return charts.empty() ? "" : charts.front();
+  const std::size_t columns = charts.size() == 4 ? 2 : std::min(charts.size(), kColumns);
+  std::string drawing;
+  double top = 0, bottom = 0;
+  for (std::size_t panel = 0; panel < charts.size(); ++panel) {
+    const std::string& chart = charts[panel];  // it begins with <svg viewBox="0 0 WIDTH HEIGHT"
+    const double height = std::stod(chart.substr(chart.rfind(' ', chart.find("\" "))));
+    if (panel % columns == 0) top = bottom;
+    bottom = std::max(bottom, top + height);
+    const std::size_t body = chart.find('>') + 1;
+    drawing += fmt::format("<g transform=\"translate({:g} {:g})\">{}</g>\n",
+                           kWidth * static_cast<double>(panel % columns), top,
+                           chart.substr(body, chart.rfind("</svg>") - body));
+  }
+  return fmt::format(
+      "<svg viewBox=\"0 0 {:g} {:g}\" class=\"panels\" role=\"img\" aria-label=\"{}\">{}</svg>\n",
+      kWidth * static_cast<double>(columns), bottom, html_text(title), drawing);
 }
 
 std::string svg_file(const std::string& element) {

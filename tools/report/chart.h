@@ -22,6 +22,8 @@ struct Line {
   bool dots = true;    ///< draw a marker at each value
   /// Continues the previous line in its colour: dashed, with its intervals as a band.
   bool forecast = false;
+  /// Indices of the colour and of the marker, for lines that share them. By default, each line has its own.
+  int colour = -1, marker = -1;
 };
 
 enum class YScale : std::uint8_t {
@@ -38,6 +40,8 @@ struct LineChart {
   YScale y_scale = YScale::linear;
   bool solid = false;     ///< only forecasts are dashed
   std::string note = {};  ///< printed below the legend
+  /// Entries without marks that explain colours and markers. Lines without a name have no entry of their own.
+  std::vector<Line> legend = {};
 };
 /// Empty if no line has a finite point.
 [[nodiscard]] std::string svg(const LineChart& chart);
@@ -55,6 +59,11 @@ struct BarChart {
 };
 [[nodiscard]] std::string svg(const BarChart& chart);
 
+/// One figure with the charts as its panels, in rows of up to three. Empty charts are left out.
+[[nodiscard]] std::string svg_panels(const std::string& title, std::vector<std::string> charts);
+
+/// 1, 2 or 5 times a power of ten, so that `span` has about five steps.
+[[nodiscard]] double round_step(double span);
 /// The <svg> element of a chart whose `drawing` is `height` units high, with its title and note.
 [[nodiscard]] std::string svg_element(const std::string& title, const std::string& drawing, double height,
                                       const std::string& note);

@@ -1,5 +1,8 @@
 #include "tools/report/runs_page.h"
 
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
 #include <algorithm>
 #include <cmath>
 #include <set>
@@ -74,11 +77,20 @@ Line curve(const std::string& name, const std::vector<LoggedStep>& steps, double
   return line;
 }
 
-std::string loss_figure(const std::vector<RunRecord>& runs, const Against& against) {
-  LineChart chart{.title = "Training loss", .x_label = against.label, .y_label = "loss", .from_zero = false};
+std::string loss_chart(const std::vector<RunRecord>& runs, const Against& against,
+                       const std::string& note = "") {
+  LineChart chart{.title = "Training loss",
+                  .x_label = against.label,
+                  .y_label = "loss",
+                  .from_zero = false,
+                  .note = note};
   for (const RunRecord& run : runs)
     chart.lines.push_back(curve(run.name, run.steps, &LoggedStep::loss, against));
-  return html_figure(svg(chart),
+  return svg(chart);
+}
+
+std::string loss_figure(const std::vector<RunRecord>& runs, const Against& against) {
+  return html_figure(loss_chart(runs, against),
                      "Loss per logged step; long runs are smoothed with the median of neighbouring steps.");
 }
 
@@ -102,8 +114,8 @@ std::string rate_figure(const std::vector<RunRecord>& runs, const Against& again
   return html_figure(svg(chart), "Of the first parameter group of the script's optimizer.");
 }
 
-std::string metric_figure(const std::vector<RunRecord>& runs, const std::string& metric,
-                          const Against& against) {
+std::string metric_chart(const std::vector<RunRecord>& runs, const std::string& metric,
+                         const Against& against) {
   LineChart chart{
       .title = "Evaluation: " + metric, .x_label = against.label, .y_label = metric, .from_zero = false};
   for (const RunRecord& run : runs) {
@@ -113,7 +125,17 @@ std::string metric_figure(const std::vector<RunRecord>& runs, const std::string&
         line.marks.push_back({x, {.value = each.value}});
     if (!line.marks.empty()) chart.lines.push_back(line);
   }
-  return html_figure(svg(chart), "Measured on the evaluation split.");
+  return svg(chart);
+}
+
+/// Runs may have different metrics.
+std::set<std::string> metrics_of(const std::vector<RunRecord>& runs) {
+  std::set<std::string> metrics;
+  if (runs.size() == 1 && runs.front().evaluations.size() < 2) return metrics;  // the table has the value
+  for (const RunRecord& run : runs)
+    for (const LoggedEvaluation& each : run.evaluations)
+      if (!each.metric.empty()) metrics.insert(each.metric);
+  return metrics;
 }
 
 std::string noise_figure(const std::vector<RunRecord>& runs, const Against& against) {
@@ -165,17 +187,13 @@ std::string memory_figure(const std::vector<RunRecord>& runs) {
                      "Of the fullest node, without the page cache, over the time of all launches.");
 }
 
-/// Against samples on the left, against time on the right. Runs may have different metrics.
+/// Against samples on the left, against time on the right.
 std::string figures_of(const std::vector<RunRecord>& runs) {
-  std::set<std::string> metrics;
-  for (const RunRecord& run : runs)
-    for (const LoggedEvaluation& each : run.evaluations)
-      if (!each.metric.empty()) metrics.insert(each.metric);
   const Against samples = samples_seen(runs), time = time_taken(runs);
   std::string figures = loss_figure(runs, samples) + loss_figure(runs, time);
-  if (runs.size() > 1 || runs.front().evaluations.size() > 1)  // else the table tells it
-    for (const std::string& metric : metrics)
-      figures += metric_figure(runs, metric, samples) + metric_figure(runs, metric, time);
+  for (const std::string& metric : metrics_of(runs))
+    for (const Against& against : {samples, time})
+      figures += html_figure(metric_chart(runs, metric, against), "Measured on the evaluation split.");
   return figures + time_figure(runs, samples) + throughput_figure(runs, samples) +
          rate_figure(runs, samples) + noise_figure(runs, samples) + memory_figure(runs);
 }
@@ -187,6 +205,19 @@ std::string settings_text_of(const RunRecord& run) {
 }
 
 }  // namespace
+
+std::string curves_figure(const std::vector<RunRecord>& runs) {
+  const Against time = time_taken(runs);
+  std::set<std::string> links;
+  for (const RunRecord& run : runs)
+    for (const auto& [name, value] : run.facts)
+      if (name == "simulated link") links.insert(value);
+  const std::string note =
+      links.empty() ? "" : fmt::format("The network is simulated: {}.", fmt::join(links, "; "));
+  std::vector<std::string> charts{loss_chart(runs, time, note)};
+  for (const std::string& metric : metrics_of(runs)) charts.push_back(metric_chart(runs, metric, time));
+  return svg_panels("Loss and evaluations against time", charts);
+}
 
 Table results_table(const std::vector<RunRecord>& runs) {
   Table table{.title = "Results", .headers = names_of(runs)};

@@ -16,6 +16,9 @@ namespace lockstep::report {
 /// The settings that differ between the runs.
 [[nodiscard]] Table differences_table(const std::vector<RunRecord>& runs);
 
+/// An <svg> element with the training loss and each evaluation metric against time. Empty without any.
+[[nodiscard]] std::string curves_figure(const std::vector<RunRecord>& runs);
+
 /// The ranking, and the curves of the best runs.
 [[nodiscard]] std::string ranking_page(const Ranking& ranking);
 

@@ -116,6 +116,8 @@ Row row_of(const Study& study, const Curve& curve, const Point& reference, const
   row.efficiency = row.speedup.times(1 / row.ratio);
   row.serial_fraction = serial_fractions(row.speedup, row.ratio);
   row.exposed_ms = exposed(point);
+  if (std::ranges::all_of(point.launches, [](const Launch& launch) { return launch.wire_bytes > 0; }))
+    row.wire_bytes = mean(point.launches, &Launch::wire_bytes);
   if (point.flops_per_sample > 0) row.flops_per_s = point.flops_per_sample * row.samples_per_s;
   row.other_cores = mean(point.launches, &Launch::other_cores);
   row.idle_cores = mean(point.launches, &Launch::idle_cores);

@@ -19,6 +19,8 @@ namespace lockstep::scaling {
 
 namespace {
 
+constexpr std::size_t kMostVariants = 3;
+
 std::string curve_name(const Curve& curve) {
   return std::string(curve.mode == Mode::weak ? "Weak" : "Strong") + " scaling" +
          settings_text(curve.settings, " with ");
@@ -156,12 +158,15 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const std::vector<const Row*> last = largest(rows, mode);
     if (last.empty()) continue;
-    for (const Row* row : last)
-      if (const Row& first = reference_of(rows, *row); !row->reference)
+    findings.push_back(throughput_finding(study, last));
+    for (const Row* row : last) {
+      // The table has all variants, so a large sweep gets sentences only on its first and its fastest.
+      const bool is_notable = last.size() <= kMostVariants || row == last.front() || row == &fastest_of(last);
+      if (const Row& first = reference_of(rows, *row); is_notable && !row->reference)
         findings.push_back(
             verdict(first, *row) + efficient_size(rows, first, study.min_efficiency) +
             (&first == forecast_reference(rows, mode) ? efficient_forecast(study, rows, first) : ""));
-    findings.push_back(throughput_finding(study, last));
+    }
     findings.push_back(cost_finding(fastest_of(last)));
   }
   std::erase(findings, "");

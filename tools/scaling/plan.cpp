@@ -27,8 +27,8 @@ std::vector<std::string> compute_settings(std::vector<std::string> settings) {
   std::erase_if(settings, [](const std::string& setting) {
     const std::string section = setting.substr(0, setting.find_first_of(".="));
     return section == "allreduce" || section == "compress" || section == "exchange" || section == "sync" ||
-           section == "transport" || section == "preset" || setting.starts_with("debug.link=") ||
-           setting.starts_with("debug.ranks_per_node=");
+           section == "transport" || section == "preset" || section == "fsdp" ||
+           setting.starts_with("debug.link=") || setting.starts_with("debug.ranks_per_node=");
   });
   return settings;
 }

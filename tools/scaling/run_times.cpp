@@ -54,6 +54,23 @@ std::vector<double> period_means(std::span<const double> times, const std::vecto
   return means;
 }
 
+/// Returns the time and the value of the first metric of a target, such as "loss 0.3", in evenly spaced
+/// evaluations that end with the last one.
+std::vector<TimedValue> evaluations_in(const std::string& directory, const std::string& target) {
+  constexpr std::size_t kMostEvaluations = 100;
+  const std::string metric = target.substr(0, target.find(' '));
+  std::vector<TimedValue> all, kept;
+  trainer::read_events(directory, [&](const RunEvent& line) {
+    for (const auto& [name, value] : line.eval)
+      if (name == metric && std::isfinite(value) && std::isfinite(line.elapsed_s))
+        all.push_back({line.elapsed_s, value});
+  });
+  const std::size_t stride = all.size() / kMostEvaluations + 1;
+  for (std::size_t at = 0; at < all.size(); ++at)
+    if ((all.size() - 1 - at) % stride == 0) kept.push_back(all[at]);
+  return kept;
+}
+
 }  // namespace
 
 Launch launch_of_steps(const std::vector<RunEvent>& steps) {
@@ -104,7 +121,8 @@ std::optional<TargetRun> read_target_run(const std::string& directory) {
   return TargetRun{.reached = summary->target->reached,
                    .steps = static_cast<double>(summary->steps),
                    .samples = static_cast<double>(summary->samples),
-                   .seconds = std::isnan(summary->target->run_s) ? summary->seconds : summary->target->run_s};
+                   .seconds = std::isnan(summary->target->run_s) ? summary->seconds : summary->target->run_s,
+                   .evaluations = evaluations_in(directory, summary->target->until)};
 }
 
 Launch read_launch_times(const std::string& directory, int ranks, int timed) {

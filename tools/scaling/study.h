@@ -78,13 +78,18 @@ struct Placement {
   std::vector<std::string> hardware = {};  ///< the processors of each kind of node in all launches, sorted
 };
 
+struct TimedValue {
+  double seconds = 0, value = 0;
+};
+
 /// One training of a point until `train.until` is reached or the config's training ends.
 struct TargetRun {
   std::int64_t seed = 0;
   bool reached = false;
   bool diverged = false;
   double steps = 0, samples = 0;
-  double seconds = 0;  ///< with evaluations and checkpoints, without start-up
+  double seconds = 0;                        ///< with evaluations and checkpoints, without start-up
+  std::vector<TimedValue> evaluations = {};  ///< of the first metric of the target
 };
 
 /// What the launches of a script have shown at a point.

@@ -7,6 +7,7 @@
 #include <set>
 
 #include "tools/report/chart.h"
+#include "tools/scaling/panels.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {
@@ -46,14 +47,19 @@ report::Line forecast_line(const Study& study, const report::Line& measured, con
 struct CurveLines {
   std::vector<report::Line> lines;
   std::vector<const Row*> references;
+  [[nodiscard]] std::vector<const Curve*> curves() const {
+    std::vector<const Curve*> all;
+    all.reserve(references.size());
+    for (const Row* reference : references) all.push_back(reference->curve);
+    return all;
+  }
 };
 
 CurveLines curve_lines(const std::vector<Row>& rows, Estimate (*value)(const Row&)) {
   CurveLines all;
   for (const Row& row : rows) {
     if (row.reference) {
-      all.lines.push_back(
-          {.name = mode_name(row.curve->mode) + (" scaling" + settings_text(row.curve->settings, ", "))});
+      all.lines.emplace_back();
       all.references.push_back(&row);
     }
     all.lines.back().marks.push_back({static_cast<double>(row.point->ranks), value(row)});
@@ -77,7 +83,8 @@ CurveLines speedup_lines(const Study& study, const std::vector<Row>& rows) {
 
 /// Adds the x axis and the ideal line, which is `ideal` at the smallest size and grows with this power of the
 /// size. The x values of `chart` are ranks; they become nodes if `ranks_per_node` is known.
-std::string size_chart(report::LineChart chart, int ranks_per_node, double ideal, double power) {
+std::string size_chart(report::LineChart chart, const CurveLines& lines, int ranks_per_node, double ideal,
+                       double power) {
   std::set<double> sizes;
   for (report::Line& line : chart.lines)
     for (report::Mark& mark : line.marks) {
@@ -92,26 +99,37 @@ std::string size_chart(report::LineChart chart, int ranks_per_node, double ideal
   for (const double size : sizes)
     line.marks.push_back({size, {ideal * std::pow(size / *sizes.begin(), power)}});
   if (std::isfinite(ideal)) chart.lines.push_back(line);
-  return report::svg(chart);
+  return sweep_chart(chart, lines.curves());
 }
 
 std::string breakdown_chart(const std::vector<Row>& rows, const std::string& note) {
   report::BarChart chart{.title = "Step time breakdown",
-                         .unit = "ms, mean over ranks",
+                         .unit = "ms per step, mean over ranks",
                          .parts = {"forward", "backward", "update", "other work", "communication",
                                    "waiting for other ranks", "data wait"},
                          .note = note};
+  std::vector<const Curve*> curves;
+  curves.reserve(rows.size());
+  for (const Row& row : rows) curves.push_back(row.curve);
+  if (std::ranges::any_of(rows, &Row::apart)) chart.parts.emplace_back("whole step of a relaxed rule");
   std::set<const Point*> shown;
   for (const Row& row : rows) {
-    if (std::isnan(row.factors.load_balance.value) || !shown.insert(row.point).second) continue;
+    const bool is_traced = !std::isnan(row.factors.load_balance.value);
+    if (!(is_traced || row.apart) || !shown.insert(row.point).second) continue;
+    const Point& point = *row.point;
+    std::string name = ranks_text(point.ranks);
+    if (point.batch_is_known) name += fmt::format(" x {}", point.batch / point.ranks);
+    if (const std::string variant = short_name(*row.curve, curves);
+        !variant.empty() && !point.settings.empty())
+      name += ", " + variant;
     const Phases& phases = row.phases;
     // One rank does not communicate: it waits for its own threads.
-    const double sums = row.waits.communication, own = row.point->ranks == 1 ? sums : 0;
-    chart.bars.push_back(
-        {fmt::format("{} x {}{}", ranks_text(row.point->ranks), row.point->batch / row.point->ranks,
-                     settings_text(row.point->settings, ", ")),
-         {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
-          std::max(0.0, phases.exposed - sums), phases.data}});
+    const double sums = row.waits.communication, own = point.ranks == 1 ? sums : 0;
+    report::Bar bar{name,
+                    {phases.forward, phases.backward, phases.update, phases.other + own, sums - own,
+                     std::max(0.0, phases.exposed - sums), phases.data}};
+    if (row.apart) bar.parts.push_back(row.step_ms.value);  // all its other parts are 0
+    chart.bars.push_back(bar);
   }
   return report::svg(chart);
 }
@@ -120,12 +138,33 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
                          const std::string& note) {
   if (std::ranges::none_of(rows, [](const Row& row) { return std::isfinite(row.target.seconds.value); }))
     return "";
+  const CurveLines times = curve_lines(rows, [](const Row& row) { return row.target.seconds; });
   return size_chart({.title = "Time to " + study.target,
                      .y_label = "seconds",
-                     .lines = curve_lines(rows, [](const Row& row) { return row.target.seconds; }).lines,
+                     .lines = times.lines,
                      .y_scale = report::YScale::logarithmic,
                      .note = note},
-                    ranks_per_node, rows.front().target.seconds.value, -1);
+                    times, ranks_per_node, rows.front().target.seconds.value, -1);
+}
+
+/// The target's first metric against time, in the first training of each curve's largest size.
+std::string training_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
+  const std::string metric = study.target.substr(0, study.target.find(' '));
+  report::LineChart chart{.title = "Evaluation: " + metric,
+                          .x_label = "seconds",
+                          .y_label = metric,
+                          .from_zero = false,
+                          .note = note};
+  std::vector<const Curve*> curves;
+  for (const Row& row : rows) {
+    const bool is_largest = &row == &rows.back() || (&row + 1)->curve != row.curve;
+    if (!is_largest || row.point->target_runs.empty()) continue;
+    report::Line& line = chart.lines.emplace_back();
+    for (const auto& [seconds, value] : row.point->target_runs.front().evaluations)
+      line.marks.push_back({seconds, {value}});
+    curves.push_back(row.curve);
+  }
+  return sweep_chart(chart, curves);
 }
 
 }  // namespace
@@ -147,16 +186,18 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
   for (std::size_t i = 0; i < efficiency.lines.size(); ++i)
     for (report::Mark& mark : efficiency.lines[i].marks)
       mark.y = mark.y.times(speedups.references[i]->point->ranks / mark.x);
-  return {{"speedup.svg", size_chart(speedup, ranks_per_node, 1, 1),
+  return {{"speedup.svg", size_chart(speedup, speedups, ranks_per_node, 1, 1),
            "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "
            "intervals; points without one have fewer than three launches."},
-          {"efficiency.svg", size_chart(efficiency, ranks_per_node, 1, 0),
+          {"efficiency.svg", size_chart(efficiency, speedups, ranks_per_node, 1, 0),
            "Speed-up divided by the ideal speed-up."},
           {"breakdown.svg", breakdown_chart(rows, note),
            "Bars are labelled ranks x samples per rank. The times come from traces of the last steps."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
            "Training time without start-up. Error bars need three trainings. Points that missed the target "
-           "are not drawn."}};
+           "are not drawn."},
+          {"curves.svg", training_chart(study, rows, note),
+           "Evaluations in the first training of each variant, at its largest size."}};
 }
 
 }  // namespace lockstep::scaling

@@ -59,6 +59,7 @@ OrderedJson result_json(const Row& row) {
   flat("training_s", proportional(row.training.seconds, row.step_ms));
   flat("node_hours", proportional(row.training.hours_on(row.point->nodes), row.step_ms));
   nested("seconds_to_target", row.target.seconds);
+  result["wire_bytes_per_step"] = row.wire_bytes;
   flat("statistical_efficiency", row.target.statistical_efficiency);
   return result;
 }
@@ -136,8 +137,11 @@ static void list_fields(JsonFields& field, Launch& self) {
   field.check(self.step_ms > 0);
 }
 
+static void list_fields(JsonFields& field, TimedValue& self) { LOCKSTEP_REQUIRED_FIELDS(seconds, value); }
+
 static void list_fields(JsonFields& field, TargetRun& self) {
   LOCKSTEP_REQUIRED_FIELDS(seed, reached, diverged, steps, samples, seconds);
+  field.when(!self.evaluations.empty(), "evaluations", self.evaluations);
 }
 
 static void list_fields(JsonFields& field, Placement& self) {

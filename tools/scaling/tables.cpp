@@ -167,7 +167,8 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
            {"samples/s", samples_per_s_text(inversely_proportional(row.samples_per_s, row.step_ms))},
            {"speed-up", row.reference ? "reference" : estimate_text(row.speedup)},
            {"efficiency", row.reference ? "reference" : estimate_text(row.efficiency)},
-           {"comm ms", communicates ? estimate_text(row.communication_ms) : "-"}}));
+           {"comm ms", communicates ? estimate_text(row.communication_ms) : "-"},
+           {"MB sent", amount_text(row.wire_bytes / 1e6)}}));
       cells.back().front().second = "-";  // the title has the mode
     }
     if (!cells.empty()) tables.push_back(table_of_cells(title_of(mode, rows), cells));

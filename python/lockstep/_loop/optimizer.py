@@ -256,7 +256,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._reducer.group.require_active()
         exchange = self._reducer.exchange
         sent = self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
-        return sent + (0 if self._links is None else self._links.bytes_sent)
+        return sent + (0 if self._links is None else round(self._links.bytes_sent))
 
     def compression_state_dict(self) -> dict[str, Any]:
         """Collective. Returns the bucket order and the error-feedback residuals of all ranks.

@@ -15,7 +15,7 @@ from .._base.job import job
 from .._base.library import library
 from .._base.reduction import Average, Reduction
 from .._base.relaxed.barrier import OptionalBarrier
-from .._base.relaxed.links import Links, Tensors
+from .._base.relaxed.links import Links, Tensors, ring_share
 from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.rule import Rule, for_library
 
@@ -35,7 +35,6 @@ class LibraryLinks(Links):
         self.within = _subgroup(group, self.ranks_within, exact)
         self.across = _subgroup(group, self.ranks_across, job().settings)
         self.exchange: Exchange | None = None
-        self.bytes_sent = 0
 
     def plan(self, deltas: Tensors) -> None:
         if self.exchange is not None:
@@ -47,10 +46,8 @@ class LibraryLinks(Links):
         assert self.exchange is not None
         before = self.exchange.bytes_sent()
         self.exchange.average(deltas)
-        sent = self.exchange.bytes_sent() - before
-        self.bytes_sent += sent
-        exact = 2 * (self.groups - 1) / self.groups * sum(each.nbytes for each in deltas.values())
-        return sent / exact
+        exact = ring_share(self.groups) * sum(each.nbytes for each in deltas.values())
+        return (self.exchange.bytes_sent() - before) / exact
 
     def average_across(self, flat: torch.Tensor) -> None:
         flat.copy_(reduce_with_gradient(flat, Reduction(Average), self.across))

@@ -62,6 +62,11 @@ void require_enough_steps(std::size_t steps, const Point& point, const std::stri
         "give it more epochs or data. " + resumes);
 }
 
+/// A rule needs two whole periods after the warm-up, which takes up to half of the steps.
+std::int64_t script_steps(const Rounds& rounds, const Point& point) {
+  return std::max<std::int64_t>(rounds.steps, point.ranks > 1 ? 4 * point.sync.interval : 0);
+}
+
 std::string note_start(const Point& point) {
   return "On " + ranks_text(point.ranks) + settings_text(point.settings, " with ");
 }
@@ -119,8 +124,9 @@ std::vector<std::string> script_arguments(const ScriptStudy& script, const Round
   if (std::ranges::any_of(settings, [](const std::string& each) { return each.starts_with("compress."); }))
     settings.emplace_back("compress.exact_steps=0");
   std::vector<std::string> arguments = with_settings(rounds.arguments, settings);
-  arguments.insert(arguments.end(), {"--python", script.python, "--cpu-backend", script.cpu_backend,
-                                     "--steps", std::to_string(rounds.steps), "--run-dir", folder, "--"});
+  arguments.insert(arguments.end(),
+                   {"--python", script.python, "--cpu-backend", script.cpu_backend, "--steps",
+                    std::to_string(script_steps(rounds, point)), "--run-dir", folder, "--"});
   const auto values = placeholder_values(script, rounds, point, folder);
   for (std::string word : script.command) {
     for (const auto& [name, value] : values)
@@ -147,7 +153,7 @@ Launch read_script_launch(const std::string& folder, int wanted_steps, Point& po
   describe_script_launch(folder, run.script.value_or(report::ScriptRecord()), point, study);
   Launch launch = launch_of_steps(steps);
   add_script_diagnosis(run, point, launch);
-  launch.wire_bytes = -1;
+  launch.wire_bytes = run.summary ? static_cast<double>(run.summary->wire_bytes_per_step) : -1;
   launch.mean_ms = 0;
   for (const RunEvent& step : std::span(steps).subspan(static_cast<std::size_t>(launch.left_out)))
     launch.mean_ms += step.step_ms / static_cast<double>(launch.steps);

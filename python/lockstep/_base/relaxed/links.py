@@ -15,6 +15,11 @@ import torch
 Tensors = Mapping[str, torch.Tensor]
 
 
+def ring_share(ranks: int) -> float:
+    """Returns the bytes that a rank sends in a ring all-reduce, per byte of the tensor."""
+    return 2 * (ranks - 1) / ranks
+
+
 def nan_unless_finite(gradients: Sequence[torch.Tensor]) -> torch.Tensor:
     """Returns a scalar that is 0 if all values are finite, and else NaN. The host does not wait."""
     values = (each.coalesce().values() if each.is_sparse else each for each in gradients)
@@ -43,6 +48,7 @@ class Links(abc.ABC):
         self.member = rank % self.members
         self.ranks_within = list(range(rank - self.member, rank - self.member + self.members))
         self.ranks_across = list(range(self.member, ranks, self.members))
+        self.bytes_sent = 0.0  # by this rank; uncompressed all-reduces count as rings
         self.planned: list[str] = []  # the deltas of the current exchange; clearing it drops that
 
     @abc.abstractmethod
@@ -79,13 +85,18 @@ class Links(abc.ABC):
         if self.groups == 1:
             return sent
         shares = self._shares(tensors)
+        own_bytes = sum(
+            each.numel() * max(each.itemsize, 4) for each in shares[self.member].values()
+        )
         if shares[self.member] and compresses:
             if self.planned != list(shares[self.member]):
                 self.planned = list(shares[self.member])
                 self.plan(shares[self.member])
             sent = self.send_deltas(shares[self.member])
         elif shares[self.member]:
+            sent = 1.0
             _as_flat(shares[self.member], device, self.average_across)
+        self.bytes_sent += own_bytes * (sent * ring_share(self.groups) + self.members - 1)
         for member, share in enumerate(shares):
             if share and self.members > 1:
                 _as_flat(share, device, functools.partial(self.broadcast_within, member=member))

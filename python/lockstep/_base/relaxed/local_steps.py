@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
@@ -98,6 +99,8 @@ class LocalSteps:
         self.steps_in_period = 0
         self.outer_steps = 0
         self.averages = 0
+        self.first_step_at = 0.0
+        self.outer_s = 0.0  # the host's time in outer steps
         self.steps_apart = 0  # the steps since the replicas were last equal
         self.is_stopping = False
         self.has_warned = False
@@ -138,8 +141,9 @@ class LocalSteps:
             self.steps += 1
             self.steps_in_period += 1
             self.steps_apart += 1
-        if self.steps == 1 and not self.outer.restored:
-            self.steps_in_period = 1
+        if self.steps == 1:
+            self.first_step_at = time.monotonic()
+            self.steps_in_period = self.steps_in_period if self.outer.restored else 1
         self.steps_apart = max(self.steps_apart, 1)
         ends_period = self.steps_in_period >= self.rule.period
         if self.cycle.ends_with(optimizer) and (ends_period or self.is_stopping):
@@ -190,12 +194,14 @@ class LocalSteps:
         self.steps_apart = 0
 
     def _end_period(self, offers: list[Offer]) -> None:
+        began = time.monotonic()
         if any(each.restarts for each in offers):
             # The delta would contain the jump to the loaded weights, and momentum would repeat it.
             self.outer.restart(self.links)
         else:
             self.outer.step(self.links, any(each.averages_state for each in offers))
         self.outer_steps += 1
+        self.outer_s += time.monotonic() - began
         self.steps_in_period = 0
         self.restarts = False
         self.updated = set()
@@ -213,6 +219,10 @@ class LocalSteps:
         self.steps_in_period = state["steps_in_period"]
         self.updated = set()
         self.before_load = None
+
+    def outer_share(self) -> float:
+        """Returns the share of the training time that the host has spent in outer steps."""
+        return self.outer_s / (time.monotonic() - self.first_step_at)
 
     def has_optimizer(self) -> bool:
         """Returns whether the script still has an optimizer whose parameters the rule follows."""

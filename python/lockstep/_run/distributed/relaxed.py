@@ -27,7 +27,7 @@ from torch.optim.optimizer import (
 from ..._base import job, torch_private
 from ..._base.library import LockstepError
 from ..._base.relaxed.barrier import OptionalBarrier
-from ..._base.relaxed.links import Links, Tensors, nan_unless_finite
+from ..._base.relaxed.links import Links, Tensors, nan_unless_finite, ring_share
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.rule import Rule
 from .. import patches
@@ -115,6 +115,9 @@ class GroupHook:
         buffer, work = bucket.buffer(), None
         if group is not None:
             work = dist.all_reduce(buffer.div_(group.size()), group=group, async_op=True)
+            self.links.bytes_sent += (
+                0 if buffer.is_sparse else ring_share(group.size()) * buffer.nbytes
+            )
         result: torch.futures.Future[torch.Tensor] = torch.futures.Future()
         self.waiting.append((result, buffer, work))
         if bucket.is_last():

@@ -41,10 +41,11 @@ class Handlers:
         self._set_handler = signal.signal
         self._get_handler = signal.getsignal
         self._process = os.getpid()
+        # The pipe exists before install(), because the report of an earlier error reads it too.
+        self._pipe, self._wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
 
     def install(self) -> None:
-        self._pipe, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
+        signal.set_wakeup_fd(self._wakeup, warn_on_full_buffer=False)
         for number in self._of_script:
             self._set_handler(number, self._on_signal)
         patches.assign("signal.signal", self._replace)

@@ -24,6 +24,8 @@ from ..observers import Observer
 from ..run_directory import RunDirectory
 
 FORMAT = 1
+# Momentum m amplifies updates up to 1 / (1 - m) times. DiLoCo's 0.9 was tuned for 50 to 500 steps.
+HIGH_MOMENTUM, SHORT_PERIOD = 0.8, 50
 UNREADABLE = OSError, RuntimeError, EOFError, pickle.UnpicklingError
 
 
@@ -46,6 +48,12 @@ class RuleState(Observer):
             f"{rule.describe(len(groups.everyone))}. This can cost accuracy, so compare the final "
             "loss with that of a run without it"
         )
+
+        if rule.momentum > HIGH_MOMENTUM and rule.period < SHORT_PERIOD:
+            directory.note(
+                f"warning: an outer momentum of {rule.momentum:g} is meant for long periods; if "
+                f"the loss oscillates, set sync.{rule.name}.momentum=0.6"
+            )
 
     def _read(self) -> dict[str, Any]:
         """Returns the stored state, or nothing if it is missing, damaged or of another rule."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..._base.relaxed import local_steps
+from ..._base.relaxed.local_steps import LocalSteps, instances
 from ..distributed import sharding
 from ..distributed.compression import Context
+
+WORTHWHILE_SHARE = 0.1  # of the run time, as in trainer/bottleneck/rule.h
 
 
 def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
@@ -25,31 +27,42 @@ def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
     return advice
 
 
-def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -> str:
-    """Returns clauses for the remedy, or an empty string if none applies.
+def _for_rule(rule: LocalSteps, compresses: bool, is_on_gpu: bool) -> list[str]:
+    """Returns the advice for a job with a rule, unless its waits are not for the outer steps."""
+    # The host does not wait for an outer step on a GPU, so its time is unknown there.
+    if not rule.outer_steps or (not is_on_gpu and rule.outer_share() < WORTHWHILE_SHARE):
+        return []
+    advice = [
+        f"--set sync.period={4 * rule.rule.period} synchronises less often, at a cost in accuracy"
+    ]
+    if not compresses:
+        advice.append("--set compress.name=int4 sends an eighth of the deltas' bytes")
+    return advice
 
-    `parameters` are those of the optimizer. On CPUs, the verdict adds a measured compressor for
-    DDP.
-    """
+
+def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
+    """Returns the advice for DDP. On CPUs, the verdict adds a compressor that it has measured."""
     advice = []
-    compresses = bool(context.options.compressor)
-    if rules := local_steps.instances():
-        period = rules[0].rule.period
+    if is_on_gpu and not context.options.compressor:
+        advice.append("--set compress.name=auto compresses if that is faster")
+    nodes = len(set(context.nodes()))
+    if nodes > 1 and sharding.ranks_per_node(context.nodes()):
+        groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
         advice.append(
-            f"--set sync.period={4 * period} synchronises less often, at a cost in accuracy"
+            f"--set preset=across_sites{groups} exchanges the model between nodes only every 8 "
+            "steps, but can cost accuracy"
         )
-        if not compresses:
-            advice.append("--set compress.name=int4 sends an eighth of the deltas' bytes")
+    return advice
+
+
+def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -> str:
+    """Returns clauses for the remedy, or an empty string. `parameters` are the optimizer's."""
+    is_on_gpu = any(each.is_cuda for each in parameters)
+    advice = []
+    if rules := instances():
+        advice = _for_rule(rules[0], bool(context.options.compressor), is_on_gpu)
     elif has_plain_ddp:
-        if parameters[0].is_cuda and not compresses:
-            advice.append("--set compress.name=auto compresses if that is faster")
-        nodes = len(set(context.nodes()))
-        if nodes > 1 and sharding.ranks_per_node(context.nodes()):
-            groups = "" if nodes == 2 else f" --set sync.hybrid.groups={nodes}"
-            advice.append(
-                f"--set preset=across_sites{groups} uses the network only every 8 steps, but can "
-                "cost accuracy"
-            )
+        advice = _for_ddp(context, is_on_gpu)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
         advice = _for_fsdp(context, sharded)
     return "; ".join(advice)

@@ -95,6 +95,9 @@ class Monitor(Observer):
         self.rounds = 0
         self.is_installed = False
         self.has_warned = False
+        self.has_ddp = False
+        self.reductions = 1  # of each DDP model in a step
+        self.plain_bytes = 0  # those that DDP sends in a step without a compressor or a rule
         # The timeline does not have the first step anyway.
         self.to_skip = WARM_UP_STEPS - 1
         self.facts: dict[str, object] = {}
@@ -145,20 +148,24 @@ class Monitor(Observer):
         updated = [each for group in optimizer.param_groups for each in group["params"]]
         models = ddp.alive(self.models)
         is_changed = compression.is_applied() or bool(local_steps.instances())
-        gradients = [] if is_changed else _plain_gradients(models)
+        plain = _plain_gradients(models)
+        gradients = [] if is_changed else plain
         reductions = self.waits.reductions
+        self.has_ddp = bool(plain)
+        self.reductions = max(reductions // max(len(models), 1), 1)
         self.facts = dict(
             _device_facts(device_of(optimizer)),
             parameters=sum(each.numel() for each in updated),
             tensors=len(updated),
             gradient_values=_compressible_values(gradients),
-            sending_less=sending_less(self.communication, updated, bool(_plain_gradients(models))),
+            sending_less=sending_less(self.communication, updated, self.has_ddp),
             reductions_per_step=max(reductions, 1) if len(models) == 1 else 1,
         )
+        # The estimate is that of a ring all-reduce.
+        reduced = sum(each.nbytes for each in plain) * self.reductions
+        self.plain_bytes = 2 * (self.ranks - 1) * reduced // self.ranks
         if gradients:
-            # The estimate is that of a ring all-reduce.
-            reduced = sum(each.nbytes for each in gradients) * max(reductions // len(models), 1)
-            self.status["wire_bytes_per_step"] = 2 * (self.ranks - 1) * reduced // self.ranks
+            self.status["wire_bytes_per_step"] = self.plain_bytes
 
     def exchange(self) -> None:
         """Collective, in each round of supervision. Updates status.json every few rounds."""
@@ -170,7 +177,22 @@ class Monitor(Observer):
         """Collective, after the script. Returns fields of summary.json."""
         self.timeline.thread = 0
         self.sampler.stop()
-        return self._update(last=True, prints=prints)
+        fields = self._update(last=True, prints=prints)
+        if sent := self._bytes_per_step():
+            fields["wire_bytes_per_step"] = round(sent)
+        return fields
+
+    def _bytes_per_step(self) -> float:
+        """Returns the bytes of gradients and deltas that this rank has sent per step of a DDP
+        script, or 0 if they are unknown."""
+        if not self.has_ddp:
+            return 0
+        if rules := local_steps.instances():
+            return rules[0].links.bytes_sent / max(rules[0].steps, 1)
+        averages = [each for each in self.communication.averages if each.steps]
+        if averages:
+            return sum(each.bytes_sent() / each.steps for each in averages) * self.reductions
+        return self.plain_bytes
 
     def _update(self, last: bool, prints: bool = True) -> dict[str, Any]:
         """Collective. Passes the new steps to the diagnosis, and returns fields of summary.json."""
