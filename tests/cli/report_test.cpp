@@ -30,6 +30,18 @@ TEST_F(ReportCommand, shows_two_runs_beside_each_other_with_what_differs) {
     EXPECT_FALSE(holds(page, foreign)) << foreign;
 }
 
+TEST_F(ReportCommand, writes_the_curves_as_a_figure_with_short_names) {
+  train("seed=1,rate=low");
+  train("seed=1,rate=high", "--set rate.peak=0.07");
+  run("$L report " + file("seed=1,rate=low") + " " + file("seed=1,rate=high") + " --output " +
+      file("both.svg"));
+  const std::string figure = text_of(file("both.svg"));
+  EXPECT_TRUE(figure.starts_with("<svg xmlns=")) << figure.substr(0, 80);
+  for (const char* part :
+       {">Training loss<", ">Evaluation: accuracy<", ">seconds<", ">rate=low<", ">rate=high<"})
+    EXPECT_PRED2(holds, figure, part);
+}
+
 TEST_F(ReportCommand, shows_classes_and_samples_of_the_last_evaluation) {
   train("run");
   const std::string output = run("$L report " + file("run")), page = text_of(file("run/report.html"));

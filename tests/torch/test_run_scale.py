@@ -11,6 +11,7 @@ import pytest
 import torch
 import torch._dynamo  # torch.optim imports it; this way the fork server has it too
 from conftest import PROGRAM
+from scripted import DDP_SCRIPT
 
 
 @pytest.fixture(autouse=True)
@@ -65,6 +66,24 @@ def test_divided_batch_is_strong_scaling(scale, tmp_path):
     assert float(two["speedup"]) == pytest.approx(
         float(one["step_ms"]) / float(two["step_ms"]), rel=1e-4
     )
+
+
+def test_rule_is_timed_over_whole_periods_and_the_bytes_are_counted(scale, lockstep, tmp_path):
+    """On this link, the all-reduce of 265 kB takes 0.1 s, and a step without it next to nothing."""
+    script = DDP_SCRIPT.replace("96", "512") + "for _ in range(99): step()"
+    (tmp_path / "ddp.py").write_text(script)
+    said = scale(
+        "--ranks 2 --set debug.link=20Mbit,50us --set sync.period=12 --sweep "
+        "sync.name=bulk,diloco -- ddp.py"
+    )
+    bulk, diloco = rows(tmp_path)
+    exact = 4 * (2 * 64 * 512 + 512 + 64)
+    assert float(bulk["wire_bytes_per_step"]) == exact
+    assert float(diloco["wire_bytes_per_step"]) == pytest.approx(exact / 12, rel=0.01)
+    assert float(diloco["step_ms"]) > 1e3 * 8 * exact / 20e6 / 12
+    assert "MB sent" in said and "rests on throughput only" in said
+    lockstep("report", "study", "--output", "breakdown.svg")
+    assert "whole step of a relaxed rule" in (tmp_path / "breakdown.svg").read_text()
 
 
 def test_placeholders_and_sweep(scale, tmp_path):

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cmath>
 #include <set>
+#include <sstream>
 
 #include "tools/report/chart.h"
 #include "tools/report/diagnosis_page.h"
@@ -198,6 +199,24 @@ std::string figures_of(const std::vector<RunRecord>& runs) {
          rate_figure(runs, samples) + noise_figure(runs, samples) + memory_figure(runs);
 }
 
+/// Removes the parts that all names have, as in the directories of a sweep: "batch=64,compress.name=int8".
+void shorten_names(std::vector<RunRecord>& runs) {
+  std::vector<std::vector<std::string>> parts(runs.size());
+  for (std::size_t run = 0; run < runs.size(); ++run) {
+    std::istringstream name(runs[run].name);
+    for (std::string part; std::getline(name, part, ',');) parts[run].push_back(part);
+  }
+  const auto is_common = [&](const std::string& part) {
+    return runs.size() > 1 &&
+           std::ranges::all_of(parts, [&](const auto& each) { return std::ranges::count(each, part) > 0; });
+  };
+  for (std::size_t run = 0; run < runs.size(); ++run) {
+    std::vector<std::string> own = parts[run];
+    std::erase_if(own, is_common);
+    if (!own.empty()) runs[run].name = fmt::format("{}", fmt::join(own, ", "));
+  }
+}
+
 std::string settings_text_of(const RunRecord& run) {
   std::string text;
   for (const auto& [key, value] : run.settings) text += key + ": " + value + "\n";
@@ -206,7 +225,8 @@ std::string settings_text_of(const RunRecord& run) {
 
 }  // namespace
 
-std::string curves_figure(const std::vector<RunRecord>& runs) {
+std::string curves_figure(std::vector<RunRecord> runs) {
+  shorten_names(runs);
   const Against time = time_taken(runs);
   std::set<std::string> links;
   for (const RunRecord& run : runs)

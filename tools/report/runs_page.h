@@ -17,7 +17,7 @@ namespace lockstep::report {
 [[nodiscard]] Table differences_table(const std::vector<RunRecord>& runs);
 
 /// An <svg> element with the training loss and each evaluation metric against time. Empty without any.
-[[nodiscard]] std::string curves_figure(const std::vector<RunRecord>& runs);
+[[nodiscard]] std::string curves_figure(std::vector<RunRecord> runs);
 
 /// The ranking, and the curves of the best runs.
 [[nodiscard]] std::string ranking_page(const Ranking& ranking);

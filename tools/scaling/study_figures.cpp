@@ -149,6 +149,7 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
 
 /// The target's first metric against time, in the first training of each curve's largest size.
 std::string training_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
+  constexpr std::size_t kMostMarkers = 8;  // more would hide the dashes of overlapping lines
   const std::string metric = study.target.substr(0, study.target.find(' '));
   report::LineChart chart{.title = "Evaluation: " + metric,
                           .x_label = "seconds",
@@ -162,6 +163,7 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
     report::Line& line = chart.lines.emplace_back();
     for (const auto& [seconds, value] : row.point->target_runs.front().evaluations)
       line.marks.push_back({seconds, {value}});
+    line.dots = line.marks.size() <= kMostMarkers;
     curves.push_back(row.curve);
   }
   return sweep_chart(chart, curves);

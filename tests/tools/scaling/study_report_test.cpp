@@ -50,6 +50,64 @@ TEST(StudyReport, states_flops_cost_and_the_largest_efficient_size) {
   EXPECT_PRED2(holds, file_of(study, "scaling.md"), "below 0.95 already with 6 ranks");
 }
 
+/// Two algorithms by two compressors. int8 sends a quarter of the bytes, and is the fastest with the tree.
+Study swept_study() {
+  Wanted wanted{.ranks = {1, 2}, .modes = {Mode::weak}, .batch = 64};
+  for (const std::string algorithm : {"ring", "tree"})
+    for (const std::string compressor : {"none", "int8"})
+      wanted.settings.push_back({"allreduce.name=" + algorithm, "compress.name=" + compressor});
+  Study study = plan_study(wanted);
+  const auto has = [](const Point& point, const char* value) {
+    return holds(settings_text(point.settings), value);
+  };
+  measure_made(study, 3, [&](const Point& point, int) {
+    return even(100, (has(point, "none") ? 40 : 0) + (has(point, "ring") ? 10 : 0));
+  });
+  for (Point& point : study.points)
+    for (Launch& launch : point.launches)
+      launch.wire_bytes = has(point, "none") ? 8e6 : has(point, "int8") ? 2e6 : 0;
+  return study;
+}
+
+TEST(StudyReport, gives_the_bytes_sent_and_opens_with_its_conclusion) {
+  const Study study = swept_study();
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| MB sent |");
+  EXPECT_PRED2(holds, file_of(study, "scaling.md"), "| 2.00 |");
+  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",wire_bytes_per_step\n");
+  EXPECT_PRED2(holds, file_of(study, "scaling.csv"), ",8e+06\n");
+  const std::vector<std::string> findings = study_report(study).findings;
+  EXPECT_PRED2(holds, findings.front(), "(weak scaling): allreduce.name=tree, compress.name=int8, with");
+  EXPECT_EQ(
+      std::ranges::count_if(findings, [](const auto& each) { return each.starts_with("Weak scaling"); }), 2);
+}
+
+TEST(StudyReport, gives_each_swept_setting_a_panel_in_which_it_selects_the_colours) {
+  const std::string figure = file_of(swept_study(), "speedup.svg");
+  const std::regex line(R"re(fill="none" stroke="(#0072b2|#d55e00)")re");
+  std::string colours;
+  for (auto each = std::sregex_iterator(figure.begin(), figure.end(), line); each != std::sregex_iterator();
+       ++each)
+    colours += (*each)[1] == "#0072b2" ? 'a' : 'b';
+  EXPECT_EQ(colours, "aabbabab");
+  for (const char* text : {">Speed-up by allreduce.name<", ">Speed-up by compress.name<", ">ring<", ">int8<"})
+    EXPECT_PRED2(holds, figure, text);
+  EXPECT_FALSE(holds(figure, "weak scaling"));
+  EXPECT_PRED2(holds, file_of(swept_study(), "breakdown.svg"), ">2 ranks x 64, tree, int8<");
+}
+
+TEST(StudyReport, stores_and_draws_the_evaluations_of_trainings) {
+  Study study = swept_study();
+  EXPECT_EQ(file_of(study, "curves.svg"), "");
+  study.target = "accuracy 0.9";
+  for (Point& point : study.points)
+    point.target_runs = {
+        {.reached = true, .steps = 9, .samples = 99, .seconds = 30, .evaluations = {{10, 0.5}, {30, 0.9}}}};
+  const Study stored = read_study(study_text(study), "scaling.json");
+  EXPECT_EQ(stored.points.back().target_runs.front().evaluations.back().value, 0.9);
+  for (const char* text : {">seconds<", ">accuracy<", "by compress.name<"})
+    EXPECT_PRED2(holds, file_of(stored, "curves.svg"), text);
+}
+
 TEST(StudyReport, keeps_advice_out_of_the_text_to_paste_and_gives_one_communication_time) {
   const Study study = weak_study();
   EXPECT_PRED2(holds, file_of(study, "report.html"), "The all-reduce wait is 100 ms");
