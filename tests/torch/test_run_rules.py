@@ -279,6 +279,13 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
     assert "waited in vain" in warning
 
 
+def test_compiled_model_gets_no_global_hook(scripts):
+    compiled = "model = torch.compile(model, backend='eager')"
+    scripts.write(DDP_SCRIPT, compiled, "for _ in range(8): step()")
+    assert "global hooks" not in scripts.run("--set", "preset=across_sites", ranks=2)
+    assert scripts.read("summary.json")["sync"]["outer_steps"] == 1
+
+
 def test_warnings_know_the_rule(scripts):
     """A run that is shorter than its period gets one, and so do replicas that differ after it."""
     scripts.write(DDP_SCRIPT, "for _ in range(20): step()")

@@ -261,9 +261,9 @@ class LocalSteps:
         """Watches the next forward pass, which may be an evaluation without Module.eval().
 
         A global hook slows down every module and would recompile graphs. So it lasts for one pass,
-        and is not used in a script with compiled code.
+        and is not used in a script with compiled code. Under DDP, that may first exist in step 2.
         """
-        is_needed = self.forward_hook is None and self.steps_apart
+        is_needed = self.forward_hook is None and self.steps_apart and self.steps > 1
         if is_needed and torch_private.compiled_wrapper_class() is None:
             self.forward_hook = register_module_forward_pre_hook(self._before_forward)
 
