@@ -100,11 +100,11 @@ def check_broadcast_of_state():
 
 
 def check_errors():
-    for name in "dgc", "onebit_adam", "auto", "zip":
+    for name in "dgc", "onebit_adam", "zip":
         with rejects(match=f"'{name}'"):
             compare(basic, compression=name)
     with rejects(match="does not apply"):
-        compare(basic, settings={"sync.name": "diloco"})
+        compare(basic, settings={"sync.name": "gossip"})
     with rejects(match="root rank 9"):
         hvd.broadcast_object(None, 9)
     mismatched = [

@@ -121,7 +121,7 @@ def test_ranks_that_train_alone(scale, tmp_path):
         ("--forecast 8 -- train.py", "--forecast needs"),
         ("--mode both -- train.py", "--mode both must"),
         ("--set rate.peak=1 -- train.py", "'rate.peak=1' does not apply"),
-        ("--sweep sync.name=bulk,local_sgd -- train.py", "'sync.name=bulk' does not apply"),
+        ("--sweep sync.name=bulk,gossip -- train.py", "sync.name 'gossip' does not apply"),
         ("-- train.py {batch}", "need a batch size"),
         ("--set batch.global=7 -- train.py {batch}", "do not divide"),
         ("-- absent.py", "does not exist"),

@@ -102,8 +102,8 @@ std::string slow_sums(const Row& row) {
   if (row.of_script)
     return text +
            ". Measure the network with `lockstep doctor`. Try larger batches, gradient accumulation under "
-           "no_sync(), or gradient compression (--sweep compress.name=none,bf16,int8), which can slow "
-           "convergence.";
+           "no_sync(), gradient compression (--sweep compress.name=none,bf16,int8) or less frequent "
+           "synchronisation (--sweep sync.name=bulk,local_sgd). The last two can slow convergence.";
   return text +
          ". Measure the network with `lockstep doctor`. Try larger batches, other all-reduce algorithms "
          "(--sweep allreduce.name=ring,halving_doubling), gradient compression (compress.name=int8) or less "

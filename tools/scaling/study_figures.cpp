@@ -147,7 +147,7 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
                     times, ranks_per_node, rows.front().target.seconds.value, -1);
 }
 
-/// The target's first metric against time, in the first training of each curve's largest size.
+/// The target's first metric against time, in the first training of each curve's largest trained size.
 std::string training_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
   constexpr std::size_t kMostMarkers = 8;  // more would hide the dashes of overlapping lines
   const std::string metric = study.target.substr(0, study.target.find(' '));
@@ -158,13 +158,16 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
                           .note = note};
   std::vector<const Curve*> curves;
   for (const Row& row : rows) {
-    const bool is_largest = &row == &rows.back() || (&row + 1)->curve != row.curve;
-    if (!is_largest || row.point->target_runs.empty()) continue;
-    report::Line& line = chart.lines.emplace_back();
-    for (const auto& [seconds, value] : row.point->target_runs.front().evaluations)
-      line.marks.push_back({seconds, {value}});
+    const std::vector<TargetRun>& runs = row.point->target_runs;
+    if (runs.empty() || runs.front().evaluations.empty()) continue;
+    if (curves.empty() || curves.back() != row.curve) {
+      curves.push_back(row.curve);
+      chart.lines.emplace_back();
+    }
+    report::Line& line = chart.lines.back();
+    line.marks.clear();  // those of a smaller size
+    for (const auto& [seconds, value] : runs.front().evaluations) line.marks.push_back({seconds, {value}});
     line.dots = line.marks.size() <= kMostMarkers;
-    curves.push_back(row.curve);
   }
   return sweep_chart(chart, curves);
 }

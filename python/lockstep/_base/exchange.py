@@ -212,7 +212,9 @@ def with_chosen_compressor(
 
     @contextlib.contextmanager
     def trial(name: str) -> Iterator[Callable[[], object]]:
-        tried = {**for_library(settings), "compress.name": name, "compress.exact_steps": 0}
+        tried = {**for_library(settings), "compress.name": name}
+        if name != "none":
+            tried["compress.exact_steps"] = 0
         exchange = Exchange(group, zeros, tried, group)
         yield functools.partial(exchange.average, zeros)
         exchange.free()

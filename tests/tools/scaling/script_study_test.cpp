@@ -62,7 +62,7 @@ TEST(ScriptStudy, phases_explain_the_loss) {
   const trainer::StepPhases slow_link{.forward = 20, .backward = 40, .wait = 30};
   const std::string network = advice_on(slow_link, slow_link, 30);
   EXPECT_TRUE(holds(network, "slow communication. The all-reduce wait is 30 ms of a 90 ms step")) << network;
-  EXPECT_FALSE(holds(network, "sync.name"));
+  EXPECT_FALSE(holds(network, "allreduce.name"));
   EXPECT_TRUE(holds(advice_on(waiting, {.forward = 40, .backward = 40, .wait = 0}, 0), "straggler. Rank 2"));
   EXPECT_TRUE(holds(advice_on(waiting, {.data = 20, .forward = 20, .backward = 40, .wait = 0}, 0),
                     "Rank 2 waits longest for data"));

@@ -120,7 +120,8 @@ TEST(StudyReport, keeps_advice_out_of_the_text_to_paste_and_gives_one_communicat
 TEST(StudyReport, every_file_discloses_emulation) {
   Study study = weak_study();
   study.outlook.points = {{.mode = Mode::weak, .ranks = 64, .batch = 2048, .step_ms = 250}};
-  study.points[0].target_runs = {{.reached = true, .steps = 1, .samples = 1, .seconds = 1}};
+  study.points[0].target_runs = {
+      {.reached = true, .steps = 1, .samples = 1, .seconds = 1, .evaluations = {{1, 0.5}}}};
   for (const bool emulated : {false, true}) {
     if (emulated) {
       study.config = "debug:\n  step_ms: 100  # --set\n";
