@@ -90,6 +90,7 @@ nav:
       - benchmarks/large-jobs.md
       - benchmarks/simulation.md
       - benchmarks/starts.md
+      - benchmarks/earlier-gpus.md
   - Development:
       - architecture.md
       - source/CONTRIBUTING.md
