@@ -108,6 +108,19 @@ ObservedCode read_observed_code(const std::string& json) {
   return code;
 }
 
+std::vector<SlowLine> merge_repeats(const std::vector<SlowLine>& lines) {
+  std::vector<SlowLine> merged;
+  for (const SlowLine& line : lines) {
+    const auto same = std::ranges::find_if(
+        merged, [&](const SlowLine& each) { return each.file == line.file && each.line == line.line; });
+    if (same == merged.end())
+      merged.push_back(line);
+    else
+      same->ms += line.ms;
+  }
+  return merged;
+}
+
 LineSamples combine_lines(const LineSamples& own, comm::Control& control) {
   std::vector<PackedLines> packed;
   packed.reserve(kActivities);

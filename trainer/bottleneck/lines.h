@@ -42,6 +42,10 @@ struct LineSamples {
   [[nodiscard]] std::vector<SlowLine> outside_model(double forward_ms) const;
 };
 
+/// Adds up the times of a line that occurs more than once, such as one that loads a batch and calls the
+/// model.
+[[nodiscard]] std::vector<SlowLine> merge_repeats(const std::vector<SlowLine>& lines);
+
 /// What Python has observed on one rank.
 struct ObservedCode {
   LineSamples lines;                  ///< the samples since the previous report

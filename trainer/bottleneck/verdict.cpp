@@ -141,7 +141,7 @@ class Diagnosis {
     std::vector<SlowLine> lines;
     for (const Activity activity : {Activity::data, Activity::forward, Activity::other})
       std::ranges::move(lines_in(activity, mean(time_in(activity))), std::back_inserter(lines));
-    return notable(lines, totals_.seconds);
+    return notable(merge_repeats(lines), totals_.seconds);
   }
 
   /// Returns a verdict that blames `activity`. `does` describes it in the text, as in "evaluates". If the

@@ -252,6 +252,13 @@ TEST(Verdicts, a_line_outside_the_model_is_a_cause_only_with_enough_samples_and_
   EXPECT_TRUE(with({"a.py", 7, "score", true}, 50, true).lines.empty());
 }
 
+TEST(Verdicts, a_line_with_time_in_two_activities_is_named_once_with_their_sum) {
+  Totals totals = totals_of(adding(forward, 0.1f));
+  for (const Activity activity : {forward, other})
+    totals.lines.add(activity, {"a.py", 7, "score"}, {1.0, 50});
+  EXPECT_EQ(slow_lines_text(verdict_on(totals, kTwoHosts)), "a.py:7 in score(), 133.0 ms per step");
+}
+
 TEST(Monitors, name_the_line_of_the_rank_that_the_others_wait_for) {
   const VirtualClock clock;
   on_ranks(3, [](comm::Control& control) {
