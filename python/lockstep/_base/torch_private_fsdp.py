@@ -16,15 +16,20 @@ def is_fsdp_layer(module: nn.Module) -> bool:
     return hasattr(module, "_get_fsdp_state")
 
 
+def _groups_of(layer: Any) -> list[Any]:
+    """Returns FSDP2's own parameter groups of a layer. Older releases have at most one."""
+    state = layer._get_fsdp_state()
+    groups = getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]
+    return list(filter(None, groups))
+
+
 def fsdp_ranks(module: nn.Module) -> list[int]:
     """Returns the ranks over which FSDP or FSDP2 distributes this module's parameters, if any."""
     module = original_module(module)
     if type(module).__name__ == "FullyShardedDataParallel":
         return list(dist.get_process_group_ranks(vars(module)["process_group"]))
     for layer in filter(is_fsdp_layer, module.modules()):
-        state = layer._get_fsdp_state()  # type: ignore[operator]
-        groups = getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]
-        for group in filter(None, groups):
+        for group in _groups_of(layer):
             return list(group.mesh_info.mesh.mesh.flatten().tolist())
     return []
 
@@ -41,10 +46,8 @@ class FsdpGroup(NamedTuple):
 
 def fsdp_parameter_groups(layer: Any) -> list[FsdpGroup]:
     """Returns the parameter groups of an FSDP2 layer."""
-    state, found = layer._get_fsdp_state(), []
-    for each in filter(
-        None, getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]
-    ):
+    found = []
+    for each in _groups_of(layer):
         groups = (
             getattr(each.mesh_info, f"{kind}_process_group", None)
             for kind in ("replicate", "shard")
