@@ -109,8 +109,18 @@ std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, D
       .mark_used("transport.name");
   const Config routed = needs_mpi ? config.with({"transport.name=mpi"}).untracked() : config;
   if (needs_mpi && device.kind != DeviceKind::cpu) config.mark_used("transport.mpi.gpu_messages");
-  return trainer::connect(routed, *network, device,
-                          trainer::make_schedule(config, device, trainer::on_one_node(*network), size()));
+  auto collectives =
+      trainer::connect(routed, *network, device,
+                       trainer::make_schedule(config, device, trainer::on_one_node(*network), size()));
+  // Otherwise, the first sum would create its shared memory on a stream's thread; see connect_host().
+  if (device.kind == DeviceKind::cpu) static_cast<void>(collectives->shared_memory(0));
+  return collectives;
+}
+
+void Communicator::connect_host() {
+  if (host_.collectives) return;
+  host_.unused_config = std::make_unique<Config>(config_.untracked());
+  host_.collectives = connect(*host_.unused_config, Device{});
 }
 
 std::shared_ptr<LaunchOrder> Communicator::launch_order(Device device) {
@@ -150,6 +160,7 @@ void Communicator::complete(Device device) {
 void Communicator::launch(Device device, const std::function<void(comm::Collectives&, Stream&)>& work) {
   Stream& ordered = stream(device);
   std::unique_ptr<comm::Collectives>& collectives = channel(device).collectives;
+  if (const auto unused = std::move(channel(device).unused_config)) config_.mark_used(*unused);
   in_order(device, [&] {
     if (!collectives) collectives = connect(config_, device);
     work(*collectives, ordered);

@@ -43,6 +43,10 @@ class Communicator {
   [[nodiscard]] std::uint64_t exclusive_or(std::uint64_t value);
   /// Collective; only after match(). A new connection. Ranks that share a GPU default to MPI.
   [[nodiscard]] std::unique_ptr<comm::Collectives> connect(const Config& config, Device device);
+  /// Collective. Makes the connection that the first collective on the host would make. Call it before
+  /// another thread takes over: Open MPI can deadlock if two threads of a process create communicators at
+  /// once.
+  void connect_host();
 
   /// Collective; only after match(). The order in which an exchange on `device` launches its buckets. All
   /// connections of the GPU share one. MPI needs none, so on the host each call returns a new, local one.
@@ -61,6 +65,7 @@ class Communicator {
   struct Channel {
     std::unique_ptr<comm::Collectives> collectives;
     std::unique_ptr<Stream> stream;
+    std::unique_ptr<Config> unused_config;  ///< of connect_host(); its reads count from the first collective
   };
   [[nodiscard]] Channel& channel(Device device) { return device.kind == DeviceKind::cpu ? host_ : gpu_; }
   void compare(const std::string& call);

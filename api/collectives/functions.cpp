@@ -164,6 +164,11 @@ extern "C" int lockstep_private_connect(const char* const* settings, lockstep_co
 /// after a communication error, because a thread may still be waiting for them.
 extern "C" void lockstep_private_disconnect(lockstep_comm* comm) { delete comm; }
 
+/// Collective. For the Python package: see Communicator::connect_host().
+extern "C" int lockstep_private_connect_host(lockstep_comm* comm) {
+  return guarded([&] { pointee(comm, "comm").ranks.connect_host(); });
+}
+
 /// For `lockstep run`: the communicator prints no notes.
 extern "C" void lockstep_private_quiet(lockstep_comm* comm) { comm->ranks.set_quiet(); }
 

@@ -78,8 +78,9 @@ SharedExchange& HostTransport::shared() {
   return *shared_;
 }
 
+/// A call with 0 bytes creates only the stages, which the first sum would otherwise create.
 Memory HostTransport::shared_memory(std::size_t bytes) {
-  if (!shares() || bytes == 0 || !has_stages()) return {};  // blocks must leave room for the stages
+  if (!shares() || !has_stages() || bytes == 0) return {};  // blocks must leave room for the stages
   std::vector<std::byte*> blocks = share(bytes);
   if (blocks.empty()) return {};
   std::byte* const mine = blocks[static_cast<std::size_t>(rank_)];

@@ -153,6 +153,8 @@ class Config {
   [[nodiscard]] Config untracked() const;
   /// Counts as a read of this key, for code that learns its value in another way.
   void mark_used(const std::string& key) const;
+  /// Counts the reads of a result of untracked() as reads of this config.
+  void mark_used(const Config& copy) const;
   /// The sentences that with() has added.
   [[nodiscard]] const std::vector<std::string>& notes() const noexcept { return notes_; }
   /// "train.steps 15, now 30": the keys that are in force in both, with another value in `before`.

@@ -17,6 +17,13 @@ class SettingReads {
     const auto [found, is_first] = reasons_.try_emplace(key, reason);
     if (!is_first && reason.empty()) found->second.clear();
   }
+  /// Records the reads of another record.
+  void add(const SettingReads& other) {
+    std::unique_lock lock(other.mutex_);
+    const std::map<std::string, std::string> reasons = other.reasons_;
+    lock.unlock();
+    for (const auto& [key, reason] : reasons) add(key, reason);
+  }
   /// Returns nothing if `key` was never read, and an empty text if a read has had an effect.
   [[nodiscard]] std::optional<std::string> reason(const std::string& key) const {
     const std::lock_guard lock(mutex_);

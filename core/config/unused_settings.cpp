@@ -47,6 +47,10 @@ void Config::mark_used(const std::string& key) const {
   if (reads_ && given_.contains(key)) reads_->add(key, idle_reason_);
 }
 
+void Config::mark_used(const Config& copy) const {
+  if (reads_ && copy.reads_) reads_->add(*copy.reads_);
+}
+
 std::vector<UnusedSetting> Config::unused() const {
   const KnownKeys known(schema_);
   std::vector<UnusedSetting> all;

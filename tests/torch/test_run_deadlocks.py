@@ -3,7 +3,9 @@
 import collections
 import contextlib
 import re
+import shutil
 import socket
+import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 import torch.distributed as dist
-from conftest import PROGRAM
+from conftest import PROGRAM, ROOT
 from scripted import DDP_SCRIPT
 from test_run_supervision import DEADLINE, SHORTEN
 
@@ -242,3 +244,34 @@ def test_one_rank_per_node_probes_rank_0_whose_queue_is_short(monkeypatch, ranks
     with ThreadPoolExecutor(ranks) as pool:
         assert set(pool.map(choose, range(ranks))) == {"127.0.0.1"}
     assert connections == {"127.0.0.1": ranks // 2}
+
+
+THREADED = {
+    "asynchronous": (
+        [],
+        "groups = [dist.new_group() for _ in range(2)]\n"
+        "works = [dist.all_reduce(torch.ones(9), group=each, async_op=True) for each in groups]\n"
+        "[each.wait() for each in works]",
+    ),
+    "rule": (["--set", "sync.name=local_sgd"], ""),
+    "own_optimizer": (
+        ["--set", "sync.name=local_sgd"],
+        "import lockstep; lockstep.init(); model = net = torch.nn.Linear(64, 64)\n"
+        "optimizer = lockstep.DistributedOptimizer(torch.optim.SGD(net.parameters()))",
+    ),
+}
+
+
+@pytest.mark.skipif(not shutil.which("mpicc"), reason="needs MPI's compiler")
+@pytest.mark.parametrize("case", THREADED)
+def test_only_the_main_thread_creates_communicators(scripts, case):
+    """Open MPI can deadlock if two threads of a process create communicators at once."""
+    library = scripts.path / "threads.so"
+    source = ROOT / "tests/torch/mocks/creating_threads.c"
+    subprocess.run(["mpicc", "-shared", "-fPIC", "-o", library, source], check=True)
+    options, code = THREADED[case]
+    scripts.write(DDP_SCRIPT, code, "for _ in range(9): step()")
+    scripts.python = sys.executable
+    log = scripts.run(*options, ranks=2, env={"LD_PRELOAD": str(library)})
+    assert "MPI_Comm_idup on the main" in log and "MPI_Win_allocate_shared on the main" in log
+    assert "another thread" not in log

@@ -102,6 +102,11 @@ class Group:
         group.parent_ranks = list(ranks)
         return group
 
+    def prepare_for_thread(self) -> None:
+        """Collective. Creates the MPI communicators that the first collective on the CPU would
+        create. Open MPI can deadlock if another thread does that while this one creates a group."""
+        check(library().lockstep_private_connect_host(self.comm))
+
     def close(self) -> None:
         """Collective, with no timeout. Frees this group and its subgroups."""
         for end_thread in self.before_close:

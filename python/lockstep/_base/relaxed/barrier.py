@@ -44,7 +44,7 @@ class OptionalBarrier:
     """One thread at a time may wait. All ranks must call close() before MPI ends."""
 
     def __init__(self, connection: Group, position: Callable[[], Mapping[str, int]]) -> None:
-        """Starts the thread, which alone uses `connection`.
+        """Collective. Starts the thread, which alone uses `connection`.
 
         `position` returns counters that are equal on all ranks that have them, at the same place in
         the program. The thread calls it.
@@ -60,6 +60,7 @@ class OptionalBarrier:
         self.answers: queue.SimpleQueue[list[Any] | None] = queue.SimpleQueue()
         self.thread = threading.Thread(target=self._run, name="lockstep barrier", daemon=True)
         if connection.place.size > 1:
+            connection.prepare_for_thread()
             self.thread.start()
 
     def wait(self, offer: Any) -> list[Any] | None:

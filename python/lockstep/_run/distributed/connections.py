@@ -64,6 +64,7 @@ class Connections:
         connection = self._idle_on_all(gloo, alike)
         if connection is None:
             group = self.groups.connect(members, {**self.settings, "run.deadline_s": timeout_s})
+            group.prepare_for_thread()
             connection = Connection(group, Worker(self.groups))
             alike.append(connection)
         elif self.groups.served.get(connection.name, (None, None))[1] is connection:

@@ -46,6 +46,7 @@ class Groups:
         self.connected: list[Group] = []
         # This connection belongs to the thread that exchanges stop requests.
         self.control = self.connect(self.everyone, NO_DEADLINE)
+        self.control.prepare_for_thread()
         self.counted: dict[str, tuple[Sequence[int], Group]] = {}
         # The members and the Connection of each process group that backend.py serves, by its name.
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
