@@ -25,6 +25,7 @@ lockstep_library(
           run.cpp
           scale/scale.cpp
           scale/scale_arguments.cpp
+          scale/scale_choice.cpp
           scale/scale_nodes.cpp
           scale/scale_script.cpp
           slurm/slurm.cpp

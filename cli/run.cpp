@@ -12,6 +12,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
+#include "cli/check_script.h"
 #include "cli/command.h"
 #include "cli/config_file.h"
 #include "cli/installation.h"
@@ -28,6 +29,7 @@
 #include "launch/script/script_command.h"
 #include "slurm/job.h"
 #include "trainer/run/signals.h"
+#include "trainer/setup/convergence.h"
 #include "trainer/setup/parts.h"
 
 namespace lockstep::cli {
@@ -66,6 +68,9 @@ cxxopts::Options script_run_usage() {
   options.add_options("lockstep check (internal)")  //
       ("python-variable", "NAME=VALUE for Python, but not for the launcher",
        cxxopts::value<std::vector<std::string>>());
+  options.add_options("lockstep scale (internal)")  //
+      ("trial", "with this seed, average the loss over the ranks, and redirect the script's files",
+       cxxopts::value<std::int64_t>()->default_value("-1"));
   // Only for the help: split_run_arguments() has taken them.
   options.add_options("torchrun")                                                         //
       ("nproc-per-node", "like -n, but on one node", cxxopts::value<std::string>(), "N")  //
@@ -184,7 +189,10 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
           {"suggestion", advice.suggestion()},
           {"tensorboard", !config.section("run").texts("sinks").empty()},
           {"hides_cuda", environment_variable(comm::kUcxModulesVariable) == nullptr},
-          {"accelerator", may_have_accelerator()}};
+          {"accelerator", may_have_accelerator()},
+          {"preset_note", trainer::lossy_preset_note(config)},
+          {"trial_seed", words["trial"].as<std::int64_t>()},
+          {"redirect_library", words.count("trial") > 0 ? redirect_library() : ""}};
 }
 
 void set_python_variables(const cxxopts::ParseResult& words) {

@@ -65,6 +65,7 @@ lockstep_library(
           scaling/analysis.cpp
           scaling/bottleneck.cpp
           scaling/caveats.cpp
+          scaling/choice.cpp
           scaling/findings.cpp
           scaling/forecast_text.cpp
           scaling/launch/calibration.cpp

@@ -1,7 +1,8 @@
 """A character-level GPT for torchrun, with DDP or FSDP2. It knows nothing of Lockstep.
 
 Rank 0 prints one line of JSON: the validation loss, the mean step time, and the bytes per step on
-the network interface of its host, in both directions together.
+the network interface of its host, in both directions together. With --eval-every, the line also has
+a curve of the validation loss against the training time, which excludes the evaluations.
 """
 
 from __future__ import annotations
@@ -16,8 +17,18 @@ import torch
 import torch.distributed as dist
 import torch.nn.functional as F
 from torch import nn
+from torch.distributed.algorithms.ddp_comm_hooks import (
+    default_hooks,
+    post_localSGD_hook,
+    powerSGD_hook,
+)
+from torch.distributed.algorithms.model_averaging.averagers import PeriodicModelAverager
+from torch.distributed.optim import PostLocalSGDOptimizer
+from torch.optim import Optimizer
 
 CONTEXT, HEADS, LORA_RANK = 32, 4, 4
+VALIDATION_SAMPLES = 128
+WARM_UP_STEPS = 8  # uncompressed steps of PyTorch's methods
 UNTIMED_STEPS = 8  # a whole period of across_sites
 
 
@@ -84,10 +95,10 @@ def link_bytes() -> int:
     return 0
 
 
-def distribute(model: Gpt, method: str) -> nn.Module:
+def distribute(model: Gpt, method: str, bucket_mib: float | None) -> nn.Module:
     """Returns the model under DDP, or under FSDP2 with bf16 weights and fp32 gradients."""
     if method == "ddp":
-        return nn.parallel.DistributedDataParallel(model)
+        return nn.parallel.DistributedDataParallel(model, bucket_cap_mb=bucket_mib)
     from torch.distributed.device_mesh import init_device_mesh
     from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 
@@ -103,12 +114,47 @@ def distribute(model: Gpt, method: str) -> nn.Module:
     return model
 
 
+def with_pytorch_method(model: nn.Module, optimizer: Optimizer, method: str) -> Optimizer:
+    """Applies one of PyTorch's own ways to send less, such as "powersgd:4" for rank 4."""
+    assert isinstance(model, nn.parallel.DistributedDataParallel)
+    name, _, level = method.partition(":")
+    if name == "powersgd":
+        state = powerSGD_hook.PowerSGDState(None, int(level), start_powerSGD_iter=WARM_UP_STEPS)
+        model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    elif name == "post_local_sgd":
+        alone = dist.new_subgroups(1)[0]
+        local = post_localSGD_hook.PostLocalSGDState(None, alone, WARM_UP_STEPS, False)
+        model.register_comm_hook(local, post_localSGD_hook.post_localSGD_hook)
+        # The averages then follow the steps whose number is a multiple of the period.
+        averager = PeriodicModelAverager(int(level), warmup_steps=WARM_UP_STEPS - 1)
+        return PostLocalSGDOptimizer(optimizer, averager)
+    else:
+        model.register_comm_hook(None, getattr(default_hooks, f"{name}_compress_hook"))
+    return optimizer
+
+
+def evaluate(model: nn.Module, validation: torch.Tensor, count: int) -> float:
+    """Collective. Returns the mean loss of `count` samples per rank."""
+    model.eval()
+    with torch.no_grad():
+        samples = sample(validation, count, torch.Generator().manual_seed(dist.get_rank()))
+        loss = torch.stack([model(each) for each in samples.chunk(2)]).mean()
+    model.train()
+    dist.all_reduce(loss)
+    return loss.item() / dist.get_world_size()
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("text", type=Path)
     parser.add_argument("--method", choices=["ddp", "fsdp", "lora"], default="ddp")
+    parser.add_argument("--pytorch", help="fp16, bf16, powersgd:RANK or post_local_sgd:PERIOD")
+    parser.add_argument("--fused", action="store_true", help="use the fused AdamW")
+    parser.add_argument("--bucket-mib", type=float)
+    parser.add_argument("--rate", type=float, default=3e-3)
     for name, default in dict(width=128, layers=2, batch=8, steps=400, seed=0).items():
         parser.add_argument(f"--{name}", type=int, default=default)
+    parser.add_argument("--eval-every", type=int, default=0)
     return parser.parse_args()
 
 
@@ -121,28 +167,31 @@ def main() -> None:
     torch.manual_seed(args.seed)
     inner = Gpt(len(characters), args.width, args.layers)
     parameters = sum(each.numel() for each in inner.parameters())
-    model = distribute(inner, args.method)
-    optimizer = torch.optim.AdamW([each for each in model.parameters() if each.requires_grad])
+    model = distribute(inner, args.method, args.bucket_mib)
+    trained = [each for each in model.parameters() if each.requires_grad]
+    optimizer: Optimizer = torch.optim.AdamW(trained, fused=args.fused)
+    if args.pytorch:
+        optimizer = with_pytorch_method(model, optimizer, args.pytorch)
     generator = torch.Generator().manual_seed(1000 * args.seed + dist.get_rank())
     marks = []  # the time and the bytes after each step
+    curve = []
+    dist.barrier()
+    origin_s = time.monotonic()
     for step in range(args.steps):
         decay = 0.55 + 0.45 * math.cos(math.pi * step / args.steps)
-        optimizer.param_groups[0]["lr"] = 3e-3 * min((step + 1) / 40, decay)
+        optimizer.param_groups[0]["lr"] = args.rate * min((step + 1) / 40, decay)
         model(sample(training, args.batch, generator)).backward()
         nn.utils.clip_grad_norm_(model.parameters(), 1.0)
         optimizer.step()
         optimizer.zero_grad()
-        marks.append((time.monotonic(), link_bytes()))
+        marks.append((time.monotonic() - origin_s, link_bytes()))
+        if args.eval_every and (step + 1) % args.eval_every == 0:
+            curve.append((marks[-1][0], evaluate(model, validation, VALIDATION_SAMPLES)))
+            origin_s = time.monotonic() - marks[-1][0]
     (began_s, began_bytes), *timed = marks[UNTIMED_STEPS - 1 :]
-    model.eval()
-    with torch.no_grad():
-        samples = sample(
-            validation, 16 * args.batch, torch.Generator().manual_seed(dist.get_rank())
-        )
-        loss = torch.stack([model(each) for each in samples.chunk(2)]).mean()
-    dist.all_reduce(loss)
     result = dict(
-        loss=loss.item() / dist.get_world_size(),
+        loss=evaluate(model, validation, VALIDATION_SAMPLES),
+        curve=curve,
         step_ms=1e3 * (timed[-1][0] - began_s) / len(timed),
         bytes_per_parameter=(timed[-1][1] - began_bytes) / len(timed) / parameters,
     )

@@ -1,5 +1,6 @@
 // lockstep scale CONFIG --ranks 1,2,4 [--mode strong|weak|both] [--sweep KEY=VALUE,...] [--forecast 64,1024]
 // lockstep scale CONFIG --nodes 1,2,4 [OPTIONS OF LOCKSTEP SLURM] [--submit]
+// lockstep scale CONFIG --ranks 4 --choose
 // lockstep scale [OPTIONS] -- train.py [ARGUMENT...]
 //
 // Trains for some steps on each number of ranks, several times in turn, and reports how that scales.
@@ -13,6 +14,7 @@
 #include "cli/ranks/ranks_option.h"
 #include "cli/recipe.h"
 #include "cli/scale/scale_arguments.h"
+#include "cli/scale/scale_choice.h"
 #include "cli/scale/scale_nodes.h"
 #include "cli/scale/scale_script.h"
 #include "cli/version.h"
@@ -63,6 +65,7 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
         notes.push_back(scaling::settings_text(settings, "With ") + (settings.empty() ? "" : ": ") + note +
                         ".");
     } catch (const Error& error) {
+      if (words.count("choose") > 0 && &settings == &wanted.settings.front()) throw;  // the baseline
       refusal = error;
       notes.push_back("Skipped " + scaling::settings_text(settings) + ": " + error.what() + ".");
     }
@@ -73,9 +76,10 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
   return notes;
 }
 
-Study planned(const cxxopts::ParseResult& words, const Config& config) {
-  scaling::Wanted wanted = wanted_of(words, config);
-  const std::vector<std::string> left_out = leave_out_impossible(words, wanted);
+Study planned(const ScaleRequest& request, const Config& config) {
+  scaling::Wanted wanted = wanted_of(request.words, config);
+  plan_choice(request, config, wanted);
+  const std::vector<std::string> left_out = leave_out_impossible(request.words, wanted);
   Study study = scaling::plan_study(wanted);
   study.notes = left_out;
   return study;
@@ -111,13 +115,14 @@ void resolve_points(Study& study, const cxxopts::ParseResult& words, const std::
 /// The points of the study and its description, without measurements.
 Study described(const ScaleRequest& request, const Config& config, const Config& training) {
   const cxxopts::ParseResult& words = request.words;
-  Study study = planned(words, config);
+  Study study = planned(request, config);
   describe_launcher(request, study);
   study.recipe = words.count("study-name") > 0 ? words["study-name"].as<std::string>()
                                                : fs::path(words["config"].as<std::string>()).stem().string();
   study.config = config.resolved();
   study.training = training.resolved();
   study.target = trainer::Target(training).text();
+  describe_choice(words, study);
   return study;
 }
 
@@ -129,10 +134,7 @@ scaling::Rounds rounds_for(const ScaleRequest& request, const Study& study,
   rounds.training_arguments =
       scaling::with_settings({"train", find_recipe(path_word(words, "config")).file}, overrides_of(words));
   rounds.arguments = scaling::with_settings(rounds.training_arguments, timing);
-  if (study.target.empty() && words.count("seeds") > 0)
-    throw Error(Fault::config, "--seeds needs a target to train to",
-                "set one, such as --set train.until.accuracy=0.9");
-  if (study.target.empty() || words.count("timing-only") > 0) rounds.seeds = 0;
+  limit_trainings(words, study, rounds);
   return rounds;
 }
 
@@ -167,6 +169,7 @@ int scale_script(const ScaleRequest& request, const trainer::SignalWatch& signal
   describe_launcher(request, study);
   scaling::Rounds rounds = rounds_of(request.words, study.recipe);
   place_on_nodes(request, rounds);
+  limit_trainings(request.words, study, rounds);
   launch_script(study, rounds);
   const scaling::ForecastRequest forecast = parse_forecast_request(request.words);
   if (!forecast.ranks.empty() && !study.points.front().batch_is_known)

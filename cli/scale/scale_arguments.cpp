@@ -13,6 +13,7 @@
 #include "core/excerpt.h"
 #include "launch/launcher.h"
 #include "slurm/sweep.h"
+#include "tools/scaling/choice.h"
 #include "trainer/setup/synchronisation.h"
 
 namespace lockstep::cli {
@@ -82,8 +83,14 @@ void add_forecast_options(cxxopts::Options& options) {
 }
 
 void add_launch_options(cxxopts::Options& options) {
-  options.add_options()                                                                    //
-      ("repeat", "launches per configuration", cxxopts::value<int>()->default_value("5"))  //
+  options.add_options()  //
+      ("choose",
+       "find the compressor or rule that reaches the loss of the uncompressed run soonest. GAP is the "
+       "largest "
+       "acceptable gap in the final loss (default: 0.02). With --sweep, its values are the candidates",
+       cxxopts::value<std::string>()->implicit_value(""), "GAP")  //
+      ("repeat", "launches per configuration; --choose takes 2",
+       cxxopts::value<int>()->default_value("5"))  //
       ("steps", "timed steps per launch, at least 30; without it, a launch also covers two of sync.period",
        cxxopts::value<int>()->default_value("60"))  //
       ("minutes",
@@ -93,7 +100,7 @@ void add_launch_options(cxxopts::Options& options) {
        cxxopts::value<double>()->default_value("4"))  //
       ("seeds",
        "with train.until: trainings to the target per configuration, each with another seed; a "
-       "recommendation needs 3",
+       "recommendation needs 3. --choose takes up to 5",
        cxxopts::value<int>()->default_value("1"))                                               //
       ("timing-only", "with train.until: measure only throughput; do not train to the target")  //
       ("min-efficiency", "the report names the largest size that keeps this efficiency (default: 0.8)",
@@ -102,7 +109,7 @@ void add_launch_options(cxxopts::Options& options) {
        cxxopts::value<std::string>()->default_value("mpirun"))  //
       ("launcher-options", "extra launcher arguments, e.g. \"--hostfile hosts\"",
        cxxopts::value<std::string>()->default_value(""))  //
-      ("output", "output directory (default: runs/CONFIG-scaling)",
+      ("output", "output directory (default: runs/CONFIG-scaling, or runs/CONFIG-choice)",
        cxxopts::value<std::string>()->default_value(""))  //
       ("h,help", "show this help");
 }
@@ -146,11 +153,11 @@ cxxopts::Options scale_usage() {
   cxxopts::Options options(
       "lockstep scale",
       "Runs a scaling study: trains briefly at each rank count, in several interleaved rounds,\n"
-      "and writes a report. If the config sets train.until, it also trains each configuration to that\n"
+      "and writes a report. With --set train.until.loss=X, it also trains each configuration to that\n"
       "target. Run the same command again to resume an interrupted study.\n\n"
       "A script after `--` is launched with `lockstep run`. Its arguments may contain {batch} (per rank)\n"
       "or {global_batch}, with --set batch.per_rank=N or batch.global=N; {ranks}, {nodes},\n"
-      "{ranks_per_node}; and {run_dir}, an empty directory for each launch.\n");
+      "{ranks_per_node}, {seed}; and {run_dir}, an empty directory for each launch.\n");
   options.positional_help("CONFIG.yaml | -- SCRIPT.py [ARGUMENT...]").show_positional_help();
   options.add_options()                                                                     //
       ("config", "config file or name of a bundled config", cxxopts::value<std::string>())  //
@@ -180,14 +187,27 @@ scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& 
                          .steps = steps_of(words),
                          .repeat = words["repeat"].as<int>(),
                          .minutes = words["minutes"].as<double>()};
-  if (rounds.folder.empty()) rounds.folder = "runs/" + slurm::folder_name(name) + "-scaling";
+  const bool chooses = words.count("choose") > 0;
+  if (rounds.folder.empty())
+    rounds.folder = "runs/" + slurm::folder_name(name) + (chooses ? "-choice" : "-scaling");
+  if (chooses && words.count("repeat") == 0) rounds.repeat = 2;
   rounds.local_only =
       text_of(words, "launcher") != "srun" && text_of(words, "launcher-options").empty() && !read_slurm_job();
-  rounds.seeds = words["seeds"].as<int>();
+  rounds.seeds = chooses && words.count("seeds") == 0 ? scaling::kMostChoiceSeeds : words["seeds"].as<int>();
   if (rounds.seeds < 1)
     throw Error(Fault::config, "--seeds must be at least 1", "use --timing-only for no training");
   if (rounds.repeat > 0) return rounds;
   throw Error(Fault::config, "--repeat must be at least 1", "omit it to use the default of 5");
+}
+
+void limit_trainings(const cxxopts::ParseResult& words, const scaling::Study& study,
+                     scaling::Rounds& rounds) {
+  if (study.chooses) return;
+  if (study.target.empty() && words.count("seeds") > 0)
+    throw Error(Fault::config, "--seeds needs a target to train to",
+                study.script ? "set one, such as --set train.until.loss=0.5"
+                             : "set one, such as --set train.until.accuracy=0.9");
+  if (study.target.empty() || words.count("timing-only") > 0) rounds.seeds = 0;
 }
 
 std::string launcher_text(const cxxopts::ParseResult& words) {

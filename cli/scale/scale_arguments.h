@@ -18,6 +18,8 @@ namespace lockstep::cli {
 /// The functions below throw Fault::config for invalid arguments.
 /// How launches are started and repeated; `name` is the name of the config.
 [[nodiscard]] scaling::Rounds rounds_of(const cxxopts::ParseResult& words, const std::string& name);
+/// Cancels the trainings of a study that has no target, or that has --timing-only.
+void limit_trainings(const cxxopts::ParseResult& words, const scaling::Study& study, scaling::Rounds& rounds);
 /// Returns the number at the start of Slurm's environment variable `variable`, or 0 if it is not set.
 [[nodiscard]] int slurm_count(const char* variable);
 

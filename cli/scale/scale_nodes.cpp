@@ -44,12 +44,14 @@ struct SplitCommand {
   }
 };
 
-/// `lockstep slurm` knows no batch size of a script, so only the study reads those settings.
+/// `lockstep slurm` knows no batch size or target of a script, so only the study reads those settings.
 bool is_shared_option(const OwnOption& option, bool of_script) {
   if (option.name != "set") return option.name == "launcher" || option.name == "ranks-per-node";
   const std::string& last = option.arguments.back();
-  return !of_script ||
-         !(last.starts_with("batch.") || last.starts_with("--set=batch.") || last.starts_with("-sbatch."));
+  for (const std::string prefix : {"", "--set=", "-s"})
+    if (of_script && (last.starts_with(prefix + "batch.") || last.starts_with(prefix + "train.until")))
+      return false;
+  return true;
 }
 
 SplitCommand split_scale_command(const Context& context, bool of_script) {
@@ -77,7 +79,7 @@ SplitCommand split_scale_command(const Context& context, bool of_script) {
       continue;
     }
     OwnOption option{long_name(found->second.l), {word}};
-    if (flag == word && !found->second.is_boolean && i + 1 < context.argc())
+    if (flag == word && !found->second.has_implicit && i + 1 < context.argc())
       option.arguments.emplace_back(context.argv()[++i]);
     option.shared = is_shared_option(option, of_script);
     if (option.shared)

@@ -13,6 +13,7 @@
 
 #include "cli/config_file.h"
 #include "cli/scale/scale_arguments.h"
+#include "cli/scale/scale_choice.h"
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
 #include "core/random.h"
@@ -20,6 +21,7 @@
 #include "launch/script/loop_settings.h"
 #include "launch/script/script_command.h"
 #include "tools/scaling/launch/script_launch.h"
+#include "trainer/metric/target.h"
 
 namespace lockstep::cli {
 
@@ -51,6 +53,7 @@ bool provides_model(const std::string& code) {
 /// The --set options by purpose. slurm.* describes the jobs.
 struct ScriptSettings {
   std::vector<std::string> loop;  ///< the last value of each key, sorted
+  std::vector<std::string> until;
   std::int64_t per_rank = 0, global = 0;
 };
 
@@ -67,6 +70,8 @@ ScriptSettings script_settings_of(const cxxopts::ParseResult& words) {
         throw Error(Fault::config, "--set " + excerpt(setting) + " is not a valid batch size",
                     "give the number of samples per optimizer step");
       (key == "batch.global" ? settings.global : settings.per_rank) = values.front();
+    } else if (key.starts_with("train.until")) {
+      settings.until.push_back(setting);
     } else if (!key.starts_with("slurm.")) {
       loop[key] = setting;
     }
@@ -78,9 +83,11 @@ ScriptSettings script_settings_of(const cxxopts::ParseResult& words) {
 }
 
 /// Without a batch size, the points get relative ones.
-scaling::Wanted script_points(const cxxopts::ParseResult& words, const ScriptSettings& settings,
+scaling::Wanted script_points(const ScaleRequest& request, const ScriptSettings& settings,
                               bool passes_batch) {
-  scaling::Wanted wanted = wanted_sizes(words, settings.global > 0);
+  const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
+  scaling::Wanted wanted = wanted_sizes(request.words, settings.global > 0);
+  plan_choice(request, config, wanted);
   const int smallest = wanted.ranks.front();
   wanted.batch =
       settings.global > 0 ? settings.global : std::max<std::int64_t>(1, settings.per_rank) * smallest;
@@ -93,7 +100,6 @@ scaling::Wanted script_points(const cxxopts::ParseResult& words, const ScriptSet
   if (wanted.modes.back() == scaling::Mode::weak && wanted.batch % smallest != 0)
     throw Error(Fault::config, fmt::format("batch.global is not a multiple of {} ranks", smallest),
                 "for weak scaling, set batch.per_rank");
-  const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
   for (const auto& swept : wanted.settings) static_cast<void>(launch::with_script_settings(config, swept));
   return wanted;
 }
@@ -134,10 +140,6 @@ void refuse_foreign_options(const ScaleRequest& request) {
                 "a study cannot have both the config '" + excerpt(words["config"].as<std::string>()) +
                     "' and the script '" + excerpt(request.script.front()) + "'",
                 "put the script and all its arguments after `--`");
-  for (const std::string option : {"seeds", "timing-only"})
-    if (words.count(option) > 0)
-      throw Error(Fault::config, "--" + option + " does not apply to a script",
-                  "the study of a script measures only step times");
   if (words.count("ranks-per-node") > 0 && request.jobs.nodes.empty() && words.count("forecast") == 0)
     throw Error(Fault::config, "--ranks-per-node needs node counts", "add them, e.g. --nodes 1,2,4");
 }
@@ -160,7 +162,7 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
                                     .mode_is_given = batch_is_known || words.count("mode") > 0};
   if (script.cpu_backend != "lockstep" && script.cpu_backend != "gloo")
     throw unknown_name("CPU backend", script.cpu_backend, {"lockstep", "gloo"});
-  scaling::Study study = scaling::plan_study(script_points(words, settings, script.passes_batch));
+  scaling::Study study = scaling::plan_study(script_points(request, settings, script.passes_batch));
   const Config config = launch::with_script_settings(launch::default_loop_config(), settings.loop);
   for (scaling::Point& point : study.points) {
     point.batch_is_known = batch_is_known;
@@ -171,13 +173,14 @@ scaling::Study plan_script_study(const ScaleRequest& request) {
   }
   study.recipe = command.name();
   study.script = script;
+  study.target = trainer::Target(config.with(settings.until)).text();
+  describe_choice(words, study);
   return study;
 }
 
 void launch_script(const scaling::Study& study, scaling::Rounds& rounds) {
   if (!study.script) return;
   rounds.arguments = {"run"};
-  rounds.seeds = 0;
   std::vector<std::string>& prefix = rounds.launcher.prefix;
   prefix.insert(prefix.end(), {"env", fmt::format("OMP_NUM_THREADS={}", script_threads())});
   for (const scaling::Point& point : study.points)

@@ -16,6 +16,7 @@ from ._base.process_sets import (
 )
 from ._base.process_sets import global_process_set, remove_process_set
 from ._base.stop import saved, should_stop
+from ._base.validation import log_validation
 from ._loop.lifetime import init
 from ._loop.queries import (
     ccl_built,
@@ -161,6 +162,7 @@ __all__ = [
     "is_initialized",
     "local_rank",
     "local_size",
+    "log_validation",
     "mpi_built",
     "mpi_enabled",
     "mpi_threads_supported",

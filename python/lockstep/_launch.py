@@ -142,10 +142,9 @@ def limit_threads() -> None:
         os.environ.setdefault("OMP_NUM_THREADS", threads)
 
 
-def preload_redirection(directory: str) -> None:
+def preload_redirection(library: str) -> None:
     """Restarts this script with the library that redirects file output in LD_PRELOAD, unless it is
     loaded. A wrapper around Python may have dropped it."""
-    library = directory + "/liblockstep_redirect.so"
     if " " in library or ":" in library:  # these characters separate the entries of LD_PRELOAD
         library = os.path.realpath(library)
     others = os.environ.get("LD_PRELOAD", "")
@@ -161,7 +160,7 @@ def enter_trial(command: str) -> str:
     Otherwise it returns an empty string."""
     directory = os.environ.get("LOCKSTEP_CHECK_DIRECTORY")
     if directory:
-        preload_redirection(directory)
+        preload_redirection(directory + "/liblockstep_redirect.so")
     elif directory is None and command in ("check", "check-script", "check-reference"):
         problem = (
             "output cannot be redirected, because the wrapper around Python drops environment "
@@ -194,7 +193,10 @@ def main() -> None:
             from lockstep._run.options import Options
             from lockstep._run.startup.early import Early
 
-            early = Early(Options.parse(sys.argv[3], sys.argv[4:]))
+            options = Options.parse(sys.argv[3], sys.argv[4:])
+            if options.is_trial:
+                preload_redirection(options.redirect_library)
+            early = Early(options)
         require_torch(setting)
         if check_directory:
             from lockstep._run.check.confinement import confine

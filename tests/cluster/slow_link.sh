@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # slow_link.sh: several "hosts" on this machine with a slow network between them, for trying schedules and compressors where
 # communication dominates. Each host is a network namespace with its own name and its own /dev/shm; a token-bucket filter limits
-# what it sends and what it receives. Needs root (or the right to make namespaces), iproute2 and Open MPI.
+# what it sends and what it receives. Needs root or user namespaces, iproute2 and Open MPI.
 #
 #   slow_link.sh [--hosts N] [--ranks-per-host N] [--mbit N] [--latency-ms X] [--check] -- COMMAND...
 #
@@ -19,6 +19,8 @@
 # All of it lives in one process namespace: when COMMAND ends or this script is killed, nothing is left.
 set -euo pipefail
 
+as_root=()
+[ "$(id -u)" = 0 ] || as_root=(--user --map-root-user)
 hosts=2 slots=1 mbit=1000 latency_ms=0 check=
 readonly network=10.77.0 login=10.77.0.254
 
@@ -48,13 +50,13 @@ require() {
   for tool in unshare nsenter ip tc; do
     command -v "$tool" >/dev/null || fail "'$tool' is not installed (util-linux, iproute2)" 77
   done
-  unshare --net --mount --uts --pid --fork --mount-proc bash -c '
+  unshare "${as_root[@]}" --net --mount --uts --pid --fork --mount-proc bash -c '
     mount --make-rprivate / && mount -t tmpfs tmpfs /dev/shm && ip link add switch type bridge &&
     ip link add port1 type veth peer name eth0 && tc qdisc add dev port1 root tbf rate 1mbit burst 128k latency 100ms' 2>/dev/null ||
     fail "this machine does not allow network namespaces with a token-bucket filter (run as root, outside a locked-down container)" 77
   [ "$latency_ms" != 0 ] || return 0
   command -v python3 >/dev/null || fail "--latency-ms needs python3" 77
-  unshare --net ip tuntap add port1 mode tap 2>/dev/null || fail "--latency-ms needs tap devices (/dev/net/tun)" 77
+  unshare "${as_root[@]}" --net ip tuntap add port1 mode tap 2>/dev/null || fail "--latency-ms needs tap devices (/dev/net/tun)" 77
 }
 
 # Both directions: the host's own queue, and the bridge's queue toward it, each 100 ms long so that TCP fills the link. The bucket holds
@@ -147,7 +149,7 @@ inside() {
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   mount --make-rprivate /
-  mkdir -p /run/netns
+  mkdir -p /run/netns 2>/dev/null || { mount -t tmpfs -o size=16m tmpfs /run && mkdir /run/netns; }
   mount -t tmpfs -o size=1m tmpfs /run/netns
   mount -t tmpfs tmpfs /dev/shm
   ip link set lo up
@@ -166,9 +168,10 @@ inside() {
   exit "$code"
 }
 
+PATH=$PATH:/usr/sbin:/sbin # for ip and tc
 parse "$@"
 if [ -n "${LOCKSTEP_SLOW_LINK:-}" ]; then inside; fi
 require
 [ -z "$check" ] || exit 0
 # --kill-child: when this script dies, so does the first process of the namespace, and with it everything inside.
-LOCKSTEP_SLOW_LINK=1 exec unshare --net --mount --uts --pid --fork --kill-child --mount-proc bash "$0" "$@"
+LOCKSTEP_SLOW_LINK=1 exec unshare "${as_root[@]}" --net --mount --uts --pid --fork --kill-child --mount-proc bash "$0" "$@"

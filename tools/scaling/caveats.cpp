@@ -179,7 +179,8 @@ std::vector<std::string> disclosures_of(const Study& study) {
 std::vector<std::string> caveats_of(const Study& study) {
   std::vector<std::string> caveats = script_caveats(study);
   add_missing_points(study, caveats);
-  if (const std::string text = unrepeated_text(study); !text.empty()) caveats.push_back(text);
+  if (const std::string text = unrepeated_text(study); !text.empty() && !study.chooses)
+    caveats.push_back(text);
   add_unlike_traces(study, caveats);
   add_disturbances(study, caveats);
   for (const std::string& note : study.notes)

@@ -10,6 +10,7 @@
 
 #include "tools/scaling/bottleneck.h"
 #include "tools/scaling/caveats.h"
+#include "tools/scaling/choice.h"
 #include "tools/scaling/forecast_text.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/recommendation.h"
@@ -154,10 +155,11 @@ const Row& fastest_of(const std::vector<const Row*>& rows) {
 }  // namespace
 
 std::vector<std::string> findings_of(const Study& study, const std::vector<Row>& rows) {
-  std::vector<std::string> findings = target_findings(study, rows);
+  std::vector<std::string> findings =
+      study.chooses ? std::vector{choice_text(study)} : target_findings(study, rows);
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     const std::vector<const Row*> last = largest(rows, mode);
-    if (last.empty()) continue;
+    if (last.empty() || study.chooses) continue;
     findings.push_back(throughput_finding(study, last));
     for (const Row* row : last) {
       // The table has all variants, so a large sweep gets sentences only on its first and its fastest.
@@ -177,6 +179,7 @@ std::vector<std::string> findings_of(const Study& study, const std::vector<Row>&
 
 std::vector<std::string> diagnosis_of(const Study& study, const std::vector<Row>& rows) {
   std::vector<std::string> advice;
+  if (study.chooses) return advice;
   add_failures(study, advice);
   add_outliers(study, advice);
   if (!study.separate_jobs && spans_invocations(study))

@@ -120,7 +120,8 @@ std::string throughput_only_text(const Study& study) {
   const std::string text =
       "This rests on throughput only: compression and relaxed synchronisation may need more steps for the "
       "same result. ";
-  if (study.script) return text + "Compare complete runs of the script before choosing.";
+  if (study.script && study.target.empty())
+    return text + "Add --choose to compare the time to the same loss.";
   if (!study.target.empty())
     return text + "To train to the target (" + study.target + "), repeat the command without --timing-only.";
   const bool evaluates = number_setting(study.training, {}, "eval.every_steps") > 0 ||

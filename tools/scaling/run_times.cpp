@@ -2,11 +2,13 @@
 
 #include <algorithm>
 #include <cmath>
+#include <cstdlib>
 #include <numeric>
 
 #include "core/error.h"
 #include "tools/report/statistics.h"
 #include "tools/report/stored_run.h"
+#include "trainer/metric/criterion.h"
 
 namespace lockstep::scaling {
 
@@ -54,24 +56,76 @@ std::vector<double> period_means(std::span<const double> times, const std::vecto
   return means;
 }
 
-/// Returns the time and the value of the first metric of a target, such as "loss 0.3", in evenly spaced
-/// evaluations that end with the last one.
-std::vector<TimedValue> evaluations_in(const std::string& directory, const std::string& target) {
-  constexpr std::size_t kMostEvaluations = 100;
-  const std::string metric = target.substr(0, target.find(' '));
-  std::vector<TimedValue> all, kept;
+/// Returns the finite values of each metric of the evaluations, in the order of their first appearance.
+std::vector<TrainingCurve> curves_in(const std::string& directory, bool from_first_step) {
+  std::vector<TrainingCurve> curves;
+  double first_step_s = 0;
   trainer::read_events(directory, [&](const RunEvent& line) {
-    for (const auto& [name, value] : line.eval)
-      if (name == metric && std::isfinite(value) && std::isfinite(line.elapsed_s))
-        all.push_back({line.elapsed_s, value});
+    if (from_first_step && line.event == "step" && line.step == 1) first_step_s = line.elapsed_s;
+    for (const auto& [name, value] : line.eval) {
+      if (!std::isfinite(value) || !std::isfinite(line.elapsed_s) || (from_first_step && line.step <= 1))
+        continue;
+      if (std::ranges::count(curves, name, &TrainingCurve::metric) == 0) curves.push_back({name, {}});
+      std::ranges::find(curves, name, &TrainingCurve::metric)
+          ->values.push_back({line.elapsed_s, value, line.step});
+    }
   });
-  const std::size_t stride = all.size() / kMostEvaluations + 1;
-  for (std::size_t at = 0; at < all.size(); ++at)
-    if ((all.size() - 1 - at) % stride == 0) kept.push_back(all[at]);
+  for (TrainingCurve& curve : curves)
+    for (TimedValue& each : curve.values) each.seconds -= first_step_s;
+  return curves;
+}
+
+TrainingCurve curve_called(const std::vector<TrainingCurve>& curves, const std::string& metric) {
+  const auto found = std::ranges::find(curves, metric, &TrainingCurve::metric);
+  return found == curves.end() ? TrainingCurve{metric, {}} : *found;
+}
+
+std::string metric_of(const std::string& target) { return target.substr(0, target.find(' ')); }
+
+}  // namespace
+
+bool rises(const std::string& metric) { return trainer::known_direction(metric).value_or(false); }
+
+std::string metric_text(const std::string& metric) {
+  return metric == kTrainingLoss ? "training loss" : "validation " + metric;
+}
+
+double threshold_of(const std::string& target) {
+  return std::strtod(target.c_str() + metric_of(target).size(), nullptr);
+}
+
+TrainingCurve read_curve(const std::string& directory, const Study& study) {
+  const std::vector<TrainingCurve> curves = curves_in(directory, study.script.has_value());
+  if (!study.metric.empty()) return curve_called(curves, study.metric);
+  TrainingCurve named = curve_called(curves, study.target.empty() ? "loss" : metric_of(study.target));
+  if (!named.values.empty() || named.metric != "loss") return named;
+  for (const TrainingCurve& curve : curves) {
+    const bool fits = study.target.empty() ? trainer::known_direction(curve.metric).has_value()
+                                           : curve.metric.ends_with("loss");
+    if (fits && curve.metric != kTrainingLoss) return curve;
+  }
+  return curve_called(curves, kTrainingLoss);
+}
+
+std::vector<TimedValue> thinned(const std::vector<TimedValue>& values) {
+  constexpr std::size_t kMostEvaluations = 100;
+  const std::size_t stride = values.size() / kMostEvaluations + 1;
+  std::vector<TimedValue> kept;
+  for (std::size_t at = 0; at < values.size(); ++at)
+    if ((values.size() - 1 - at) % stride == 0) kept.push_back(values[at]);
   return kept;
 }
 
-}  // namespace
+void set_time_to_target(const std::string& metric, double threshold, TargetRun& run) {
+  if (run.evaluations.empty()) return;
+  const auto found = std::ranges::find_if(run.evaluations, [&](const TimedValue& each) {
+    return rises(metric) ? each.value >= threshold : each.value <= threshold;
+  });
+  run.reached = found != run.evaluations.end();
+  const TimedValue& last = run.reached ? *found : run.evaluations.back();
+  run.steps = static_cast<double>(last.step);
+  run.seconds = last.seconds;
+}
 
 Launch launch_of_steps(const std::vector<RunEvent>& steps) {
   std::vector<double> all;
@@ -122,7 +176,8 @@ std::optional<TargetRun> read_target_run(const std::string& directory) {
                    .steps = static_cast<double>(summary->steps),
                    .samples = static_cast<double>(summary->samples),
                    .seconds = std::isnan(summary->target->run_s) ? summary->seconds : summary->target->run_s,
-                   .evaluations = evaluations_in(directory, summary->target->until)};
+                   .evaluations = thinned(
+                       curve_called(curves_in(directory, false), metric_of(summary->target->until)).values)};
 }
 
 Launch read_launch_times(const std::string& directory, int ranks, int timed) {

@@ -41,6 +41,28 @@ void add_diagnosis(const trainer::LiveStatus& status, Launch& launch);
 /// Fault::internal if it logged no steps.
 [[nodiscard]] Launch read_launch_times(const std::string& directory, int ranks, int timed);
 
+/// The metric that `lockstep run --trial` logs: the training loss, averaged over ranks and recent steps.
+inline constexpr const char* kTrainingLoss = "train_loss";
+[[nodiscard]] bool rises(const std::string& metric);
+/// "validation loss", "training loss".
+[[nodiscard]] std::string metric_text(const std::string& metric);
+/// Returns the number of a target such as "loss 0.3".
+[[nodiscard]] double threshold_of(const std::string& target);
+
+struct TrainingCurve {
+  std::string metric;
+  std::vector<TimedValue> values;  ///< a script's times count from its first step
+};
+/// Reads what the training in `directory` has logged so far. Its metric is the study's, if that is known.
+/// Otherwise it is that of the target, or "loss", or any other evaluation, with the training loss as the last
+/// resort for a loss.
+[[nodiscard]] TrainingCurve read_curve(const std::string& directory, const Study& study);
+/// Returns at most 100 evenly spaced values, which end with the last one.
+[[nodiscard]] std::vector<TimedValue> thinned(const std::vector<TimedValue>& values);
+/// Sets `reached`, `steps` and `seconds` from the first evaluation that meets the threshold, or else the
+/// last.
+void set_time_to_target(const std::string& metric, double threshold, TargetRun& run);
+
 /// Reads a training with `train.until`; empty unless it is done or has diverged.
 [[nodiscard]] std::optional<TargetRun> read_target_run(const std::string& directory);
 

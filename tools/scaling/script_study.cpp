@@ -10,6 +10,7 @@
 
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/plan.h"
+#include "tools/scaling/run_times.h"
 
 namespace lockstep::scaling {
 
@@ -151,7 +152,12 @@ std::vector<std::string> script_disclosures(const Study& study) {
 
 std::vector<std::string> script_caveats(const Study& study) {
   if (!study.script || study.curves.empty()) return {};
-  std::vector<std::string> caveats{batch_assumption(study, *study.script), uneven_steps(study)};
+  std::vector<std::string> caveats;
+  if (!study.chooses) caveats = {batch_assumption(study, *study.script), uneven_steps(study)};
+  if (study.metric == kTrainingLoss)
+    caveats.emplace_back(
+        "The loss is the training loss, averaged over the ranks and the last tenth of the steps so far. To "
+        "compare a validation metric instead, call lockstep.log_validation() in the script.");
   std::erase(caveats, "");
   return caveats;
 }

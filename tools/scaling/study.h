@@ -80,6 +80,7 @@ struct Placement {
 
 struct TimedValue {
   double seconds = 0, value = 0;
+  std::int64_t step = 0;  ///< 0: unknown
 };
 
 /// One training of a point until `train.until` is reached or the config's training ends.
@@ -90,6 +91,7 @@ struct TargetRun {
   double steps = 0, samples = 0;
   double seconds = 0;                        ///< with evaluations and checkpoints, without start-up
   std::vector<TimedValue> evaluations = {};  ///< of the first metric of the target
+  bool ended_early = false;                  ///< a choice has rejected it before its end
 };
 
 /// What the launches of a script have shown at a point.
@@ -163,6 +165,11 @@ struct Study {
   bool separate_jobs = false;   ///< each node count was measured in its own Slurm job
   std::int64_t parameters = 0;  ///< of the model that was launched first; 0: unknown
   std::optional<ScriptStudy> script = {};
+  bool chooses = false;     ///< see choice.h
+  double tolerance = 0;     ///< the largest gap that a choice accepts; 0: the default
+  std::string metric = {};  ///< that the trainings of a script or a choice follow; empty: not known yet
+  /// Whether the study itself watches its trainings, instead of passing them train.until.
+  [[nodiscard]] bool follows_trainings() const { return chooses || (script && !target.empty()); }
   /// Appends new lines to `machine`; launches on other hosts report different details.
   void add_facts(const std::vector<std::string>& facts);
   void add_note(const std::string& note);  ///< ignores duplicates and empty strings

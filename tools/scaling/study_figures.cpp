@@ -7,7 +7,9 @@
 #include <set>
 
 #include "tools/report/chart.h"
+#include "tools/scaling/choice.h"
 #include "tools/scaling/panels.h"
+#include "tools/scaling/run_times.h"
 #include "tools/scaling/tables.h"
 
 namespace lockstep::scaling {
@@ -150,12 +152,14 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
 /// The target's first metric against time, in the first training of each curve's largest trained size.
 std::string training_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
   constexpr std::size_t kMostMarkers = 8;  // more would hide the dashes of overlapping lines
-  const std::string metric = study.target.substr(0, study.target.find(' '));
-  report::LineChart chart{.title = "Evaluation: " + metric,
-                          .x_label = "seconds",
-                          .y_label = metric,
-                          .from_zero = false,
-                          .note = note};
+  const std::string metric =
+      study.metric.empty() ? study.target.substr(0, study.target.find(' ')) : metric_text(study.metric);
+  report::LineChart chart{
+      .title = study.metric.empty() ? "Evaluation: " + metric : "The " + metric + " over time",
+      .x_label = "seconds",
+      .y_label = metric,
+      .from_zero = false,
+      .note = note};
   std::vector<const Curve*> curves;
   for (const Row& row : rows) {
     const std::vector<TargetRun>& runs = row.point->target_runs;
@@ -166,16 +170,22 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
     }
     report::Line& line = chart.lines.back();
     line.marks.clear();  // those of a smaller size
-    for (const auto& [seconds, value] : runs.front().evaluations) line.marks.push_back({seconds, {value}});
+    for (const TimedValue& each : runs.front().evaluations)
+      line.marks.push_back({each.seconds, {each.value}});
+    if (study.chooses) line.name = choice_name(row.curve->settings);
     line.dots = line.marks.size() <= kMostMarkers;
   }
-  return sweep_chart(chart, curves);
+  // The candidates of a choice are not a grid of settings.
+  return study.chooses && !curves.empty() ? report::svg(chart) : sweep_chart(chart, curves);
 }
 
 }  // namespace
 
 std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row>& rows,
                                        const std::string& note) {
+  const StudyFigure curves{"curves.svg", training_chart(study, rows, note),
+                           "Evaluations in the first training of each variant, at its largest size."};
+  if (study.chooses) return {curves};
   const int ranks_per_node = uniform_ranks_per_node(study, rows);
   const CurveLines speedups = speedup_lines(study, rows);
   const report::LineChart speedup{.title = "Speed-up",
@@ -201,8 +211,7 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
            "Training time without start-up. Error bars need three trainings. Points that missed the target "
            "are not drawn."},
-          {"curves.svg", training_chart(study, rows, note),
-           "Evaluations in the first training of each variant, at its largest size."}};
+          curves};
 }
 
 }  // namespace lockstep::scaling

@@ -3,6 +3,7 @@
 #include "core/system/input_file.h"
 #include "tools/scaling/study.h"
 
+#include <algorithm>
 #include <cmath>
 #include <filesystem>
 #include <regex>
@@ -11,6 +12,7 @@
 #include "core/system/output.h"
 #include "tools/scaling/analysis.h"
 #include "tools/scaling/caveats.h"
+#include "tools/scaling/choice.h"
 #include "tools/scaling/findings.h"
 #include "tools/scaling/recommendation.h"
 #include "trainer/report/json_fields.h"
@@ -137,11 +139,15 @@ static void list_fields(JsonFields& field, Launch& self) {
   field.check(self.step_ms > 0);
 }
 
-static void list_fields(JsonFields& field, TimedValue& self) { LOCKSTEP_REQUIRED_FIELDS(seconds, value); }
+static void list_fields(JsonFields& field, TimedValue& self) {
+  LOCKSTEP_REQUIRED_FIELDS(seconds, value);
+  field.when(self.step > 0, "step", self.step);
+}
 
 static void list_fields(JsonFields& field, TargetRun& self) {
   LOCKSTEP_REQUIRED_FIELDS(seed, reached, diverged, steps, samples, seconds);
   field.when(!self.evaluations.empty(), "evaluations", self.evaluations);
+  field.when(self.ended_early, "ended_early", self.ended_early);
 }
 
 static void list_fields(JsonFields& field, Placement& self) {
@@ -223,9 +229,19 @@ static void list_fields(JsonFields& field, Study& self) {
   field.when(self.script.has_value(), "script", self.script);
   field("training_config", self.training);
   LOCKSTEP_FIELDS(target, parameters, min_efficiency, separate_jobs);
+  field.when(self.chooses, "chooses", self.chooses);
+  field.when(self.tolerance > 0, "tolerance", self.tolerance);
+  field.when(!self.metric.empty(), "metric", self.metric);
+  if (self.chooses)
+    field.derived("choice", [&] {
+      const auto settings = chosen_settings(self);
+      return settings ? OrderedJson(*settings) : OrderedJson();
+    });
   field.derived("disclosures", [&] { return disclosures_of(self); });
   field.when(!self.launcher.empty(), "launcher", self.launcher);
   field.when(!self.outlook.machine.empty(), "forecast", self.outlook);
+  const auto has_one_point = [](const Curve& curve) { return curve.points.size() == 1; };
+  field.check(!self.chooses || (!self.curves.empty() && std::ranges::all_of(self.curves, has_one_point)));
   for (const Curve& curve : self.curves)
     for (const std::size_t point : curve.points) field.check(point < self.points.size());
 }

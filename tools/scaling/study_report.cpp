@@ -9,8 +9,10 @@
 
 #include "tools/report/chart.h"
 #include "tools/scaling/caveats.h"
+#include "tools/scaling/choice.h"
 #include "tools/scaling/findings.h"
 #include "tools/scaling/forecast_text.h"
+#include "tools/scaling/run_times.h"
 #include "tools/scaling/study_csv.h"
 #include "tools/scaling/tables.h"
 
@@ -70,7 +72,11 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
         "start-up, evaluation and checkpoints, and does not show whether a larger batch, a compressor or a "
         "relaxed "
         "rule reaches the same accuracy. Its interval, like those of the costs, covers only the step time.");
-  if (any([](const Row& row) { return !row.point->target_runs.empty(); }))
+  if (study.script && !study.metric.empty())
+    method.push_back("The time to the target runs from the first step until the " +
+                     metric_text(study.metric) +
+                     " meets it. Intervals are over seeds and need three trainings.");
+  else if (any([](const Row& row) { return !row.point->target_runs.empty(); }))
     method.push_back(
         fmt::format("The target was checked every {}. Its time includes evaluation and "
                     "checkpoints, but not start-up. "
@@ -162,6 +168,15 @@ StudyReport study_report(const Study& study) {
         report.extrapolation.find(reach) == std::string::npos)
       report.extrapolation += (report.extrapolation.empty() ? "" : " ") + reach;
   report.figures = study_figures(study, rows, report.disclosures);
+  if (study.chooses) {
+    report.title = "Communication settings for " + study.recipe;
+    report.tables = {choice_table(study)};
+    report.method = {choice_method(study)};
+    report.ends_with_conclusion = true;
+    std::erase(report.method, "");
+    add_forecast_tables(study.outlook, report);
+    return report;
+  }
   add_filled(target_table(study, rows), report.tables);
   add_filled(factor_table(rows), report.advice_tables);
   add_forecast_tables(study.outlook, report);
@@ -174,11 +189,14 @@ std::string terminal_text(const StudyReport& report) {
   std::string text;
   for (const Table& table : report.tables) text += "\n" + report::terminal_table(table);
   text += "\n" + (report.disclosures.empty() ? "" : line(report.disclosures));
-  for (const std::string& finding : report.findings) text += line(finding);
+  for (const std::string& finding : std::span(report.findings).subspan(report.ends_with_conclusion ? 1 : 0))
+    text += line(finding);
   for (const Table& table : report.advice_tables) text += "\n" + report::terminal_table(table);
   if (!report.advice.empty()) text += '\n';
   for (const std::string& sentence : report.advice) text += line(sentence);
-  return text;
+  if (!report.ends_with_conclusion) return text;
+  for (const std::string& sentence : report.method) text += line(sentence);
+  return text + '\n' + line(report.findings.front());
 }
 
 std::vector<ReportFile> report_files(const Study& study, const StudyReport& report) {

@@ -24,6 +24,7 @@ struct StudyReport {
   std::vector<Table> advice_tables;
   /// For tables that are shown without the findings: what limits all of them, and those with forecasts.
   std::string unrepeated = {}, extrapolation = {};
+  bool ends_with_conclusion = false;  ///< the terminal shows the method, and then the first finding last
 };
 [[nodiscard]] StudyReport study_report(const Study& study);
 

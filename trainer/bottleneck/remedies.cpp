@@ -88,7 +88,8 @@ std::string communication_remedy(const JobFacts& facts, double exposed_s, double
          (facts.sending_less.empty() ? "" : facts.sending_less + "; ") +
          fmt::format(fmt::runtime(larger_steps), kAccumulation) +
          fmt::format(" would save about {:.0f} %", percent_with(kAccumulation)) +
-         (one_host ? "" : "; `lockstep doctor` measures the network");
+         (one_host ? "" : "; `lockstep doctor` measures the network") +
+         "; `lockstep scale --choose` finds the fastest setting that reaches the same loss";
 }
 
 std::string setting_advice(const JobFacts& facts, const std::string& setting) {

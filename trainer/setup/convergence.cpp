@@ -50,4 +50,11 @@ std::string convergence_warning(const SyncOptions& sync) {
       sync.name, rule->remedy);
 }
 
+std::string lossy_preset_note(const Config& config) {
+  const Config own = config.untracked();
+  const std::string preset = own.part_name("preset");
+  if (preset == "none" || (own.part_name("compress") == "none" && own.part_name("sync") == "bulk")) return "";
+  return "preset " + preset + " can cost accuracy, which `lockstep scale --choose` measures";
+}
+
 }  // namespace lockstep::trainer

@@ -11,4 +11,7 @@ namespace lockstep::trainer {
 /// A warning that names the setting to change, or an empty string.
 [[nodiscard]] std::string convergence_warning(const SyncOptions& sync);
 
+/// Returns the note for a run whose preset compresses or relaxes the synchronisation, or an empty text.
+[[nodiscard]] std::string lossy_preset_note(const Config& config);
+
 }  // namespace lockstep::trainer

@@ -259,6 +259,7 @@ void RunPlanner::check_rule() {
   if (site_.ranks && rule.misfit) plan_.conflicts.push_back(*rule.misfit);
   if (!rule.note.empty()) plan_.notes.push_back(rule.note);
   if (const std::string text = preset_text(config_); !text.empty()) plan_.notes.push_back(text);
+  if (const std::string text = lossy_preset_note(config_); !text.empty()) plan_.notes.push_back(text);
   // A single replica has nothing to drift from.
   if (const std::string text = convergence_warning(plan_.sync);
       !text.empty() && (ranks_ > 1 || !rule.local()))

@@ -193,6 +193,12 @@ class Group:
         """Sums an array of type "i" in place."""
         self.call("allreduce", byref(Buffer(*counts.buffer_info(), I32, HOST)), tag.encode())
 
+    def sum_floats(self, values: Sequence[float], tag: str) -> Sequence[float]:
+        """Returns the sums of the values over the ranks."""
+        sums = array("d", values)
+        self.call("allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), tag.encode())
+        return sums
+
     def broadcast_into(self, data: ctypes.Array[c_char], root: int, tag: str) -> None:
         self.call("broadcast", _bytes_of(data), root, tag.encode())
 

@@ -35,6 +35,7 @@ from .progress.step_log import StepLog
 from .progress.steps import Steps
 from .restart.restart import Restart
 from .run_directory import RunDirectory
+from .startup import trial
 from .startup.early import Early
 from .startup.startup import Startup
 from .supervision import workers
@@ -85,7 +86,7 @@ class Launcher:
         self.hangs = Hangs(options, groups, directory, self.steps, self.store)
         self.drift = Drift(groups, directory)
         models = self.drift.models
-        self.progress = Progress(self.steps, options.steps, directory, observers)
+        self.progress = Progress(self.steps, options, directory, observers)
         samples = self.progress.samples
         self.mistakes = Mistakes(groups, directory, models, samples, self.hangs.home)
         self.nonfinite = Watch(options, groups, directory, samples, self.steps, observers)
@@ -163,6 +164,8 @@ class Launcher:
             f"{self.directory.path}"
         )
         self.settings.install(resolved.unused)
+        if options.preset_note and resolved.rule is None:  # a rule has its own note
+            self.directory.note(options.preset_note)
         if resolved.rule is not None:
             self.rule_state = RuleState(resolved.rule, self.groups, self.directory)
             self.observers.members.append(self.rule_state)
@@ -185,6 +188,8 @@ class Launcher:
             self.command = self.startup.prepare(self.groups.world, self.restart.command)
         except KeyboardInterrupt:
             self.directory.abort_stopped("SIGINT")
+        if self.options.is_trial:
+            trial.begin(self.options.trial_seed, self.groups.world.place, self.directory.path)
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """Notifies the observers of a step, and then ends the script if it is time to stop."""

@@ -35,6 +35,9 @@ class Options:
     tensorboard: bool
     hides_cuda: bool  # cli/run.cpp has set UCX_MODULES to keep MPI from starting CUDA
     accelerator: bool  # this node may have a GPU or another accelerator
+    preset_note: str  # the note on a preset that can cost accuracy; may be empty
+    trial_seed: int  # the seed of a launch of a study that trains; otherwise negative
+    redirect_library: str  # its path, for such a launch
     command: list[str]  # SCRIPT ARGS, or -m MODULE ARGS
 
     @staticmethod
@@ -46,6 +49,11 @@ class Options:
         for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
             fields["settings"].pop(own, None)
         return Options(**fields, command=command)
+
+    @property
+    def is_trial(self) -> bool:
+        """Returns whether this is a launch of a study that trains; see startup/trial.py."""
+        return self.trial_seed >= 0
 
     @property
     def exact_steps(self) -> int:

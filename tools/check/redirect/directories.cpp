@@ -45,7 +45,11 @@ LOCKSTEP_REPLACE(DIR*, fdopendir, int descriptor) {
   if (lower == nullptr || !has_overlay() || descriptor >= kDescriptors) return lower;
   merged_listings[descriptor] = nullptr;
   Place place;
-  if (!resolve(descriptor, ".", true, place) || !place.in_upper || !place.in_lower) return lower;
+  if (!resolve(descriptor, ".", true, place)) return lower;
+  // The layers look empty. A script that walks through WORK would otherwise find the root of the view there.
+  if (std::strcmp(place.path.text, Path(work_directory(), "/trial").text) == 0)
+    for (char entries[4096]; ::syscall(SYS_getdents64, descriptor, entries, sizeof entries) > 0;) continue;
+  if (!place.in_upper || !place.in_lower) return lower;
   const long upper = ::syscall(SYS_openat, AT_FDCWD, upper_path(place.path).text, O_DIRECTORY | O_CLOEXEC);
   auto* const listing = upper < 0 ? nullptr : static_cast<MergedListing*>(std::malloc(sizeof(MergedListing)));
   if (listing != nullptr) *listing = {place.path, LOCKSTEP_ORIGINAL(fdopendir)(static_cast<int>(upper))};

@@ -17,7 +17,7 @@ namespace {
 constexpr int kMostLinks = 40;             // as in Linux
 constexpr off_t kLargestCopy = 1LL << 30;  // a dataset that is opened for writing could fill the disk
 
-char work[PATH_MAX], upper[PATH_MAX + 16], hidden[PATH_MAX + 16], journal[PATH_MAX];
+char work[PATH_MAX], upper[PATH_MAX + 16], hidden[PATH_MAX + 16], journal[PATH_MAX], of_node[PATH_MAX];
 const char* library = "";
 
 bool failure(int code) {
@@ -50,6 +50,12 @@ bool is_within(const char* path, const char* directory) {
 /// Returns whether `path` bypasses the view. /dev/shm can hold a user's files, so it is redirected, except
 /// for the files of NCCL, which must be in memory.
 bool is_system_path(const char* path) {
+  if (of_node[0] != '\0' && is_within(path, of_node)) return true;
+  if (of_node[0] != '\0' && starts_with(path, "/dev/shm/")) {
+    struct stat status {};
+    const bool is_nested = std::strchr(path + std::strlen("/dev/shm/"), '/') != nullptr;
+    if (!is_nested && !(status_of(path, status) && S_ISDIR(status.st_mode))) return true;
+  }
   if (is_within(path, "/dev/shm")) return starts_with(path, "/dev/shm/nccl");
   return starts_with(path, "/dev/") || is_within(path, "/proc") || is_within(path, "/sys");
 }
@@ -222,7 +228,9 @@ void Path::append(const char* more, std::size_t count) {
 void start_overlay() {
   const char* const directory = std::getenv("LOCKSTEP_CHECK_DIRECTORY");
   const char* const file = std::getenv("LOCKSTEP_CHECK_JOURNAL");
+  const char* const node = std::getenv("LOCKSTEP_CHECK_NODE_DIRECTORY");
   if (directory == nullptr) return;
+  std::snprintf(of_node, sizeof of_node, "%s", node != nullptr ? node : "");
   std::snprintf(upper, sizeof upper, "%s/trial/upper", directory);
   std::snprintf(hidden, sizeof hidden, "%s/trial/hidden", directory);
   std::snprintf(journal, sizeof journal, "%s", file != nullptr ? file : "");
@@ -232,6 +240,7 @@ void start_overlay() {
 
 bool has_overlay() { return work[0] != '\0'; }
 const char* work_directory() { return work; }
+const char* socket_directory() { return of_node[0] != '\0' ? of_node : work; }
 const char* journal_file() { return journal; }
 const char* own_library() { return library; }
 

@@ -45,9 +45,13 @@ enum class Use {
 };
 
 /// Reads LOCKSTEP_CHECK_DIRECTORY (WORK) and LOCKSTEP_CHECK_JOURNAL. The view exists only if WORK is set.
+/// LOCKSTEP_CHECK_NODE_DIRECTORY is for ranks on several nodes, which share WORK. It names a directory of
+/// this node for sockets. With it, MPI's shared memory stays in /dev/shm: the files directly in there are not
+/// redirected.
 void start_overlay();
 [[nodiscard]] bool has_overlay();
 [[nodiscard]] const char* work_directory();
+[[nodiscard]] const char* socket_directory();
 [[nodiscard]] const char* journal_file();
 /// Returns the path by which this library was preloaded.
 [[nodiscard]] const char* own_library();

@@ -1,5 +1,5 @@
 // Unix sockets in the view of overlay.h. A path in the upper layer would be too long for a socket's address,
-// so the socket is created directly in WORK, and the view gets a symbolic link to it.
+// so the socket is created in socket_directory(), and the view gets a symbolic link to it.
 #include <fcntl.h>
 #include <sys/socket.h>
 #include <sys/un.h>
@@ -43,7 +43,7 @@ LOCKSTEP_REPLACE(int, bind, int socket, const sockaddr_un* address, socklen_t si
   std::snprintf(name, sizeof name, "/%x-%x", ::getpid(), __atomic_add_fetch(&count, 1, __ATOMIC_RELAXED));
   sockaddr_un real{};
   errno = ENAMETOOLONG;
-  if (set_address(real, Path(work_directory(), name)) && ::symlink(real.sun_path, place.path.text) == 0)
+  if (set_address(real, Path(socket_directory(), name)) && ::symlink(real.sun_path, place.path.text) == 0)
     return LOCKSTEP_ORIGINAL(bind)(socket, &real, sizeof real);
   if (errno == EEXIST) errno = EADDRINUSE;
   return -1;

@@ -10,6 +10,7 @@
 
 #include "comm/worlds.h"
 #include "core/system/host_clock.h"
+#include "tools/scaling/choice.h"
 #include "tools/scaling/launch/jobs.h"
 #include "tools/scaling/launch/rounds.h"
 #include "tools/scaling/plan.h"
@@ -106,6 +107,11 @@ void merge_stored_study(const std::string& folder, bool queued, Study& study) {
     study.script->threads = std::max(study.script->threads, before->script->threads);
   const bool trained =
       std::ranges::any_of(before->points, [](const auto& point) { return !point.target_runs.empty(); });
+  if (trained && (before->chooses != study.chooses || (study.script && before->target != study.target)))
+    throw Error(
+        Fault::config,
+        "'" + folder + "' contains the trainings of a study with another target, or with or without --choose",
+        kOtherDirectory);
   if (!before->training.empty() && (queued || trained || fs::exists(fs::path(folder) / kTrainingsDirectory)))
     require_same_config(folder, before->training, study.training);
   if (!before->launcher.empty() && before->launcher != study.launcher)
@@ -117,6 +123,8 @@ void merge_stored_study(const std::string& folder, bool queued, Study& study) {
   adopt_assumed_batches(study, *before);
   take_launches(*before, study);
   infer_scaling_mode(study);
+  study.metric = before->metric;
+  if (study.chooses) apply_choice_target(study);  // the tolerance may have changed
   study.machine = before->machine;
   study.parameters = before->parameters;
   study.min_efficiency = before->min_efficiency;
@@ -137,6 +145,7 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const train
       failures.push_back(error);
     }
   };
+  print_choice_plan(rounds, study);
   bool running = measure(rounds, signals, study, failures);
   int largest = 0;
   for (const Row& row : rows_of(study))
@@ -147,7 +156,9 @@ int run_study(const Rounds& rounds, const ForecastRequest& forecast, const train
     static_cast<void>(write_report(study, study_report(study), rounds.folder));
   };
   attempt(write_interim_report);
-  if (running && largest > 0 && (!study.script || calibrates_script(study, forecast)))
+  const bool calibrates =
+      (!study.chooses || !forecast.ranks.empty()) && (!study.script || calibrates_script(study, forecast));
+  if (running && largest > 0 && calibrates)
     attempt([&] { running = calibrate(rounds, signals, study, largest); });
   const bool measured = !rows_of(study).empty();
   if (measured) attempt([&] { study.outlook = outlook_of(forecast, study, rounds.folder); });

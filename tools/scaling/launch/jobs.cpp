@@ -188,7 +188,10 @@ std::string cost_text(const std::vector<StudyJob>& jobs, const Study& study) {
     trainings += each.trainings;
   }
   std::string text = report::terminal_table(table);
-  if (trainings > 0) text += "Each training runs until " + study.target + "; --timing-only skips them.\n";
+  if (trainings > 0 && study.chooses)
+    text += "Each training runs to its end. Only settings that save 10 % of a step are trained.\n";
+  else if (trainings > 0)
+    text += "Each training runs until " + study.target + "; --timing-only skips them.\n";
   if (!(node_hours >= 0))
     return text + "The cost has no bound, because the jobs have no time limit (--time).\n";
   if (node_hours == 0) return text;

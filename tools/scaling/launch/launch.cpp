@@ -38,14 +38,28 @@ if daemon=$(PATH=$bin:$PATH; command -v orted); then export OMPI_MCA_orte_launch
 if daemon=$(PATH=$bin:$PATH; command -v prted); then export PRTE_MCA_prte_launch_agent="$shield $daemon"; fi
 exec $shield "$@")sh";
 
+/// Returns whether the launch is settled before it has ended or is interrupted.
+bool await_settlement(Subprocess& child, const RankLauncher& launcher, const trainer::SignalWatch& signals) {
+  // The question reads the whole log, so it is asked less often as the launch gets older.
+  constexpr int kQuestionsPerAge = 30;
+  const Clock::time_point began = Clock::now();
+  Clock::time_point next = began;
+  while (launcher.is_settled && signals.name().empty() && !child.wait_for(0.25)) {
+    if (Clock::now() < next) continue;
+    if (launcher.is_settled()) return true;
+    next = Clock::now() + (Clock::now() - began) / kQuestionsPerAge;
+  }
+  return false;
+}
+
 /// Returns the exit code. Launchers pass SIGUSR1, Slurm's warning of the time limit, to the ranks, which then
 /// have until that limit to save; a launcher may miss it while it starts. On SIGTERM they kill the ranks, so
 /// a launch that `checkpoints` gets SIGUSR1 for every stop request.
-int await(Subprocess& child, const trainer::SignalWatch& signals, bool checkpoints) {
+int await(Subprocess& child, const trainer::SignalWatch& signals, bool checkpoints, bool settled) {
   constexpr std::chrono::seconds kWarnEvery{10};
   Clock::time_point first{}, sent{};
   while (!child.wait_for(0.05)) {
-    if (signals.name().empty()) continue;
+    if (signals.name().empty() && !settled) continue;
     const bool warned = signals.name() == "SIGUSR1", gently = warned || checkpoints;
     if (first == Clock::time_point{}) first = Clock::now();
     if (sent == Clock::time_point{} || (gently && Clock::now() - sent > kWarnEvery)) {
@@ -132,8 +146,9 @@ void run_launch(const RankLauncher& launcher, int ranks, const std::vector<std::
       {.redirects = {
            {STDOUT_FILENO, output}, {STDERR_FILENO, output}, {STDIN_FILENO, Subprocess::kDevNull}}});
   ::close(output);
-  const int code = await(child, signals, launcher.checkpoints);
-  if (code == 0 || !signals.name().empty()) return;
+  const bool settled = await_settlement(child, launcher, signals);
+  const int code = await(child, signals, launcher.checkpoints, settled);
+  if (code == 0 || settled || !signals.name().empty()) return;
   // error.json has the error that the ranks printed. The launcher may have killed them before that.
   trainer::RunOutcome outcome = trainer::read_outcome(directory, "error.json");
   const trainer::RunOutcome of_run = trainer::read_outcome(directory);

@@ -1,6 +1,7 @@
 // Launches `lockstep` under mpirun or srun and waits for it.
 #pragma once
 
+#include <functional>
 #include <optional>
 #include <string>
 #include <vector>
@@ -21,6 +22,8 @@ struct RankLauncher {
   std::vector<std::string> prefix = {};   ///< a command that executes each rank
   std::vector<std::string> command = {};  ///< starts `lockstep`, perhaps in a container
   bool checkpoints = false;               ///< on a stop request, the ranks get time to save a checkpoint
+  /// Is asked now and then. Once it returns true, the launch is stopped, and its exit code does not count.
+  std::function<bool()> is_settled = {};
 };
 
 /// Runs `lockstep` with the given arguments on `ranks` ranks and blocks until it exits. Its output goes to

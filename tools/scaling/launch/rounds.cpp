@@ -247,7 +247,9 @@ void record_failure(const Error& error, const Rounds& rounds, Point& point, cons
   save_study(study, rounds.folder);
   std::printf("skipping %s after a failure\n", point_directory(point).c_str());
   std::fflush(stdout);
-  failures.push_back(error);
+  const bool is_candidate = study.chooses && &point != &study.points[study.curves.front().points.front()];
+  const bool is_unfit = error.fault() == Fault::config || error.fault() == Fault::diverged;
+  if (!(is_candidate && is_unfit)) failures.push_back(error);
 }
 
 int missing_launches(const Rounds& rounds, const Study& study) {
@@ -288,11 +290,12 @@ bool measure(const Rounds& rounds, const trainer::SignalWatch& signals, Study& s
         failed.insert(at);
         record_failure(error, rounds, study.points[at], study, failures);
         // Each further launch would run the whole script for nothing.
-        if (dynamic_cast<const NoSteps*>(&error) != nullptr && rows_of(study).empty()) return true;
+        if ((study.chooses || dynamic_cast<const NoSteps*>(&error) != nullptr) && rows_of(study).empty())
+          return true;
       }
     reject_idle_sweep(rounds, study);
   }
-  if (study.script) return signals.name().empty();
+  if (study.script || study.chooses) return signals.name().empty();
   for (const std::size_t at : order_of(rounds, study, 0))
     if (!study.points[at].launches.empty() && !failed.contains(at) && signals.name().empty())
       add_flops(rounds, signals, study.points[at], study);

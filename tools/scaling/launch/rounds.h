@@ -46,10 +46,13 @@ inline constexpr const char* kScriptOutputDirectory = "output";
 inline constexpr const char* kTrainingsDirectory = "trainings";
 /// Throws Fault::config if a point could be timed but not trained with the config `training`.
 void check_trainings(const Rounds& rounds, const Config& training, const Study& study);
+/// The most trainings that train_to_target() would still run.
 [[nodiscard]] int missing_trainings(const Rounds& rounds, const Study& study);
-/// Prints the cost, then runs the missing trainings of the measured points; an interrupted one resumes from
-/// its checkpoint. Divergence is a result, other errors are appended to `failures`. Returns false if
-/// interrupted.
+/// For a choice, prints the launches and trainings that it may need.
+void print_choice_plan(const Rounds& rounds, const Study& study);
+/// Prints the cost, then runs the missing trainings of the measured points. An interrupted one resumes from
+/// its checkpoint, but that of a script starts again. Divergence is a result, other errors are appended to
+/// `failures`. Returns false if interrupted.
 [[nodiscard]] bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
                                    std::vector<Error>& failures);
 
@@ -58,7 +61,8 @@ void check_trainings(const Rounds& rounds, const Config& training, const Study& 
 /// `arguments`, followed by each of `settings` as --set.
 [[nodiscard]] std::vector<std::string> with_settings(std::vector<std::string> arguments,
                                                      const std::vector<std::string>& settings);
-/// Marks the point, saves the study, prints a line and appends `error` to `failures`.
+/// Marks the point, saves the study, prints a line and appends `error` to `failures`, unless it only shows
+/// that a candidate of a choice does not apply.
 void record_failure(const Error& error, const Rounds& rounds, Point& point, const Study& study,
                     std::vector<Error>& failures);
 

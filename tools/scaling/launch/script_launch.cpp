@@ -117,17 +117,20 @@ bool has_placeholder(const std::vector<std::string>& command, const std::string&
 }
 
 std::vector<std::string> script_arguments(const ScriptStudy& script, const Rounds& rounds, const Point& point,
-                                          const std::string& folder) {
+                                          const std::string& folder, std::optional<std::int64_t> seed) {
   std::vector<std::string> settings = script.settings;
   settings.insert(settings.end(), point.settings.begin(), point.settings.end());
-  // A launch is too short for a compressor's warm-up.
-  if (std::ranges::any_of(settings, [](const std::string& each) { return each.starts_with("compress."); }))
+  // A timed launch is too short for a compressor's warm-up.
+  if (!seed &&
+      std::ranges::any_of(settings, [](const std::string& each) { return each.starts_with("compress."); }))
     settings.emplace_back("compress.exact_steps=0");
   std::vector<std::string> arguments = with_settings(rounds.arguments, settings);
-  arguments.insert(arguments.end(),
-                   {"--python", script.python, "--cpu-backend", script.cpu_backend, "--steps",
-                    std::to_string(script_steps(rounds, point)), "--run-dir", folder, "--"});
-  const auto values = placeholder_values(script, rounds, point, folder);
+  if (!seed) arguments.insert(arguments.end(), {"--steps", std::to_string(script_steps(rounds, point))});
+  if (rounds.seeds > 0) arguments.push_back("--trial=" + std::to_string(seed.value_or(0)));
+  arguments.insert(arguments.end(), {"--python", script.python, "--cpu-backend", script.cpu_backend,
+                                     "--run-dir", folder, "--"});
+  auto values = placeholder_values(script, rounds, point, folder);
+  values["seed"] = std::to_string(seed.value_or(0));
   for (std::string word : script.command) {
     for (const auto& [name, value] : values)
       for (std::size_t at = find_placeholder(word, name); at != std::string::npos;

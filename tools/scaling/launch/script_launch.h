@@ -1,8 +1,9 @@
 // The launches of a script in a study: `lockstep run --steps N`. Placeholders in the script's arguments are
-// replaced for each launch: {batch} (per rank), {global_batch}, {ranks}, {nodes}, {ranks_per_node}, and
-// {run_dir}, an empty directory that is deleted afterwards.
+// replaced for each launch: {batch} (per rank), {global_batch}, {ranks}, {nodes}, {ranks_per_node}, {seed},
+// and {run_dir}, an empty directory that is deleted afterwards.
 #pragma once
 
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -14,9 +15,11 @@ namespace lockstep::scaling {
 /// "${batch}" is left to the script: it is an interpolation of Hydra.
 [[nodiscard]] bool has_placeholder(const std::vector<std::string>& command, const std::string& name);
 
-/// The arguments of `lockstep` for a launch in `folder`. Throws Fault::config if a placeholder has no value.
+/// The arguments of `lockstep` for a timed launch in `folder`, or for a whole training if it has a `seed`.
+/// Throws Fault::config if a placeholder has no value.
 [[nodiscard]] std::vector<std::string> script_arguments(const ScriptStudy& script, const Rounds& rounds,
-                                                        const Point& point, const std::string& folder);
+                                                        const Point& point, const std::string& folder,
+                                                        std::optional<std::int64_t> seed = std::nullopt);
 
 /// The script ended without any optimizer step.
 struct NoSteps : Error {

@@ -1,11 +1,16 @@
-// Time to accuracy: trains each point of a study until `train.until` is reached.
+// Time to accuracy: trains each point of a study until `train.until` is reached, or as a choice needs it.
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
+#include <cmath>
 #include <cstdio>
 #include <filesystem>
 #include <optional>
 #include <set>
 
+#include "tools/scaling/choice.h"
 #include "tools/scaling/launch/rounds.h"
+#include "tools/scaling/launch/script_launch.h"
 #include "tools/scaling/plan.h"
 #include "tools/scaling/run_times.h"
 #include "tools/scaling/tables.h"
@@ -14,6 +19,8 @@
 namespace lockstep::scaling {
 
 namespace {
+
+namespace fs = std::filesystem;
 
 int trainings_left(const Rounds& rounds, const Point& point) {
   return rounds.covers(point) ? std::max(0, rounds.seeds - static_cast<int>(point.target_runs.size())) : 0;
@@ -31,41 +38,143 @@ void print_training_cost(const Rounds& rounds, const Study& study) {
     node_hours += left * row.training.hours_on(row.point->nodes);
   }
   if (trainings == 0) return;
-  std::printf("%s to %s: up to %s (%s node-hours) plus start-up and evaluation; --timing-only skips this\n",
-              count_text(trainings, "training").c_str(), study.target.c_str(), time_text(seconds).c_str(),
-              amount_text(node_hours).c_str());
+  const std::string time = study.script ? "each up to the whole script"
+                                        : fmt::format("up to {} ({} node-hours) plus start-up and evaluation",
+                                                      time_text(seconds), amount_text(node_hours));
+  std::printf("%s to %s: %s; --timing-only skips this\n", count_text(trainings, "training").c_str(),
+              study.target.c_str(), time.c_str());
   std::fflush(stdout);
 }
 
-/// Empty if interrupted.
-std::optional<TargetRun> train_point(const Rounds& rounds, const trainer::SignalWatch& signals,
-                                     const Point& point, std::int64_t seed) {
-  const std::string name = point_directory(point) + ",seed=" + std::to_string(seed);
-  const std::filesystem::path run = std::filesystem::path(rounds.folder) / kTrainingsDirectory / name;
-  std::filesystem::create_directories(run);
-  std::vector<std::string> arguments = with_settings(rounds.training_arguments, training_settings(point));
-  arguments.insert(arguments.end(),
-                   {"--set", "run.seed=" + std::to_string(seed), "--run-dir", run, "--resume"});
-  RankLauncher launcher = rounds.launcher;
-  launcher.checkpoints = true;
-  try {
-    run_launch(launcher, point.ranks, arguments, run, signals);
-  } catch (const Error&) {
-    if (!read_target_run(run)) throw;
+/// Prints what the rest of a choice may cost. The length of a script is known after its first training.
+void print_choice_cost(const Rounds& rounds, const Study& study) {
+  double steps = kUnknown, seconds = 0, node_hours = 0;
+  int trainings = 0;
+  for (const Row& row : rows_of(study)) {
+    const std::vector<TargetRun>& runs = row.point->target_runs;
+    if (std::isnan(steps))
+      steps = runs.empty() || runs.front().evaluations.empty()
+                  ? row.training.steps
+                  : static_cast<double>(runs.front().evaluations.back().step);
+    if (row.curve != &study.curves.front() && !is_worth_training(study, *row.point)) continue;
+    const int left = trainings_left(rounds, *row.point);
+    const TrainingTime time{steps, left * steps * row.step_ms.value / 1e3};
+    trainings += left;
+    seconds += time.seconds;
+    node_hours += time.hours_on(row.point->nodes);
   }
-  std::optional<TargetRun> result = read_target_run(run);
-  if (!result && !signals.name().empty()) return result;
-  if (!result)
-    throw Error(Fault::communication, "the training in '" + run.string() + "' ended without a result",
-                "see launch.log there");
-  result->seed = seed;
-  if (result->diverged)
-    std::printf("%s  diverged\n", name.c_str());
-  else
-    std::printf("%s  %s after %.0f steps and %s\n", name.c_str(), result->reached ? "reached" : "not reached",
-                result->steps, time_text(result->seconds).c_str());
+  const std::string time = std::isnan(seconds)
+                               ? "the first shows their length"
+                               : fmt::format("up to {} ({} node-hours) plus start-up and evaluation",
+                                             time_text(seconds), amount_text(node_hours));
+  std::printf("at most %s remain: %s\n", count_text(trainings, "training").c_str(), time.c_str());
   std::fflush(stdout);
-  return result;
+}
+
+/// One training of a point.
+class Training {
+ public:
+  Training(const Rounds& rounds, Study& study, const Point& point)
+      : rounds_(rounds),
+        study_(study),
+        point_(point),
+        seed_(static_cast<std::int64_t>(number_setting(study.training, point.settings, "run.seed")) +
+              std::ssize(point.target_runs)),
+        name_(point_directory(point) + ",seed=" + std::to_string(seed_)),
+        directory_(fs::path(rounds.folder) / kTrainingsDirectory / name_) {}
+
+  /// Returns nothing if it is interrupted.
+  std::optional<TargetRun> run(const trainer::SignalWatch& signals) {
+    // A script cannot be resumed without the options for its checkpoints.
+    if (study_.script) fs::remove_all(directory_);
+    fs::create_directories(study_.script ? directory_ / kScriptOutputDirectory : directory_);
+    RankLauncher launcher = rounds_.launcher;
+    launcher.checkpoints = !study_.script;
+    if (study_.follows_trainings()) launcher.is_settled = [this] { return settled_ = is_settled(); };
+    try {
+      run_launch(launcher, point_.ranks, arguments(), directory_, signals);
+    } catch (const Error& error) {
+      if (study_.follows_trainings() ? error.fault() != Fault::diverged : !read_target_run(directory_)) throw;
+    }
+    std::error_code in_use;
+    if (study_.script) fs::remove_all(directory_ / "trial", in_use);  // the files that the script has written
+    std::optional<TargetRun> result = study_.follows_trainings() ? followed() : read_target_run(directory_);
+    if (!result && !signals.name().empty()) return result;
+    if (!result)
+      throw Error(Fault::communication,
+                  "the training in '" + directory_.string() + "' ended without a result",
+                  "see launch.log there");
+    result->seed = seed_;
+    std::printf("%s  %s\n", name_.c_str(), outcome_text(*result).c_str());
+    std::fflush(stdout);
+    return result;
+  }
+
+ private:
+  [[nodiscard]] std::vector<std::string> arguments() const {
+    if (study_.script) return script_arguments(*study_.script, rounds_, point_, directory_, seed_);
+    std::vector<std::string> settings = training_settings(point_);
+    settings.push_back("run.seed=" + std::to_string(seed_));
+    if (study_.chooses) settings.emplace_back("train.until=[]");  // the gap needs the final loss
+    std::vector<std::string> words = with_settings(rounds_.training_arguments, settings);
+    words.insert(words.end(), {"--run-dir", directory_, "--resume"});
+    return words;
+  }
+
+  [[nodiscard]] bool is_settled() const {
+    const TrainingCurve curve = read_curve(directory_, study_);
+    if (study_.chooses) return is_hopeless(study_, point_.target_runs.size(), curve.values);
+    TargetRun run{.evaluations = curve.values};
+    set_time_to_target(curve.metric, threshold_of(study_.target), run);
+    return run.reached;
+  }
+
+  /// Reads a training that the study has watched. The first one fixes the metric of the study.
+  std::optional<TargetRun> followed() {
+    const trainer::RunOutcome outcome = trainer::read_outcome(directory_);
+    if (outcome.exit_code == static_cast<int>(Fault::diverged)) return TargetRun{.diverged = true};
+    if (!settled_ && outcome.status != "done") return std::nullopt;
+    const TrainingCurve curve = read_curve(directory_, study_);
+    if (curve.values.empty())
+      throw Error(Fault::config,
+                  "the training in '" + directory_.string() + "' has logged no " + metric_text(curve.metric),
+                  study_.script ? "call lockstep.log_validation(NAME=VALUE) after each evaluation"
+                                : "give the config validation data");
+    study_.metric = curve.metric;
+    TargetRun run{.evaluations = curve.values, .ended_early = settled_ && study_.chooses};
+    set_time_to_target(curve.metric, study_.chooses ? kUnknown : threshold_of(study_.target), run);
+    run.samples = run.steps * static_cast<double>(point_.batch);
+    run.evaluations = thinned(run.evaluations);
+    return run;
+  }
+
+  [[nodiscard]] std::string outcome_text(const TargetRun& run) const {
+    if (run.diverged) return "diverged";
+    std::string outcome = run.reached ? "reached" : "not reached";
+    if (study_.chooses)
+      outcome = fmt::format("{}{} {:.4g}", run.ended_early ? "ended early at " : "",
+                            metric_text(study_.metric), run.evaluations.back().value);
+    return fmt::format("{} after {:.0f} steps and {}", outcome, run.steps, time_text(run.seconds));
+  }
+
+  const Rounds& rounds_;
+  Study& study_;
+  const Point& point_;
+  std::int64_t seed_;
+  std::string name_;
+  fs::path directory_;
+  bool settled_ = false;
+};
+
+/// Returns the index of the point to train next, or nothing. Points that have `failed` are skipped.
+std::optional<std::size_t> next_training(const Rounds& rounds, const Study& study,
+                                         const std::set<std::size_t>& failed) {
+  if (study.chooses) return next_choice_training(study, rounds.seeds);
+  for (const std::size_t at : wanted_points(study))
+    if (!failed.contains(at) && !study.points[at].launches.empty() &&
+        trainings_left(rounds, study.points[at]) > 0)
+      return at;
+  return std::nullopt;
 }
 
 }  // namespace
@@ -77,29 +186,49 @@ void check_trainings(const Rounds& rounds, const Config& training, const Study& 
 }
 
 int missing_trainings(const Rounds& rounds, const Study& study) {
+  const auto is_untimed = [&](std::size_t at) {
+    return study.points[at].launches.empty() && study.points[at].failure.empty();
+  };
+  if (study.chooses && std::ranges::none_of(wanted_points(study), is_untimed) &&
+      !next_training(rounds, study, {}))
+    return 0;
   int missing = 0;
   for (const std::size_t at : wanted_points(study)) missing += trainings_left(rounds, study.points[at]);
   return missing;
 }
 
+void print_choice_plan(const Rounds& rounds, const Study& study) {
+  if (!study.chooses || rounds.minutes <= 0 || missing_trainings(rounds, study) == 0) return;
+  std::printf(
+      "choosing among %zu settings: at most %d timed launches of %d steps, and then at most %s of those that "
+      "save 10 %%\n",
+      study.curves.size(), missing_launches(rounds, study), rounds.steps,
+      count_text(missing_trainings(rounds, study), "whole training").c_str());
+  std::fflush(stdout);
+}
+
 bool train_to_target(const Rounds& rounds, const trainer::SignalWatch& signals, Study& study,
                      std::vector<Error>& failures) {
   if (rounds.minutes <= 0) return true;
-  print_training_cost(rounds, study);
-  for (const std::size_t at : wanted_points(study)) try {
-      Point& point = study.points[at];
-      const auto first_seed =
-          static_cast<std::int64_t>(number_setting(study.training, point.settings, "run.seed"));
-      while (!point.launches.empty() && trainings_left(rounds, point) > 0) {
-        if (!signals.name().empty()) return false;
-        const auto run = train_point(rounds, signals, point, first_seed + std::ssize(point.target_runs));
-        if (!run) return false;
-        point.target_runs.push_back(*run);
-        point.failure.clear();
-        save_study(study, rounds.folder);
-      }
+  // A choice leaves out points that have failed, so those of an earlier invocation get another try here.
+  for (Point& point : study.points)
+    if (study.chooses && failures.empty() && !point.launches.empty()) point.failure.clear();
+  std::set<std::size_t> failed;
+  bool knows_cost = false;
+  while (const std::optional<std::size_t> at = next_training(rounds, study, failed)) try {
+      if (!signals.name().empty()) return false;
+      if (!knows_cost) study.chooses ? print_choice_cost(rounds, study) : print_training_cost(rounds, study);
+      knows_cost = !(study.chooses && study.script && study.metric.empty());
+      Point& point = study.points[*at];
+      const std::optional<TargetRun> run = Training(rounds, study, point).run(signals);
+      if (!run) return false;
+      point.target_runs.push_back(*run);
+      point.failure.clear();
+      if (study.chooses) apply_choice_target(study);
+      save_study(study, rounds.folder);
     } catch (const Error& error) {
-      record_failure(error, rounds, study.points[at], study, failures);
+      failed.insert(*at);
+      record_failure(error, rounds, study.points[*at], study, failures);
     }
   return true;
 }

@@ -20,6 +20,7 @@ from typing import Any
 from ..._base.library import LockstepError
 
 DIRECTORY_VARIABLE = "LOCKSTEP_CHECK_DIRECTORY"
+NODE_VARIABLE = "LOCKSTEP_CHECK_NODE_DIRECTORY"
 JOURNAL_VARIABLE = "LOCKSTEP_CHECK_JOURNAL"
 PATH_MAX = 4096
 
@@ -46,17 +47,23 @@ WITHOUT_CROSS_MEMORY_ATTACH = {
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def confine(directory: str) -> None:
-    """Redirects all later changes of files into `directory`, and denies those that escape.
-
-    This applies to the calling thread, and to the threads and processes that it starts.
-    """
+def redirect() -> None:
+    """Redirects the later changes of files by this process and its children into the directory of
+    DIRECTORY_VARIABLE."""
     if not hasattr(libc, "lockstep_redirect_start") or not libc.lockstep_redirect_start():
         raise LockstepError(
             "your code was not started, because its output cannot be redirected",
             "use a dynamically linked Python, and a TMPDIR without blanks",
         )
     _redirect_safetensors()
+
+
+def confine(directory: str) -> None:
+    """Redirects all later changes of files into `directory`, and denies those that escape.
+
+    This applies to the calling thread, and to the threads and processes that it starts.
+    """
+    redirect()
     os.environ.update(WITHOUT_CROSS_MEMORY_ATTACH)
     try:
         _deny_writes_outside([directory, "/dev", "/proc"])

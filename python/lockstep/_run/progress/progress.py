@@ -5,14 +5,13 @@ from __future__ import annotations
 
 import collections
 import math
-from array import array
-from ctypes import byref
 
 from torch.optim import Optimizer
 
-from ..._base.group import F64, HOST, Buffer, Group
+from ..._base.group import Group
 from ..frameworks import remaining_steps
 from ..observers import Observers
+from ..options import Options
 from ..run_directory import RunDirectory
 from .loss import Loss, Scalar, unknown
 from .samples import Samples, Tally
@@ -21,20 +20,12 @@ from .steps import Steps
 ROUNDS_PER_SUM = 8  # rounds of supervision, about 2 s
 # If the rates of one rank are unknown, NaN makes their sum over all ranks unknown too.
 UNKNOWN_RATES = (math.nan, math.nan)
+TAG = "the samples of a script"
 MOST_NEW_LOSSES = 1024  # between two updates of status.json
 
 
-def _for_json(value: float) -> float | str:
+def for_json(value: float) -> float | str:
     return value if math.isfinite(value) else str(value)
-
-
-def _sum(group: Group, *values: float) -> array[float]:
-    """Collective. Returns the sums of the values over the ranks."""
-    sums = array("d", values)
-    group.call(
-        "allreduce", byref(Buffer(*sums.buffer_info(), F64, HOST)), b"the samples of a script"
-    )
-    return sums
 
 
 def _rates(interval: Tally) -> tuple[float, float]:
@@ -49,12 +40,12 @@ class Progress:
     calls exchange()."""
 
     def __init__(
-        self, steps: Steps, step_limit: int, directory: RunDirectory, observers: Observers
+        self, steps: Steps, options: Options, directory: RunDirectory, observers: Observers
     ) -> None:
-        """A `step_limit` of 0 means none."""
-        self.losses = Loss(steps, directory.print) if directory.rank == 0 else None
+        has_loss = directory.rank == 0 or options.is_trial
+        self.losses = Loss(steps, directory.print) if has_loss else None
         self.samples = Samples(observers, directory.print)
-        self.step_limit = step_limit
+        self.step_limit = options.steps  # 0: none
         self.planned_steps: int | None = None  # as a framework has planned them
         self.loss: float | None = None  # the latest loss
         self.new_losses: collections.deque[tuple[object, float]] = collections.deque(
@@ -94,14 +85,14 @@ class Progress:
         self.loss = value
         if math.isfinite(value):
             self.new_losses.append((step, value))
-        return {"loss": _for_json(value)}
+        return {"loss": for_json(value)}
 
     def status(self) -> dict[str, object]:
         """Returns fields of status.json, with the losses since the previous call. Any thread may
         call it."""
         return dict(
             total_steps=self.total_steps,
-            loss=None if self.loss is None else _for_json(self.loss),
+            loss=None if self.loss is None else for_json(self.loss),
             loss_history=[self.new_losses.popleft() for _ in range(len(self.new_losses))],
             samples_per_step=self.samples_per_step,
         )
@@ -119,7 +110,7 @@ class Progress:
         if advanced := tally.steps > 0 and interval.steps > 0:
             self.summed, self.rates = tally, _rates(interval)
         rates = self.rates if self.samples.iterators or tally.samples else (0, 0)
-        per_step, per_s = _sum(group, *(UNKNOWN_RATES if self.samples.failure else rates))
+        per_step, per_s = group.sum_floats(UNKNOWN_RATES if self.samples.failure else rates, TAG)
         self.samples_per_step = per_step if per_step > 0 else None
         if not (advanced and per_step > 0):
             return {}
@@ -132,10 +123,11 @@ class Progress:
         `lockstep train`."""
         tally = self.samples.tally
         rates = UNKNOWN_RATES if self.samples.failure else _rates(tally.since(self.samples.first))
-        samples, per_step, per_s = _sum(world, tally.samples if tally.is_fed else 0, *rates)
+        own = tally.samples if tally.is_fed else 0
+        samples, per_step, per_s = world.sum_floats([own, *rates], TAG)
         fields: dict[str, object] = {}
         if self.loss is not None:
-            fields["final_train_loss"] = _for_json(self.loss)
+            fields["final_train_loss"] = for_json(self.loss)
         if per_step > 0 and median_ms:
             fields.update(
                 samples=round(samples),

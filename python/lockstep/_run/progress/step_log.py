@@ -23,6 +23,7 @@ import torch
 import torch.distributed as dist
 from torch.optim import Optimizer
 
+from ..._base import validation
 from ..._base.group import Group
 from ..._base.relaxed import local_steps
 from ..._base.run_files import METRICS_FILE, SUMMARY_FILE
@@ -31,7 +32,8 @@ from ..observers import Observer
 from ..options import Options
 from .input_sizes import InputSizes
 from .loss import Scalar
-from .progress import Progress
+from .mean_loss import MeanLoss
+from .progress import Progress, for_json
 from .tensorboard import TensorBoard
 
 MOST_TIMES = 1 << 14  # a longer run keeps a uniform sample of its step times
@@ -97,10 +99,22 @@ class StepLog(Observer):
             if world.place.rank == 0
             else None
         )
+        self.mean_loss = MeanLoss() if options.is_trial else None
+        if self.file is not None:
+            validation.on_validation = self._log_validation
+
+    def _log_validation(self, metrics: dict[str, float]) -> None:
+        values = {name: for_json(value) for name, value in metrics.items()}
+        elapsed_s = time.perf_counter() - self.began
+        self.unwritten.append(
+            dict(event="evaluation", step=self.steps, eval=values, elapsed_s=elapsed_s)
+        )
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """Takes the time, the loss and the learning rate of a step, without waiting for a GPU."""
         loss = self.progress.after_step(step, optimizer)
+        if self.mean_loss is not None:
+            self.mean_loss.add(time.perf_counter() - self.began, loss)
         if self.file is None:
             return
         end: Any = time.perf_counter()
@@ -161,6 +175,8 @@ class StepLog(Observer):
         """Collective, in each round of supervision. Adds the throughput, and writes the lines."""
         if line := self.progress.exchange(group, last):
             self.unwritten.append(line)
+        if self.mean_loss is not None:
+            self.unwritten.extend(self.mean_loss.exchange(group, last))
         self.flush()
         if self.board is not None:
             self.board.write()
@@ -175,6 +191,8 @@ class StepLog(Observer):
     def close(self, status: str, fields: dict[str, object]) -> None:
         """Collective, after the script. Writes summary.json with this status and these fields."""
         self._queue_finished(wait=True)
+        if self.mean_loss is not None:
+            self.mean_loss.settle()
         self.exchange(self.world, last=True)
         progress = self.progress.summary(
             self.world, statistics.median(self.times_ms) if self.times_ms else None

@@ -45,8 +45,8 @@ class RuleState(Observer):
         is_common = self.has_stored and len(set(launches)) == 1
         local_steps.stored_states[:] = stored["states"] if is_common else []
         directory.note(
-            f"{rule.describe(len(groups.everyone))}. This can cost accuracy, so compare the final "
-            "loss with that of a run without it"
+            f"{rule.describe(len(groups.everyone))}. This can cost accuracy, which "
+            "`lockstep scale --choose` measures"
         )
 
         if rule.momentum > HIGH_MOMENTUM and rule.period < SHORT_PERIOD:

@@ -1,0 +1,327 @@
+#include "tools/scaling/choice.h"
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include <algorithm>
+#include <cmath>
+
+#include "launch/shell_text.h"
+#include "tools/scaling/analysis.h"
+#include "tools/scaling/run_times.h"
+#include "tools/scaling/tables.h"
+
+namespace lockstep::scaling {
+
+namespace {
+
+constexpr double kLeastSpeedup = 1 / 0.9;  // a candidate must save 10 % of the time
+/// The default tolerance of a loss is in nats. The share limits it for small losses, such as a squared error.
+constexpr double kLossTolerance = 0.02, kLossShare = 0.05;
+constexpr double kMetricShare = 0.005;  // for other metrics, such as accuracy
+/// A training is ended early if it is this many tolerances behind the baseline at half as many steps.
+constexpr double kHopelessGap = 3;
+
+enum class Standing {
+  failed,
+  no_faster,
+  diverged,
+  ended_early,
+  worse,
+  missed,
+  not_sooner,
+  undecided,
+  approved
+};
+
+struct Candidate {
+  const Point* point;
+  std::size_t pairs = 0;  ///< the seeds that both it and the baseline have trained with
+  Estimate gap = {};      ///< of the final value; positive is worse
+  Estimate speedup = {};  ///< of the time to the target
+  Standing standing = Standing::undecided;
+};
+
+const Point& baseline_of(const Study& study) { return study.points[study.curves.front().points.front()]; }
+
+/// Returns 1 for a metric that should fall, and -1 for one that should rise.
+double sign_of(const Study& study) { return rises(study.metric) ? -1 : 1; }
+
+double final_value(const TargetRun& run) {
+  return run.evaluations.empty() || run.ended_early ? kUnknown : run.evaluations.back().value;
+}
+
+double tolerance_of(const Study& study) {
+  const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
+  if (study.tolerance > 0 || runs.empty()) return study.tolerance;
+  const double size = std::abs(final_value(runs.front()));
+  return study.metric.ends_with("loss") ? std::min(kLossTolerance, kLossShare * size) : kMetricShare * size;
+}
+
+/// Whether two seeds have given the same curve, as with a script that sets its own.
+bool ignores_seeds(const Study& study) {
+  return std::ranges::any_of(study.points, [](const Point& point) {
+    const std::vector<TargetRun>& runs = point.target_runs;
+    return runs.size() > 1 && !runs[0].evaluations.empty() &&
+           std::ranges::equal(runs[0].evaluations, runs[1].evaluations, {}, &TimedValue::value,
+                              &TimedValue::value);
+  });
+}
+
+Standing standing_of(const Study& study, const Candidate& candidate) {
+  const Point& point = *candidate.point;
+  const auto any = [&](auto has) { return std::ranges::any_of(point.target_runs, has); };
+  if (!point.failure.empty()) return Standing::failed;
+  if (point.launches.empty() || baseline_of(study).launches.empty()) return Standing::undecided;
+  if (!is_worth_training(study, point)) return Standing::no_faster;
+  if (any(&TargetRun::diverged)) return Standing::diverged;
+  if (any(&TargetRun::ended_early)) return Standing::ended_early;
+  // If the seed is fixed, the one training is the run that the user would get.
+  const bool is_exact = ignores_seeds(study);
+  if (!is_exact && candidate.pairs < kFewestRepeats) return Standing::undecided;
+  const auto bound = [](const Estimate& each, double limit) {
+    return std::isnan(limit) ? each.value : limit;
+  };
+  const Estimate &gap = candidate.gap, &speedup = candidate.speedup;
+  if (bound(gap, gap.low) > tolerance_of(study)) return Standing::worse;
+  if (!study.target.empty() && !std::ranges::all_of(baseline_of(study).target_runs, &TargetRun::reached))
+    return Standing::undecided;
+  if (!study.target.empty() && !std::ranges::all_of(point.target_runs, &TargetRun::reached))
+    return Standing::missed;
+  if (speedup.value < kLeastSpeedup) return Standing::not_sooner;
+  const bool is_proven = bound(gap, gap.high) <= tolerance_of(study) && bound(speedup, speedup.low) > 1;
+  return is_proven ? Standing::approved : Standing::undecided;
+}
+
+/// Returns the candidates in the order of the ladder.
+std::vector<Candidate> candidates_of(const Study& study) {
+  const std::vector<TargetRun>& base = baseline_of(study).target_runs;
+  std::vector<Candidate> candidates;
+  for (const Curve& curve : std::span(study.curves).subspan(1)) {
+    const Point& point = study.points[curve.points.front()];
+    Candidate candidate{&point, std::min(base.size(), point.target_runs.size())};
+    std::vector<double> gaps, speedups;
+    for (std::size_t seed = 0; seed < candidate.pairs; ++seed) {
+      const double gap = sign_of(study) * (final_value(point.target_runs[seed]) - final_value(base[seed]));
+      if (std::isnan(gap)) continue;
+      gaps.push_back(gap);
+      speedups.push_back(base[seed].seconds / point.target_runs[seed].seconds);
+    }
+    candidate.gap = report::arithmetic_mean(gaps);
+    candidate.speedup = report::geometric_mean(speedups);
+    candidate.standing = standing_of(study, candidate);
+    candidates.push_back(candidate);
+  }
+  return candidates;
+}
+
+/// Returns the candidate of this standing that reaches the target soonest, or null.
+const Candidate* soonest(const std::vector<Candidate>& candidates, Standing standing) {
+  const Candidate* best = nullptr;
+  for (const Candidate& each : candidates)
+    if (each.standing == standing && (best == nullptr || each.speedup.value > best->speedup.value))
+      best = &each;
+  return best;
+}
+
+std::string gap_text(const Study& study, const Estimate& gap) {
+  if (std::isnan(gap.value)) return "-";
+  const int decimals = static_cast<int>(std::clamp(std::ceil(1 - std::log10(tolerance_of(study))), 0.0, 9.0));
+  const auto text = [&](double value) { return fmt::format("{:+.{}f}", value, decimals); };
+  return text(gap.value) +
+         (std::isnan(gap.low) ? "" : fmt::format(" ({} to {})", text(gap.low), text(gap.high)));
+}
+
+std::string set_options(const Point& point) {
+  std::vector<std::string> options;
+  for (const std::string& setting : point.settings)
+    options.push_back("--set " + launch::shell_quote(setting));
+  return fmt::format("{}", fmt::join(options, " "));
+}
+
+std::string standing_text(const Candidate& candidate) {
+  const std::string& failure = candidate.point->failure;
+  switch (candidate.standing) {
+    case Standing::failed:
+      return "dropped: " + failure.substr(0, failure.find('\n'));
+    case Standing::no_faster:
+      return "dropped: saves under 10 % of a step";
+    case Standing::diverged:
+      return "rejected: diverged";
+    case Standing::ended_early:
+      return "rejected: far behind, and ended early";
+    case Standing::worse:
+      return "rejected: the gap is too large";
+    case Standing::missed:
+      return "rejected: missed the target";
+    case Standing::not_sooner:
+      return "rejected: saves under 10 % of the time";
+    case Standing::approved:
+      return "approved";
+    case Standing::undecided:
+      break;
+  }
+  return "undecided";
+}
+
+std::string result_text(const Study& study, const Candidate& candidate) {
+  return fmt::format("reaches the target {} times as fast, with a gap of {} in the final {}",
+                     estimate_text(candidate.speedup), gap_text(study, candidate.gap),
+                     metric_text(study.metric));
+}
+
+/// Returns why no candidate can be compared with the baseline, or an empty text.
+std::string baseline_problem(const Study& study) {
+  const Point& baseline = baseline_of(study);
+  if (!baseline.failure.empty()) return "the uncompressed run has failed";
+  if (std::ranges::any_of(baseline.target_runs, &TargetRun::diverged)) return "the uncompressed run diverged";
+  if (!study.target.empty() && !std::ranges::all_of(baseline.target_runs, &TargetRun::reached))
+    return "the uncompressed run does not reach " + study.target;
+  return "";
+}
+
+/// Whether the sum of the evidence so far leaves `open` a chance to be chosen over `approved`, which may be
+/// null.
+bool may_win(const Candidate& open, const Candidate* approved) {
+  return approved == nullptr || !(open.speedup.value <= approved->speedup.value);
+}
+
+}  // namespace
+
+bool is_worth_training(const Study& study, const Point& point) {
+  return point.failure.empty() && speedup_over(baseline_of(study), point).value >= kLeastSpeedup;
+}
+
+std::optional<std::size_t> next_choice_training(const Study& study, int seeds) {
+  if (!baseline_problem(study).empty()) return std::nullopt;
+  const std::vector<Candidate> candidates = candidates_of(study);
+  const Point& baseline = baseline_of(study);
+  const auto order = [&](const Candidate& each) {
+    return std::pair(each.pairs, -speedup_over(baseline, *each.point).value);
+  };
+  const std::size_t most = ignores_seeds(study) ? 1 : static_cast<std::size_t>(seeds);
+  const Candidate* next = nullptr;
+  for (const Candidate& each : candidates) {
+    const bool is_open = each.standing == Standing::undecided && is_worth_training(study, *each.point);
+    const bool is_wanted =
+        each.pairs < kFewestRepeats || may_win(each, soonest(candidates, Standing::approved));
+    if (is_open && is_wanted && each.pairs < most && (next == nullptr || order(each) < order(*next)))
+      next = &each;
+  }
+  if (next == nullptr) return std::nullopt;
+  // The second seed goes to the fastest candidate first, which shows cheaply whether seeds have an effect.
+  const bool is_probe = next->pairs == 1 && next->point->target_runs.size() == 1;
+  const Point* const point =
+      baseline.target_runs.size() == next->pairs && !is_probe ? &baseline : next->point;
+  return static_cast<std::size_t>(point - study.points.data());
+}
+
+bool is_hopeless(const Study& study, std::size_t seed, const std::vector<TimedValue>& curve) {
+  const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
+  if (seed >= runs.size() || runs[seed].evaluations.empty() || curve.empty()) return false;
+  const std::vector<TimedValue>& base = runs[seed].evaluations;
+  const auto best_until = [&](const std::vector<TimedValue>& values, std::int64_t step) {
+    double best = std::numeric_limits<double>::infinity();
+    for (const TimedValue& each : values)
+      if (each.step <= step) best = std::min(best, sign_of(study) * each.value);
+    return best;
+  };
+  const std::int64_t step = curve.back().step;
+  return 2 * step >= base.back().step && step < base.back().step &&
+         best_until(curve, step) - best_until(base, step / 2) > kHopelessGap * tolerance_of(study);
+}
+
+void apply_choice_target(Study& study) {
+  const std::vector<TargetRun>& base = baseline_of(study).target_runs;
+  for (Point& point : study.points) {
+    for (std::size_t seed = 0; seed < point.target_runs.size() && !base.empty(); ++seed) {
+      const double own =
+          final_value(base[std::min(seed, base.size() - 1)]) + sign_of(study) * tolerance_of(study);
+      set_time_to_target(study.metric, study.target.empty() ? own : threshold_of(study.target),
+                         point.target_runs[seed]);
+    }
+  }
+}
+
+std::optional<std::vector<std::string>> chosen_settings(const Study& study) {
+  const std::vector<Candidate> candidates = candidates_of(study);
+  if (!baseline_problem(study).empty()) return std::nullopt;
+  if (const Candidate* const best = soonest(candidates, Standing::approved)) return best->point->settings;
+  if (soonest(candidates, Standing::undecided) != nullptr) return std::nullopt;
+  return std::vector<std::string>();
+}
+
+std::string choice_name(std::vector<std::string> settings) {
+  for (std::string& each : settings)
+    if (const std::size_t equals = each.find('=');
+        each.substr(0, equals).ends_with(".name") || each.starts_with("preset="))
+      each.erase(0, equals + 1);
+    else if (const std::size_t dot = each.rfind('.', equals); dot != std::string::npos)
+      each.erase(0, dot + 1);
+  return settings_text(settings);
+}
+
+Table choice_table(const Study& study) {
+  const Point& baseline = baseline_of(study);
+  Table table{"Settings on " + size_text(baseline),
+              {"settings", "step ms", "MB sent", "seeds", "speed-up", "gap", "result"},
+              {},
+              true};
+  const std::vector<Row> rows = rows_of(study);
+  const auto add = [&](const Point& point, const std::string& speedup, const std::string& gap,
+                       const std::string& result) {
+    const auto row = std::ranges::find(rows, &point, &Row::point);
+    const bool is_timed = row != rows.end();
+    table.rows.push_back({choice_name(point.settings), amount_text(is_timed ? row->step_ms.value : kUnknown),
+                          amount_text(is_timed ? row->wire_bytes / 1e6 : kUnknown),
+                          std::to_string(point.target_runs.size()), speedup, gap, result});
+  };
+  add(baseline, "-", "-", "baseline");
+  for (const Candidate& each : candidates_of(study))
+    add(*each.point, estimate_text(each.speedup), gap_text(study, each.gap), standing_text(each));
+  return table;
+}
+
+std::string choice_text(const Study& study) {
+  if (const std::string problem = baseline_problem(study); !problem.empty())
+    return "Undecided: " + problem + ".";
+  const std::vector<Candidate> candidates = candidates_of(study);
+  const Candidate *best = soonest(candidates, Standing::approved),
+                  *open = soonest(candidates, Standing::undecided);
+  std::vector<std::string> sentences;
+  if (best != nullptr)
+    sentences.push_back(fmt::format("Use {}. It {}.", set_options(*best->point), result_text(study, *best)));
+  if (open != nullptr && open->pairs == 0) {
+    sentences.emplace_back("Undecided: the study has not trained all settings yet.");
+  } else if (open != nullptr && may_win(*open, best)) {
+    sentences.push_back(
+        fmt::format("Undecided: {} {}. The tolerance is {:.2g}; more --seeds, or a larger one with "
+                    "--choose=GAP, may decide.",
+                    settings_text(open->point->settings), result_text(study, *open), tolerance_of(study)));
+  }
+  if (sentences.empty())
+    sentences.emplace_back(baseline_of(study).target_runs.empty()
+                               ? "None helps: no setting saves 10 % of the step time."
+                               : "None helps: no setting saves 10 % of the time to the same result.");
+  if (ignores_seeds(study))
+    sentences.emplace_back(
+        "The script sets its own seed, so this holds for that seed and has no uncertainty. To try others, "
+        "pass "
+        "{seed} as its argument.");
+  return fmt::format("{}", fmt::join(sentences, " "));
+}
+
+std::string choice_method(const Study& study) {
+  if (baseline_of(study).target_runs.empty()) return "";
+  const std::string metric = metric_text(study.metric);
+  const std::string target =
+      study.target.empty() ? "the baseline's final " + metric + ", within the tolerance" : study.target;
+  return fmt::format(
+      "The speed-up is that of the time to the target, which is {}; a training that misses it counts with "
+      "its "
+      "whole time. The gap is how much worse the final {} is. Both compare equal seeds, with 95 % confidence "
+      "intervals. A setting is approved if the whole interval of its gap is within the tolerance of {:.2g}.",
+      target, metric, tolerance_of(study));
+}
+
+}  // namespace lockstep::scaling
