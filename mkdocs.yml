@@ -59,6 +59,7 @@ nav:
       - guides/performance.md
       - guides/fast-starts.md
       - guides/scaling.md
+      - guides/choosing.md
       - guides/communication.md
   - Reference:
       - reference/glossary.md

@@ -29,7 +29,8 @@ BASELINE, LOCKSTEP = "torchrun", "lockstep run"
 METHODS = {
     BASELINE: [""],
     "fp16 hook": ["--pytorch=fp16", "--pytorch=fp16 --bucket-mib=0.25", "--pytorch=bf16"],
-    "PowerSGD hook": [f"--pytorch=powersgd:{rank}" for rank in (2, 4, 16)],
+    # With several buckets, this hook's collectives can reach Gloo in different orders, and fail.
+    "PowerSGD hook": [f"--pytorch=powersgd:{rank} --bucket-mib=100" for rank in (4, 8, 16)],
     "post-local SGD": [f"--pytorch=post_local_sgd:{period}" for period in (2, 4, 8)],
 }
 RECIPE = ["--batch=2", "--steps=320", "--rate=2e-3", "--fused"]
@@ -37,17 +38,27 @@ Curve = list[tuple[float, float]]  # the validation loss by the seconds of train
 
 
 class Result(NamedTuple):
-    """One setting of a method, with a value for each seed."""
+    """One setting of a method, with a curve for each seed."""
 
     method: str
     setting: str
     curves: list[Curve]
-    seconds: list[float]  # to the target; infinite if it was missed
-    gaps: list[float]
 
     @property
-    def order(self) -> tuple[float, float]:
-        return statistics.mean(self.seconds), statistics.mean(self.gaps)
+    def mean_curve(self) -> Curve:
+        points = (zip(*each) for each in zip(*self.curves))
+        return [(statistics.mean(seconds), statistics.mean(losses)) for seconds, losses in points]
+
+
+def seconds_to(curve: Curve, baseline: Curve) -> float:
+    """Returns the time to the target that `baseline` sets, or infinity if the curve misses it."""
+    return next(
+        (seconds for seconds, loss in curve if loss <= baseline[-1][1] + TOLERANCE), math.inf
+    )
+
+
+def seconds_text(seconds: float) -> str:
+    return f"{seconds:.1f}" if seconds < math.inf else "missed"
 
 
 class Benchmark:
@@ -82,44 +93,43 @@ class Benchmark:
             print(f"seed {seed}: {method} {setting}", flush=True)
         return [(seconds, loss) for seconds, loss in json.loads(stored.read_text())]
 
-    def result(self, method: str, setting: str) -> Result:
-        result = Result(method, setting, [], [], [])
-        for seed in self.seeds:
-            curve, final = self.curve(method, setting, seed), self.curve(BASELINE, "", seed)[-1][1]
-            reached = (seconds for seconds, loss in curve if loss <= final + TOLERANCE)
-            result.curves.append(curve)
-            result.seconds.append(next(reached, math.inf))
-            result.gaps.append(curve[-1][1] - final)
-        return result
-
 
 def table(results: list[Result]) -> str:
+    """Returns the table in Markdown. The first result is the baseline."""
     lines = [
-        "| Method | Setting | Seconds to the target | Speed-up | Gap in the final loss |",
-        "|---|---|--:|--:|--:|",
+        "| Method | Setting | Mean curve (s) | Speed-up | Each seed (s) | Gap in the final loss |",
+        "|---|---|--:|--:|--:|--:|",
     ]
+    baseline = results[0].mean_curve
     for each in results:
-        seconds = ", ".join(f"{s:.1f}" if s < math.inf else "missed" for s in each.seconds)
-        speedup = results[0].order[0] / each.order[0]
-        gaps = ", ".join(f"{gap:+.3f}" for gap in each.gaps)
-        setting = f"`{each.setting}`" if each.setting else ""
-        cells = [each.method, setting, seconds, f"{speedup:.1f}" if speedup else "", gaps]
+        pairs = list(zip(each.curves, results[0].curves))
+        seconds = seconds_to(each.mean_curve, baseline)
+        cells = [
+            each.method,
+            f"`{each.setting}`" if each.setting else "",
+            seconds_text(seconds),
+            f"{seconds_to(baseline, baseline) / seconds:.1f}" if seconds < math.inf else "",
+            ", ".join(seconds_text(seconds_to(*pair)) for pair in pairs),
+            ", ".join(f"{own[-1][1] - other[-1][1]:+.3f}" for own, other in pairs),
+        ]
         lines.append("| " + " | ".join(cells) + " |")
     return "\n".join(lines) + "\n"
 
 
-def draw(best: list[Result], title: str, file: Path) -> None:
-    """Draws the mean curve of each result, and marks its mean time to the target."""
+def draw(results: list[Result], title: str, file: Path) -> None:
+    """Draws the mean curve of the best setting of each method. The first is the baseline."""
     plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 11})
-    figure, axes = plt.subplots(figsize=(7.5, 3.8), layout="constrained")
-    target = statistics.mean(curve[-1][1] for curve in best[0].curves) + TOLERANCE
+    figure, axes = plt.subplots(figsize=(7.5, 3.6), layout="constrained")
+    baseline = results[0].mean_curve
     colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2"]
-    for each, colour, marker in zip(best, colours, "s^vDo"):
-        means = [[*map(statistics.mean, zip(*point))] for point in zip(*each.curves)]
-        time = f"{each.order[0]:.1f} s" if each.order[0] < math.inf else "missed in some seeds"
-        width = 2.6 if each.method == LOCKSTEP else 1.5
-        style = dict(color=colour, linewidth=width, marker=marker, markevery=[-1])
-        axes.plot(*zip(*means), label=f"{each.method}: {time}", **style)
+    for method, colour, marker in zip([*METHODS, LOCKSTEP], colours, "s^vDo"):
+        curves = (each.mean_curve for each in results if each.method == method)
+        best = min(curves, key=lambda curve: (seconds_to(curve, baseline), curve[-1][1]))
+        seconds = seconds_to(best, baseline)
+        label = f"{method}: {seconds_text(seconds)}" + (" s" if seconds < math.inf else "")
+        style = dict(color=colour, linewidth=2.6 if method == LOCKSTEP else 1.5)
+        axes.plot(*zip(*best), label=label, marker=marker, markevery=[-1], **style)
+    target = baseline[-1][1] + TOLERANCE
     axes.axhline(target, color="#888888", linestyle=":", label="target")
     axes.set(xlabel="seconds of training", ylabel="validation loss (nats)", title=title)
     axes.set(xlim=(0, None), ylim=(target - 0.1, target + 0.8))
@@ -140,17 +150,13 @@ def main() -> None:
     benchmark = Benchmark(args)
     methods = {**METHODS, LOCKSTEP: [" ".join(benchmark.choose())]}
     variants = [(method, each) for method, settings in methods.items() for each in settings]
+    results = [Result(*variant, []) for variant in variants]
     for seed in benchmark.seeds:  # all variants take turns, so that a drift affects them alike
-        for variant in variants:
-            benchmark.curve(*variant, seed)
-    results = [benchmark.result(*variant) for variant in variants]
+        for each in results:
+            each.curves.append(benchmark.curve(each.method, each.setting, seed))
     (benchmark.output / "time-to-loss.md").write_text(table(results))
-    best = [
-        min((each for each in results if each.method == method), key=lambda each: each.order)
-        for method in methods
-    ]
     title = f"A small GPT on two emulated hosts at {args.mbit} Mbit/s, mean of {args.seeds} seeds"
-    draw(best, title, benchmark.output / "time-to-loss.svg")
+    draw(results, title, benchmark.output / "time-to-loss.svg")
     print(table(results))
 
 

@@ -71,7 +71,7 @@ std::vector<std::string> leave_out_impossible(const cxxopts::ParseResult& words,
     }
   }
   if (possible.empty() && refusal) throw Error(*refusal);
-  if (!possible.empty()) trainer::require_effect(variants, possible.front());
+  if (!possible.empty() && words.count("choose") == 0) trainer::require_effect(variants, possible.front());
   wanted.settings = std::move(possible);
   return notes;
 }

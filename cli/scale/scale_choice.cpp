@@ -26,7 +26,8 @@ std::vector<SettingList> ladder(int ranks, int groups) {
   const std::string of_groups = "sync.hybrid.groups=" + std::to_string(groups);
   // Without staleness, the defaults of `hybrid` are local SGD between its groups.
   SettingList averaging{"sync.name=hybrid", of_groups, "sync.hybrid.staleness=0"};
-  if (groups == ranks) averaging = {"sync.name=local_sgd"};
+  // Averaging the optimizer's state would add half as many bytes again.
+  if (groups == ranks) averaging = {"sync.name=local_sgd", "sync.local_sgd.momentum=keep"};
   averaging.insert(averaging.end(), {"sync.period=4", "compress.name=int4"});
   SettingList sites{"preset=across_sites"};
   if (groups != 2) sites.push_back(of_groups);

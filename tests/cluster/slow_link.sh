@@ -148,6 +148,8 @@ AGENT
 inside() {
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
+  # Temporary files that are named after the user would collide with those of the real root.
+  [ "$LOCKSTEP_SLOW_LINK" = 0 ] || export TMPDIR=$work
   mount --make-rprivate /
   mkdir -p /run/netns 2>/dev/null || { mount -t tmpfs -o size=16m tmpfs /run && mkdir /run/netns; }
   mount -t tmpfs -o size=1m tmpfs /run/netns
@@ -174,4 +176,4 @@ if [ -n "${LOCKSTEP_SLOW_LINK:-}" ]; then inside; fi
 require
 [ -z "$check" ] || exit 0
 # --kill-child: when this script dies, so does the first process of the namespace, and with it everything inside.
-LOCKSTEP_SLOW_LINK=1 exec unshare "${as_root[@]}" --net --mount --uts --pid --fork --kill-child --mount-proc bash "$0" "$@"
+LOCKSTEP_SLOW_LINK=$(id -u) exec unshare "${as_root[@]}" --net --mount --uts --pid --fork --kill-child --mount-proc bash "$0" "$@"

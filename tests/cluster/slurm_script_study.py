@@ -35,3 +35,16 @@ for name in "report.html", "scaling.md", "scaling.tex", "scaling.csv", "speedup.
     text = (study / name).read_text()
     assert "Nodes are emulated: 2 hosts ran on 1 machine" in text and "invalid" not in text, name
 assert "submitted job" not in user(command, root=True)
+
+# The job of a choice trains on both nodes, and leaves the user's files alone.
+(HOME / "all launches").unlink()
+command = (
+    f"{shlex.quote(str(Path(sys.argv[1]).resolve()))} scale --choose --nodes 2 --repeat 1 "
+    "--steps 30 --set train.until.loss=100 --sweep compress.name=int8 --submit --wait -- train.py "
+    "--steps 40 --record 'all launches'"
+)
+said = user(command, root=True)
+print(said)
+assert any(each in said for each in ("\nUse --set", "\nNone helps", "\nUndecided: compress"))
+assert not (HOME / "all launches").exists()
+assert "submitted job" not in user(command, root=True)

@@ -180,7 +180,7 @@ std::string baseline_problem(const Study& study) {
   return "";
 }
 
-/// Whether the sum of the evidence so far leaves `open` a chance to be chosen over `approved`, which may be
+/// Whether `open` may still be chosen over `approved`, which may be
 /// null.
 bool may_win(const Candidate& open, const Candidate* approved) {
   return approved == nullptr || !(open.speedup.value <= approved->speedup.value);
@@ -220,25 +220,38 @@ bool is_hopeless(const Study& study, std::size_t seed, const std::vector<TimedVa
   const std::vector<TargetRun>& runs = baseline_of(study).target_runs;
   if (seed >= runs.size() || runs[seed].evaluations.empty() || curve.empty()) return false;
   const std::vector<TimedValue>& base = runs[seed].evaluations;
-  const auto best_until = [&](const std::vector<TimedValue>& values, std::int64_t step) {
-    double best = std::numeric_limits<double>::infinity();
+  // Returns the mean over the second half of the steps up to `end`, or NaN if there is no value.
+  const auto mean_until = [&](const std::vector<TimedValue>& values, std::int64_t end) {
+    std::vector<double> kept;
     for (const TimedValue& each : values)
-      if (each.step <= step) best = std::min(best, sign_of(study) * each.value);
-    return best;
+      if (2 * each.step > end && each.step <= end) kept.push_back(sign_of(study) * each.value);
+    return kept.empty() ? kUnknown : report::arithmetic_mean(kept).value;
   };
   const std::int64_t step = curve.back().step;
-  return 2 * step >= base.back().step && step < base.back().step &&
-         best_until(curve, step) - best_until(base, step / 2) > kHopelessGap * tolerance_of(study);
+  const double limit = mean_until(curve, step) - kHopelessGap * tolerance_of(study);
+  // The second comparison is for a validation loss that rises again in all runs.
+  return 2 * step >= base.back().step && step < base.back().step && mean_until(base, step / 2) < limit &&
+         mean_until(base, step) < limit;
 }
 
 void apply_choice_target(Study& study) {
   const std::vector<TargetRun>& base = baseline_of(study).target_runs;
+  const double sign = sign_of(study);
   for (Point& point : study.points) {
     for (std::size_t seed = 0; seed < point.target_runs.size() && !base.empty(); ++seed) {
-      const double own =
-          final_value(base[std::min(seed, base.size() - 1)]) + sign_of(study) * tolerance_of(study);
-      set_time_to_target(study.metric, study.target.empty() ? own : threshold_of(study.target),
-                         point.target_runs[seed]);
+      const double threshold = study.target.empty() ? final_value(base[std::min(seed, base.size() - 1)]) +
+                                                          sign * tolerance_of(study)
+                                                    : threshold_of(study.target);
+      TargetRun& run = point.target_runs[seed];
+      // The target counts once it stays met, because a noisy curve may dip below it long before.
+      const auto meets = [&](const TimedValue& each) { return sign * each.value <= sign * threshold; };
+      const auto since = std::find_if_not(run.evaluations.rbegin(), run.evaluations.rend(), meets).base();
+      if (run.evaluations.empty()) continue;
+      run.reached = since != run.evaluations.end();
+      const TimedValue& last = run.reached ? *since : run.evaluations.back();
+      run.steps = static_cast<double>(last.step);
+      run.seconds = last.seconds;
+      run.samples = run.steps * static_cast<double>(point.batch);
     }
   }
 }

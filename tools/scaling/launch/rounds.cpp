@@ -71,6 +71,7 @@ bool is_hidden_by_timing(const Rounds& rounds, const std::string& key) {
 
 /// Throws once the launches have shown that a swept setting has no effect at any point.
 void reject_idle_sweep(const Rounds& rounds, const Study& study) {
+  if (study.chooses) return;  // a candidate without an effect saves no time, and is dropped for that
   std::map<std::string, bool> is_idle;
   for (const std::size_t at : wanted_points(study)) {
     const Point& point = study.points[at];

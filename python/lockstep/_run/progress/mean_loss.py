@@ -28,6 +28,7 @@ class MeanLoss:
         # These are the running totals of the known losses of all ranks, by step.
         self.sums = array("d", [0])
         self.counts = array("d", [0])
+        self.elapsed_s = 0.0  # at the end of the last of these steps
         self.reported = 0
 
     def add(self, elapsed_s: float, loss: Scalar) -> None:
@@ -54,14 +55,18 @@ class MeanLoss:
         for index, (elapsed_s, _) in enumerate(steps):
             self.sums.append(self.sums[-1] + totals[index])
             self.counts.append(self.counts[-1] + totals[count + index])
-            yield from self._report(elapsed_s, is_due=last and index == count - 1)
+            self.elapsed_s = elapsed_s
+            yield from self._report(1 / REPORTS_PER_WINDOW)
+        if last:
+            yield from self._report(0)
 
-    def _report(self, elapsed_s: float, is_due: bool) -> Iterator[dict[str, object]]:
+    def _report(self, spacing: float) -> Iterator[dict[str, object]]:
+        """Yields a line if more than this share of a window has passed since the last one."""
         step = len(self.sums) - 1
         window = max(FEWEST_STEPS, int(WINDOW_SHARE * step))
-        if step < window or not (is_due or step - self.reported >= window / REPORTS_PER_WINDOW):
+        if step < window or step - self.reported <= spacing * window:
             return
         self.reported = step
         if count := self.counts[step] - self.counts[step - window]:
             mean = (self.sums[step] - self.sums[step - window]) / count
-            yield dict(event="evaluation", step=step, eval={NAME: mean}, elapsed_s=elapsed_s)
+            yield dict(event="evaluation", step=step, eval={NAME: mean}, elapsed_s=self.elapsed_s)

@@ -1,0 +1,131 @@
+// The rules of `lockstep scale --choose`, on trainings that follow a formula.
+#include "tools/scaling/choice.h"
+
+#include <gtest/gtest.h>
+
+#include "tests/tools/scaling/made_study.h"
+#include "tools/scaling/study_report.h"
+
+namespace lockstep::scaling {
+namespace {
+
+using Settings = std::vector<std::string>;
+
+/// A setting with its step time, and the gap that it adds to the loss with each seed.
+struct MadeRung {
+  std::string name;
+  double step_ms = 100;
+  std::vector<double> gaps = {0, 0, 0, 0, 0};
+};
+
+/// The loss falls to `level` in 100 steps.
+std::vector<TimedValue> made_curve(double step_ms, double level, int steps = 100) {
+  std::vector<TimedValue> curve;
+  for (int step = 1; step <= steps; ++step)
+    curve.push_back({step * step_ms / 1e3, level + (100 - step) / 80.0, step});
+  return curve;
+}
+
+struct MadeChoice {
+  Study study;
+  std::string order = {};  ///< the first letters of the trainings' names
+
+  /// The first rung is the baseline. Each seed raises the loss of all rungs by `seed_effect`.
+  explicit MadeChoice(const std::vector<MadeRung>& rungs, double seed_effect = 0.3, double level = 2) {
+    Wanted wanted{.ranks = {2}, .modes = {Mode::weak}, .batch = 8};
+    for (const MadeRung& rung : rungs) wanted.settings.push_back({"compress.name=" + rung.name});
+    study = plan_study(wanted);
+    study.chooses = true;
+    study.metric = "loss";
+    for (std::size_t at = 0; at < rungs.size(); ++at)
+      study.points[at].launches = {made_launch(even(rungs[at].step_ms), 2)};
+    while (const auto at = next_choice_training(study, kMostChoiceSeeds)) {
+      std::vector<TargetRun>& runs = study.points[*at].target_runs;
+      const double own =
+          level + seed_effect * static_cast<double>(runs.size()) + rungs[*at].gaps.at(runs.size());
+      runs.push_back({.evaluations = made_curve(rungs[*at].step_ms, own)});
+      apply_choice_target(study);
+      order += rungs[*at].name.front();
+    }
+  }
+};
+
+TEST(Choice, TakesTheFastestSettingThatKeepsTheLoss) {
+  const MadeChoice made({{"none"},
+                         {"slow", 95},
+                         {"good", 50, {0.001, 0.003, 0.002}},
+                         {"harmful", 10, {0.05, 0.055, 0.06}},
+                         {"exact", 80}});
+  EXPECT_EQ(chosen_settings(made.study), Settings{"compress.name=good"});
+  EXPECT_EQ(made.order, "nhgehngenhge");
+  // The interval is Student's: 4.303 standard errors of 0.001 / sqrt(3).
+  EXPECT_EQ(
+      choice_text(made.study),
+      "Use --set compress.name=good. It reaches the target 2.00 (2.00 to 2.00) times as fast, with a gap of "
+      "+0.002 (-0.000 to +0.004) in the final validation loss.");
+  const std::string text = terminal_text(study_report(made.study));
+  EXPECT_TRUE(holds(text, "+0.055 (+0.043 to +0.067)  rejected") && holds(text, "dropped: saves under 10 %"))
+      << text;
+  EXPECT_TRUE(text.ends_with("validation loss.\n")) << text;
+  EXPECT_EQ(choice_text(read_study(study_text(made.study), "scaling.json")), choice_text(made.study));
+}
+
+TEST(Choice, TrainsNothingIfNoSettingSavesTime) {
+  const MadeChoice made({{"none"}, {"int8", 91}, {"int4", 130}});
+  EXPECT_EQ(made.order, "");
+  EXPECT_EQ(chosen_settings(made.study), Settings());
+  EXPECT_TRUE(choice_text(made.study).starts_with("None helps"));
+}
+
+TEST(Choice, SpendsFurtherSeedsOnlyOnAnUndecidedSettingThatMayWin) {
+  const std::vector<double> noisy{0.03, -0.02, 0.04, 0, 0.02};
+  const MadeChoice open({{"none"}, {"fast", 20, noisy}});
+  EXPECT_EQ(open.order, "nffnnfnfnf");
+  EXPECT_EQ(chosen_settings(open.study), std::nullopt);
+  EXPECT_TRUE(choice_text(open.study).starts_with("Undecided: compress.name=fast"));
+  Study lenient = open.study;
+  lenient.tolerance = 0.1;
+  apply_choice_target(lenient);
+  EXPECT_EQ(chosen_settings(lenient), Settings{"compress.name=fast"});
+  EXPECT_EQ(MadeChoice({{"none"}, {"good", 20}, {"slower", 50, noisy}}).order, "ngsgnsngs");
+}
+
+TEST(Choice, TrainsAScriptWithAFixedSeedOnce) {
+  const MadeChoice made({{"none"}, {"fast", 20, {0.03, 0.03}}, {"good", 50, {0.01}}}, 0);
+  EXPECT_EQ(made.order, "nfgf");
+  EXPECT_EQ(chosen_settings(made.study), Settings{"compress.name=good"});
+  EXPECT_TRUE(holds(choice_text(made.study), "The script sets its own seed"));
+}
+
+TEST(Choice, TheToleranceOfASmallLossIsAShareOfIt) {
+  const std::vector<MadeRung> rungs{{"none"}, {"int4", 20, {0.01, 0.0101, 0.0102}}};
+  EXPECT_EQ(chosen_settings(MadeChoice(rungs, 0.001, 2).study), Settings{"compress.name=int4"});
+  EXPECT_EQ(chosen_settings(MadeChoice(rungs, 0.001, 0.01).study), Settings());
+}
+
+TEST(Choice, ADipOfTheCurveDoesNotReachTheTarget) {
+  MadeChoice made({{"none"}, {"int4", 20}});
+  TargetRun& run = made.study.points[1].target_runs.front();
+  run.evaluations[10].value = 0;
+  apply_choice_target(made.study);
+  EXPECT_EQ(run.steps, 99);
+}
+
+TEST(Choice, EndsOnlyATrainingThatNeedsTwiceTheSteps) {
+  const Study study = MadeChoice({{"none"}, {"int4", 20}}).study;
+  EXPECT_TRUE(is_hopeless(study, 0, made_curve(20, 2.5, 50)));
+  EXPECT_FALSE(is_hopeless(study, 0, made_curve(20, 2.5, 49)));  // before half of the steps
+  EXPECT_FALSE(is_hopeless(study, 0, made_curve(20, 2.2, 50)));
+  EXPECT_FALSE(is_hopeless(study, 4, made_curve(20, 9, 50)));  // the baseline lacks this seed
+}
+
+TEST(Choice, IsUndecidedIfTheBaselineMissesTheTarget) {
+  Study study = MadeChoice({{"none"}, {"int4", 20}}).study;
+  study.target = "loss 1";
+  apply_choice_target(study);
+  EXPECT_EQ(chosen_settings(study), std::nullopt);
+  EXPECT_EQ(choice_text(study), "Undecided: the uncompressed run does not reach loss 1.");
+}
+
+}  // namespace
+}  // namespace lockstep::scaling
