@@ -33,11 +33,13 @@ for step, x in enumerate(torch.utils.data.DataLoader(torch.randn(40 * 32, 64), 3
     losses.append(loss.item())
     if "validates" in sys.argv and step % 8 == 0:
         lockstep.log_validation(loss=torch.tensor(40 / step), accuracy=step / 40)
+    if "overflows" in sys.argv and step % 8 == 0:
+        lockstep.log_validation(loss=1 if step < 40 else float("nan"))
     if rank == 0 and step % 10 == 0:
         torch.save(optimizer.state_dict(), "out/last.pt")
         if os.path.exists("out/old.pt"):
             os.remove("out/old.pt")
-assert not any("trial/upper" in path for path, _, _ in os.walk("."))
+assert not any(path.endswith("/usr") for path, _, _ in os.walk("."))
 if len(sys.argv) > 1 and os.path.isdir(sys.argv[1]):
     torch.save(losses, f"{sys.argv[1]}/losses.{rank}")
 """
@@ -51,7 +53,7 @@ def dataset(split):
     inputs = torch.randn(640, 64, generator=torch.Generator().manual_seed(len(split)))
     return torch.utils.data.TensorDataset(inputs, inputs[:, :4].argmax(1))
 """
-SLOW = "--set debug.link=4Mbit,50us"
+SLOW = "--set debug.link=1Mbit,50us"
 
 
 @pytest.fixture
@@ -93,6 +95,10 @@ def test_validation_metric_is_preferred(scale, tmp_path, target):
     assert (tmp_path / "study/curves.svg").exists()
 
 
+def test_last_value_that_is_not_finite_is_a_divergence(scale):
+    assert "seed=0  diverged" in scale("-n 2 --set train.until.loss=0.5 -- train.py overflows")
+
+
 def test_metric_that_the_script_does_not_log(scale):
     said = scale("-n 2 --set train.until.accuracy=0.5 -- train.py", status=2)
     assert "has logged no validation accuracy" in said and "log_validation" in said
@@ -119,12 +125,16 @@ def test_choice_for_a_script_with_equal_seeds(scale, tmp_path):
     assert said.count("seed=") == 1 and "round 1/1" not in said and "\nUse --set" in said
 
 
-def test_rule_that_does_not_apply_is_dropped_and_a_fixed_seed_is_noticed(scale, tmp_path):
-    options = "--set debug.link=2Mbit,50us --sweep preset=slow_network,across_sites"
-    said = scale(f"--choose=0.5 {options} -- train.py fixed fsdp")
-    assert "\nUse --set preset=slow_network." in said and "sets its own seed" in said
-    assert "dropped:" in said and "FSDP" in stored(tmp_path)["points"][2]["failure"]
-    assert [len(point["target_runs"]) for point in stored(tmp_path)["points"]] == [1, 2, 0]
+def test_fixed_seed_is_noticed(scale, tmp_path):
+    said = scale(f"--choose {SLOW} --sweep compress.name=int8 -- train.py fixed")
+    assert "\nUse --set compress.name=int8." in said and "sets its own seed" in said
+    assert [len(point["target_runs"]) for point in stored(tmp_path)["points"]] == [1, 2]
+
+
+def test_rule_that_does_not_apply_is_dropped(scale, tmp_path):
+    said = scale("--choose --sweep preset=across_sites -- train.py fsdp")
+    assert "dropped:" in said and "FSDP" in stored(tmp_path)["points"][1]["failure"]
+    assert "\nNone helps" in said and "seed=" not in said
 
 
 def test_choice_for_a_model_file_undoes_its_own_settings(lockstep, warm_python, tmp_path):

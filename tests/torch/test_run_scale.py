@@ -182,9 +182,11 @@ def test_gpu_steps_are_timed_without_waiting(monkeypatch, tmp_path):
             "lr": torch.ones((), device="meta"),
         }
     ]
-    world = SimpleNamespace(place=SimpleNamespace(rank=0, size=1), call=lambda *_: None)
-    options = SimpleNamespace(name="train", steps=0, tensorboard=False)
-    progress = step_log.Progress(None, 0, SimpleNamespace(rank=0, print=print), None)
+    world = SimpleNamespace(
+        place=SimpleNamespace(rank=0, size=1), sum_floats=lambda values, tag: values
+    )
+    options = SimpleNamespace(name="train", steps=0, tensorboard=False, is_trial=False)
+    progress = step_log.Progress(None, options, SimpleNamespace(rank=0, print=print), None)
     log = step_log.StepLog(tmp_path, world, options, progress)
     for step in range(1, 6):
         log.after_step(step, SimpleNamespace(param_groups=groups))

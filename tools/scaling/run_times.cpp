@@ -63,11 +63,11 @@ std::vector<TrainingCurve> curves_in(const std::string& directory, bool from_fir
   trainer::read_events(directory, [&](const RunEvent& line) {
     if (from_first_step && line.event == "step" && line.step == 1) first_step_s = line.elapsed_s;
     for (const auto& [name, value] : line.eval) {
-      if (!std::isfinite(value) || !std::isfinite(line.elapsed_s) || (from_first_step && line.step <= 1))
-        continue;
+      if (!std::isfinite(line.elapsed_s) || (from_first_step && line.step <= 1)) continue;
       if (std::ranges::count(curves, name, &TrainingCurve::metric) == 0) curves.push_back({name, {}});
-      std::ranges::find(curves, name, &TrainingCurve::metric)
-          ->values.push_back({line.elapsed_s, value, line.step});
+      TrainingCurve& curve = *std::ranges::find(curves, name, &TrainingCurve::metric);
+      curve.diverged = !std::isfinite(value);
+      if (!curve.diverged) curve.values.push_back({line.elapsed_s, value, line.step});
     }
   });
   for (TrainingCurve& curve : curves)
@@ -98,7 +98,7 @@ TrainingCurve read_curve(const std::string& directory, const Study& study) {
   const std::vector<TrainingCurve> curves = curves_in(directory, study.script.has_value());
   if (!study.metric.empty()) return curve_called(curves, study.metric);
   TrainingCurve named = curve_called(curves, study.target.empty() ? "loss" : metric_of(study.target));
-  if (!named.values.empty() || named.metric != "loss") return named;
+  if (!named.values.empty() || named.diverged || named.metric != "loss") return named;
   for (const TrainingCurve& curve : curves) {
     const bool fits = study.target.empty() ? trainer::known_direction(curve.metric).has_value()
                                            : curve.metric.ends_with("loss");

@@ -52,6 +52,7 @@ inline constexpr const char* kTrainingLoss = "train_loss";
 struct TrainingCurve {
   std::string metric;
   std::vector<TimedValue> values;  ///< a script's times count from its first step
+  bool diverged = false;           ///< the last value is not finite; `values` has only those that are
 };
 /// Reads what the training in `directory` has logged so far. Its metric is the study's, if that is known.
 /// Otherwise it is that of the target, or "loss", or any other evaluation, with the training loss as the last

@@ -1,5 +1,7 @@
 """Synchronisation rules and NCCL's algorithms for scripts, on the simulated GPU."""
 
+import sys
+
 import pytest
 import torch
 from harness import overrides
@@ -72,3 +74,24 @@ def test_older_nccl_gets_the_plain_name(scripts):
         "print('is', value_for('tree', 22305, 'Ring'), value_for('ring', 22403, ''))",
     )
     assert "is Tree allreduce:ring" in scripts.run()
+
+
+def test_trial_of_a_study_averages_the_loss_without_waiting_for_the_gpu(scripts):
+    trains = """
+    losses = []
+    for _ in range(14):
+        before = gpu.counters()
+        optimizer.zero_grad()
+        losses.append(model(x).square().mean())
+        losses[-1].backward()
+        optimizer.step()
+    assert gpu.counters(before)["host_waits"] == 0
+    torch.save(torch.stack(losses).detach().cpu(), f"run/losses.{rank}")
+    """
+    scripts.write(SCRIPT, trains)
+    scripts.python = sys.executable  # a fork server cannot preload the library that redirects files
+    scripts.run("--trial=0", ranks=2)
+    last = [line for line in scripts.read("metrics.jsonl") if "eval" in line][-1]
+    losses = torch.stack([torch.load(scripts.path / f"run/losses.{rank}") for rank in range(2)])
+    assert last["step"] == 14
+    assert last["eval"]["train_loss"] == pytest.approx(losses[:, -10:].mean().item())

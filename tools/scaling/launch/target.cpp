@@ -121,11 +121,12 @@ class Training {
     return words;
   }
 
-  [[nodiscard]] bool is_settled() const {
+  [[nodiscard]] bool is_settled() {
     const TrainingCurve curve = read_curve(directory_, study_);
     if (study_.chooses) return is_hopeless(study_, point_.target_runs.size(), curve.values);
     TargetRun run{.evaluations = curve.values};
     set_time_to_target(curve.metric, threshold_of(study_.target), run);
+    if (run.reached) study_.metric = curve.metric;  // another metric may appear while the script stops
     return run.reached;
   }
 
@@ -135,6 +136,7 @@ class Training {
     if (outcome.exit_code == static_cast<int>(Fault::diverged)) return TargetRun{.diverged = true};
     if (!settled_ && outcome.status != "done") return std::nullopt;
     const TrainingCurve curve = read_curve(directory_, study_);
+    if (curve.diverged && !settled_) return TargetRun{.diverged = true};
     if (curve.values.empty())
       throw Error(Fault::config,
                   "the training in '" + directory_.string() + "' has logged no " + metric_text(curve.metric),

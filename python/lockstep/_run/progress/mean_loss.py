@@ -67,6 +67,9 @@ class MeanLoss:
         if step < window or step - self.reported <= spacing * window:
             return
         self.reported = step
-        if count := self.counts[step] - self.counts[step - window]:
+        mean: float | str = "nan"  # the run has diverged if none of its latest losses is finite
+        if self.counts[step] > self.counts[step - FEWEST_STEPS]:
+            count = self.counts[step] - self.counts[step - window]
             mean = (self.sums[step] - self.sums[step - window]) / count
+        if self.counts[step]:  # otherwise the loss of this script cannot be read
             yield dict(event="evaluation", step=step, eval={NAME: mean}, elapsed_s=self.elapsed_s)
