@@ -155,6 +155,18 @@ def preload_redirection(library: str) -> None:
     os.execv(sys.executable, [sys.executable] + flags + sys.argv)
 
 
+def preload_for_study(library: str) -> None:
+    """Creates this rank's temporary directory for a trial of a study, and preloads the library
+    through a link in it, because the path of the installation may have blanks."""
+    import tempfile
+
+    variable = "LOCKSTEP_CHECK_NODE_DIRECTORY"  # _run/startup/trial.py removes the directory
+    if variable not in os.environ:
+        os.environ[variable] = directory = os.path.realpath(tempfile.mkdtemp(prefix="lockstep-"))
+        os.symlink(library, directory + "/liblockstep_redirect.so")
+        preload_redirection(directory + "/liblockstep_redirect.so")
+
+
 def enter_trial(command: str) -> str:
     """In a trial of `lockstep check`, redirects the file output and returns the trial's directory.
     Otherwise it returns an empty string."""
@@ -195,7 +207,7 @@ def main() -> None:
 
             options = Options.parse(sys.argv[3], sys.argv[4:])
             if options.is_trial:
-                preload_redirection(options.redirect_library)
+                preload_for_study(options.redirect_library)
             early = Early(options)
         require_torch(setting)
         if check_directory:

@@ -8,7 +8,6 @@ import multiprocessing.util
 import os
 import random
 import shutil
-import tempfile
 
 import torch
 
@@ -21,8 +20,7 @@ def begin(seed: int, place: Place, run_directory: str) -> None:
     for layer in "upper", "hidden":
         os.makedirs(f"{run_directory}/trial/{layer}", exist_ok=True)
     os.environ[confinement.DIRECTORY_VARIABLE] = os.path.realpath(run_directory)
-    of_node = os.path.realpath(tempfile.mkdtemp(prefix="lockstep-"))
-    os.environ[confinement.NODE_VARIABLE] = of_node
+    of_node = os.environ[confinement.NODE_VARIABLE]
     # Unlike an exit handler, this finalizer does not run in the script's forked workers.
     multiprocessing.util.Finalize(None, shutil.rmtree, (of_node, True), exitpriority=-1000)
     confinement.redirect()
