@@ -62,7 +62,7 @@ void plan_choice(const ScaleRequest& request, const Config& config, scaling::Wan
     if (each != all.front()) all.push_back(each);
   const SettingList exact = exact_settings(own);
   for (SettingList& each : all) each.insert(each.begin(), exact.begin(), exact.end());
-  wanted.settings = all;
+  wanted.settings = std::move(all);
 }
 
 void describe_choice(const cxxopts::ParseResult& words, scaling::Study& study) {

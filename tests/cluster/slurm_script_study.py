@@ -36,7 +36,7 @@ for name in "report.html", "scaling.md", "scaling.tex", "scaling.csv", "speedup.
     assert "Nodes are emulated: 2 hosts ran on 1 machine" in text and "invalid" not in text, name
 assert "submitted job" not in user(command, root=True)
 
-# The job of a choice trains on both nodes, and leaves the user's files alone.
+# The job of a choice leaves the user's files alone.
 (HOME / "all launches").unlink()
 command = (
     f"{shlex.quote(str(Path(sys.argv[1]).resolve()))} scale --choose --nodes 2 --repeat 1 "
@@ -48,3 +48,12 @@ print(said)
 assert any(each in said for each in ("\nUse --set", "\nNone helps", "\nUndecided: compress"))
 assert not (HOME / "all launches").exists()
 assert "submitted job" not in user(command, root=True)
+
+# A study ends a script that would run for hours, once its mean loss has reached the target.
+command = (
+    f"{shlex.quote(str(Path(sys.argv[1]).resolve()))} scale --nodes 2 --repeat 1 --steps 30 "
+    "--set train.until.loss=0.01 --output runs/target --submit --wait -- train.py --steps 9000000"
+)
+said = user(command, root=True)
+print(said)
+assert "The target (loss 0.01) was reached with 2 ranks on 2 nodes" in said

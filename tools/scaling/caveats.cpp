@@ -181,7 +181,7 @@ std::vector<std::string> caveats_of(const Study& study) {
   add_missing_points(study, caveats);
   if (const std::string text = unrepeated_text(study); !text.empty() && !study.chooses)
     caveats.push_back(text);
-  add_unlike_traces(study, caveats);
+  if (!study.chooses) add_unlike_traces(study, caveats);
   add_disturbances(study, caveats);
   for (const std::string& note : study.notes)
     if (!notes_shared_cores(note)) caveats.push_back(note);
