@@ -307,10 +307,9 @@ std::string choice_text(const Study& study) {
   if (open != nullptr && open->pairs == 0) {
     sentences.emplace_back("Undecided: the study has not trained all settings yet.");
   } else if (open != nullptr && may_win(*open, best)) {
-    sentences.push_back(
-        fmt::format("Undecided: {} {}. The tolerance is {:.2g}; more --seeds, or a larger one with "
-                    "--choose=GAP, may decide.",
-                    settings_text(open->point->settings), result_text(study, *open), tolerance_of(study)));
+    const std::string gap = open->gap.high > tolerance_of(study) ? ", or a larger gap with --choose=GAP" : "";
+    sentences.push_back(fmt::format("Undecided: {} {}. More --seeds may decide{}.",
+                                    settings_text(open->point->settings), result_text(study, *open), gap));
   }
   if (sentences.empty())
     sentences.emplace_back(baseline_of(study).target_runs.empty()
