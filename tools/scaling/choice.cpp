@@ -180,8 +180,7 @@ std::string baseline_problem(const Study& study) {
   return "";
 }
 
-/// Whether `open` may still be chosen over `approved`, which may be
-/// null.
+/// Whether `open` may still be chosen over `approved`, which may be null.
 bool may_win(const Candidate& open, const Candidate* approved) {
   return approved == nullptr || !(open.speedup.value <= approved->speedup.value);
 }
@@ -317,9 +316,8 @@ std::string choice_text(const Study& study) {
                                : "None helps: no setting saves 10 % of the time to the same result.");
   if (ignores_seeds(study))
     sentences.emplace_back(
-        "The script sets its own seed, so this holds for that seed and has no uncertainty. To try others, "
-        "pass "
-        "{seed} as its argument.");
+        "The script sets its own seed, so this holds only for that seed. To try others, pass {seed} as its "
+        "argument.");
   return fmt::format("{}", fmt::join(sentences, " "));
 }
 
