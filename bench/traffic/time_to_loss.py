@@ -15,16 +15,14 @@ import argparse
 import json
 import math
 import pydoc_data.topics
-import statistics
 import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
 import matplotlib.pyplot as plt
+from curves import FIRST_SEED, TOLERANCE, Curve, gaps_text, mean_curve, seconds_text, seconds_to
 from launchers import HERE, SLOW_LINK, launch_command, measure
 
-TOLERANCE = 0.02  # nats above the final loss under torchrun
-FIRST_SEED = 10  # the choice has used lower ones
 BASELINE, LOCKSTEP = "torchrun", "lockstep run"
 METHODS = {
     BASELINE: [""],
@@ -34,7 +32,6 @@ METHODS = {
     "post-local SGD": [f"--pytorch=post_local_sgd:{period}" for period in (2, 4, 8)],
 }
 RECIPE = ["--batch=2", "--steps=320", "--rate=2e-3", "--fused"]
-Curve = list[tuple[float, float]]  # the validation loss by the seconds of training
 
 
 class Result(NamedTuple):
@@ -43,22 +40,6 @@ class Result(NamedTuple):
     method: str
     setting: str
     curves: list[Curve]
-
-    @property
-    def mean_curve(self) -> Curve:
-        points = (zip(*each) for each in zip(*self.curves))
-        return [(statistics.mean(seconds), statistics.mean(losses)) for seconds, losses in points]
-
-
-def seconds_to(curve: Curve, baseline: Curve) -> float:
-    """Returns the time to the target that `baseline` sets, or infinity if the curve misses it."""
-    return next(
-        (seconds for seconds, loss in curve if loss <= baseline[-1][1] + TOLERANCE), math.inf
-    )
-
-
-def seconds_text(seconds: float) -> str:
-    return f"{seconds:.1f}" if seconds < math.inf else "missed"
 
 
 class Benchmark:
@@ -100,17 +81,17 @@ def table(results: list[Result]) -> str:
         "| Method | Setting | Mean curve (s) | Speed-up | Each seed (s) | Gap in the final loss |",
         "|---|---|--:|--:|--:|--:|",
     ]
-    baseline = results[0].mean_curve
+    baseline = mean_curve(results[0].curves)
     for each in results:
         pairs = list(zip(each.curves, results[0].curves))
-        seconds = seconds_to(each.mean_curve, baseline)
+        seconds = seconds_to(mean_curve(each.curves), baseline)
         cells = [
             each.method,
             f"`{each.setting}`" if each.setting else "",
             seconds_text(seconds),
             f"{seconds_to(baseline, baseline) / seconds:.1f}" if seconds < math.inf else "",
             ", ".join(seconds_text(seconds_to(*pair)) for pair in pairs),
-            ", ".join(f"{own[-1][1] - other[-1][1]:+.3f}" for own, other in pairs),
+            gaps_text(each.curves, results[0].curves),
         ]
         lines.append("| " + " | ".join(cells) + " |")
     return "\n".join(lines) + "\n"
@@ -120,10 +101,10 @@ def draw(results: list[Result], title: str, file: Path) -> None:
     """Draws the mean curve of the best setting of each method. The first is the baseline."""
     plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 11})
     figure, axes = plt.subplots(figsize=(7.5, 3.6), layout="constrained")
-    baseline = results[0].mean_curve
+    baseline = mean_curve(results[0].curves)
     colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2"]
     for method, colour, marker in zip([*METHODS, LOCKSTEP], colours, "s^vDo"):
-        curves = (each.mean_curve for each in results if each.method == method)
+        curves = (mean_curve(each.curves) for each in results if each.method == method)
         best = min(curves, key=lambda curve: (seconds_to(curve, baseline), curve[-1][1]))
         seconds = seconds_to(best, baseline)
         label = f"{method}: {seconds_text(seconds)}" + (" s" if seconds < math.inf else "")

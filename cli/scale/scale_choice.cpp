@@ -4,6 +4,7 @@
 
 #include "core/config/setting_value.h"
 #include "core/excerpt.h"
+#include "tools/scaling/run_times.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/setup/parts.h"
 
@@ -77,8 +78,7 @@ void describe_choice(const cxxopts::ParseResult& words, scaling::Study& study) {
   if (study.target.find(", ") != std::string::npos)
     throw Error(Fault::config, "this study can follow only one target, but train.until has " + study.target,
                 "keep one of them");
-  if (const std::string metric = study.target.substr(0, study.target.find(' '));
-      !trainer::known_direction(metric))
+  if (const std::string metric = scaling::metric_of(study.target); !trainer::known_direction(metric))
     throw Error(Fault::config, "it is unknown whether '" + excerpt(metric) + "' should rise or fall",
                 "give the metric a name that ends in loss, error or accuracy");
 }

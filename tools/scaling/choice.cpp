@@ -188,7 +188,13 @@ bool may_win(const Candidate& open, const Candidate* approved) {
 }  // namespace
 
 bool is_worth_training(const Study& study, const Point& point) {
-  return point.failure.empty() && speedup_over(baseline_of(study), point).value >= kLeastSpeedup;
+  // Two short launches can differ by more than the threshold, so one good round is enough.
+  const auto saves = [&](const Launch& launch) {
+    const std::vector<Launch>& base = baseline_of(study).launches;
+    const auto same = std::ranges::find(base, launch.round, &Launch::round);
+    return same != base.end() && same->step_ms >= kLeastSpeedup * launch.step_ms;
+  };
+  return point.failure.empty() && std::ranges::any_of(point.launches, saves);
 }
 
 std::optional<std::size_t> next_choice_training(const Study& study, int seeds) {

@@ -16,7 +16,7 @@ namespace lockstep::scaling {
 /// The seeds of a choice without --seeds. Those after the third go only to candidates that are undecided.
 inline constexpr int kMostChoiceSeeds = 5;
 
-/// Whether the timed launches leave a candidate that is worth training.
+/// Whether a candidate has saved 10 % of the step time in any round of the timed launches.
 [[nodiscard]] bool is_worth_training(const Study& study, const Point& point);
 /// Returns the index of the point that needs the next training, or nothing once the choice is made or has
 /// used all `seeds`.

@@ -80,9 +80,9 @@ TrainingCurve curve_called(const std::vector<TrainingCurve>& curves, const std::
   return found == curves.end() ? TrainingCurve{metric, {}} : *found;
 }
 
-std::string metric_of(const std::string& target) { return target.substr(0, target.find(' ')); }
-
 }  // namespace
+
+std::string metric_of(const std::string& target) { return target.substr(0, target.find(' ')); }
 
 bool rises(const std::string& metric) { return trainer::known_direction(metric).value_or(false); }
 

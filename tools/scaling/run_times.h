@@ -46,7 +46,8 @@ inline constexpr const char* kTrainingLoss = "train_loss";
 [[nodiscard]] bool rises(const std::string& metric);
 /// "validation loss", "training loss".
 [[nodiscard]] std::string metric_text(const std::string& metric);
-/// Returns the number of a target such as "loss 0.3".
+/// These two return the name and the number of a target such as "loss 0.3".
+[[nodiscard]] std::string metric_of(const std::string& target);
 [[nodiscard]] double threshold_of(const std::string& target);
 
 struct TrainingCurve {

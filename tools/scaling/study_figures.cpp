@@ -152,8 +152,7 @@ std::string target_chart(const Study& study, const std::vector<Row>& rows, int r
 /// The target's first metric against time, in the first training of each curve's largest trained size.
 std::string training_chart(const Study& study, const std::vector<Row>& rows, const std::string& note) {
   constexpr std::size_t kMostMarkers = 8;  // more would hide the dashes of overlapping lines
-  const std::string metric =
-      study.metric.empty() ? study.target.substr(0, study.target.find(' ')) : metric_text(study.metric);
+  const std::string metric = study.metric.empty() ? metric_of(study.target) : metric_text(study.metric);
   report::LineChart chart{
       .title = study.metric.empty() ? "Evaluation: " + metric : "The " + metric + " over time",
       .x_label = "seconds",

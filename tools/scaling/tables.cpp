@@ -151,6 +151,9 @@ const Row* forecast_reference(const std::vector<Row>& rows, Mode mode) {
 
 std::vector<Table> speed_tables(const std::vector<Row>& rows) {
   std::vector<Table> tables;
+  // A sweep at one size has nothing but references, and a column of dashes is omitted.
+  const std::string reference =
+      rows.size() > 1 && std::ranges::all_of(rows, &Row::reference) ? "-" : "reference";
   for (const Mode mode : {Mode::strong, Mode::weak}) {
     std::vector<NamedCells> cells;
     for (const Row& row : rows) {
@@ -165,8 +168,8 @@ std::vector<Table> speed_tables(const std::vector<Row>& rows) {
            {"step ms", estimate_text(row.step_ms)},
            {"mean ms", estimate_text({row.mean_ms})},
            {"samples/s", samples_per_s_text(inversely_proportional(row.samples_per_s, row.step_ms))},
-           {"speed-up", row.reference ? "reference" : estimate_text(row.speedup)},
-           {"efficiency", row.reference ? "reference" : estimate_text(row.efficiency)},
+           {"speed-up", row.reference ? reference : estimate_text(row.speedup)},
+           {"efficiency", row.reference ? reference : estimate_text(row.efficiency)},
            {"comm ms", communicates ? estimate_text(row.communication_ms) : "-"},
            {"MB sent", amount_text(row.wire_bytes / 1e6)}}));
       cells.back().front().second = "-";  // the title has the mode

@@ -70,6 +70,15 @@ TEST(Choice, TakesTheFastestSettingThatKeepsTheLoss) {
   EXPECT_EQ(choice_text(read_study(study_text(made.study), "scaling.json")), choice_text(made.study));
 }
 
+TEST(Choice, TrainsASettingThatSavesTimeInOneRound) {
+  MadeChoice made({{"none"}, {"int8", 120}});
+  std::vector<Point>& points = made.study.points;
+  EXPECT_FALSE(is_worth_training(made.study, points[1]));
+  points[0].launches.push_back(made_launch(even(100), 2, 1));
+  points[1].launches.push_back(made_launch(even(85), 2, 1));
+  EXPECT_TRUE(is_worth_training(made.study, points[1]));
+}
+
 TEST(Choice, TrainsNothingIfNoSettingSavesTime) {
   const MadeChoice made({{"none"}, {"int8", 91}, {"int4", 130}});
   EXPECT_EQ(made.order, "");
