@@ -245,3 +245,23 @@ script.module.dataset("train")
 print([each.path for each in find_generators(Path.cwd(), function=script.module.dataset)])
 """
     assert "['function.module.order']" in launch([sys.executable, "-c", code], tmp_path)
+
+
+def test_evaluating_the_training_loader_keeps_the_size_of_its_batches(lockstep, tmp_path):
+    (tmp_path / "net.py").write_text(
+        "import lightning, torch\n"
+        "from torch.utils.data import DataLoader\n"
+        "class Recurrent(lightning.LightningModule):\n"
+        "    def __init__(self):\n"
+        "        super().__init__()\n"
+        "        self.cell, self.state = torch.nn.GRUCell(3, 5), None\n"
+        "    def training_step(self, batch):\n"
+        "        assert len(batch) == 3\n"
+        "        state = self.cell(batch, self.state)\n"
+        "        self.state = state.detach()\n"
+        "        return state.square().mean()\n"
+        "    def train_dataloader(self): return DataLoader(torch.rand(48, 3), batch_size=6)\n"
+        "    def configure_optimizers(self): return torch.optim.SGD(self.parameters(), 0.1)\n"
+        "def model(task): return Recurrent()\n"
+    )
+    assert "samples 48" in lockstep("train", "net.py", "--set", "train.epochs=1", ranks=2)

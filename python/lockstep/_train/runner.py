@@ -132,6 +132,14 @@ class Runner:
         of_sampler = self.loader.global_batch() if self.loader else 0
         return of_sampler or (self.plan.global_batch if self.plan else 0)
 
+    def training_share(self) -> int:
+        """Returns a microbatch's share of the training loader's batches, if evaluation reads that
+        loader's data and would otherwise form larger batches. If not, it returns 0."""
+        if not (self.loader and self.plan and self.loader.datasets.evaluates_training):
+            return 0
+        share = -(-self.loader.global_batch() // self.plan.microbatches)
+        return share if share < self.microbatch else 0
+
     @property
     def evaluation_microbatch(self) -> int:
         """The samples per evaluation pass: the batch size of a Lightning loader, or else the

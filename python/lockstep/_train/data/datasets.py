@@ -77,6 +77,7 @@ class Datasets:
         self.opened: dict[str, Split | LockstepError | None] = {}
         self.used: dict[bool, Split] = {}
         self.sets: list[Split] = []  # the evaluation sets; used[False] is the current one
+        self.evaluates_training = False
         self.order: Order | None = None  # only in the rank, not in its workers
         self.lanes: Lanes | None = None
         # A dataset is repeatable if reading the same position gives the same sample each time.
@@ -256,6 +257,7 @@ class Datasets:
         if choice.name or True not in self.used:
             split = self._candidate(choice.name or self.settings.train_split)
         else:
+            self.evaluates_training = True
             split = self.used[True].twin(own_reader=self.settings.eval_split != "none")
         if split is None:
             message = f"dataset('{choice.name or 'test'}') returned None"

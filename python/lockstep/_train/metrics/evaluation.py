@@ -64,6 +64,7 @@ class Evaluator(Protocol):
 
     @property
     def evaluation_microbatch(self) -> int: ...
+    def training_share(self) -> int: ...
     @property
     def spread_example(self) -> Example | None: ...
     def upload(self, data: Any) -> Any: ...
@@ -131,12 +132,14 @@ class Metrics:
     def sets(self) -> list[dict[str, Any]]:
         """Returns the evaluation sets, as EvaluationSet in trainer/metric/model_metrics.h.
 
-        They have a batch size only for a LightningModule, whose results may depend on it.
+        They have a batch size only for a LightningModule, whose results may depend on it, and
+        for a training split that forms its own batches.
         """
         sets = self.script.evaluation_sets
         logs = hasattr(getattr(self.script.module, "metrics", None), "stands_for")
         if len(sets) <= 1 and not logs:
-            return []
+            size = self.runner.training_share()
+            return [{"name": "", "microbatch": size, "names_metrics": False}] if size else []
         return [
             {
                 "name": name if len(sets) > 1 else "",
