@@ -138,6 +138,7 @@ int use_tool(const std::string& verb, const std::vector<std::string>& words) {
   const data::Written written = tool.run(settings);
   for (const auto& [split, rows] : written.splits)
     std::printf("%-12s %lld %s\n", split.c_str(), static_cast<long long>(rows), written.unit.c_str());
+  if (import) std::printf("%s", data::describe_import(written).c_str());
   for (const std::string& note : written.notes) std::printf("note: %s\n", note.c_str());
   for (const std::string& file : written.files) std::printf("wrote %s\n", file.c_str());
   return 0;

@@ -39,6 +39,7 @@ bool changes_reading(const std::vector<std::string>& overrides) {
 
 /// For a model whose weights were named with --weights.
 TrainedModel with_weights_normalisation(TrainedModel model) {
+  model.config = trainer::with_statistics_of(model.config, model.weights);
   const std::size_t notes = model.config.notes().size();
   model.config = trainer::with_normalisation_of(model.config, model.weights, model.run);
   if (model.config.notes().size() > notes) model.note = model.config.notes().back();
@@ -91,6 +92,7 @@ TrainedModel find_trained_model(const Context& context, const cxxopts::ParseResu
     model.weights = path_word(words, "weights");
     return with_weights_normalisation(std::move(model));
   }
+  model.config = trainer::with_statistics_of(model.config, run);
   model.note = "weights of " + checkpoint_text(place);
   return model;
 }

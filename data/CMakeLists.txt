@@ -31,6 +31,7 @@ lockstep_library(
           hdf5/hdf5_array.cpp
           hdf5/hdf5_file.cpp
           hdf5/hdf5_gaps.cpp
+          hdf5/hdf5_members.cpp
           hdf5/hdf5_numbers.cpp
           hdf5/hdf5_open.cpp
           hdf5/hdf5_scales.cpp
@@ -49,7 +50,12 @@ lockstep_library(
           image/label_list.cpp
           image/mask_listing.cpp
           image/split_folders.cpp
+          image/tidy_tree.cpp
+          loader/read_summary.cpp
+          import/copy_sources.cpp
+          import/gathering.cpp
           import/import_hdf5.cpp
+          import/import_hint.cpp
           import/import_idx.cpp
           import/import_images.cpp
           import/import_numpy.cpp
@@ -70,6 +76,9 @@ lockstep_library(
           io/zip_archive.cpp
           schema/boxes/box_targets.cpp
           schema/boxes/labelled_share.cpp
+          schema/converted_rows.cpp
+          schema/files/file_survey.cpp
+          schema/files/several_parts.cpp
           schema/open_samples.cpp
           schema/open_target.cpp
           schema/read_targets.cpp

@@ -13,6 +13,7 @@ lockstep_library(
           builtin/graph_replica.cpp
           builtin/mean_teacher.cpp
           builtin/saved_schema.cpp
+          builtin/shared_survey.cpp
           builtin/stage_in.cpp
           builtin/transformers_folder.cpp
           builtin/workload.cpp

@@ -108,7 +108,8 @@ void note_unknown_annotations(const AnnotationSearch& search, std::vector<std::s
 std::optional<FoundAnnotations> find_annotations(const Options& settings, std::vector<std::string>& notes) {
   const std::string labels = settings.text("labels");
   const std::filesystem::path input = without_final_slash(settings.text("input"));
-  if (labels.empty() && !archives_at(input).empty()) return {};
+  std::error_code unknown;  // a list that does not exist may be in the archive
+  if (!std::filesystem::exists(labels, unknown) && !archives_at(input).empty()) return {};
   const bool is_directory = !labels.empty() && is_existing_directory(labels);
   const bool names_classes = !is_directory && may_name_classes(labels) && !labels.ends_with("labels.txt");
   const bool selected = !labels.empty() && !is_directory && !names_classes;

@@ -183,12 +183,13 @@ void Hdf5Array::read_rows(std::int64_t first, std::int64_t count, FlatSpan into)
   if (into.count == 0) return;
   const Hdf5Guard guard;
   const hid_t id = state_->id();
-  const std::vector<hsize_t> extents(storage().shape.extents().begin(), storage().shape.extents().end());
+  const Shape& stored = state_->compound ? state_->compound->storage.shape : storage().shape;
+  const std::vector<hsize_t> extents(stored.extents().begin(), stored.extents().end());
+  const Hdf5Handle type = state_->memory_type(hdf5_type(into.dtype));
   const auto file_space = select_rows(id, extents, first, count);
   const auto memory_space = rows_in_memory(extents, count);
   const hid_t all = extents.empty() ? H5S_ALL : memory_space.id();
-  if (H5Dread(id, hdf5_type(into.dtype), all, extents.empty() ? H5S_ALL : file_space.id(), H5P_DEFAULT,
-              into.data) < 0) {
+  if (H5Dread(id, type.id(), all, extents.empty() ? H5S_ALL : file_space.id(), H5P_DEFAULT, into.data) < 0) {
     const std::string reason = hdf5_reason();
     require_filters(*this);
     throw Error(Fault::data,

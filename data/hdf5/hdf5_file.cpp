@@ -180,9 +180,15 @@ Hdf5File Hdf5File::open(const std::string& path) { return open_as(path, Access::
 Hdf5File Hdf5File::edit(const std::string& path) { return open_as(path, Access::edit); }
 
 Hdf5File Hdf5File::open_as(const std::string& path, Access access) {
-  if (std::error_code unknown; std::filesystem::is_directory(path, unknown)) throw not_hdf5(path);
-  expect_file(path, kHdf5Input);
+  std::error_code unknown;
   const Hdf5Guard guard;  // before the first constant: HDF5's constants are calls that start the library
+  // Each of the checks below opens the file too, which a parallel file system pays for.
+  if (access == Access::read && std::filesystem::is_regular_file(path, unknown)) {
+    if (Hdf5Handle handle = open_to_read(path); handle.valid())
+      return Hdf5File(std::make_shared<State>(path, std::move(handle), false));
+  }
+  if (std::filesystem::is_directory(path, unknown)) throw not_hdf5(path);
+  expect_file(path, kHdf5Input);
   if (H5Fis_hdf5(path.c_str()) <= 0) {
     if (access == Access::read && is_numpy_file(path)) return Hdf5File(open_numpy_as_hdf5(path));
     throw not_hdf5(path);
@@ -236,7 +242,13 @@ std::vector<std::string> Hdf5File::datasets(const std::string& parent) const {
 Hdf5Array Hdf5File::dataset(const std::string& name) const {
   const Hdf5Guard guard;
   auto handle = owned(H5Dopen2(state_->id(), name.c_str(), H5P_DEFAULT), H5Dclose);
-  if (!handle.valid()) reject_dataset(*state_, name);
+  if (!handle.valid()) {
+    const std::string parent = name.substr(0, name.rfind('/'));
+    if (!parent.empty() && parent != name && has_dataset(parent))
+      return dataset(parent).member(name.substr(parent.size() + 1));
+    handle = owned(H5Dopen2(state_->id(), name.c_str(), H5P_DEFAULT), H5Dclose);  // restores HDF5's reason
+    reject_dataset(*state_, name);
+  }
   const hid_t id = handle.id();
   auto array = opened(state_, name, std::move(handle));
   const std::string why = impossible_extent(id, array.storage());

@@ -100,9 +100,14 @@ class Hdf5Array {
   void read(FlatSpan into) const;
   /// A box within the dataset, as a dense array of storage().dtype.
   void read_box(const Hdf5Box& box, std::byte* into) const;
-  /// Rows of a dataset of strings, or of a NetCDF character array [rows, length]. Throws Fault::data when it
-  /// holds anything else.
+  /// Rows of a dataset of strings (a scalar has one), or of a NetCDF character array [rows, length]. Throws
+  /// Fault::data when it holds anything else.
   [[nodiscard]] std::vector<std::string> read_texts(std::int64_t first, std::int64_t count) const;
+  /// The names of the members of a compound type; empty for other types.
+  [[nodiscard]] std::vector<std::string> members() const;
+  /// One member as a dataset of its own, for reading rows. The axes of an array member follow those of the
+  /// dataset. Throws Fault::data, listing the members, if there is none of that name.
+  [[nodiscard]] Hdf5Array member(const std::string& name) const;
   /// The names of an enumeration's values; empty for other types.
   [[nodiscard]] std::map<std::int64_t, std::string> enumeration() const;
   /// The stored bytes of the chunk that starts at `start`, and the mask of the filters that were skipped;
@@ -157,6 +162,7 @@ class Hdf5File {
   /// opened count as datasets, so that dataset() reports the reason.
   [[nodiscard]] std::vector<std::string> groups(const std::string& parent = "/") const;
   [[nodiscard]] std::vector<std::string> datasets(const std::string& parent = "/") const;
+  /// "/events/energy" may be a member of the compound dataset "/events".
   /// Throws Fault::data when there is none of that name, or when it states a size that its file cannot hold.
   [[nodiscard]] Hdf5Array dataset(const std::string& name) const;
   /// For each axis of a dataset the path of its dimension scale, "/time"; empty where it has none. Empty for

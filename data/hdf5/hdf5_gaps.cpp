@@ -301,6 +301,7 @@ class Hdf5Array::GapSearch {
 
 std::optional<Hdf5Gap> Hdf5Array::find_gap() const {
   const Hdf5Guard guard;
+  if (state_->compound) return Hdf5Array(state_->compound).find_gap();
   return GapSearch(*this, H5S_ALL, 0).run();
 }
 

@@ -97,6 +97,7 @@ Hdf5Array::State::~State() {
 }
 
 hid_t Hdf5Array::State::id() const {
+  if (compound) return compound->id();
   const hid_t holder = file->id();
   if (!handle.valid()) handle = owned(H5Dopen2(holder, name.c_str(), H5P_DEFAULT), H5Dclose);
   return handle.id();

@@ -20,9 +20,11 @@ Selection select(hid_t dataset, const Shape& shape, std::int64_t first, std::int
   Selection selection{owned(H5Dget_space(dataset), H5Sclose), {}};
   std::vector<hsize_t> start(static_cast<std::size_t>(shape.rank()), 0);
   std::vector<hsize_t> block(shape.extents().begin(), shape.extents().end());
-  start.at(0) = static_cast<hsize_t>(first);
-  block.at(0) = static_cast<hsize_t>(count);
-  H5Sselect_hyperslab(selection.file.id(), H5S_SELECT_SET, start.data(), nullptr, block.data(), nullptr);
+  if (shape.rank() > 0) {
+    start[0] = static_cast<hsize_t>(first);
+    block[0] = static_cast<hsize_t>(count);
+    H5Sselect_hyperslab(selection.file.id(), H5S_SELECT_SET, start.data(), nullptr, block.data(), nullptr);
+  }
   const auto length = static_cast<hsize_t>(H5Sget_select_npoints(selection.file.id()));
   selection.memory = owned(H5Screate_simple(1, &length, nullptr), H5Sclose);
   return selection;
@@ -38,7 +40,8 @@ std::vector<std::string> lent_texts(hid_t dataset, hid_t type, const Selection& 
   return texts;
 }
 
-std::vector<std::string> fixed_texts(hid_t dataset, hid_t type, const Selection& rows, std::size_t count) {
+std::vector<std::string> fixed_texts(hid_t dataset, hid_t type, const Selection& rows, std::size_t count,
+                                     H5T_str_t padding) {
   const std::size_t width =
       H5Tget_size(type) * static_cast<std::size_t>(H5Sget_select_npoints(rows.file.id())) / count;
   std::vector<char> bytes(width * count);
@@ -47,7 +50,7 @@ std::vector<std::string> fixed_texts(hid_t dataset, hid_t type, const Selection&
   for (std::size_t i = 0; i < count; ++i) {
     std::string text(bytes.data() + i * width, width);
     text.resize(std::min(text.find('\0'), text.size()));
-    if (H5Tget_strpad(type) == H5T_STR_SPACEPAD) text.erase(text.find_last_not_of(' ') + 1);
+    if (padding == H5T_STR_SPACEPAD) text.erase(text.find_last_not_of(' ') + 1);
     texts.push_back(std::move(text));
   }
   return texts;
@@ -59,20 +62,22 @@ std::vector<std::string> Hdf5Array::read_texts(std::int64_t first, std::int64_t 
   const Shape& shape = storage().shape;
   const Hdf5Guard guard;
   const hid_t id = state_->id();
-  const auto type = owned(H5Dget_type(id), H5Tclose);
-  const bool characters = shape.rank() == 2 && H5Tget_size(type.id()) == 1;
-  if (H5Tget_class(type.id()) != H5T_STRING || shape.rank() == 0 ||
-      (shape.count() != shape[0] && !characters)) {
+  const Hdf5Handle type = state_->element_type();
+  const bool characters = shape.rank() == 2 && H5Tget_size(type.id()) == 1 && !state_->compound;
+  if (H5Tget_class(type.id()) != H5T_STRING ||
+      (shape.rank() > 0 && shape.count() != shape[0] && !characters)) {
     throw Error(Fault::data,
                 fmt::format("{} of type {} and shape {} does not contain one string per row", where(),
                             storage().type, shape.text()),
                 "choose another HDF5 dataset");
   }
   if (count == 0) return {};
-  const auto rows = select(id, shape, first, count);
+  const auto rows = select(id, state_->compound ? state_->compound->storage.shape : shape, first, count);
+  const Hdf5Handle memory = state_->memory_type(type.id());
   const auto size = static_cast<std::size_t>(count);
-  auto texts = H5Tis_variable_str(type.id()) > 0 ? lent_texts(id, type.id(), rows, size)
-                                                 : fixed_texts(id, type.id(), rows, size);
+  auto texts = H5Tis_variable_str(type.id()) > 0
+                   ? lent_texts(id, memory.id(), rows, size)
+                   : fixed_texts(id, memory.id(), rows, size, H5Tget_strpad(type.id()));
   if (!texts.empty()) return texts;
   throw Error(Fault::data, fmt::format("cannot read the strings of {}: {}", where(), hdf5_reason()),
               "copy or create the file again");
@@ -108,7 +113,7 @@ void Hdf5File::write_texts(const std::string& name, const std::vector<std::strin
 std::map<std::int64_t, std::string> Hdf5Array::enumeration() const {
   std::map<std::int64_t, std::string> names;
   const Hdf5Guard guard;
-  const auto type = owned(H5Dget_type(state_->id()), H5Tclose);
+  const auto type = state_->element_type();
   if (H5Tget_class(type.id()) != H5T_ENUM) return names;
   const auto base = owned(H5Tget_super(type.id()), H5Tclose);
   for (int i = 0; i < H5Tget_nmembers(type.id()); ++i) {

@@ -57,7 +57,13 @@ struct Hdf5Array::State {
   ~State();
   /// Like that of a file.
   [[nodiscard]] hid_t id() const;
+  /// The stored type of the dataset's elements, or of the member's.
+  [[nodiscard]] Hdf5Handle element_type() const;
+  /// The memory type for reading the elements as `element`.
+  [[nodiscard]] Hdf5Handle memory_type(hid_t element) const;
 
+  std::shared_ptr<const State> compound = {};  ///< the dataset, if this is only a member of it
+  std::string member = {};
   std::shared_ptr<const Hdf5File::State> file;
   std::string name;
   mutable Hdf5Handle handle;

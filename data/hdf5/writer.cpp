@@ -9,6 +9,7 @@
 #include <variant>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "data/elements.h"
@@ -208,6 +209,8 @@ void SetWriter::fact(const std::string& key, const std::string& text) {
   state_->facts.emplace_back(key, text);
 }
 void SetWriter::fact(const std::string& key, std::span<const double> numbers) {
+  constexpr std::size_t kMostNumbers = 8000;  // an attribute holds 64 KiB, but a string lies outside it
+  if (numbers.size() > kMostNumbers) return fact(key, fmt::format("{}", fmt::join(numbers, ", ")));
   state_->facts.emplace_back(key, std::vector<double>(numbers.begin(), numbers.end()));
 }
 void SetWriter::fact(const std::string& key, std::int64_t number) { state_->facts.emplace_back(key, number); }

@@ -5,6 +5,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <span>
 #include <string>
@@ -31,7 +32,8 @@ struct Written {
   std::vector<std::string> files;
   std::vector<std::pair<std::string, std::int64_t>> splits;  ///< name, rows
   std::string unit = "samples";                              ///< what a row is; "tokens" of a text
-  std::vector<std::string> notes;  ///< sentences on what was left out, changed or assumed
+  std::vector<std::string> notes;                   ///< sentences on what was left out, changed or assumed
+  std::map<std::string, std::string> origins = {};  ///< by tensor: the HDF5 dataset that it was read from
 };
 
 class SetWriter {

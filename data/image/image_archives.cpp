@@ -76,13 +76,15 @@ void reject_unlabelled_shard(const std::string& path, const FileArchive& archive
 
 class ArchiveLister {
  public:
-  ArchiveLister(const std::string& root, SkippedFiles& left_out) : root_(root), left_out_(left_out) {}
+  ArchiveLister(const std::string& root, SkippedFiles& left_out, std::vector<std::string>* others)
+      : root_(root), left_out_(left_out), others_(others) {}
 
   void add(const std::string& path) {
     const std::shared_ptr<const FileArchive> archive = open_archive(path);
     if (!archive)
       throw Error(Fault::data, "'" + path + "' is neither a directory nor a ZIP or tar archive",
-                  "check the path");
+                  "if it is an archive of another format, such as 7z or RAR, extract it");
+    if (!archive->note.empty() && tree_.notes.empty()) tree_.notes.push_back(archive->note);
     if (archive->links > 0) left_out_["link in an archive"] += archive->links;
     const auto classes = classes_of(*archive);
     const std::string file = std::filesystem::path(path).filename();
@@ -99,6 +101,8 @@ class ArchiveLister {
       const auto found = classes.find(sample_key(name));
       if (parts.empty() || without_image_extension(name) == name) {
         if (found == classes.end()) ++left_out_[parts.empty() ? why_invisible(name) : kind_of_file(name)];
+        if (found == classes.end() && others_ != nullptr && !parts.empty())
+          others_->push_back(path + "/" + name);
       } else if (classes.empty()) {
         parts.insert(parts.begin(), above.begin(), above.end());
         add_image(parts, {archive, i});
@@ -119,6 +123,7 @@ class ArchiveLister {
   ImageTree finish() {
     tree_.name = std::filesystem::path(root_).filename();
     tree_.path = root_;
+    tree_.has_archives = true;
     assemble(top_, tree_);
     ArchiveIndex& index = archive_index();
     const std::unique_lock hold(index.mutex);
@@ -178,6 +183,7 @@ class ArchiveLister {
 
   std::string root_;
   SkippedFiles& left_out_;
+  std::vector<std::string>* others_;
   Folder top_;
   ImageTree tree_;
   std::unordered_map<std::string, ArchivedImage> images_;
@@ -186,8 +192,8 @@ class ArchiveLister {
 }  // namespace
 
 ImageTree read_archive_tree(const std::string& root, const std::vector<std::string>& archives,
-                            SkippedFiles& left_out) {
-  ArchiveLister lister(root, left_out);
+                            SkippedFiles& left_out, std::vector<std::string>* others) {
+  ArchiveLister lister(root, left_out, others);
   for (const std::string& archive : archives) lister.add(archive);
   return lister.finish();
 }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cctype>
 #include <charconv>
+#include <filesystem>
 #include <map>
 #include <optional>
 #include <utility>
@@ -13,6 +14,7 @@
 #include "data/image/image_labels.h"
 #include "data/image/image_tree.h"
 #include "data/image/split_folders.h"
+#include "data/image/tidy_tree.h"
 #include "data/text/label_text.h"
 
 namespace lockstep::data {
@@ -57,6 +59,8 @@ class Lister {
 
  private:
   void read_labels(const ImageTree& tree, const LabelColumns& columns);
+  void find_labels(const ImageTree& tree, const ImageTree& training, const std::vector<std::string>& others,
+                   const LabelColumns& columns);
   void add_split(const SplitFolder& split);
   Named by_folders(const ImageTree& folder);
   Named by_labels(const ImageTree& folder);
@@ -239,14 +243,47 @@ void Lister::read_labels(const ImageTree& tree, const LabelColumns& columns) {
   if (!labels_->note().empty()) listing_.notes.push_back(labels_->note());
 }
 
+/// Also looks for the list among `others`, the files beside the images: by the given name, or if there are no
+/// class directories, as the only table.
+void Lister::find_labels(const ImageTree& tree, const ImageTree& training,
+                         const std::vector<std::string>& others, const LabelColumns& columns) {
+  std::error_code unknown;
+  const bool is_missing =
+      !source_.empty() && source_ != "names" && !std::filesystem::exists(source_, unknown);
+  const bool is_needed = source_.empty() && unwrapped(training, {}).folders.size() < 2;
+  std::vector<std::string> lists;
+  std::ranges::copy_if(others, std::back_inserter(lists), [&](const std::string& path) {
+    return is_missing ? path.ends_with("/" + source_)
+                      : is_needed && (path.ends_with(".csv") || path.ends_with(".tsv"));
+  });
+  if (lists.size() == 1) source_ = lists.front();
+  if (!is_needed || lists.empty()) return read_labels(tree, columns);
+  std::string problem = "there are several";
+  try {
+    read_labels(tree, columns);
+    if (labels_)
+      return listing_.notes.push_back(
+          fmt::format("there are no class directories: reading the labels from '{}'", source_));
+  } catch (const Error& error) {
+    if (!columns.file.empty() || !columns.labels.empty()) throw;
+    problem = error.what();
+    source_.clear();
+  }
+  listing_.notes.push_back(fmt::format("no table is read for labels ({}); select one with --labels: {}",
+                                       problem, abbreviated_list(lists)));
+}
+
 ImageListing Lister::list(const LabelColumns& columns) {
   SkippedFiles left_out;
-  const ImageTree tree = read_image_tree(root_, left_out);
+  std::vector<std::string> others;
+  ImageTree tree = read_image_tree(root_, left_out, &others, ArchivedFiles::listed);
+  listing_.notes = tree.notes;
+  tidy_tree(tree, listing_.notes);
   auto found = find_split_folders(tree);
-  listing_.notes = std::move(found.notes);
-  read_labels(tree, columns);
+  std::ranges::move(found.notes, std::back_inserter(listing_.notes));
   listing_.has_splits = !found.splits.empty();
   if (found.splits.empty()) found.splits.push_back({"train", found.root});
+  find_labels(tree, *found.splits.front().folder, others, columns);
   for (const auto& split : found.splits) add_split(split);
   if (!archives_at(root_).empty() && left_out.contains("*.xml"))
     listing_.notes.emplace_back("annotations in an archive are not read: to import boxes, extract it");

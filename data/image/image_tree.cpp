@@ -135,9 +135,12 @@ std::vector<std::string> archives_at(const std::string& path) {
   return archives;
 }
 
-ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out, std::vector<std::string>* others) {
+ImageTree read_image_tree(const std::string& path, SkippedFiles& left_out, std::vector<std::string>* others,
+                          ArchivedFiles archived) {
   const std::vector<std::string> archives = archives_at(path);
-  return archives.empty() ? Reader(left_out, others).read(path) : read_archive_tree(path, archives, left_out);
+  return archives.empty() ? Reader(left_out, others).read(path)
+                          : read_archive_tree(path, archives, left_out,
+                                              archived == ArchivedFiles::listed ? others : nullptr);
 }
 
 std::string without_image_extension(const std::string& path) {

@@ -189,6 +189,7 @@ Written import_numpy(const Options& settings) {
   try {
     Written written = kHdf5Importer.run(hdf5_settings(settings, copy.path()));
     std::ranges::transform(written.notes, written.notes.begin(), with_input_names);
+    for (auto& [name, origin] : written.origins) origin = with_input_names(origin);
     written.notes.insert(written.notes.end(), copy.notes().begin(), copy.notes().end());
     if (files.size() > 1)
       for (std::string& note : source_notes(arrays)) written.notes.push_back(std::move(note));

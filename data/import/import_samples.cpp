@@ -69,7 +69,10 @@ class SplitCopier {
     const int input = find_input(names);
     guessed_ = input < 0 && box_tensor(trained) < 0;  // trainings on fields take the first
     input_ = static_cast<std::size_t>(std::max(input, 0));
-    statistics_.emplace(trained.sample()[input_]);
+    if (trained.fact("table").empty())
+      statistics_.emplace(trained.sample()[input_]);
+    else  // its columns are standardised or one-hot already
+      statistics_.emplace(trained.sample()[input_], 1);
   }
 
   /// Copies the samples whose `held` is `which`. `starts` is TimeSeries::starts of the set.
@@ -188,11 +191,12 @@ std::vector<std::int32_t> labels_of(const Dataset& dataset, int target) {
 }
 
 Written import_samples(const Options& settings) {
-  const std::vector<std::string> files{settings.text("input")};
+  const std::vector<std::string> files = expand_globs(settings.texts("input"), GlobOrder::natural);
   const ChosenSplit training = choose_training_split(files, "train");
   ReadingOptions how{.settings = reading_settings(settings),
                      .note = training.note,
-                     .import_output = settings.text("output")};
+                     // Each sequential reader keeps a block, so many files share a cache instead.
+                     .import_output = files.size() == 1 ? settings.text("output") : ""};
   if (const std::string task = settings.text("task"); task != "auto")
     how.targets = task == "classes" ? Targets::classes : Targets::numbers;
   const auto trained = open_samples(files, training.name, how);
@@ -205,14 +209,17 @@ Written import_samples(const Options& settings) {
     copier.copy("validation", *trained, starts, held, true, false);
   for (const auto& note : trained->notes()) writer.note(note);
   how.trained = trained.get();
-  for (const auto& split : splits_of(Hdf5File::open(files.front()))) {
+  for (const auto& split : splits_of_files(files)) {
     if (split == training.name || written_name(split) == "train") continue;
     const auto set = open_samples(files, split, how);
     copier.copy(written_name(split), *set, starts_in_split(files, split),
                 std::vector<bool>(static_cast<std::size_t>(set->size())), false, false);
   }
   copier.write_facts(*trained);
-  return writer.finish();
+  Written written = writer.finish();
+  for (const TensorSpec& tensor : trained->sample())
+    written.origins[tensor.name] = trained->fact(kOriginPrefix + tensor.name);
+  return written;
 }
 
 }  // namespace lockstep::data

@@ -1,4 +1,4 @@
-// Imports the splits of an HDF5 file as the data loader reads them, so training results do not change.
+// Imports the splits of HDF5 files as the data loader reads them, so training results do not change.
 #pragma once
 
 #include <span>

@@ -3,6 +3,8 @@
 
 #include <string>
 
+#include "data/hdf5/writer.h"
+
 namespace lockstep::data {
 
 /// Groups, datasets (type, shape, layout, filters, sizes), attributes; class counts of labels. Reads every
@@ -12,5 +14,8 @@ namespace lockstep::data {
 
 /// The samples that training would see in each split, or why it would refuse them; empty without any split.
 [[nodiscard]] std::string describe_reading(const std::string& path);
+
+/// What training will get from the files that an importer has written, in two or three lines.
+[[nodiscard]] std::string describe_import(const Written& written);
 
 }  // namespace lockstep::data

@@ -5,8 +5,10 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/import/import_hint.h"
 #include "data/import/info.h"
 #include "data/loader/loader.h"
+#include "data/loader/read_summary.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/split_location.h"
 
@@ -16,6 +18,8 @@ std::string describe_reading(const std::string& path) {
   std::set<std::string> notes;
   const Options settings = Options::of(loader_settings());
   const auto file = Hdf5File::open(path);
+  const ImportHint hint = import_hint({path});
+  if (hint.is_certain) return "to train on it, import it\n  hint: " + hint.text + "\n";
   for (const auto& split : splits_of(file)) {
     if (!holds_samples(file, split)) continue;
     try {
@@ -31,7 +35,30 @@ std::string describe_reading(const std::string& path) {
     }
   }
   for (const auto& note : notes) out << "  note: " << note << '\n';
+  if (!hint.text.empty()) out << "  hint: " << hint.text << '\n';
   return out.str().empty() ? "" : "as loaded for training\n" + out.str();
+}
+
+std::string describe_import(const Written& written) {
+  const Options settings = Options::of(loader_settings());
+  std::string text;
+  try {
+    const std::vector<std::string> first{written.files.front()}, last{written.files.back()};
+    const auto trained =
+        open_samples(first, written.splits.front().first, {.settings = settings, .check_labels = false});
+    const auto other =
+        written.splits.size() < 2
+            ? nullptr
+            : open_samples(last, written.splits.back().first,
+                           {.settings = settings, .trained = trained.get(), .check_labels = false});
+    const ReadSummary summary = summarise_reading(
+        *trained, settings, {.evaluated = other.get(), .origins = written.origins, .width = 13});
+    for (const std::string& line : summary.lines) text += line + "\n";
+    for (const std::string& warning : summary.warnings) text += "warning: " + warning + "\n";
+  } catch (const Error&) {  // training needs settings for it, as for a single field
+    for (const auto& [name, origin] : written.origins) text += fmt::format("{:<12} {}\n", name, origin);
+  }
+  return text;
 }
 
 }  // namespace lockstep::data

@@ -7,6 +7,8 @@
 #include "data/boxes.h"
 #include "data/grid.h"
 #include "data/loader/assemble.h"
+#include "data/schema/scales.h"
+#include "data/schema/statistics.h"
 
 namespace lockstep::data {
 namespace {
@@ -61,6 +63,9 @@ SampleSchema::SampleSchema(const Dataset& trained, const Options& settings)
   for (const char* key : kFacts)
     if (const std::string text = trained.fact(key); !text.empty()) facts_[key] = text;
   facts_[kLoaderVersion] = "2";
+  facts_[kStatisticsRule] = settings.text(kStatisticsRule);
+  if (const Glimpse glimpse = is_text() ? Glimpse{} : glimpse_of(trained, input_); glimpse.samples > 0)
+    facts_[kLargestInput] = std::to_string(glimpse.most);
   if (!trained.files().empty()) files_ = {{trained.files().front().path, 0, size_}};
 }
 

@@ -21,6 +21,7 @@
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/layout.h"
 #include "data/schema/read_inputs.h"
+#include "data/schema/scales.h"
 #include "data/schema/schema_check.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
@@ -80,17 +81,15 @@ bool keep(double value, Dtype dtype, std::byte* into) {
   return false;
 }
 
-/// What the stored value 1.0 of 8-bit numbers is to a model that learned from floats: of [0, 1] as in
-/// evaluations, unless its mean or deviation tells that they were of 0 to 255.
-double byte_unit(const SampleSchema& known, const Options& settings) {
-  if (!is_float(known.input().dtype)) return 1;
-  for (const char* key : {"mean", "deviation"}) {
-    const std::vector<double> given = settings.reals(key);
-    if (std::ranges::any_of(given.empty() ? stated_numbers(known, key) : given,
-                            [](double each) { return each > 1; }))
-      return 1;
-  }
-  return 255;
+/// Returns the largest value of the first samples.
+double largest_value(const StoredTensor& tensor) {
+  const auto rows = std::min<std::int64_t>(tensor.rows, tensor.spec.bytes() > (1 << 20) ? 1 : 16);
+  std::vector<std::byte> stored(static_cast<std::size_t>(rows) * tensor.spec.bytes());
+  if (rows > 0) tensor.reader->read(0, rows, stored.data());
+  double largest = 0;
+  for (std::size_t i = 0; i < stored.size() / size_of(tensor.spec.dtype); ++i)
+    largest = std::max(largest, element_as<double>(stored.data(), tensor.spec.dtype, i));
+  return largest;
 }
 
 class Arrays final : public UnlabelledSamples {
@@ -99,7 +98,6 @@ class Arrays final : public UnlabelledSamples {
       : asked_(known.input()),
         columns_{known.files().front().path, known.fact("table")},
         factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
-        byte_unit_(byte_unit(known, form.settings)),
         cache_(cache_bytes_of(form.settings)) {
     for (const std::string& path : paths) open(path, known, form);
   }
@@ -122,13 +120,14 @@ class Arrays final : public UnlabelledSamples {
       return;
     }
     const auto count = static_cast<std::size_t>(asked_.shape.count());
-    const double unit = spec.dtype == Dtype::u8 ? byte_unit_ : 1;
     for (std::size_t i = 0; i < count; ++i) {
       const std::size_t place = part.coarse ? coarse_place(i) : i;
       const double value = is_missing(stored.data(), spec.dtype, place)
                                ? kMissing<double>
-                               : element_as<double>(stored.data(), spec.dtype, place) / unit;
-      if (keep(value, asked_.dtype, into + i * size_of(asked_.dtype))) continue;
+                               : element_as<double>(stored.data(), spec.dtype, place) * part.factor;
+      if (keep(asked_.dtype == Dtype::u8 ? std::nearbyint(value) : value, asked_.dtype,
+               into + i * size_of(asked_.dtype)))
+        continue;
       throw Error(
           Fault::data,
           fmt::format("'{}', sample {}: {} cannot be represented as {}, and the model was trained on {}",
@@ -143,6 +142,7 @@ class Arrays final : public UnlabelledSamples {
     StoredTensor tensor;
     std::int64_t first = 0;
     bool coarse = false;
+    double factor = 1;  ///< see factor_to_training()
   };
 
   [[nodiscard]] const Part& part_of(std::int64_t index) const {
@@ -190,6 +190,23 @@ class Arrays final : public UnlabelledSamples {
     tensor.spec.grid.reset();
   }
 
+  /// Returns the factor that brings the values into the range of the training data, and notes it.
+  [[nodiscard]] double match_range(StoredTensor& tensor, const SampleSchema& known,
+                                   const Options& settings) const {
+    const Dtype dtype = tensor.spec.dtype;
+    if ((dtype == Dtype::u8) == (asked_.dtype == Dtype::u8)) return 1;
+    const double factor =
+        factor_to_training(dtype, largest_value(tensor), known, tensor_index(known, asked_.name), settings);
+    if (factor < 1)
+      tensor.notes.push_back(
+          tensor.where + " contains 8-bit integers, but the model was trained on floats: 255 is scaled to 1");
+    if (is_float(dtype))
+      tensor.notes.push_back(
+          fmt::format("{} contains floats, but the model was trained on 8-bit integers: they are {}rounded",
+                      tensor.where, factor > 1 ? "multiplied by 255 and " : ""));
+    return factor;
+  }
+
   void open(const std::string& path, const SampleSchema& known, const UnlabelledOptions& form) {
     const Hdf5File file = Hdf5File::open(path);
     const ChosenSplit split = choose_evaluation_split({path}, form.split, "/");
@@ -223,23 +240,19 @@ class Arrays final : public UnlabelledSamples {
                   "reshape or resize the samples to the training shape");
     if (const std::string note = units_mismatch(tensor.where, tensor.spec.units, asked_.units); !note.empty())
       notes_.push_back(note);
-    if (tensor.spec.dtype == Dtype::u8 && byte_unit_ > 1)
-      notes_.push_back(
-          fmt::format("{} contains 8-bit integers, but the model was trained on floats: 255 is scaled to 1",
-                      tensor.where));
+    const double factor = match_range(tensor, known, form.settings);
     for (std::string& note : std::exchange(tensor.notes, {}))
       if (std::ranges::find(notes_, note) == notes_.end()) notes_.push_back(std::move(note));
     if (split.name != "/" && (sample_axes > 0 || parts_.empty()))
       notes_.push_back(fmt::format("'{}': reading split '{}'", path, split.name));
     const std::int64_t rows = tensor.rows;
-    parts_.push_back({path, std::move(tensor), size_, coarse});
+    parts_.push_back({path, std::move(tensor), size_, coarse, factor});
     size_ += rows;
   }
 
   TensorSpec asked_;
   FileMetadata columns_;
   std::int64_t factor_;
-  double byte_unit_;
   BlockCache cache_;
   std::vector<Part> parts_;
   std::int64_t size_ = 0;

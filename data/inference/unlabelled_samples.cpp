@@ -1,5 +1,6 @@
 #include "data/inference/unlabelled_samples.h"
 
+#include <algorithm>
 #include <filesystem>
 
 #include "core/error.h"
@@ -10,7 +11,15 @@
 namespace lockstep::data {
 namespace {
 
-bool is_hdf5(const std::string& path) { return file_start(path, 4) == "\x89HDF"; }
+/// The signature follows a user block, such as MATLAB's header, whose size is a power of two from 512 on.
+bool is_hdf5(const std::string& path) {
+  std::ifstream file = open_if_regular(path);
+  std::string signature(8, '\0');
+  for (std::streamoff at = 0; file.seekg(at).read(signature.data(), 8);
+       at = std::max<std::streamoff>(512, 2 * at))
+    if (signature == "\x89HDF\r\n\x1a\n") return true;
+  return file_start(path, 4) == "\x89HDF";  // opening it reports the damage
+}
 
 }  // namespace
 

@@ -4,9 +4,12 @@
 #include <array>
 #include <cerrno>
 #include <cstring>
+#include <filesystem>
 #include <fstream>
 
+#include <fcntl.h>
 #include <lzma.h>
+#include <unistd.h>
 #include <zlib.h>
 #include <zstd.h>
 
@@ -14,6 +17,8 @@
 
 #include "core/error.h"
 #include "core/system/input_file.h"
+#include "core/system/subprocess.h"
+#include "data/io/file_archive.h"
 #include "data/io/zip_archive.h"
 
 namespace lockstep::data {
@@ -174,6 +179,55 @@ class Zstd final : public Packed {
   bool frame_ended_ = false;
 };
 
+/// Like tar, it runs the program bzip2, which spares the build a library.
+class Bzip2 final : public ByteStream::Source {
+ public:
+  explicit Bzip2(const std::string& path) : path_(path) {
+    std::array<int, 2> ends{};
+    if (::pipe2(ends.data(), O_CLOEXEC) != 0)
+      throw Error(Fault::data, "cannot start bzip2: " + std::string(std::strerror(errno)));
+    output_ = ends[0];
+    program_ = std::make_unique<Subprocess>(
+        std::vector<std::string>{"bzip2", "-dc", "--", path},
+        Subprocess::Options{{{STDOUT_FILENO, ends[1]}, {STDERR_FILENO, Subprocess::kDevNull}}, false});
+    ::close(ends[1]);
+  }
+  ~Bzip2() override {
+    ::close(output_);
+    program_->wait();
+  }
+  [[nodiscard]] std::size_t read(std::span<std::byte> into) override {
+    if (program_->start_error() != 0)
+      throw Error(Fault::data, "'" + path_ + "' is compressed with bzip2, but that program is not installed",
+                  "install bzip2, or decompress the file elsewhere");
+    ssize_t got = ::read(output_, into.data(), into.size());
+    while (got < 0 && errno == EINTR) got = ::read(output_, into.data(), into.size());
+    if (got < 0 || (got == 0 && program_->wait() != 0)) throw damaged(path_, "bzip2");
+    return static_cast<std::size_t>(got);
+  }
+
+ private:
+  std::string path_;
+  int output_ = -1;
+  std::unique_ptr<Subprocess> program_;
+};
+
+/// A small file in an archive, such as a list of labels.
+class Extracted final : public ByteStream::Source {
+ public:
+  explicit Extracted(std::vector<std::byte> bytes) : bytes_(std::move(bytes)), rest_(bytes_) {}
+  [[nodiscard]] std::size_t read(std::span<std::byte> into) override {
+    const std::size_t count = std::min(into.size(), rest_.size());
+    std::ranges::copy(rest_.first(count), into.begin());
+    rest_ = rest_.subspan(count);
+    return count;
+  }
+
+ private:
+  std::vector<std::byte> bytes_;
+  std::span<const std::byte> rest_;
+};
+
 class Zipped final : public ByteStream::Source {
  public:
   explicit Zipped(ZipReader member) : member_(std::move(member)) {}
@@ -184,7 +238,11 @@ class Zipped final : public ByteStream::Source {
 };
 
 std::unique_ptr<ByteStream::Source> open(const std::string& path) {
+  if (std::error_code unknown; !std::filesystem::exists(path, unknown))
+    if (auto bytes = read_archived_file(path)) return std::make_unique<Extracted>(std::move(*bytes));
   auto file = std::make_unique<StoredFile>(path);
+  if (file->starts_with("BZh") && file_start(path, 10).ends_with("1AY&SY"))
+    return std::make_unique<Bzip2>(path);
   // The third byte says deflate; without it, the first could be a token of 16 bits.
   if (file->starts_with("\x1f\x8b\x08")) return std::make_unique<Gzip>(std::move(file), path);
   constexpr std::string_view kXz("\xfd\x37zXZ\0", 6);
@@ -248,7 +306,7 @@ std::vector<std::byte> read_bytes(const std::string& path, std::uint64_t most) {
 }
 
 std::string without_compression_suffix(const std::string& path) {
-  for (const std::string_view suffix : {".gz", ".xz", ".zst", ".zstd"})
+  for (const std::string_view suffix : {".gz", ".xz", ".zst", ".zstd", ".bz2"})
     if (path.ends_with(suffix)) return path.substr(0, path.size() - suffix.size());
   return path;
 }

@@ -1,5 +1,5 @@
-// Reads files as bytes, either streamed in constant memory or all at once. gzip, xz and zstd are detected by
-// their magic bytes, not the file name, and decompressed.
+// Reads files as bytes, either streamed in constant memory or all at once. gzip, bzip2, xz and zstd are
+// detected by their magic bytes, not the file name, and decompressed.
 #pragma once
 
 #include <cstddef>
@@ -21,7 +21,7 @@ inline constexpr std::size_t kStreamBlock = 1 << 20;
 /// A file that is read once, sequentially.
 class ByteStream {
  public:
-  /// Throws Fault::data naming the file when it is missing or unreadable.
+  /// `path` may lead into an archive. Throws Fault::data naming the file when it is missing or unreadable.
   explicit ByteStream(const std::string& path);
   /// A member of a ZIP archive; `name` is its path().
   ByteStream(ZipReader member, std::string name);
@@ -54,7 +54,7 @@ class ByteStream {
 /// Like read_bytes(), but returns a string.
 [[nodiscard]] std::string read_text(const std::string& path, std::uint64_t most = UINT64_MAX);
 
-/// "a.jsonl" for "a.jsonl.gz"; likewise for .xz, .zst and .zstd.
+/// "a.jsonl" for "a.jsonl.gz"; likewise for .bz2, .xz, .zst and .zstd.
 [[nodiscard]] std::string without_compression_suffix(const std::string& path);
 
 /// Bytes as text.

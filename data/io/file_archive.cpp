@@ -4,12 +4,16 @@
 #include <algorithm>
 #include <array>
 #include <charconv>
+#include <filesystem>
+#include <map>
 #include <mutex>
 #include <numeric>
 #include <optional>
+#include <shared_mutex>
 #include <utility>
 
 #include "core/error.h"
+#include "core/excerpt.h"
 #include "data/io/bytes_file.h"
 #include "data/io/offset_file.h"
 #include "data/io/spool.h"
@@ -26,8 +30,19 @@ class ZipFiles final : public FileArchive {
  public:
   explicit ZipFiles(const std::string& path) : archive_(path) {
     members.reserve(archive_.members().size());
-    for (const ZipMember& member : archive_.members())
-      members.push_back({member.name, member.size, member.index});
+    for (const ZipMember& member : archive_.members()) {
+      std::string name = member.name;
+      // Windows PowerShell 5 separates directories with backslashes.
+      if (name.find('/') == std::string::npos) std::ranges::replace(name, '\\', '/');
+      if (!name.ends_with('/')) members.push_back({std::move(name), member.size, member.index});
+    }
+    if (!members.empty()) static_cast<void>(archive_.open(largest()));  // fails if its compression is unknown
+    if (archive_.guessed_name().empty()) return;
+    note = "'" + path +
+           "' does not state the encoding of its names, so they are read as code page 437, such as '" +
+           excerpt(archive_.guessed_name()) +
+           "'; if that is wrong, extract it with its encoding, for example: " +
+           "python3 -m zipfile --metadata-encoding gbk -e '" + path + "' extracted";
   }
   [[nodiscard]] std::vector<std::byte> read(const ArchiveMember& member) const override {
     const std::scoped_lock hold(mutex_);
@@ -35,6 +50,10 @@ class ZipFiles final : public FileArchive {
   }
 
  private:
+  [[nodiscard]] const ZipMember& largest() const {
+    return *std::ranges::max_element(archive_.members(), {}, &ZipMember::size);
+  }
+
   ZipArchive archive_;
   mutable std::mutex mutex_;
 };
@@ -80,27 +99,57 @@ std::optional<std::string> pax_value(std::string_view records, std::string_view 
   return {};
 }
 
+/// The content of all compressed tar archives. They share one file, because there may be thousands.
+struct SharedSpool {
+  std::shared_mutex mutex;
+  Spool spool{"", 0};
+};
+
+/// What is open now, so that it can be shared.
+struct OpenArchives {
+  std::mutex mutex;
+  std::weak_ptr<SharedSpool> spool;
+  std::map<std::string, std::weak_ptr<const FileArchive>> by_path;
+};
+OpenArchives& open_archives() {
+  static OpenArchives archives;
+  return archives;
+}
+
+std::shared_ptr<SharedSpool> shared_spool() {
+  const std::scoped_lock hold(open_archives().mutex);
+  std::shared_ptr<SharedSpool> spool = open_archives().spool.lock();
+  if (!spool) open_archives().spool = spool = std::make_shared<SharedSpool>();
+  return spool;
+}
+
 class TarFiles final : public FileArchive {
  public:
-  explicit TarFiles(const std::string& path) : path_(path), file_(path) {
+  explicit TarFiles(const std::string& path) : path_(path) {
     ByteStream stream(path);
-    is_stored_ = stream.size().has_value();
-    if (is_stored_) {
+    if (stream.size()) {
+      file_.emplace(path);
       size_ = stream.size().value_or(0);
     } else {
+      unpacked_ = shared_spool();
+      const std::unique_lock hold(unpacked_->mutex);
+      start_ = unpacked_->spool.size();
       std::vector<std::byte> block(kStreamBlock);
-      while (const std::size_t count = stream.read(block)) spool_.append(std::span(block).first(count));
-      size_ = spool_.size();
+      while (const std::size_t count = stream.read(block))
+        unpacked_->spool.append(std::span(block).first(count));
+      size_ = unpacked_->spool.size() - start_;
     }
-    list();
+    list(0, "");
+    ahead_ = std::vector<std::byte>();
   }
 
   [[nodiscard]] std::vector<std::byte> read(const ArchiveMember& member) const override {
     if (member.place > size_ || member.size > size_ - member.place) throw damaged("it is truncated");
     std::vector<std::byte> bytes(member.size);
-    if (!is_stored_) {
-      spool_.read(member.place, bytes);
-    } else if (const std::string failure = file_.read(static_cast<std::int64_t>(member.place), bytes);
+    if (!file_) {
+      const std::shared_lock hold(unpacked_->mutex);
+      unpacked_->spool.read(start_ + member.place, bytes);
+    } else if (const std::string failure = file_->read(static_cast<std::int64_t>(member.place), bytes);
                !failure.empty()) {
       throw damaged(failure);
     }
@@ -116,7 +165,7 @@ class TarFiles final : public FileArchive {
   /// Returns the header block at offset `at`. It reads ahead, so that one read covers the headers of many
   /// small members.
   std::string_view header_at(std::uint64_t at) {
-    if (at + kTarBlock > ahead_at_ + ahead_.size()) {
+    if (at < ahead_at_ || at + kTarBlock > ahead_at_ + ahead_.size()) {
       ahead_ =
           read({"", std::clamp<std::uint64_t>(size_ - std::min(at, size_), kTarBlock, kTarReadAhead), at});
       ahead_at_ = at;
@@ -124,9 +173,18 @@ class TarFiles final : public FileArchive {
     return as_characters(ahead_).substr(at - ahead_at_, kTarBlock);
   }
 
-  void list() {
+  /// Adds a file, or the files in it if it is a tar archive within the outermost one.
+  void add(ArchiveMember member, const std::string& directory) {
+    const bool is_archive = directory.empty() && member.name.ends_with(".tar") && member.size >= kTarBlock &&
+                            is_tar_header(header_at(member.place));
+    if (is_archive) return list(member.place, member.name.substr(0, member.name.size() - 4) + "/");
+    member.name.insert(0, directory);
+    members.push_back(std::move(member));
+  }
+
+  void list(std::uint64_t start, const std::string& directory) {
     std::optional<std::string> long_name, long_size;
-    for (std::uint64_t at = 0;
+    for (std::uint64_t at = start;
          ;) {  // a complete archive ends with zeros, so truncation between two members is detected too
       const std::string_view header = header_at(at);
       if (header.find_first_not_of('\0') == std::string_view::npos) break;
@@ -145,13 +203,12 @@ class TarFiles final : public FileArchive {
         if (const auto text = std::exchange(long_size, {}))
           std::from_chars(text->data(), text->data() + text->size(), member.size);
         const bool is_file = type == '0' || type == '7' || (type == '\0' && !member.name.ends_with('/'));
-        if (is_file) members.push_back(member);
+        if (is_file) add(member, directory);
         links += is_file || type == '5' || type == '\0' ? 0 : 1;
       }
       if (member.size > size_ - member.place) throw damaged("it is truncated");
       at = member.place + (member.size + kTarBlock - 1) / kTarBlock * kTarBlock;
     }
-    ahead_ = std::vector<std::byte>();
   }
 
   static std::string name_in(std::string_view header) {
@@ -161,27 +218,49 @@ class TarFiles final : public FileArchive {
   }
 
   std::string path_;
-  OffsetFile file_;
-  Spool spool_{"", 0};
-  bool is_stored_ = true;
-  std::uint64_t size_ = 0, ahead_at_ = 0;
+  std::optional<OffsetFile> file_;  ///< if it is not compressed
+  std::shared_ptr<SharedSpool> unpacked_;
+  std::uint64_t start_ = 0, size_ = 0, ahead_at_ = 0;
   std::vector<std::byte> ahead_;
 };
 
 }  // namespace
 
 bool has_archive_name(const std::string& path) {
-  return path.ends_with(".zip") || path.ends_with(".tgz") ||
+  return path.ends_with(".zip") || path.ends_with(".tgz") || path.ends_with(".tbz2") ||
          without_compression_suffix(path).ends_with(".tar");
 }
 
-std::unique_ptr<FileArchive> open_archive(const std::string& path) {
+std::shared_ptr<const FileArchive> open_archive(const std::string& path) {
   std::array<std::byte, kTarBlock> block{};
   ByteStream stream(path);
   const std::string_view start = as_characters(std::span(block).first(stream.read(block)));
-  if (start.starts_with("PK\3\4") && stream.size()) return std::make_unique<ZipFiles>(path);
-  if (is_tar_header(start)) return std::make_unique<TarFiles>(path);
-  return nullptr;
+  std::shared_ptr<const FileArchive> archive;
+  if (start.starts_with("PK\3\4") && stream.size())
+    archive = std::make_shared<ZipFiles>(path);
+  else if (is_tar_header(start))
+    archive = std::make_shared<TarFiles>(path);
+  const std::scoped_lock hold(open_archives().mutex);
+  open_archives().by_path[path] = archive;
+  return archive;
+}
+
+std::optional<std::vector<std::byte>> read_archived_file(const std::string& path) {
+  std::error_code unknown;
+  std::filesystem::path outer = std::filesystem::path(path).parent_path();
+  while (outer.has_relative_path() && !std::filesystem::exists(outer, unknown)) outer = outer.parent_path();
+  if (!std::filesystem::is_regular_file(outer, unknown)) return {};
+  std::shared_ptr<const FileArchive> archive;
+  {
+    const std::scoped_lock hold(open_archives().mutex);
+    archive = open_archives().by_path[outer].lock();
+  }
+  if (!archive) archive = open_archive(outer);
+  if (!archive) return {};
+  const std::filesystem::path name = std::filesystem::path(path).lexically_relative(outer).lexically_normal();
+  for (const ArchiveMember& member : archive->members)
+    if (std::filesystem::path(member.name).lexically_normal() == name) return archive->read(member);
+  return {};
 }
 
 }  // namespace lockstep::data

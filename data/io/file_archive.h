@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -28,6 +29,7 @@ class FileArchive {
 
   std::vector<ArchiveMember> members;  ///< the regular files, in the order of the archive
   std::int64_t links = 0;  ///< the number of links and other entries without content, which are omitted
+  std::string note;        ///< says if names may be wrong
 };
 
 /// Returns whether the name is that of a ZIP archive, or of a tar archive that may be compressed.
@@ -35,6 +37,11 @@ class FileArchive {
 
 /// Opens a ZIP or tar archive, and returns null for any other file. A compressed tar archive can only be read
 /// from its start, so its content is kept in an unlinked file in TMPDIR. Throws Fault::data if it is damaged.
-[[nodiscard]] std::unique_ptr<FileArchive> open_archive(const std::string& path);
+/// The members of tar archives within a tar archive appear in directories, as "cat/1.jpg" for "cat.tar".
+[[nodiscard]] std::shared_ptr<const FileArchive> open_archive(const std::string& path);
+
+/// Returns the content of a path such as "photos.zip/labels.csv", or nothing if it does not lead into an
+/// archive that has this member. It reuses the last open_archive() of that archive while that is in use.
+[[nodiscard]] std::optional<std::vector<std::byte>> read_archived_file(const std::string& path);
 
 }  // namespace lockstep::data

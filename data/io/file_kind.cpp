@@ -36,7 +36,7 @@ constexpr std::array kKinds{
     Row{"{\\rtf", {"an RTF document", "save it as plain text"}},
     Row{"\xd0\xcf\x11\xe0",
         {"a legacy Microsoft Office document", "save it as plain text, or a workbook as CSV"}},
-    Row{"1AY&SY", {"compressed with bzip2", "decompress it with bunzip2"}, 4},
+    Row{"1AY&SY", kCompressedTwice, 4},
     Row{"\x04\x22\x4d\x18", {"compressed with LZ4", "decompress it with unlz4"}},
     Row{"ustar\0"sv, {"a tar archive", "extract it with `tar xf` and import the files"}, 257},
     Row{"ustar  \0"sv, {"a tar archive", "extract it with `tar xf` and import the files"}, 257},

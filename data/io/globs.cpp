@@ -46,14 +46,14 @@ std::string with_padded_numbers(const std::string& path) {
   return padded;
 }
 
+}  // namespace
+
 void sort_naturally(std::vector<std::string>& paths) {
   std::vector<std::pair<std::string, std::string>> keyed;
   for (const std::string& path : paths) keyed.emplace_back(with_padded_numbers(path), path);
   std::ranges::sort(keyed);
   for (std::size_t i = 0; i < paths.size(); ++i) paths[i] = std::move(keyed[i].second);
 }
-
-}  // namespace
 
 std::vector<std::string> expand_globs(const std::vector<std::string>& patterns, GlobOrder order) {
   std::vector<std::string> paths;

@@ -10,6 +10,9 @@ namespace lockstep::data {
 /// How the matches of one glob are sorted. Natural order compares runs of digits as numbers: t2 before t10.
 enum class GlobOrder : std::uint8_t { alphabetical, natural };
 
+/// Sorts names so that runs of digits compare as numbers.
+void sort_naturally(std::vector<std::string>& paths);
+
 /// The files that paths and globs name, in the order given, each glob sorted. Throws Fault::data for one that
 /// matches nothing.
 [[nodiscard]] std::vector<std::string> expand_globs(const std::vector<std::string>& patterns,

@@ -60,6 +60,9 @@ ZipArchive::ZipArchive(const std::string& path, Fault fault, ZipChecksums checks
     if (zip_stat_index(opened, i, 0, &entry) != 0) throw unreadable_zip(path, fault, ZIP_ER_INCONS);
     if (std::string_view(entry.name).ends_with('/')) continue;
     verify_ = verify_ || entry.crc != 0;
+    const char* const stored = zip_get_name(opened, i, ZIP_FL_ENC_RAW);
+    if (stored != nullptr && guessed_name_.empty() && std::string_view(stored) != entry.name)
+      guessed_name_ = entry.name;
     members_.push_back({.name = entry.name, .size = entry.size, .index = i});
   }
 }
@@ -79,6 +82,11 @@ ZipReader ZipArchive::open(const ZipMember& member) const {
   reader.fault_ = fault_;
   reader.verify_ = verify_;
   zip_file_t* const file = zip_fopen_index(archive_.get(), member.index, 0);
+  if (file == nullptr && zip_error_code_zip(zip_get_error(archive_.get())) == ZIP_ER_COMPNOTSUPP)
+    throw Error(
+        fault_,
+        "cannot read " + reader.description_ + ": its compression, such as Deflate64, is not supported",
+        "extract the archive with `unzip` or `7z x`, and use its files");
   if (file == nullptr) throw reader.damaged(zip_strerror(archive_.get()));
   reader.file_.reset(file, [archive = archive_](zip_file_t* opened) { zip_fclose(opened); });
   return reader;

@@ -54,6 +54,9 @@ class ZipArchive {
 
   /// The files in directory order, without entries for folders.
   [[nodiscard]] const std::vector<ZipMember>& members() const noexcept { return members_; }
+  /// A name that is not stored as UTF-8, and that libzip has decoded as code page 437; empty if there is
+  /// none.
+  [[nodiscard]] const std::string& guessed_name() const noexcept { return guessed_name_; }
   /// The member with this exact name, or null.
   [[nodiscard]] const ZipMember* find(std::string_view name) const;
   [[nodiscard]] ZipReader open(const ZipMember& member) const;
@@ -61,7 +64,7 @@ class ZipArchive {
   [[nodiscard]] std::vector<std::byte> read(const ZipMember& member) const;
 
  private:
-  std::string path_;
+  std::string path_, guessed_name_;
   Fault fault_;
   bool verify_;
   std::shared_ptr<zip> archive_;

@@ -6,6 +6,11 @@ namespace lockstep::data {
 
 void normalise(const Normalisation& normalisation, std::span<float> sample) {
   const std::size_t channels = normalisation.scale.size();
+  if (channels == sample.size()) {
+    for (std::size_t i = 0; i < channels; ++i)
+      sample[i] = sample[i] * normalisation.scale[i] + normalisation.offset[i];
+    return;
+  }
   for (std::size_t channel = 0; channel < channels; ++channel) {
     const float scale = normalisation.scale[channel], offset = normalisation.offset[channel];
     const std::size_t pixels = sample.size() / channels;

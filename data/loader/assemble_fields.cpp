@@ -40,8 +40,7 @@ class FieldPairs final : public Assembler {
     if (upsample_ == "bilinear") {
       bilinear_.emplace(PlaneSize{height_ / factor_, width_ / factor_}, PlaneSize{height_, width_});
     }
-    normalisation_ =
-        normalisation_of(dataset, settings, spec.name, channels_, spec.dtype == Dtype::u8 ? 255 : 1);
+    normalisation_ = normalisation_of(dataset, settings, spec.name, channels_, input_unit(dataset, spec));
   }
 
   [[nodiscard]] LoaderSpec spec() const override {

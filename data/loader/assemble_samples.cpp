@@ -1,6 +1,7 @@
 // One row per sample: an input tensor (image or any numbers) with a class label, a mask of classes, boxes,
 // or a target of numbers.
 #include <algorithm>
+#include <cmath>
 #include <cstring>
 #include <optional>
 
@@ -26,6 +27,18 @@ bool is_integer(Dtype dtype) {
   return dtype == Dtype::i64 || dtype == Dtype::i32 || dtype == Dtype::u16 || dtype == Dtype::u8;
 }
 
+/// Whether the stored values would overflow f32, or lose their variation in it, as timestamps do.
+bool needs_doubles(Dtype dtype, const Normalisation& normalisation) {
+  constexpr double kWidest = 1e30, kLargestOffset = 1e4;
+  if (dtype != Dtype::f64 && dtype != Dtype::i64 && dtype != Dtype::i32) return false;
+  for (std::size_t i = 0; i < normalisation.mean.size(); ++i) {
+    const double deviation = normalisation.deviation[i];
+    if (deviation > kWidest || deviation < 1 / kWidest) return true;
+    if (std::abs(normalisation.mean[i]) > kLargestOffset * deviation) return true;
+  }
+  return false;
+}
+
 class SamplesWithTargets final : public Assembler {
  public:
   SamplesWithTargets(const Dataset& dataset, const Options& settings, const AssemblerOptions& options)
@@ -45,8 +58,15 @@ class SamplesWithTargets final : public Assembler {
     }
     shape_input(settings);
     const int spatial_axes = static_cast<int>(settings.integer("spatial_axes"));
-    normalisation_ = normalisation_of(dataset, settings, input().name, channels_of(planes_, spatial_axes),
-                                      unit(input().dtype));
+    const bool is_vector = planes_.rank() == 1 && !own_future_;
+    normalisation_ = normalisation_of(dataset, settings, input().name,
+                                      is_vector ? planes_[0] : channels_of(planes_, spatial_axes),
+                                      input_unit(dataset, input()));
+    if (!own_future_ && needs_doubles(input().dtype, normalisation_)) {
+      in_doubles_ = normalisation_;
+      std::ranges::fill(normalisation_.scale, 1.0F);
+      std::ranges::fill(normalisation_.offset, 0.0F);
+    }
     views_ = SampleViews::of(settings, options, {input().name, input().dtype, planes_}, target());
     if (classes_ == 0 && !own_future_) read_target_scale(settings.boolean("normalise"));
     describe();
@@ -108,8 +128,6 @@ class SamplesWithTargets final : public Assembler {
   }
   [[nodiscard]] const TensorSpec& input() const { return tensor(input_); }
   [[nodiscard]] const TensorSpec& target() const { return tensor(target_); }
-  /// What the stored value 1.0 is.
-  static double unit(Dtype dtype) { return dtype == Dtype::u8 ? 255 : 1; }
 
   /// Targets of tables are stored standardised, with the numbers that undo it. Others become so here.
   void read_target_scale(bool enabled) {
@@ -119,7 +137,7 @@ class SamplesWithTargets final : public Assembler {
     const auto deviation = stated_numbers(dataset_, "target_deviation");
     const Shape& shape = target().shape;
     // The stored values decide, so that a run keeps the normalisation it was trained with.
-    const bool each = shape.rank() >= 2 && std::ssize(mean) == shape[0];
+    const bool each = shape.rank() >= 1 && std::ssize(mean) == shape[0];
     if (mean.size() != deviation.size() || (mean.size() != 1 && !each)) return;
     target_mean_ = mean;
     target_deviation_ = deviation;
@@ -231,16 +249,28 @@ class SamplesWithTargets final : public Assembler {
                   : ImageView{.image = static_cast<std::int32_t>(sample)};
   }
 
+  void convert_input(const std::byte* stored, std::size_t count, float* into) const {
+    const Dtype dtype = input().dtype;
+    if (!in_doubles_) return to_floats(stored, dtype, count, into);
+    const std::size_t plane = count / in_doubles_->mean.size();
+    for (std::size_t i = 0; i < count; ++i) {
+      const double value =
+          is_missing(stored, dtype, i) ? kMissing<double> : element_as<double>(stored, dtype, i);
+      into[i] =
+          static_cast<float>((value - in_doubles_->mean[i / plane]) / in_doubles_->deviation[i / plane]);
+    }
+  }
+
   void feed(const View& view, const std::byte* stored, Scratch& scratch, float* into) const {
     const auto count = static_cast<std::size_t>(input().shape.count());
     if (!views_) {
-      to_floats(stored, input().dtype, count, into);
+      convert_input(stored, count, into);
       return normalise(normalisation_, {into, count});
     }
     const auto* values = reinterpret_cast<const float*>(stored);
     if (input().dtype != Dtype::f32) {
       scratch.plane.resize(std::max(scratch.plane.size(), count));
-      to_floats(stored, input().dtype, count, scratch.plane.data());
+      convert_input(stored, count, scratch.plane.data());
       values = scratch.plane.data();
     }
     views_->augment().apply(view, values, normalisation_, into);
@@ -254,6 +284,7 @@ class SamplesWithTargets final : public Assembler {
   std::int64_t classes_ = 0;
   Shape planes_;
   Normalisation normalisation_;
+  std::optional<Normalisation> in_doubles_;  ///< if set, it replaces normalisation_, which then does nothing
   std::vector<double> target_mean_, target_deviation_;  ///< per channel; empty: targets are fed as stored
   bool normalises_target_ = false;                      ///< stored ones are in their units
   std::optional<SampleViews> views_;

@@ -79,12 +79,23 @@ constexpr std::array kSettings{
             "subtract the mean and divide by the standard deviation per channel; 8-bit images are scaled to "
             "[0,1] first"},
     Setting{"mean", SettingType::reals, "[]",
-            "mean per channel for input normalisation; empty: read from the files"},
+            "mean per channel or column for input normalisation; empty: read from the files"},
     Setting{"deviation", SettingType::reals, "[]",
-            "standard deviation per channel for input normalisation; empty: read from the files"},
+            "standard deviation per channel or column for input normalisation; empty: read from the files"},
     Setting{"estimate_statistics", SettingType::boolean, "false",
             "estimate the mean and standard deviation per channel from evenly spaced training samples at "
             "start-up, instead of reading them from the files"},
+    Setting{
+        "statistics", SettingType::text, "auto",
+        "auto: vectors have statistics per column, which are estimated if they are far from unit scale, and "
+        "the attribute mean is checked against the data; plain: one pair per channel, and attributes "
+        "apply as they are, which runs of releases before 0.7 keep",
+        "auto|plain"},
+    Setting{
+        "target_mean", SettingType::reals, "[]",
+        "mean per channel or column for standardising regression targets; it enables data.normalise_target"},
+    Setting{"target_deviation", SettingType::reals, "[]",
+            "standard deviation per channel or column for standardising regression targets"},
     Setting{"normalise_target", SettingType::boolean, "false",
             "standardise regression targets with the mean and standard deviation of the training split; "
             "predictions stay in the original units, and so do errors if all channels have the same standard "

@@ -10,9 +10,14 @@
 #include "core/error.h"
 #include "core/excerpt.h"
 #include "data/elements.h"
+#include "data/image/image_tree.h"
 #include "data/schema/cf/cf_conventions.h"
+#include "data/schema/cf/cf_grid.h"
+#include "data/schema/files/file_survey.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/open_samples.h"
+#include "data/schema/tensor_access.h"
+#include "data/tensor_names.h"
 
 namespace lockstep::data {
 namespace {
@@ -24,9 +29,8 @@ Error no_split(const Hdf5File& file, const std::string& split, const std::string
   const auto splits = splits_of(file);
   return {
       Fault::data,
-      fmt::format(
-          "'{}' has no split '{}'; its groups are: {}", file.path(), split,
-          splits.empty() || splits.front() == "/" ? "none" : fmt::format("{}", fmt::join(splits, ", "))),
+      fmt::format("'{}' has no split '{}'; its groups are: {}", file.path(), split,
+                  splits.empty() || splits.front() == "/" ? "none" : abbreviated_list(splits, 10)),
       splits.empty() || splits.front() == "/"
           ? fmt::format("if the samples are in the root group, set {} to '/'; otherwise convert the file "
                         "with `lockstep data import hdf5`",
@@ -71,7 +75,55 @@ SplitPart open_part(const Hdf5File& file, const SplitLocation& place, const std:
   // The file is open: with thousands of them, each is opened again for what is asked later.
   for (const char* key : {"classes", "class_names", "mean", "deviation", "table", "tokenizer"})
     part.known.emplace(key, part.fact(key));
+  // Some programs list the classes in that attribute, by name or by number.
+  std::string& classes = part.known["classes"];
+  const std::vector<double> numbers = numbers_in(classes);
+  if (numbers.empty() && classes.find('\n') != std::string::npos) {
+    if (part.known["class_names"].empty()) part.known["class_names"] = classes;
+    classes.clear();
+  } else if (numbers.size() > 1 && std::ranges::min(numbers) == 0 &&
+             std::ranges::max(numbers) + 1 == static_cast<double>(numbers.size())) {
+    classes = std::to_string(numbers.size());
+  }
   return part;
+}
+
+/// Whether all that is special about the part is in the signature of its file.
+bool can_join(SplitPart& part, const FileSurvey& survey, std::size_t first, std::size_t end) {
+  for (StoredTensor& tensor : part.tensors) {
+    if (tensor.matlab || is_box_name(tensor.spec.name) || survey.rows(first, tensor.path) != tensor.rows)
+      return false;
+    for (std::size_t file = first; file < end; ++file)
+      if (survey.rows(file, tensor.path) != survey.rows(file, part.tensors.front().path)) return false;
+    StoredTensor probe = StoredTensor{.spec = tensor.spec,
+                                      .rows = tensor.rows,
+                                      .where = tensor.where,
+                                      .file = tensor.file,
+                                      .path = tensor.path};
+    read_grid(probe);
+    if (probe.spec.grid) return false;
+  }
+  return true;
+}
+
+/// Extends the part of the file `first` to the run that ends before `end`.
+void join_run(SplitPart& part, const FileSurvey& survey, std::size_t first, std::size_t end,
+              BlockCache& cache) {
+  std::int64_t rows = 0;
+  for (std::size_t file = first; file < end; ++file) {
+    part.run.push_back({survey.paths()[file], rows, survey.rows(file, part.tensors.front().path)});
+    rows += part.run.back().count;
+  }
+  for (StoredTensor& tensor : part.tensors) {
+    const Hdf5Storage storage = part.file.dataset(tensor.path).storage();
+    const std::size_t row_bytes =
+        static_cast<std::size_t>(storage.shape.count() / storage.shape[0]) * size_of(*storage.dtype);
+    StoredTensor joined = open_tensor(part.file, tensor.path, tensor.spec.name, cache, 1,
+                                      survey.join(first, end, tensor.path, row_bytes, cache));
+    tensor.reader = std::move(joined.reader);
+    tensor.rows = rows;
+    tensor.where += fmt::format(" and the next {} files", end - first - 1);
+  }
 }
 
 }  // namespace
@@ -93,13 +145,23 @@ std::vector<SplitPart> open_parts(const std::vector<std::string>& patterns, cons
                                   BlockCache& cache) {
   std::vector<SplitPart> parts;
   std::optional<Hdf5File> without;
-  for (const auto& path : expand_globs(patterns)) {
-    const auto file = Hdf5File::open(path);
-    if (const auto place = find_split(file, split)) {
-      parts.push_back(open_part(file, *place, split, wanted, cache));
-    } else {
+  const auto survey = wanted.joins_files ? FileSurvey::find(patterns) : nullptr;
+  const std::vector<std::string> paths = survey ? survey->paths() : expand_globs(patterns);
+  for (std::size_t first = 0, end = 0; first < paths.size(); first = end) {
+    end = survey ? survey->run_end(first) : first + 1;
+    const auto file = Hdf5File::open(paths[first]);
+    const auto place = find_split(file, split);
+    if (!place) {
       without = file;
+      continue;
     }
+    parts.push_back(open_part(file, *place, split, wanted, cache));
+    if (end > first + 1 && can_join(parts.back(), *survey, first, end)) {
+      join_run(parts.back(), *survey, first, end, cache);
+      continue;
+    }
+    for (std::size_t next = first + 1; next < end; ++next)
+      parts.push_back(open_part(Hdf5File::open(paths[next]), *place, split, wanted, cache));
   }
   if (parts.empty() && without) throw no_split(*without, split, split_key);
   if (parts.empty()) {
@@ -112,6 +174,9 @@ Hdf5Samples::Hdf5Samples(std::string split, std::unique_ptr<BlockCache> cache, s
     : split_(std::move(split)), cache_(std::move(cache)), parts_(std::move(parts)) {
   std::ranges::transform(parts_.front().tensors, std::back_inserter(tensors_), &StoredTensor::spec);
   for (const SplitPart& part : parts_) add(part);
+  for (const StoredTensor& tensor : parts_.front().tensors)
+    if (tensor.file)
+      state(kOriginPrefix + tensor.spec.name, fmt::format("'{}:{}'", tensor.file->path(), tensor.path));
 }
 
 void Hdf5Samples::note(const std::string& sentence) {
@@ -135,10 +200,9 @@ std::int64_t Hdf5Samples::classes() const {
 }
 
 std::string Hdf5Samples::where(std::int64_t index) const {
-  const auto part = part_of(index);
-  if (open_) return fmt::format("'{}'", ranges_[part].path);
-  return fmt::format("'{}', sample {} of split '{}'", ranges_[part].path, index - ranges_[part].first,
-                     split_);
+  const FileRange& file = ranges_[file_of(index)];
+  if (open_) return fmt::format("'{}'", file.path);
+  return fmt::format("'{}', sample {} of split '{}'", file.path, index - file.first, split_);
 }
 
 void Hdf5Samples::require_same_tensors(const SplitPart& part) const {
@@ -167,7 +231,7 @@ std::int64_t Hdf5Samples::scan_limit() const noexcept { return open_ ? kScannedF
 
 void Hdf5Samples::read_files(std::span<const std::int64_t> indices, SampleBuffers& into) const {
   for (std::size_t row = 0; row < indices.size(); ++row) {
-    const SplitPart part = open_(ranges_[part_of(indices[row])].path);
+    const SplitPart part = open_(ranges_[file_of(indices[row])].path);
     require_same_tensors(part);
     std::vector<TensorSpec> joined = tensors_;
     join_conventions(joined, part.tensors, part.file.path());
@@ -182,11 +246,13 @@ void Hdf5Samples::add(const SplitPart& part) {
   require_same_tensors(part);
   if (!ranges_.empty()) join_conventions(tensors_, part.tensors, part.file.path());
   const std::int64_t rows = part.tensors.front().rows;
-  ranges_.push_back({part.file.path(), size_, rows});
+  if (part.run.empty()) ranges_.push_back({part.file.path(), size_, rows});
+  for (const FileRange& file : part.run) ranges_.push_back({file.path, size_ + file.first, file.count});
+  part_starts_.push_back(size_);
   size_ += rows;
 }
 
-std::size_t Hdf5Samples::part_of(std::int64_t index) const {
+std::size_t Hdf5Samples::file_of(std::int64_t index) const {
   if (index < 0 || index >= size_) {
     throw Error(Fault::internal, fmt::format("sample {} requested from a dataset of size {}", index, size_));
   }
@@ -199,14 +265,17 @@ void Hdf5Samples::read_tensor(std::size_t tensor, std::span<const std::int64_t> 
                               std::byte* into) const {
   const std::size_t bytes = tensors_[tensor].bytes();
   for (std::size_t at = 0; at < indices.size();) {
-    const std::size_t part = part_of(indices[at]);
-    const std::int64_t end = ranges_[part].first + ranges_[part].count;
+    const FileRange& file = ranges_[file_of(indices[at])];
+    const std::int64_t end = file.first + file.count;
+    const auto part =
+        static_cast<std::size_t>(std::ranges::upper_bound(part_starts_, indices[at]) - part_starts_.begin()) -
+        1;
     std::size_t run = 1;
     while (at + run < indices.size() && indices[at + run] == indices[at] + static_cast<std::int64_t>(run) &&
            indices[at + run] < end) {
       ++run;
     }
-    parts_[part].tensors[tensor].reader->read(indices[at] - ranges_[part].first,
+    parts_[part].tensors[tensor].reader->read(indices[at] - part_starts_[part],
                                               static_cast<std::int64_t>(run), into + at * bytes);
     at += run;
   }

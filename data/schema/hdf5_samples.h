@@ -12,13 +12,14 @@
 
 namespace lockstep::data {
 
-/// One file's part of a split.
+/// One file's part of a split, or that of a run of files (data/schema/files/file_survey.h).
 struct SplitPart {
   Hdf5File file;
   std::string group;  ///< its attributes are the metadata of the split
   std::vector<StoredTensor> tensors;
   std::vector<std::string> beside;           ///< names of the unused HDF5 datasets
   std::map<std::string, std::string> known;  ///< cached metadata that is queried for every part
+  std::vector<FileRange> run = {};  ///< the files of a run, of which `file` is the first; empty for one file
 
   /// An attribute of the split, or else of the file; empty when absent.
   [[nodiscard]] std::string fact(const std::string& key) const;
@@ -44,6 +45,7 @@ class Hdf5Samples final : public Dataset {
 
   /// Sets inferred metadata, which overrides that of the files.
   void state(const std::string& key, const std::string& text) { found_[key] = text; }
+  [[nodiscard]] const SplitPart& first_part() const noexcept { return parts_.front(); }
   /// Adds to notes(), ignoring duplicates and empty strings.
   void note(const std::string& sentence);
 
@@ -61,7 +63,7 @@ class Hdf5Samples final : public Dataset {
   void add(const SplitPart& part);
   void require_same_tensors(const SplitPart& part) const;
   void read_files(std::span<const std::int64_t> indices, SampleBuffers& into) const;
-  [[nodiscard]] std::size_t part_of(std::int64_t index) const;
+  [[nodiscard]] std::size_t file_of(std::int64_t index) const;
   void read_tensor(std::size_t tensor, std::span<const std::int64_t> indices, std::byte* into) const;
 
   std::string split_;
@@ -70,6 +72,7 @@ class Hdf5Samples final : public Dataset {
   std::vector<SplitPart> parts_;
   PartOpener open_;  ///< empty: parts_ are all the files
   std::vector<FileRange> ranges_;
+  std::vector<std::int64_t> part_starts_;  ///< the first sample of each part
   std::int64_t size_ = 0;
   std::map<std::string, std::string, std::less<>> found_;
   std::vector<std::string> notes_;

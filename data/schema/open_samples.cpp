@@ -12,9 +12,9 @@
 #include "data/schema/boxes/box_targets.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
-#include "data/schema/cf/grid_alignment.h"
 #include "data/schema/check_labels.h"
 #include "data/schema/class_labels.h"
+#include "data/schema/files/several_parts.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/layout.h"
 #include "data/schema/open_samples.h"
@@ -31,30 +31,8 @@
 namespace lockstep::data {
 namespace {
 
-constexpr std::size_t kNamedBeside = 5;  ///< datasets that nobody uses and the log names
-
 /// With one sample per file: the number of files that determine the tensors, label encoding and grid.
 constexpr std::size_t kProbedFiles = 8;
-
-/// Some publish images and labels in files of their own: such neighbours are one part.
-void join_halves(std::vector<SplitPart>& parts, std::vector<std::string>& notes) {
-  std::vector<SplitPart> joined;
-  for (SplitPart& next : parts) {
-    const auto in_next = [&](const StoredTensor& each) {
-      return find_tensor(next, each.spec.name) != nullptr;
-    };
-    const bool apart = !joined.empty() && std::ranges::none_of(joined.back().tensors, in_next);
-    if (apart) align_rows(next.tensors, joined.back().tensors.front());
-    if (!apart || next.tensors.front().rows != joined.back().tensors.front().rows) {
-      joined.push_back(std::move(next));
-      continue;
-    }
-    notes.push_back(fmt::format("'{}' and '{}' contain different tensors of the same samples",
-                                joined.back().file.path(), next.file.path()));
-    std::ranges::move(next.tensors, std::back_inserter(joined.back().tensors));
-  }
-  parts = std::move(joined);
-}
 
 /// Checks that the data of the tensors in use exists, and reads their coordinates.
 void inspect_tensors(SplitPart& part, const Options& settings) {
@@ -68,14 +46,6 @@ void name_classes(const SplitPart& part, StoredTensor& target) {
   if (!target.names.empty()) return;
   for (std::string name; std::getline(names, name);)
     target.names[static_cast<std::int64_t>(target.names.size())] = name;
-}
-
-std::int64_t stated_by(const std::vector<SplitPart>& parts) {
-  std::int64_t classes = 0;
-  for (const SplitPart& part : parts)
-    classes =
-        std::max(classes, stated_classes(part.fact("classes"), part.fact("class_names"), part.file.path()));
-  return classes;
 }
 
 /// Converts the input of a part and returns its target; null if one is absent, which joining the parts
@@ -122,34 +92,6 @@ TargetInfo read_pairs(std::vector<SplitPart>& parts, const TensorPair& pair, con
   return answer;
 }
 
-/// Sentences on each part, before the parts are joined.
-std::vector<std::string> notes_of(const std::vector<SplitPart>& parts) {
-  std::vector<std::string> notes;
-  for (const SplitPart& part : parts) {
-    for (const auto& tensor : part.tensors)
-      notes.insert(notes.end(), tensor.notes.begin(), tensor.notes.end());
-    for (const char* key : {"mean", "deviation"}) {
-      if (part.fact(key) != parts.front().fact(key))
-        notes.push_back(
-            fmt::format("the files specify different values of '{}': using those of '{}' for all files", key,
-                        parts.front().file.path()));
-    }
-  }
-  const auto states_other = [&](const SplitPart& part) {
-    return part.fact("classes") != parts.front().fact("classes") && part.fact("class_names").empty();
-  };
-  if (std::ranges::any_of(parts, states_other))
-    notes.push_back(fmt::format("the files specify different numbers of classes: using {} for all files",
-                                stated_by(parts)));
-  const auto& beside = parts.front().beside;
-  if (beside.empty()) return notes;
-  const std::vector<std::string> named(
-      beside.begin(), beside.begin() + static_cast<std::ptrdiff_t>(std::min(kNamedBeside, beside.size())));
-  notes.push_back(fmt::format("ignoring {} other HDF5 dataset(s): {}{}", beside.size(),
-                              fmt::join(named, ", "), named.size() < beside.size() ? ", ..." : ""));
-  return notes;
-}
-
 /// States the label that does not count, also where the loss alone names it, and returns it.
 std::int64_t state_ignored(Hdf5Samples& set, const Options& settings) {
   const std::int64_t ignored =
@@ -175,25 +117,6 @@ void decide_classes(Hdf5Samples& set, const TargetInfo& answer, int target, cons
   if (!names.empty()) set.state("class_names", fmt::format("{}", fmt::join(names, "\n")));
   set.state("first_label", std::to_string(answer.first));
   if (how.check_labels && check_labels(set, target, classes, ignored)) set.state(kAllLabelsCount, "true");
-}
-
-/// Archives store fields in chunks of many times. In order each is unpacked once, in a shuffled order for
-/// every sample.
-std::string order_note(const std::vector<SplitPart>& parts, const Options& settings) {
-  constexpr std::size_t kLarge = 8 << 20, kMany = 8;  // less takes no longer than training on the sample
-  if (!settings.boolean("shuffle")) return {};
-  for (const StoredTensor& tensor : parts.front().tensors) {
-    const std::size_t sample = tensor.spec.bytes(), block = tensor.block_bytes;
-    std::size_t all = 0;
-    for (const SplitPart& part : parts)
-      all += part.tensors.empty() ? 0 : static_cast<std::size_t>(part.tensors.front().rows) * sample;
-    if (block < kLarge || block < kMany * sample || all <= cache_bytes_of(settings)) continue;
-    return fmt::format(
-        "shuffled reading decompresses {} MB of '{}' per sample because the file has large chunks: convert "
-        "it with `lockstep data import hdf5` for faster loading",
-        block / 1'000'000, tensor.spec.name);
-  }
-  return {};
 }
 
 /// What the model was trained with holds for other splits too, also when that was nothing.
@@ -240,6 +163,8 @@ void settle(Hdf5Samples& set, const std::optional<TensorPair>& pair, const Targe
       require_same_depth(set.files().front().path, tensor, !set.fact("background").empty(), *how.trained);
   }
   if (set.size() == 0) return;
+  if (how.trained != nullptr && tensor_index(set, "tokens") < 0)
+    match_input_unit(set, pair ? tensor_index(set, pair->input) : 0, *how.trained, how.settings);
   if (!pair && how.trained == nullptr &&
       (how.settings.integer("downsample") > 1 || how.settings.integer("lead") > 0))
     scale_inputs(set, 0, how.settings);
@@ -268,11 +193,13 @@ void read_fields(SplitPart& part, const std::string& field, const Options& setti
   }
 }
 
-WantedTensors wanted_by(const Options& settings) {
+WantedTensors wanted_by(const ReadingOptions& how) {
+  const Options& settings = how.settings;
   const std::string input = settings.text("input"), target = settings.text("target");
   // A forecast needs no other input, so a second dataset, such as latitudes, is not taken for one.
   return {input.empty() && settings.integer("lead") > 0 ? target : input, target,
-          static_cast<int>(settings.integer("sample_axes"))};
+          static_cast<int>(settings.integer("sample_axes")),
+          can_survey(settings) && !how.detects && settings.text("boxes") != "on"};
 }
 
 /// Everything that the first files decide, and that converts any other file in the same way.
@@ -288,7 +215,7 @@ struct Conversion {
   /// A file that is one sample. Unlike with larger files, it must have the split.
   [[nodiscard]] SplitPart open(const std::string& path) const {
     BlockCache unused(0);
-    return std::move(open_parts({path}, split, how.split_key, wanted_by(how.settings), unused).front());
+    return std::move(open_parts({path}, split, how.split_key, wanted_by(how), unused).front());
   }
 
   /// Thread-safe.
@@ -346,16 +273,21 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
   std::vector<std::string> paths =
       on_demand || lead > 0 ? expand_globs(files, glob_order_of(settings)) : files;
   auto parts = on_demand ? open_probes(paths, conversion)
-                         : open_parts(paths, split, how.split_key, wanted_by(settings), *cache);
+                         : open_parts(paths, split, how.split_key, wanted_by(how), *cache);
   std::vector<std::string> notes{how.note};
   if (!on_demand) join_halves(parts, notes);
   check_meaning(parts, how.trained);
+  for (SplitPart& part : parts)  // data.classes also replaces an attribute that is no number
+    if (settings.integer("classes") > 0 &&
+        part.fact("classes").find_first_not_of("0123456789") != std::string::npos)
+      part.known["classes"] = "";
   if (lead > 0) infer_measured_tensor(parts.front());
   TimeSeries series{.starts = std::vector<bool>(paths.size())};
   if (lead > 0 && !on_demand) series = find_series(parts, settings.text("series") == "continuous");
   if (lead > 0 && on_demand)
     notes.emplace_back("the files are read as consecutive time steps, in the order listed");
   const TargetInfo answer = conversion.decide(parts);
+  if (!on_demand) unify_types(parts, notes);
   std::ranges::move(notes_of(parts), std::back_inserter(notes));
   if (how.trained == nullptr) notes.push_back(order_note(parts, settings));
   notes.push_back(answer.note);
@@ -371,6 +303,10 @@ std::unique_ptr<Dataset> open_samples(const std::vector<std::string>& files, con
                             .lead = lead,
                             .trained = how.trained};
   return pair_time_steps(std::move(set), series, options);
+}
+
+bool can_survey(const Options& settings) {
+  return settings.integer("sample_axes") > 0 && settings.integer("lead") == 0;
 }
 
 GlobOrder glob_order_of(const Options& settings) {

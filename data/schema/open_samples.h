@@ -19,9 +19,15 @@ inline constexpr std::int32_t kIgnoredTarget = -100;
 /// A fact of a data set, stated once all its labels were read: none is ignored or missing.
 inline constexpr const char* kAllLabelsCount = "all_labels_count";
 
+/// With the name of a tensor, the fact that gives its file and HDF5 dataset.
+inline constexpr const char* kOriginPrefix = "origin of ";
+
 /// What a model predicts, where the type of the targets leaves it open: whole numbers in floats may be
 /// either.
 enum class Targets : std::uint8_t { any, classes, numbers };
+
+/// Whether a FileSurvey helps. Time series need a look at each file, and files of one sample need none.
+[[nodiscard]] bool can_survey(const Options& settings);
 
 /// Natural order with data.lead, because the files are then consecutive in time.
 [[nodiscard]] GlobOrder glob_order_of(const Options& settings);

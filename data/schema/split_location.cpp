@@ -8,6 +8,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "data/schema/cf/cf_conventions.h"
+#include "data/schema/files/file_survey.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
 
@@ -33,13 +34,10 @@ SplitKind split_of_tensor(const std::string& name) {
 /// MATLAB keeps what its cells point to in such groups.
 bool is_hidden(const std::string& group) { return group.starts_with('#'); }
 
-/// The splits of all files together.
-std::vector<std::string> splits_of_files(const std::vector<std::string>& files) {
-  std::set<std::string> all;
-  for (const auto& path : expand_globs(files)) {
-    for (auto& split : splits_of(Hdf5File::open(path))) all.insert(std::move(split));
-  }
-  return {all.begin(), all.end()};
+/// The files that may differ in their splits.
+std::vector<std::string> distinct_files(const std::vector<std::string>& files) {
+  const auto survey = FileSurvey::find(files);
+  return survey ? survey->distinct_paths() : expand_globs(files);
 }
 
 /// Points out a file such as "valid_x.h5" among other training files.
@@ -96,7 +94,7 @@ std::optional<SplitLocation> find_split(const Hdf5File& file, const std::string&
 }
 
 bool has_split(const std::vector<std::string>& files, const std::string& name) {
-  return std::ranges::any_of(expand_globs(files), [&](const std::string& path) {
+  return std::ranges::any_of(distinct_files(files), [&](const std::string& path) {
     return find_split(Hdf5File::open(path), name).has_value();
   });
 }
@@ -128,13 +126,23 @@ std::vector<std::string> splits_of(const Hdf5File& file) {
   return {splits.begin(), splits.end()};
 }
 
+std::vector<std::string> splits_of_files(const std::vector<std::string>& files) {
+  std::set<std::string> all;
+  for (const auto& path : distinct_files(files)) {
+    for (auto& split : splits_of(Hdf5File::open(path))) all.insert(std::move(split));
+  }
+  return {all.begin(), all.end()};
+}
+
 ChosenSplit choose_training_split(const std::vector<std::string>& files, const std::string& wanted) {
   if (has_split(files, wanted)) return {wanted, ""};
   const auto splits = splits_of_files(files);
   if (splits.size() != 1 || split_kind(splits.front()) != SplitKind::none) return {wanted, ""};
   if (splits.front() != "/")
     return {splits.front(), fmt::format("training reads '{}', the only split", splits.front())};
-  return {"/", "the data has no splits: training reads all samples" + held_out_hint(expand_globs(files))};
+  const auto survey = FileSurvey::find(files);
+  return {"/", "the data has no splits: training reads all samples" +
+                   held_out_hint(survey ? survey->paths() : expand_globs(files))};
 }
 
 ChosenSplit choose_evaluation_split(const std::vector<std::string>& files, const std::string& wanted,

@@ -35,6 +35,9 @@ struct SplitLocation {
 /// an uncommon name is included if it contains samples, or if no commonly named group does.
 [[nodiscard]] std::vector<std::string> splits_of(const Hdf5File& file);
 
+/// The same for all files, paths or globs, together.
+[[nodiscard]] std::vector<std::string> splits_of_files(const std::vector<std::string>& files);
+
 /// A split and a note on why it was chosen; the note is empty if it is the requested split.
 struct ChosenSplit {
   std::string name;

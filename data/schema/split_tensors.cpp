@@ -30,6 +30,27 @@ Error unlike_rows(const StoredTensor& tensor, std::int64_t samples) {
           : "create the file again with one row per sample in every tensor of the split"};
 }
 
+/// Removes a first choice for the input that is one number per sample, such as a position `x`, if another
+/// common name has more. Returns its name, or an empty string.
+std::string drop_scalar_input(const Hdf5File& file, SplitLocation& place, const WantedTensors& wanted) {
+  const auto is_input = [](const PlacedTensor& each) {
+    return is_sample_name(each.name) && !is_target_name(each.name);
+  };
+  if (!wanted.input.empty() || std::ranges::count_if(place.tensors, is_input) < 2) return {};
+  const auto has_more = [&](const PlacedTensor& each) {
+    if (!is_input(each) || !file.has_dataset(each.path)) return false;
+    const Hdf5Storage storage = file.dataset(each.path).storage();
+    return storage.dtype && storage.shape.rank() > wanted.sample_axes;
+  };
+  const int found = find_named(names_in_split(place), "", input_names());
+  if (found < 0 || std::ranges::none_of(place.tensors, has_more)) return {};
+  const auto chosen = place.tensors.begin() + found;
+  if (has_more(*chosen) || !file.has_dataset(chosen->path) || chosen->name == wanted.target) return {};
+  std::string name = chosen->name;
+  place.tensors.erase(chosen);
+  return name;
+}
+
 /// Where input and target are known, what has other rows than they only lies beside them.
 class Opened {
  public:
@@ -77,9 +98,11 @@ int find_named(std::span<const std::string> names, const std::string& given,
   return -1;
 }
 
-SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place, const WantedTensors& wanted,
+SplitTensors open_tensors(const Hdf5File& file, SplitLocation place, const WantedTensors& wanted,
                           BlockCache& cache) {
   SplitTensors split;
+  if (std::string dropped = drop_scalar_input(file, place, wanted); !dropped.empty())
+    split.beside.push_back(std::move(dropped));
   const Opened roles(place, wanted);
   const auto open = [&](std::size_t i) {
     const auto& [path, name] = place.tensors[i];

@@ -14,7 +14,8 @@ namespace lockstep::data {
 /// Names of the input and target tensors; empty: search the common names.
 struct WantedTensors {
   std::string input, target;
-  int sample_axes = 1;  ///< 0: each HDF5 dataset is one sample
+  int sample_axes = 1;       ///< 0: each HDF5 dataset is one sample
+  bool joins_files = false;  ///< a run of a FileSurvey may become one part
 };
 
 /// Index of the tensor named `given`, or else of the first common name; -1 if there is none.
@@ -28,7 +29,7 @@ struct SplitTensors {
 
 /// Opens the tensors of a split. Throws Fault::data if input and target have different row counts, or if no
 /// HDF5 dataset can be read as samples. `cache` must outlive the tensors.
-[[nodiscard]] SplitTensors open_tensors(const Hdf5File& file, const SplitLocation& place,
+[[nodiscard]] SplitTensors open_tensors(const Hdf5File& file, SplitLocation place,
                                         const WantedTensors& wanted, BlockCache& cache);
 
 }  // namespace lockstep::data

@@ -1,11 +1,13 @@
 #include "data/schema/stacked_tensor.h"
 
+#include <algorithm>
 #include <cstring>
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/schema/converted_rows.h"
 
 namespace lockstep::data {
 namespace {
@@ -57,10 +59,36 @@ void check_alike(const StoredTensor& first, const StoredTensor& part, const std:
               "use the same number of rows, height, width and dtype for all channels of a tensor");
 }
 
+/// Joins numbers and vectors into one vector. It is never 8-bit, because that would be read as an image.
+StoredTensor stack_columns(std::vector<StoredTensor> parts) {
+  StoredTensor whole;
+  whole.rows = parts.front().rows;
+  whole.samples_per_row = parts.front().samples_per_row;
+  whole.spec = {parts.front().spec.name, Dtype::f32, Shape{}};
+  std::int64_t columns = 0;
+  for (const StoredTensor& part : parts) {
+    if (part.rows != whole.rows || part.samples_per_row != whole.samples_per_row)
+      throw Error(Fault::data,
+                  fmt::format("{} has {} rows, but {} has {}", part.where, part.rows, parts.front().where,
+                              whole.rows),
+                  "stack only HDF5 datasets with the same number of rows");
+    columns += part.spec.shape.count();
+    whole.spec.dtype = common_dtype(whole.spec.dtype, part.spec.dtype);
+    whole.spec.missing = whole.spec.missing || part.spec.missing;
+    whole.notes.insert(whole.notes.end(), part.notes.begin(), part.notes.end());
+  }
+  for (StoredTensor& part : parts) convert_rows(part, whole.spec.dtype);
+  whole.spec.shape = Shape{columns};
+  whole.reader = std::make_unique<StackedReader>(std::move(parts), whole.samples_per_row);
+  return whole;
+}
+
 }  // namespace
 
 StoredTensor stack_tensors(std::vector<StoredTensor> parts) {
   if (parts.size() == 1) return std::move(parts.front());
+  if (std::ranges::all_of(parts, [](const StoredTensor& each) { return each.spec.shape.rank() <= 1; }))
+    return stack_columns(std::move(parts));
   StoredTensor whole;
   whole.rows = parts.front().rows;
   whole.samples_per_row = parts.front().samples_per_row;

@@ -7,8 +7,8 @@
 
 namespace lockstep::data {
 
-/// A [height, width] sample is one channel. Throws Fault::data if heights, widths, row counts or dtypes
-/// differ.
+/// Numbers and vectors become the columns of one vector. A [height, width] sample is one channel. Throws
+/// Fault::data if heights, widths, row counts or dtypes differ.
 [[nodiscard]] StoredTensor stack_tensors(std::vector<StoredTensor> parts);
 
 }  // namespace lockstep::data

@@ -2,15 +2,77 @@
 
 #include <algorithm>
 #include <cmath>
+#include <limits>
 
+#include "core/error.h"
 #include "data/elements.h"
 #include "data/schema/layout.h"
 #include "data/schema/tensor_access.h"
 
 namespace lockstep::data {
 
+namespace {
+
+/// Returns runs of consecutive samples, because a run costs no more than one sample of a compressed chunk.
+std::vector<std::int64_t> glimpsed_samples(const Dataset& set, std::size_t sample_bytes) {
+  constexpr std::int64_t kRuns = 8, kLongestRun = 128, kBytes = 16 << 20;
+  const std::int64_t most = std::max<std::int64_t>(1, kBytes / static_cast<std::int64_t>(sample_bytes + 1));
+  const std::int64_t runs = std::min({kRuns, most, set.size()});
+  std::vector<std::int64_t> samples;
+  for (std::int64_t run = 0; run < runs; ++run) {
+    const std::int64_t first = run * set.size() / runs;
+    std::int64_t end = std::min((run + 1) * set.size() / runs, first + std::min(kLongestRun, most / runs));
+    const auto next_file = std::ranges::upper_bound(set.files(), first, {}, &FileRange::first);
+    if (next_file != set.files().end()) end = std::min(end, next_file->first);
+    for (std::int64_t sample = first; sample < end; ++sample) samples.push_back(sample);
+  }
+  return samples;
+}
+
+}  // namespace
+
+bool has_columns(const TensorSpec& tensor) {
+  return tensor.shape.rank() == 1 && tensor.shape[0] > 1 && tensor.dtype != Dtype::u8;
+}
+
+int swamping_channel(const std::vector<double>& variances) {
+  constexpr double kRatio = 50;  // of the standard deviations
+  std::vector<double> sorted = variances;
+  std::erase(sorted, 0.0);
+  std::ranges::sort(sorted);
+  if (sorted.empty() || sorted.back() < kRatio * kRatio * sorted[(sorted.size() - 1) / 2]) return -1;
+  return static_cast<int>(std::ranges::max_element(variances) - variances.begin());
+}
+
+Glimpse glimpse_of(const Dataset& set, int tensor, std::int64_t channels) {
+  TensorSpec spec = set.sample()[static_cast<std::size_t>(tensor)];
+  spec.missing = true;
+  const std::vector<std::int64_t> samples = glimpsed_samples(set, spec.bytes());
+  std::vector<std::byte> stored;
+  try {
+    read_tensor(set, tensor, samples, stored);
+  } catch (const Error&) {  // the loader reports a damaged sample when it needs it
+    return {};
+  }
+  constexpr double kNone = std::numeric_limits<double>::quiet_NaN();
+  Glimpse glimpse{.samples = std::ssize(samples), .least = kNone, .most = kNone};
+  for (std::size_t i = 0; i < stored.size() / size_of(spec.dtype); ++i) {
+    if (is_missing(stored.data(), spec.dtype, i)) continue;
+    const auto value = element_as<double>(stored.data(), spec.dtype, i);
+    if (!(glimpse.least <= value)) glimpse.least = value;
+    if (!(glimpse.most >= value)) glimpse.most = value;
+  }
+  ChannelStatistics statistics(spec, static_cast<std::size_t>(channels));
+  if (!statistics.add(stored.data(), glimpse.samples)) return glimpse;
+  const double unit = spec.dtype == Dtype::u8 ? 255 : 1;
+  for (const double mean : statistics.mean()) glimpse.mean.push_back(unit * mean);
+  for (const double variance : statistics.variance()) glimpse.variance.push_back(unit * unit * variance);
+  return glimpse;
+}
+
 ChannelStatistics::ChannelStatistics(const TensorSpec& tensor)
-    : ChannelStatistics(tensor, static_cast<std::size_t>(channels_of(tensor.shape, 0))) {}
+    : ChannelStatistics(tensor, static_cast<std::size_t>(
+                                    has_columns(tensor) ? tensor.shape[0] : channels_of(tensor.shape, 0))) {}
 
 ChannelStatistics::ChannelStatistics(const TensorSpec& tensor, std::size_t channels) : tensor_(tensor) {
   plane_ = static_cast<std::size_t>(tensor.shape.count()) / std::max<std::size_t>(1, channels);
@@ -57,14 +119,20 @@ std::vector<double> ChannelStatistics::mean() const {
 }
 
 std::vector<double> ChannelStatistics::deviation() const {
-  std::vector<double> deviations;
+  std::vector<double> deviations = variance();
+  for (double& each : deviations) each = each > 0 ? std::sqrt(each) : 1;
+  return deviations;
+}
+
+std::vector<double> ChannelStatistics::variance() const {
+  std::vector<double> variances;
   for (std::size_t channel = 0; channel < sums_.size(); ++channel) {
     const double rest =
         counts_[channel] > 0 ? sums_[channel] / counts_[channel] : 0;  // the mean beyond the shift
     const double variance = counts_[channel] > 0 ? squares_[channel] / counts_[channel] - rest * rest : 0;
-    deviations.push_back(variance > 0 ? std::sqrt(variance) : 1);
+    variances.push_back(std::max(variance, 0.0));
   }
-  return deviations;
+  return variances;
 }
 
 }  // namespace lockstep::data

@@ -11,9 +11,25 @@
 
 namespace lockstep::data {
 
+/// Whether a sample is a vector whose columns may have different units. 8-bit vectors are flattened images.
+[[nodiscard]] bool has_columns(const TensorSpec& tensor);
+
+/// Returns the channel whose variance dwarfs that of most others, or -1. Constant channels do not count.
+[[nodiscard]] int swamping_channel(const std::vector<double>& variances);
+
+/// The stored values of a few samples from all over a dataset.
+struct Glimpse {
+  std::int64_t samples = 0;  ///< 0 if they cannot be read
+  double least = 0, most = 0;
+  std::vector<double> mean = {}, variance = {};  ///< per channel; empty if a value is infinite
+};
+/// Reads at most 16 MiB, or one sample, from at most eight files.
+[[nodiscard]] Glimpse glimpse_of(const Dataset& set, int tensor, std::int64_t channels = 1);
+
 class ChannelStatistics {
  public:
-  /// For samples of this shape: the first of three or four axes counts channels, else there is one.
+  /// For samples of this shape: the first of three or four axes counts channels, and each column of a vector
+  /// is a channel (has_columns()). Otherwise there is one.
   explicit ChannelStatistics(const TensorSpec& tensor);
   /// For samples that consist of `channels` equal parts.
   ChannelStatistics(const TensorSpec& tensor, std::size_t channels);
@@ -21,7 +37,9 @@ class ChannelStatistics {
   /// first that is not finite.
   [[nodiscard]] bool add(const std::byte* samples, std::int64_t count);
   [[nodiscard]] std::vector<double> mean() const;
+  /// 1 for a constant channel.
   [[nodiscard]] std::vector<double> deviation() const;
+  [[nodiscard]] std::vector<double> variance() const;
 
  private:
   [[nodiscard]] bool add_plane(const std::byte* samples, std::size_t first, std::size_t channel);

@@ -8,11 +8,13 @@
 namespace lockstep::data {
 
 StoredTensor open_tensor(const Hdf5File& file, const std::string& path, const std::string& name,
-                         BlockCache& cache, int sample_axes) {
+                         BlockCache& cache, int sample_axes, std::unique_ptr<RowReader> stored) {
   StoredTensor tensor;
   tensor.file = file;
   tensor.path = path;
-  tensor.reader = sample_axes == 0 ? make_whole_reader(file, path) : make_row_reader(file, path, cache);
+  tensor.reader = std::move(stored);
+  if (!tensor.reader)
+    tensor.reader = sample_axes == 0 ? make_whole_reader(file, path) : make_row_reader(file, path, cache);
   tensor.block_bytes = tensor.reader->block_bytes();
   const Hdf5Array array = file.dataset(path);
   const Hdf5Storage& storage = array.storage();

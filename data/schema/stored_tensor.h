@@ -33,9 +33,11 @@ struct StoredTensor {
 
 /// Opens the HDF5 dataset `path` as the tensor `name`. Its first `sample_axes` axes must exist and index
 /// samples; with 0, it is one sample and `cache` is unused. Otherwise `cache` must outlive the tensor. Throws
-/// Fault::data if the elements cannot be read as samples.
+/// Fault::data if the elements cannot be read as samples. `stored`, if not null, replaces the reader of the
+/// stored rows.
 [[nodiscard]] StoredTensor open_tensor(const Hdf5File& file, const std::string& path, const std::string& name,
-                                       BlockCache& cache, int sample_axes = 1);
+                                       BlockCache& cache, int sample_axes = 1,
+                                       std::unique_ptr<RowReader> stored = nullptr);
 
 /// Like open_tensor(), but also accepts strings: each becomes its index among the sorted distinct strings.
 [[nodiscard]] StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,

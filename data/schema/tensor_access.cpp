@@ -13,6 +13,7 @@
 #include "core/excerpt.h"
 #include "data/elements.h"
 #include "data/schema/class_labels.h"
+#include "data/schema/scales.h"
 #include "data/schema/split_tensors.h"
 
 namespace lockstep::data {
@@ -25,23 +26,6 @@ std::string tensor_list(const Dataset& dataset) {
                         tensor.shape.text());
   }
   return list;
-}
-
-/// Numbers between commas, spaces and brackets; none when anything else stands among them.
-std::vector<double> numbers_in(std::string_view text) {
-  std::vector<double> numbers;
-  const char* at = text.data();
-  const char* const end = at + text.size();
-  while (at < end) {
-    if (std::string_view(", ;\t\n()[]").find(*at) != std::string_view::npos) {
-      ++at;
-      continue;
-    }
-    const auto [next, failure] = std::from_chars(at, end, numbers.emplace_back());
-    if (failure != std::errc{}) return {};
-    at = next;
-  }
-  return numbers;
 }
 
 std::vector<double> per_channel(const Dataset& dataset, const Options& settings, const char* key,
@@ -74,6 +58,28 @@ void expect_own_mean(const Dataset& dataset, const std::string& name) {
 }
 
 }  // namespace
+
+std::vector<double> numbers_in(std::string_view text) {
+  std::vector<double> numbers;
+  const char* at = text.data();
+  const char* const end = at + text.size();
+  while (at < end) {
+    if (std::string_view(", ;\t\n()[]").find(*at) != std::string_view::npos) {
+      ++at;
+      continue;
+    }
+    const auto [next, failure] = std::from_chars(at, end, numbers.emplace_back());
+    if (failure != std::errc{}) return {};
+    at = next;
+  }
+  return numbers;
+}
+
+double input_unit(const Dataset& dataset, const TensorSpec& input) {
+  const std::vector<double> stated = numbers_in(dataset.fact(kInputUnit));
+  if (!stated.empty()) return stated.front();
+  return input.dtype == Dtype::u8 ? 255 : 1;
+}
 
 std::vector<double> stated_numbers(const Dataset& dataset, const std::string& key) {
   const std::string text = dataset.fact(key);
@@ -148,6 +154,8 @@ Normalisation normalisation_of(const Dataset& dataset, const Options& settings, 
     }
     normalisation.scale.push_back(static_cast<float>(1 / (unit * deviation[channel])));
     normalisation.offset.push_back(static_cast<float>(-mean[channel] / deviation[channel]));
+    normalisation.mean.push_back(unit * mean[channel]);
+    normalisation.deviation.push_back(unit * deviation[channel]);
   }
   return normalisation;
 }

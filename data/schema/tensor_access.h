@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <span>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "core/config/options.h"
@@ -23,6 +24,12 @@ namespace lockstep::data {
 /// may name it instead.
 [[nodiscard]] std::int64_t ignored_label(const Dataset& dataset, const Options& settings);
 
+/// Parses a list of numbers. The result is empty if the text is something else.
+[[nodiscard]] std::vector<double> numbers_in(std::string_view text);
+
+/// The stored value of an input that stands for 1: 255 for 8-bit images, and for splits that match those.
+[[nodiscard]] double input_unit(const Dataset& dataset, const TensorSpec& input);
+
 /// The numbers that the files state as attribute `key`; empty when they state nothing. Throws Fault::data
 /// when it is something else.
 [[nodiscard]] std::vector<double> stated_numbers(const Dataset& dataset, const std::string& key);
@@ -38,6 +45,7 @@ namespace lockstep::data {
 struct Normalisation {
   std::vector<float> scale;
   std::vector<float> offset;
+  std::vector<double> mean = {}, deviation = {};  ///< the same in stored units: y = (x - mean) / deviation
 };
 /// Of tensor `name`, from the settings or the facts of the data set; `unit` is what the stored value 1.0 is
 /// (255 for 8-bit images). Throws Fault::config when the number of channels does not fit or the facts are

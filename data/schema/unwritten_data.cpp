@@ -148,6 +148,28 @@ void check_blank_tail(StoredTensor& tensor, const Hdf5Array& array, std::span<co
 
 }  // namespace
 
+bool may_be_unwritten(const Hdf5File& file, const std::string& path, const Hdf5Array& array) {
+  constexpr std::int64_t kLargestRow = 1 << 16;
+  if (array.find_gap()) return true;
+  const Shape& shape = array.storage().shape;
+  const std::int64_t each = shape.count() / shape[0], rows = (kMinBlankElements + each - 1) / each;
+  if (shape[0] - rows <= last_proven_row(array.storage())) return false;
+  if (each <= kLargestRow) {
+    std::vector<double> last(static_cast<std::size_t>(rows * each));
+    array.read_rows(shape[0] - rows, rows, flat(std::span(last)));
+    const double fill = array.chosen_fill().value_or(0);
+    if (std::ranges::any_of(last, [&](double value) { return value != fill && !std::isnan(value); }))
+      return false;
+  }
+  StoredTensor tensor;
+  tensor.spec.name = path.substr(path.rfind('/') + 1);
+  tensor.rows = shape[0];
+  tensor.file = file;
+  tensor.path = path;
+  check_blank_tail(tensor, array, {});
+  return !tensor.notes.empty();
+}
+
 void require_written(std::span<StoredTensor> tensors, const Options& settings) {
   const bool allowed = settings.text("unwritten") == "fill";
   std::vector<std::pair<StoredTensor*, Hdf5Array>> allocated;

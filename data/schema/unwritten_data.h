@@ -15,4 +15,8 @@ namespace lockstep::data {
 /// a long blank tail that all of several tensors share. Adds notes on what is tolerated.
 void require_written(std::span<StoredTensor> tensors, const Options& settings);
 
+/// Whether require_written() may report the numeric, non-empty `array`, which is `path` of `file`. For most
+/// datasets, it reads only the last rows.
+[[nodiscard]] bool may_be_unwritten(const Hdf5File& file, const std::string& path, const Hdf5Array& array);
+
 }  // namespace lockstep::data

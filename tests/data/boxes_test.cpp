@@ -327,7 +327,8 @@ TEST_F(SampleFiles, log1p_transforms_inputs_before_they_are_measured) {
   const auto set = open({{"input_transform", "log1p"}});
   EXPECT_EQ(feed(*set).images, (std::vector{0.0F, std::log1p(3.0F), std::log1p(1.0F), std::log1p(7.0F)}));
   const auto measured = open({{"input_transform", "log1p"}, {"estimate_statistics", "true"}});
-  EXPECT_NEAR(stated_numbers(*measured, "mean").at(0), std::log(64.0) / 4, 1e-6);
+  EXPECT_NEAR(stated_numbers(*measured, "mean").at(0), std::log(2.0) / 2, 1e-6);
+  EXPECT_NEAR(stated_numbers(*measured, "mean").at(1), std::log(32.0) / 2, 1e-6);
 }
 
 }  // namespace

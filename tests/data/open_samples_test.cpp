@@ -89,7 +89,7 @@ TEST_F(OpenSamples, tables_on_their_side_are_turned) {
     for (int row = 0; row < 6; ++row) table.push_back(row * 10 + column);
   fresh().put_numbers("X", H5T_IEEE_F64LE, {4, kRows}, table);
   raw_->put_numbers("Y", H5T_IEEE_F64LE, {1, kRows}, kLabels);
-  const Given classes{{"classes", "3"}};
+  const Given classes{{"classes", "3"}, {"normalise", "false"}};
   const Fed fed = feed(*open(classes), classes);
   EXPECT_EQ(fed.spec.input, Shape{4});
   EXPECT_EQ(fed.images[5], 11.0F);

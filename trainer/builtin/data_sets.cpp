@@ -4,6 +4,7 @@
 #include <map>
 #include <set>
 
+#include "data/import/import_hint.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/class_labels.h"
 #include "data/schema/split_location.h"
@@ -12,6 +13,7 @@
 #include "models/zoo/model.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/loss_traits.h"
+#include "trainer/builtin/shared_survey.h"
 #include "trainer/metric/metric.h"
 #include "trainer/metric/test_time_augmentation.h"
 #include "trainer/setup/evaluation_settings.h"
@@ -36,6 +38,12 @@ std::vector<std::string> files_of(const Config& config) {
 std::vector<std::string> representative_files(const Config& config, const std::vector<std::string>& files) {
   if (config.section("data").integer("sample_axes") > 0) return files;
   return {data::expand_globs({files.front()}).front()};
+}
+
+/// While the result lives, the files of a section are not examined again.
+std::shared_ptr<const data::FileSurvey> survey_of(const Config& config, const char* section) {
+  const std::vector<std::string> files = config.section(section).texts("files");
+  return surveys_files(config) ? data::FileSurvey::find_or_make(files) : nullptr;
 }
 
 /// What the loss compares with. Cross-entropy says nothing: it is the default, which may have been forgotten.
@@ -154,6 +162,7 @@ std::string overlap_note(const Config& config, const std::string& split, const d
 
 std::unique_ptr<data::Dataset> open_evaluation_split(const Config& config, const data::Dataset* trained) {
   require_evaluation_split(config);
+  const auto survey = survey_of(config, config.section("eval").texts("files").empty() ? "data" : "eval");
   const Options settings = config.section("eval");
   const std::string split = settings.text("split");
   if (const auto files = settings.texts("files"); !files.empty()) {
@@ -198,8 +207,17 @@ std::int64_t ignore_index(const Config& config) {
 }
 
 std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
+  const auto survey = survey_of(config, "data");
   const data::ChosenSplit split = training_split(config);
-  auto set = open_split(config, "data", split, nullptr);
+  std::unique_ptr<data::Dataset> set;
+  try {
+    set = open_split(config, "data", split, nullptr);
+    // The loader would find that the tensors have no roles only later.
+    if (!std::ranges::all_of(set->sample(), data::is_sample_name, &data::TensorSpec::name))
+      static_cast<void>(data::describe_samples(*set, config.section("data"), true));
+  } catch (const Error& error) {
+    throw data::with_import_hint(error, files_of(config));
+  }
   if (const int boxes = data::box_tensor(*set); boxes >= 0) {
     const std::int64_t rows = evaluated_box_rows(config, *set);
     if (rows > set->sample()[static_cast<std::size_t>(boxes)].shape[0])
@@ -210,6 +228,7 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
 
 std::unique_ptr<data::Dataset> open_evaluation_set(const Config& config) {
   if (config.section("data").texts("files").empty()) return open_evaluation_split(config, nullptr);
+  const auto survey = survey_of(config, "data");
   const std::string split = training_split(config).name;
   if (!data::has_split(representative_files(config, files_of(config)), split))
     return open_evaluation_split(config, nullptr);

@@ -9,6 +9,7 @@
 
 #include "core/error.h"
 #include "data/hdf5/output_file.h"
+#include "data/schema/scales.h"
 #include "data/text/tokenizer.h"
 #include "models/zoo/model.h"
 #include "trainer/builtin/saved_schema.h"
@@ -28,7 +29,8 @@ std::map<std::string, std::string> facts_beside(const data::SampleSchema& sample
   const auto tell = [&](const char* key, const std::string& text) {
     if (!text.empty()) facts[key] = text;
   };
-  for (const char* key : {"class_names", "channel_names", "table", "target_mean", "target_deviation"})
+  for (const char* key :
+       {"class_names", "channel_names", "table", "target_mean", "target_deviation", data::kStatisticsRule})
     tell(key, samples.fact(key));
   for (const char* key : {"mean", "deviation"}) {
     const std::vector<double> given = settings.reals(key);

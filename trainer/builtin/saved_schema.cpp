@@ -16,6 +16,7 @@
 #include "core/system/log.h"
 #include "core/system/output.h"
 #include "data/loader/assemble.h"
+#include "data/schema/scales.h"
 #include "data/schema/schema_check.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/data_sets.h"
@@ -261,10 +262,23 @@ Config with_normalisation_of(const Config& config, const std::string& weights, c
       fmt::format("using the input normalisation of '{}': {}{}", weights, scale_text(scale), adapted));
 }
 
+Config with_statistics_of(const Config& config, const std::string& weights) {
+  const Options settings = config.untracked().section("data");
+  if (settings.given(data::kStatisticsRule) || settings.texts("files").empty()) return config;
+  try {
+    const auto learned = learned_by(weights);
+    if (!learned || learned->fact(data::kStatisticsRule) == "auto") return config;
+  } catch (const Error&) {  // loading the weights reports that
+    return config;
+  }
+  return config.with({"data.statistics=plain"});
+}
+
 Config with_initial_normalisation(const Config& config, const std::string& resumed) {
   const std::string weights = config.section("init").text("weights");
   const bool resumes = !resumed.empty() && !steps_in(checkpoints_of(resumed)).empty();
-  return resumes ? with_normalisation_of(config, resumed, resumed) : with_normalisation_of(config, weights);
+  return resumes ? with_normalisation_of(with_statistics_of(config, resumed), resumed, resumed)
+                 : with_normalisation_of(config, weights);
 }
 
 void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings) {

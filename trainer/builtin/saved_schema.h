@@ -43,7 +43,10 @@ void write_saved_schema(const std::string& run_directory, const data::Dataset& t
 [[nodiscard]] Config with_normalisation_of(const Config& config, const std::string& weights,
                                            const std::string& run = "");
 
-/// The same for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
+/// `config` with the data.statistics under which `weights` were trained, unless the user has set it.
+[[nodiscard]] Config with_statistics_of(const Config& config, const std::string& weights);
+
+/// Both for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.
 [[nodiscard]] Config with_initial_normalisation(const Config& config, const std::string& resumed);
 
 /// Throws the message of ignored_settings() as Fault::config or that of schema_mismatch() as Fault::data,

@@ -9,6 +9,7 @@
 #include "trainer/builtin/graph_replica.h"
 #include "trainer/builtin/mean_teacher.h"
 #include "trainer/builtin/saved_schema.h"
+#include "trainer/builtin/shared_survey.h"
 #include "trainer/builtin/stage_in.h"
 #include "trainer/setup/evaluation_settings.h"
 #include "trainer/setup/parts.h"
@@ -44,6 +45,11 @@ class BuiltinWorkload final : public ConfiguredWorkload {
               static_cast<void>(configured_model(recipe));
               static_cast<void>(uses_pseudo_labels(recipe));
             }};
+  }
+
+  [[nodiscard]] std::string survey(comm::Control& control, const std::string& resumed,
+                                   const std::function<std::string()>& asked_to_stop) override {
+    return survey_.make(config(), control, resumed, asked_to_stop);
   }
 
   void open(comm::World& world, Device device) override {
@@ -101,7 +107,12 @@ class BuiltinWorkload final : public ConfiguredWorkload {
     return {on_rank_zero(normalisation_mismatch)};
   }
 
+  [[nodiscard]] data::ReadSummary read_summary() const override {
+    return data::summarise_reading(*train_set_, settings_, {.evaluated = eval_set_.get()});
+  }
+
   Messages start(const std::string& run_directory, int rank) override {
+    if (rank == 0) survey_.store(run_directory);
     if (rank == 0) write_saved_schema(run_directory, *train_set_, settings_);
     if (evaluation_) evaluation_->keep_images_on(device_);  // in the memory that training has left
     Messages messages = data_notes(*train_set_, eval_set_ ? *eval_set_ : *train_set_);
@@ -118,6 +129,7 @@ class BuiltinWorkload final : public ConfiguredWorkload {
  private:
   Options settings_;
   Device device_;
+  SharedSurvey survey_;
   std::optional<StageIn> stage_in_;
   std::unique_ptr<data::Dataset> train_set_, eval_set_;  ///< the latter is null with eval.split none
   std::optional<data::DatasetSource> training_, evaluation_;

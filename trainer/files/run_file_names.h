@@ -19,7 +19,8 @@ inline constexpr const char* kScriptFile = "script.json";
 inline constexpr const char* kDoctorReportFile = "doctor.json";
 inline constexpr const char* kCheckpointsDirectory = "checkpoints";
 inline constexpr const char* kUsageDirectory = ".usage";
-inline constexpr const char* kClaimFile = ".claim";  ///< the lock of the directory
+inline constexpr const char* kSurveyFile = ".survey";  ///< the metadata of many data files
+inline constexpr const char* kClaimFile = ".claim";    ///< the lock of the directory
 
 // The ranks and their supervisor communicate through these files (launch/relaunch/job_files.h).
 inline constexpr const char* kStartsFile = ".starts";

@@ -104,6 +104,9 @@ Evaluation evaluate_file(const Config& config, const std::string& file, comm::Wo
   if (dataset) {
     if (std::string other = normalisation_mismatch(file, *dataset, config.section("data")); !other.empty())
       notes.push_back(std::move(other));
+    if (world.rank() == 0)
+      std::ranges::move(data::summarise_reading(*dataset, config.section("data")).warnings,
+                        std::back_inserter(notes));
     options.refuse_nan = true;
     options.examples = [&](std::int64_t microbatches) {
       return std::make_unique<ExampleCollector>(*dataset, *inputs.samples, config.section("data"),

@@ -29,6 +29,7 @@ std::string format(const char* pattern, auto... values) {
 }
 
 struct ModelPlan {
+  data::ReadSummary read;
   models::ModuleSpec spec;
   BatchPlan batches;
   ModelProfile profile;
@@ -158,6 +159,7 @@ ModelPlan plan_of_model(const Config& config, const BatchSize& size, const model
     const auto evaluated = evaluates(config) ? open_evaluation_set(config, *trained) : nullptr;
     model.notes = data_notes(*trained, evaluated ? *evaluated : *trained);
     const Options settings = config.section("data");
+    model.read = data::summarise_reading(*trained, settings, {.evaluated = evaluated.get(), .width = 13});
     const Device device = options.backend_options.device;
     if (workload->needs().builtin_kernels)  // other models receive their batches on the host
       model.image_bytes = data::stored_image_bytes(*trained, settings, true, device) +
@@ -203,10 +205,12 @@ std::string describe_plan(const Config& config, int ranks, bool one_node,
              static_cast<long long>(plan.global), static_cast<long long>(plan.shard.per_step),
              static_cast<long long>(plan.shard.count), static_cast<long long>(plan.steps),
              static_cast<long long>(plan.steps_per_epoch)) +
+         std::accumulate(model.read.lines.begin(), model.read.lines.end(), std::string(),
+                         [](const std::string& all, const std::string& line) { return all + line + "\n"; }) +
          memory_lines(model, *optimizer, config.section("train"), step) +
          exchange_lines(config, model, device, site, run) + note_lines(run.notes) +
          note_lines({rates_text(*optimizer, layout), resumed ? "" : weights_note(config)}) +
-         note_lines(model.notes);
+         note_lines(model.read.warnings) + note_lines(model.notes);
 }
 
 }  // namespace lockstep::trainer

@@ -63,6 +63,7 @@ class TerminalLog final : public RunLog {
     print("model    " + model_text(facts));
     print("data     " + facts.data + ", " + std::to_string(facts.steps_per_epoch) +
           (facts.steps_per_epoch == 1 ? " step an epoch" : " steps an epoch"));
+    for (const std::string& line : facts.data_lines) print(line);
     print("ranks    " + std::to_string(facts.ranks) + " using " + facts.world +
           "; all-reduce algorithm: " + facts.schedule + ", compression: " + facts.compressor +
           ", gradient buckets: " + std::to_string(facts.buckets));

@@ -22,6 +22,7 @@ struct RunFacts {
   std::string config;  ///< resolved, for config.yaml; empty leaves that as it is
   std::string model;
   std::string data;
+  std::vector<std::string> data_lines;  ///< what the model gets from it, with labels
   std::string device;
   std::string schedule;
   std::string compressor = "none";

@@ -270,7 +270,10 @@ void RunContext::log_start() {
   if (world.size() > 1) facts.compression_pattern = fmt::format("{}", fmt::join(patterns, " and "));
   facts.startup_s = std::chrono::duration<double>(std::chrono::steady_clock::now() - options.began).count();
   describe_recipe(config, workload->recipe(), criterion_.text, facts);
+  const data::ReadSummary read = world.rank() == 0 ? workload->read_summary() : data::ReadSummary{};
+  facts.data_lines = read.lines;
   log->start(facts);
+  for (const std::string& warning : read.warnings) note("warning: " + warning);
   if (has_moved_)
     note(
         "the ranks are spread over the nodes differently than before; the run keeps its order of summation, "

@@ -15,6 +15,7 @@
 #include "trainer/metric/target.h"
 #include "trainer/report/sinks.h"
 #include "trainer/run/diagnose.h"
+#include "trainer/run/exit_codes.h"
 #include "trainer/run/outcome_file.h"
 #include "trainer/run/run_context.h"
 #include "trainer/setup/duration.h"
@@ -178,6 +179,17 @@ FailureHooks TrainingJob::failure_hooks(comm::World& world) {
           .peer_lost = [&world] { return !comm::lost_host(world).empty(); }};
 }
 
+Outcome TrainingJob::stop_before_start(const std::string& reason, int rank) const {
+  Outcome outcome{.exit_code = kStoppedExitCode, .reason = reason, .end = {.status = "stopped"}};
+  if (rank != 0) return outcome;
+  if (!directory().empty()) {
+    const RunOutcome before = read_outcome(directory());
+    write_outcome(directory(), outcome, {before.step, before.checkpoint, before.save_s});
+  }
+  if (!options_.quiet) std::printf("stopped before the first step: %s\n", reason.c_str());
+  return outcome;
+}
+
 Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_ptr<Workload> workload) {
   comm::Control control(host_collectives(given, world));
   require_same_settings(given, control);
@@ -187,6 +199,9 @@ Outcome TrainingJob::run(const Config& given, comm::World& world, std::unique_pt
   if (options_.training.resume) options_.training.run_directory = lock_existing(control);
   const Config config = with_replayed_choices(given, directory(), control);
   const auto data_opened = std::chrono::system_clock::now();
+  if (const std::string reason = workload->survey(control, directory(), options_.training.asked_to_stop);
+      !reason.empty())
+    return stop_before_start(reason, world.rank());
   RunContext context(config, world, std::move(workload), directory());
   options_.after_setup();
   if (lock_lost_) throw Error(Fault::busy, "another job has taken over the run directory");

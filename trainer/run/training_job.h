@@ -50,6 +50,7 @@ class TrainingJob {
   void mark_running(const std::string& locked) const;
   [[nodiscard]] std::string lock_existing(comm::Control& control);
   [[nodiscard]] std::string create_directory(const Config& config, comm::Control& control);
+  [[nodiscard]] Outcome stop_before_start(const std::string& reason, int rank) const;
   [[nodiscard]] std::int64_t finished_after(const RunContext& run) const;
   [[nodiscard]] std::unique_ptr<RunLog> open_log(const Config& config, int rank,
                                                  std::chrono::system_clock::time_point data_opened) const;

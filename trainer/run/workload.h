@@ -2,12 +2,14 @@
 // derive from Workload to act at the stages of a run, as the built-in models and datasets do.
 #pragma once
 
+#include <functional>
 #include <map>
 #include <memory>
 #include <string>
 #include <vector>
 
 #include "comm/transport.h"
+#include "data/loader/read_summary.h"
 #include "data/source.h"
 #include "models/module.h"
 #include "trainer/metric/example.h"
@@ -24,6 +26,12 @@ class Workload {
 
   virtual ~Workload() = default;
   [[nodiscard]] virtual WorkloadTraits traits() const { return {}; }
+  /// Collective. Reads the metadata of many files; `resumed` is the run directory or empty. Returns early
+  /// with the reason that `asked_to_stop`, which may be null, gives on any rank.
+  [[nodiscard]] virtual std::string survey(comm::Control& /*control*/, const std::string& /*resumed*/,
+                                           const std::function<std::string()>& /*asked_to_stop*/) {
+    return {};
+  }
   /// Collective. Called once the config is known to be valid.
   virtual void open(comm::World& /*world*/, Device /*device*/) {}
 
@@ -52,6 +60,8 @@ class Workload {
   /// For the start-up summary: those of "optimizer", "schedule", "loss" and "split" that it knows better than
   /// the trainer.
   [[nodiscard]] virtual std::map<std::string, std::string> recipe() const { return {}; }
+  /// Called on rank 0, for the start-up summary: what the model gets from the data.
+  [[nodiscard]] virtual data::ReadSummary read_summary() const { return {}; }
   /// Called before the first step. May write into the run directory.
   [[nodiscard]] virtual Messages start(const std::string& /*run_directory*/, int /*rank*/) { return {}; }
   /// Called before each step and each evaluation with the number of steps that precede it.

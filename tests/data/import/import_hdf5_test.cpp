@@ -209,7 +209,7 @@ TEST(ChannelStatistics, match_a_plain_two_pass_computation) {
 }
 
 TEST(ChannelStatistics, samples_before_the_first_that_is_not_finite_count) {
-  ChannelStatistics statistics({"x", Dtype::f32, Shape{2}});
+  ChannelStatistics statistics({"x", Dtype::f32, Shape{2}}, 1);
   const std::vector<float> values{1, 3, 5, std::numeric_limits<float>::infinity(), 7, 7};
   EXPECT_FALSE(statistics.add(reinterpret_cast<const std::byte*>(values.data()), 3));
   EXPECT_EQ(statistics.mean(), std::vector<double>{2});

@@ -1,0 +1,30 @@
+// Writes the tensors that `import hdf5 --tensors` selects, divided into splits, with their statistics.
+#pragma once
+
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "data/hdf5/writer.h"
+#include "data/schema/read_targets.h"
+#include "data/split_names.h"
+
+namespace lockstep::data {
+
+/// One dataset on its way to becoming a tensor.
+struct ImportSource {
+  std::string where;                                ///< file and dataset, for errors
+  std::vector<std::unique_ptr<BlockCache>> caches;  ///< one a dataset
+  StoredTensor tensor;
+  std::int64_t gaps = 0;            ///< missing elements that were copied
+  TargetInfo classes;               ///< of labels
+  std::vector<bool> series_starts;  ///< see TimeSeries
+
+  [[nodiscard]] std::int64_t samples() const { return tensor.rows * tensor.samples_per_row; }
+};
+
+/// `splits` has the split of each row; if it is empty, all are for training. `settings` are the importer's.
+[[nodiscard]] Written copy_sources(std::vector<ImportSource> sources, const std::vector<SplitKind>& splits,
+                                   const Options& settings);
+
+}  // namespace lockstep::data

@@ -1,0 +1,237 @@
+#include "data/import/import_hint.h"
+
+#include <algorithm>
+#include <cctype>
+#include <filesystem>
+#include <optional>
+
+#include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
+
+#include "data/elements.h"
+#include "data/schema/split_tensors.h"
+#include "data/split_names.h"
+#include "data/tensor_names.h"
+
+namespace lockstep::data {
+namespace {
+
+using NameList = std::vector<std::string>;
+
+/// Quotes a word for the shell, or an item of a list for YAML, unless it is plain.
+std::string quoted_word(const std::string& word, bool for_yaml) {
+  const auto is_plain = [&](unsigned char c) {
+    return std::isalnum(c) != 0 ||
+           std::string_view(for_yaml ? "_-./=*@+" : "_-./").find(static_cast<char>(c)) !=
+               std::string_view::npos;
+  };
+  if (std::ranges::all_of(word, is_plain)) return word;
+  const char quote = for_yaml ? '"' : '\'';
+  std::string text(1, quote);
+  for (const char c : word) {
+    if (for_yaml && (c == '"' || c == '\\')) text += '\\';
+    text += !for_yaml && c == quote ? std::string(R"('\'')") : std::string(1, c);
+  }
+  return text + quote;
+}
+
+std::string list_word(NameList items) {
+  for (std::string& item : items) item = quoted_word(item, true);
+  return quoted_word(fmt::format("[{}]", fmt::join(items, ", ")), false);
+}
+
+std::string name_among(const NameList& names, std::span<const char* const> usual) {
+  const int found = find_named(names, "", usual);
+  return found < 0 ? "" : names[static_cast<std::size_t>(found)];
+}
+
+class HintFinder {
+ public:
+  explicit HintFinder(const NameList& files)
+      : files_(files), file_(Hdf5File::open(expand_globs({files.front()}).front())) {}
+
+  ImportHint find() {
+    constexpr int kDeepestHinted = 4;
+    for (int depth = 0; depth < kDeepestHinted; ++depth) {
+      if (file_.attribute(here(), "pandas_type")) return for_pandas();
+      NameList groups = file_.groups(here()), datasets = file_.datasets(here());
+      std::erase_if(groups, [](const std::string& name) { return name.starts_with('#'); });
+      std::erase_if(datasets,
+                    [&](const std::string& name) { return !file_.has_dataset(group_ + "/" + name); });
+      const std::string usual = name_among(datasets, input_names());
+      for (const std::string& name : datasets)
+        if ((usual.empty() || name == usual) && !array(name).members().empty())
+          return for_table(name, datasets);
+      if (groups.empty() || !usual.empty()) return for_datasets(datasets);
+      const std::string inputs = name_among(groups, input_names()),
+                        targets = name_among(groups, target_names());
+      if (!inputs.empty() && !targets.empty()) return for_two_groups(inputs, targets);
+      enter(groups);
+    }
+    return {};
+  }
+
+ private:
+  [[nodiscard]] std::string here() const { return group_.empty() ? "/" : group_; }
+  [[nodiscard]] Hdf5Array array(const std::string& name) const { return file_.dataset(group_ + "/" + name); }
+  [[nodiscard]] Shape shape(const std::string& name) const { return array(name).storage().shape; }
+  [[nodiscard]] std::string output(const char* ending) const {
+    return quoted_word(std::filesystem::path(file_.path()).stem().string() + ending, false);
+  }
+
+  /// Descends into a typical group: a group of metadata is rarely the one in the middle.
+  void enter(const NameList& groups) {
+    const auto train = std::ranges::find(groups, SplitKind::train, split_kind);
+    const bool are_splits =
+        train != groups.end() && std::ranges::count(groups, SplitKind::none, split_kind) < 2;
+    const std::string& name = are_splits ? *train : groups[groups.size() / 2];
+    group_ += "/" + name;
+    pattern_ += groups.size() > 1 ? "/*" : "/" + name;
+    if (groups.size() > 1 && !are_splits) siblings_.push_back(groups.size());
+  }
+
+  [[nodiscard]] ImportHint command(const NameList& tensors, std::optional<int> sample_axes,
+                                   const std::string& condition, bool is_certain) const {
+    return {fmt::format("{}, run: lockstep data import hdf5 --input {} --output {} --tensors {}{}", condition,
+                        files_.size() > 1 ? list_word(files_) : quoted_word(files_.front(), false),
+                        output("-samples.h5"), list_word(tensors),
+                        sample_axes ? fmt::format(" --sample-axes {}", *sample_axes) : ""),
+            is_certain};
+  }
+
+  [[nodiscard]] ImportHint gather(const std::string& input, const std::string& target, const Shape& shape,
+                                  int sample_axes, bool is_certain) const {
+    NameList tensors{"input=" + input};
+    if (!target.empty()) tensors.push_back(target);
+    const std::string each = sample_axes == 0 ? "is one sample" : fmt::format("has {} samples", shape[0]);
+    return command(tensors, sample_axes,
+                   fmt::format("if each match of {}, such as one of shape {}, {}{}", input, shape.text(),
+                               each, target == "label=*" ? ", and its name is the class" : ""),
+                   is_certain);
+  }
+
+  [[nodiscard]] ImportHint for_pandas() const {
+    const std::string script =
+        "import pandas, sys; pandas.read_hdf(sys.argv[1], sys.argv[2]).to_csv(sys.argv[3], index=False)";
+    return {fmt::format("this is a table of pandas; convert it for `lockstep data import table`: python3 -c "
+                        "'{}' {} {} {}",
+                        script, quoted_word(file_.path(), false), quoted_word(here(), false), output(".csv")),
+            true};
+  }
+
+  /// "label=/*/class", or "target=..." for real numbers under another name.
+  [[nodiscard]] static std::string target_of(const std::string& name, const std::string& source,
+                                             bool is_real) {
+    const bool is_class = is_class_name(name) || !is_real;
+    return (is_class ? "label=" : "target=") + source;
+  }
+
+  [[nodiscard]] ImportHint for_table(const std::string& table, const NameList& datasets) const {
+    NameList members = array(table).members();
+    const auto dtype = [&](const std::string& path) { return array(path).storage().dtype; };
+    std::string name = name_among(members, target_names()), target = table + "/" + name;
+    if (name.empty()) target = name = name_among(datasets, target_names());
+    if (name.empty()) target = table + "/" + (name = members.back());
+    std::erase_if(members, [&](const std::string& each) {
+      return table + "/" + each == target || !dtype(table + "/" + each);
+    });
+    const std::string usual = name_among(members, input_names());
+    if (!usual.empty() && shape(table + "/" + usual).rank() > shape(table).rank()) members = {usual};
+    if (members.empty()) return {};
+    for (std::string& member : members) member = fmt::format("{}/{}/{}", pattern_, table, member);
+    const std::string mapping =
+        target_of(name, pattern_ + "/" + target, dtype(target) && is_float(*dtype(target)));
+    return command({fmt::format("input={}", fmt::join(members, "+")), mapping},
+                   std::min(1, shape(table).rank()),
+                   fmt::format("to predict '{}' from the other members of '{}'", name, table), true);
+  }
+
+  /// Returns the mapping for a target in an attribute of `object`, which `pattern` matches; empty if there is
+  /// none.
+  [[nodiscard]] std::string target_attribute(const std::string& object, const std::string& pattern) const {
+    const std::string key = name_among(file_.attributes(object), target_names());
+    if (key.empty()) return {};
+    return target_of(key, pattern + "@" + key,
+                     file_.attribute_shown(object, key).find('.') != std::string::npos);
+  }
+
+  [[nodiscard]] ImportHint for_two_groups(const std::string& inputs, const std::string& targets) const {
+    const NameList names = file_.datasets(group_ + "/" + inputs);
+    if (names.empty()) return {};
+    const std::string own = inputs + "/" + names.front(), other = targets + "/" + names.front();
+    if (!file_.has_dataset(group_ + "/" + other)) return {};
+    return pair_hint(own, other, targets, pattern_ + "/" + inputs + "/*", pattern_ + "/" + targets + "/*");
+  }
+
+  [[nodiscard]] ImportHint pair_hint(const std::string& input, const std::string& target,
+                                     const std::string& name, const std::string& inputs,
+                                     const std::string& targets) const {
+    const Hdf5Storage stored = array(target).storage();
+    const Shape all = shape(input);
+    const bool has_rows = all.rank() > 1 && stored.shape.rank() > 0 && stored.shape[0] == all[0] &&
+                          (stored.shape.rank() == 1 || all.rank() > 3);
+    const bool may_be_splits = has_rows && siblings_.size() == 1 && siblings_[0] <= 3;
+    return gather(inputs, target_of(name, targets, stored.dtype && is_float(*stored.dtype)), all,
+                  has_rows ? 1 : 0, !may_be_splits);
+  }
+
+  [[nodiscard]] ImportHint for_datasets(NameList datasets) const {
+    const std::string target = name_among(datasets, target_names());
+    std::erase_if(datasets, [&](const std::string& name) {
+      return name == target || !array(name).storage().dtype || shape(name).rank() == 0;
+    });
+    if (datasets.empty()) return {};
+    std::string input = name_among(datasets, input_names());
+    const auto row = [&](const std::string& name) {
+      const Shape whole = shape(name);
+      return std::vector(whole.extents().begin() + 1, whole.extents().end());
+    };
+    const bool are_alike = input.empty() && target.empty() && datasets.size() > 1 &&
+                           row(datasets.front()) == row(datasets.back());
+    if (are_alike) {
+      const std::string first = group_ + "/" + datasets.front(),
+                        attribute = target_attribute(first, pattern_ + "/*");
+      const std::string shared = attribute.empty() ? target_attribute(here(), pattern_) : attribute;
+      const bool is_class = shared.empty() && siblings_.empty();
+      const bool has_rows = is_class || shape(datasets.front()) != shape(datasets.back());
+      return gather(pattern_ + "/*", shared.empty() ? "label=*" : shared, shape(datasets.front()),
+                    has_rows ? 1 : 0, !is_class);
+    }
+    if (siblings_.empty()) return {};
+    if (input.empty())
+      input = *std::ranges::max_element(datasets, {},
+                                        [&](const std::string& name) { return shape(name).count(); });
+    const std::string inputs = pattern_ + "/" + input;
+    if (!target.empty()) return pair_hint(input, target, target, inputs, pattern_ + "/" + target);
+    std::string mapping = target_attribute(group_ + "/" + input, inputs);
+    if (mapping.empty()) mapping = target_attribute(here(), pattern_);
+    constexpr std::size_t kMostClasses = 16;  // beyond that, groups are more often samples
+    const bool are_classes = siblings_.size() == 1 && siblings_[0] <= kMostClasses;
+    if (mapping.empty() && (are_classes || siblings_.size() > 1)) mapping = "label=*";
+    const bool has_rows = shape(input).rank() > 3 || (are_classes && shape(input).rank() > 1);
+    return gather(inputs, mapping, shape(input), has_rows ? 1 : 0, !are_classes);
+  }
+
+  NameList files_;
+  Hdf5File file_;
+  std::string group_, pattern_;  ///< a typical group, and the pattern for all like it; empty for the root
+  std::vector<std::size_t> siblings_;  ///< for each wildcard that is no split: the number of its matches
+};
+
+}  // namespace
+
+ImportHint import_hint(const std::vector<std::string>& files) {
+  try {
+    return HintFinder(files).find();
+  } catch (const Error&) {  // the caller reports a better one
+    return {};
+  }
+}
+
+Error with_import_hint(const Error& error, const std::vector<std::string>& files) {
+  const ImportHint hint = import_hint(files);
+  if (hint.text.empty()) return error;
+  return {error.fault(), error.what(), hint.is_certain ? hint.text : error.hint() + "; or, " + hint.text};
+}
+
+}  // namespace lockstep::data

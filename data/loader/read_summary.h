@@ -1,0 +1,29 @@
+// Says what a model gets from a dataset: the input, the target and the normalisation, with the ranges of
+// their values. It is the safety net for files whose conventions Lockstep misreads.
+#pragma once
+
+#include <map>
+#include <string>
+#include <vector>
+
+#include "core/config/options.h"
+#include "data/dataset.h"
+
+namespace lockstep::data {
+
+struct ReadSummary {
+  std::vector<std::string> lines;  ///< each begins with a label that is padded to `width`
+  std::vector<std::string> warnings;
+};
+
+struct SummaryOptions {
+  const Dataset* evaluated = nullptr;  ///< its values are compared with those of the training split
+  std::map<std::string, std::string> origins = {};  ///< by tensor: where an importer has read it
+  int width = 9;
+};
+
+/// Reads a few samples. `settings` is the "data" section. Throws like make_assembler().
+[[nodiscard]] ReadSummary summarise_reading(const Dataset& trained, const Options& settings,
+                                            const SummaryOptions& options = {});
+
+}  // namespace lockstep::data

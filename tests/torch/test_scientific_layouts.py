@@ -1,0 +1,414 @@
+"""HDF5 files as scientists write them. The inputs that reach the model are compared with NumPy's
+through the outputs of a linear model, and the commands of hints are executed."""
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+
+import pytest
+from conftest import DEVICE, PROGRAM
+
+h5py = pytest.importorskip("h5py")
+np = pytest.importorskip("numpy")
+pytestmark = pytest.mark.skipif(DEVICE != "cpu", reason="data loading runs on the host")
+
+LINEAR = (
+    "model: {name: mlp, mlp: {hidden: []}}\ndevice: cpu\nbatch: {global: 4}\ntrain: {steps: 2}\n"
+    "data: {files: [d.h5]}\nrate: {peak: 1e-9}\n"
+)
+CLASSES = 3
+
+
+@pytest.fixture(autouse=True)
+def config(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "c.yaml").write_text(LINEAR)
+
+
+def write(path="d.h5", attrs=None, **arrays):
+    with h5py.File(path, "w") as file:
+        file.update(arrays)
+        file.attrs.update(attrs or {})
+
+
+def sets(*pairs):
+    return [word for pair in pairs for word in ("--set", pair)]
+
+
+def labels(count):
+    return np.arange(count) % CLASSES
+
+
+def standardised(values, like=None):
+    like = values if like is None else like
+    return (values - like.mean(0)) / like.std(0)
+
+
+def linear_outputs(lockstep, inputs, run):
+    lockstep("export", run, f"{run}.h5")
+    with h5py.File(f"{run}.h5") as file:
+        arrays = []
+        file.visititems(lambda _, each: arrays.append(each[()]) if hasattr(each, "dtype") else None)
+    bias, weight = sorted(arrays, key=np.ndim)
+    return inputs.reshape(len(inputs), -1) @ weight.T.astype("f8") + bias
+
+
+def assert_model_gets(lockstep, inputs, run="r"):
+    """Compares the evaluation split, as the model gets it, with `inputs`."""
+    lockstep("eval", run, "--predictions", f"{run}-p.h5")
+    with h5py.File(f"{run}-p.h5") as file:
+        outputs = file["prediction"][:]
+    np.testing.assert_allclose(outputs, linear_outputs(lockstep, inputs, run), atol=2e-4, rtol=1e-4)
+
+
+def weather(count, rng):
+    return rng.normal([0.004, 1e5, 285, 1.7e9], [0.001, 1e3, 9, 40], (count, 4))
+
+
+@pytest.mark.parametrize("route", ["default", "estimate", "import", "given"])
+def test_columns_in_different_units_are_standardised_separately(lockstep, route):
+    x = weather(60, np.random.default_rng(0))
+    write(x=x, label=labels(60))
+    settings = {
+        "default": [],
+        "estimate": ["data.estimate_statistics=true"],
+        "import": ["data.files=i.h5"],
+        "given": [f"data.mean={x.mean(0).tolist()}", f"data.deviation={x.std(0).tolist()}"],
+    }[route]
+    if route == "import":
+        assert "'d.h5:/x', f64 [4]" in lockstep(
+            "data", "import", "hdf5", "--input", "d.h5", "--output", "i.h5"
+        )
+    output = lockstep("train", "c.yaml", "--run-dir", "r", *sets(*settings))
+    source = {"import": "from the attributes", "given": "from the config"}.get(
+        route, "estimated from 60"
+    )
+    assert source in output and "warning" not in output
+    assert_model_gets(lockstep, standardised(x))
+
+
+def test_a_column_that_swamps_the_others_gets_a_warning(lockstep):
+    write(x=weather(60, np.random.default_rng(0))[:, :3], label=labels(60))
+    output = lockstep(
+        "train", "c.yaml", "--run-dir", "r", *sets("data.mean=3e4", "data.deviation=5e4")
+    )
+    assert "warning  column 1 of 'x' swamps the others" in output
+
+
+@pytest.mark.parametrize("given", [False, True])
+def test_target_columns_are_standardised_separately(lockstep, given):
+    rng = np.random.default_rng(0)
+    x, y = rng.normal(size=(40, 5)), rng.normal([5000, 4.4, -0.2], [800, 0.3, 0.1], (40, 3))
+    write(x=x, y=y)
+    mean, deviation = ([5e3, 4, 0], [1e3, 1, 0.5]) if given else (y.mean(0), y.std(0))
+    own = [f"data.target_mean={mean}", f"data.target_deviation={deviation}"]
+    lockstep(
+        "train",
+        "c.yaml",
+        "--run-dir",
+        "r",
+        *sets("loss=mse", *(own if given else ["data.normalise_target=true"])),
+    )
+    lockstep("eval", "r", "--predictions", "p.h5")
+    with h5py.File("p.h5") as file:
+        np.testing.assert_allclose(
+            file["prediction"],
+            linear_outputs(lockstep, x, "r") * deviation + mean,
+            rtol=1e-4,
+            atol=1e-4,
+        )
+
+
+def test_a_run_of_an_earlier_release_keeps_its_one_mean(lockstep, tmp_path):
+    x = weather(60, np.random.default_rng(0))[:, :3]
+    write(x=x, label=labels(60))
+    estimate = sets("data.estimate_statistics=true")
+    lockstep("train", "c.yaml", "--run-dir", "r", *estimate, *sets("data.statistics=plain"))
+    schema = json.loads((tmp_path / "r/samples.json").read_text())
+    del schema["facts"]["statistics"]
+    (tmp_path / "r/samples.json").write_text(json.dumps(schema))
+    for steps in 3, 4:  # the first resume rewrites samples.json
+        lockstep(
+            "train",
+            "c.yaml",
+            "--run-dir",
+            "r",
+            "--resume",
+            *estimate,
+            *sets(f"train.steps={steps}"),
+        )
+    assert_model_gets(lockstep, (x - x.mean()) / x.std())
+    lockstep("eval", "c.yaml", "--weights", "r.h5", "--predictions", "q.h5", *estimate)
+    with h5py.File("q.h5") as own, h5py.File("r-p.h5") as other:
+        np.testing.assert_array_equal(own["prediction"], other["prediction"])
+
+
+@pytest.mark.parametrize("train", ["u1", "f4", "unit"])
+@pytest.mark.parametrize("test", ["u1", "f8", "unit"])
+def test_splits_of_different_types_are_scaled_alike(lockstep, train, test):
+    images = np.random.default_rng(0).integers(0, 256, (12, 3, 4, 5))
+    stored = lambda kind: images / 255 if kind == "unit" else images.astype(kind)  # noqa: E731
+    write(
+        **{
+            "train/image": stored(train),
+            "test/image": stored(test),
+            "train/label": labels(12),
+            "test/label": labels(12),
+        }
+    )
+    output = lockstep("train", "c.yaml", "--run-dir", "r")
+    if "u1" not in (train, test) and (train == "unit") != (test == "unit"):
+        assert "in the evaluation data, but" in output  # floats in other units
+        return
+    expected = images if train == "f4" else images / 255
+    assert "warning" not in output
+    assert_model_gets(lockstep, expected)
+    lockstep("predict", "r", "d.h5", "--output", "p.h5")
+    with h5py.File("p.h5") as file:
+        np.testing.assert_array_equal(
+            file["class"], linear_outputs(lockstep, expected, "r").argmax(1)
+        )
+
+
+def test_a_mean_that_is_only_a_record_is_not_applied(lockstep):
+    x = np.random.default_rng(0).normal(size=(24, 2, 4, 5))
+    write(attrs={"mean": 287.4, "std": 15.2}, x=x, label=labels(24))
+    output = lockstep("train", "c.yaml", "--run-dir", "r")
+    assert "the stored statistics are not applied" in output and "'std'" in output
+    assert_model_gets(lockstep, x)
+
+
+def test_mean_and_std_that_describe_the_data_are_applied(lockstep):
+    x = np.random.default_rng(0).normal(287.4, 15.2, size=(24, 2, 4, 5))
+    write(attrs={"mean": 287.4, "std": 15.2}, x=x, label=labels(24))
+    assert "from the attributes 'mean' and 'std'" in lockstep("train", "c.yaml", "--run-dir", "r")
+    assert_model_gets(lockstep, (x - 287.4) / 15.2)
+
+
+def test_values_beyond_f32_are_normalised_first(lockstep):
+    x = np.random.default_rng(0).random((24, 6)) * 1e43
+    write(x=x, label=labels(24))
+    lockstep("train", "c.yaml", "--run-dir", "r")
+    assert_model_gets(lockstep, standardised(x))
+
+
+def test_a_position_is_not_the_input_and_classes_may_be_names(lockstep):
+    rng = np.random.default_rng(0)
+    data = rng.normal(size=(12, 2, 4, 5))
+    write(
+        attrs={"classes": ["noise", "electron", "photon"]},
+        data=data,
+        labels=labels(12),
+        x=rng.random(12),
+        y=rng.random(12),
+    )
+    output = lockstep("train", "c.yaml", "--run-dir", "r")
+    assert (
+        "input    'd.h5:/data', f64 [2, 4, 5]" in output
+        and "3 classes: noise, electron, photon" in output
+    )
+    assert_model_gets(lockstep, data)
+
+
+def test_predict_reads_a_file_with_a_user_block(lockstep, tmp_path):
+    with h5py.File("d.h5", "w", userblock_size=1024) as file:
+        file.update(x=np.random.default_rng(0).normal(size=(9, 4)), label=labels(9))
+    lockstep("train", "c.yaml", "--run-dir", "r")
+    lockstep("predict", "r", "d.h5", "--output", "p.csv")
+    assert len((tmp_path / "p.csv").read_text().splitlines()) == 10
+
+
+def group_per_sample(file, x, y):
+    for i, sample in enumerate(x):
+        file[f"sample_{i}/image"], file[f"sample_{i}/label"] = sample, y[i]
+    file["metadata/version"] = 3
+
+
+def text_in_attributes(file, x, y):
+    for i, sample in enumerate(x):
+        file[f"events/e {i}/waveform"] = sample
+        file[f"events/e {i}"].attrs["label"] = "abc"[y[i]]
+
+
+def dataset_per_sample(file, x, y):
+    for i, sample in enumerate(x):
+        file.create_dataset(f"data/{i}", data=sample).attrs["class"] = y[i]
+
+
+def parallel_groups(file, x, y):
+    for i, sample in enumerate(x):
+        file[f"images/{i}"], file[f"labels/{i}"] = sample, "abc"[y[i]]
+
+
+def group_per_day(file, x, y):
+    for day, rows in enumerate(np.array_split(np.arange(len(x)), 5)):
+        file[f"day{day + 8}/x"] = x[rows].astype("f8" if day == 2 and x.dtype == "f4" else x.dtype)
+        file[f"day{day + 8}/label"] = np.array(list("abc"), "S")[y[rows]]
+
+
+def dataset_per_class(file, x, y):
+    for label in range(CLASSES):
+        file["abc"[label]] = x[y == label]
+
+
+def compound(file, x, y):
+    table = np.zeros(len(x), [("label", ">i2"), ("data", x.dtype, x.shape[1:]), ("name", "S4")])
+    table["label"], table["data"] = y, x
+    file.create_dataset("events", data=table, compression="gzip")
+
+
+def columns(file, x, y):
+    flat = x.reshape(len(x), -1)
+    kinds = [(f"c{i}", flat.dtype) for i in range(flat.shape[1])]
+    file["table"] = np.array(
+        [(*row, "abc"[label]) for row, label in zip(flat, y)],
+        [*kinds, ("class", h5py.string_dtype())],
+    )
+
+
+def plain(file, x, y):
+    file.create_dataset("x", data=x, compression="gzip")
+    file["label"] = y
+
+
+STRUCTURES = [
+    group_per_sample,
+    text_in_attributes,
+    dataset_per_sample,
+    parallel_groups,
+    group_per_day,
+    dataset_per_class,
+    compound,
+    columns,
+    plain,
+]
+
+
+def run_hint(output):
+    command = output[output.index("lockstep data import hdf5 --input") :].splitlines()[0]
+    subprocess.run(
+        command.replace("lockstep", shlex.quote(str(PROGRAM)), 1), shell=True, check=True
+    )
+
+
+@pytest.mark.parametrize("seed", range(3 * len(STRUCTURES)))
+def test_drawn_layouts_reach_the_model_as_numpy_has_them(lockstep, seed):
+    rng, structure = np.random.default_rng(seed), STRUCTURES[seed % len(STRUCTURES)]
+    shape = [(5,), (2, 4, 6)][0 if structure is columns else rng.integers(2)]
+    dtype = rng.choice(["f4", "f8", ">f4", "i4", "u1"] if len(shape) > 1 else ["f4", "f8", "i4"])
+    units = 10.0 ** rng.integers(2, 7, (shape[0],) + (1,) * (len(shape) - 1))
+    splits = {"train": 36, "test": 21} if rng.integers(2) else {"": 36}
+    arrays = {
+        name: (rng.random((count, *shape)) * (255 if dtype == "u1" else units)).astype(dtype)
+        for name, count in splits.items()
+    }
+    with h5py.File("d.h5", "w") as file:
+        for name, x in arrays.items():
+            structure(file.create_group(name) if name else file, x, np.sort(labels(len(x))))
+    if structure is plain:
+        lockstep("data", "import", "hdf5", "--input", "d.h5", "--output", "d-samples.h5")
+    else:
+        output = lockstep("train", "c.yaml", "--run-dir", "r", status=None)
+        assert output[output.index("lockstep data import hdf5 --in") :].splitlines()[0] in lockstep(
+            "data", "info", "d.h5"
+        )
+        run_hint(output)
+    lockstep("train", "c.yaml", "--run-dir", "r", *sets("data.files=d-samples.h5"))
+    trained, *_, evaluated = (*arrays.values(), [*arrays.values()][-1])
+    axes = (0, 2, 3) if len(shape) > 1 else 0
+    mean, deviation = (
+        each(trained.astype("f8"), axes, keepdims=True) for each in (np.mean, np.std)
+    )
+    assert_model_gets(lockstep, (evaluated - mean) / deviation)
+    with h5py.File("r-p.h5") as file:
+        np.testing.assert_array_equal(file["target"], np.sort(labels(len(evaluated))))
+
+
+def test_gathering_asks_what_a_match_is_and_rejects_other_shapes(lockstep):
+    write(**{f"s{i}/{name}": np.ones((4, 4 + i)) for i in range(2) for name in ("image", "mask")})
+    command = (
+        "data",
+        "import",
+        "hdf5",
+        "--input",
+        "d.h5",
+        "--output",
+        "o.h5",
+        "--tensors",
+        "[image=/*/image, mask=/*/mask]",
+    )
+    assert "may be one sample or several" in lockstep(*command, status=2)
+    assert "'d.h5:/s1/image' have shape [4, 5]" in lockstep(
+        *command, "--sample-axes", "0", status=3
+    )
+    assert not os.path.exists("o.h5")
+
+
+def test_pandas_files_are_named_as_such(lockstep):
+    write(**{"df/axis0": np.array(["a", "label"], "S"), "df/block0_values": np.ones((8, 2))})
+    with h5py.File("d.h5", "a") as file:
+        file["df"].attrs["pandas_type"] = "frame"
+    assert "pandas.read_hdf" in lockstep("train", "c.yaml", status=None)
+
+
+def write_days(count, rng):
+    """Writes files with different lengths, storage, types and dates. Returns all their samples."""
+    inputs, targets = [], []
+    for day in range(count):
+        x, y = rng.normal(size=(1 + day % 5, 6)).astype("f4"), rng.integers(0, CLASSES, 1 + day % 5)
+        with h5py.File(f"day{day:04}.h5", "w") as file:
+            file.create_dataset(
+                "x",
+                data=x,
+                dtype="f8" if day == 9 else "f4",
+                compression="gzip" if day % 7 == 3 else None,
+            )
+            file["label"], file.attrs["date"] = y, day
+        inputs.append(x)
+        targets.append(y)
+    return np.concatenate(inputs), np.concatenate(targets)
+
+
+def test_many_files_are_read_like_one_and_a_restart_sees_a_changed_file(lockstep):
+    x, y = write_days(40, np.random.default_rng(0))
+    write(x=x, label=y)
+    files = sets("data.files=day*.h5", "train.steps=12", "rate.peak=0.1")
+    one = lockstep("train", "c.yaml", "--run-dir", "one", *files[2:], ranks=2)
+    many = lockstep("train", "c.yaml", "--run-dir", "r", *files, ranks=2)
+    assert [each for each in one.splitlines() if each.startswith("hash")][0] in many
+    assert_model_gets(lockstep, x)
+    lockstep("data", "import", "hdf5", "--input", "day*.h5", "--output", "all.h5")
+    with h5py.File("all.h5") as file:
+        np.testing.assert_array_equal(file["train/x"], x)
+    with h5py.File("day0031.h5", "a") as file:
+        file["label"][1] = -5
+    output = lockstep(
+        "train", "c.yaml", "--run-dir", "r", "--resume", *files, *sets("train.steps=14"), status=3
+    )
+    assert "'day0031.h5', sample 1" in output
+
+
+def test_an_unwritten_file_among_many_is_found(lockstep):
+    write_days(30, np.random.default_rng(0))
+    with h5py.File("day0017.h5", "w") as file:
+        file.create_dataset("x", (3, 6), "f4")
+        file["label"], file.attrs["date"] = labels(3), 17
+    assert "'day0017.h5:/x' were never written" in lockstep(
+        "train", "c.yaml", *sets("data.files=day*.h5"), status=3
+    )
+
+
+def test_a_stop_signal_ends_the_survey(tmp_path):
+    write_days(300, np.random.default_rng(0))
+    command = [PROGRAM, "train", "c.yaml", "--run-dir", "r", "--set", "data.files=day*.h5"]
+
+    def with_pending_signal():
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        signal.raise_signal(signal.SIGUSR1)
+
+    done = subprocess.run(
+        command, preexec_fn=with_pending_signal, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stdout) == (75, "stopped before the first step: SIGUSR1\n")
