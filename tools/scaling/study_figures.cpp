@@ -136,10 +136,25 @@ std::string breakdown_chart(const std::vector<Row>& rows, const std::string& not
   return report::svg(chart);
 }
 
+/// Whether the study compares several variants at a single size, where a line would be one point.
+bool has_one_size(const std::vector<Row>& rows) {
+  const auto ranks = [](const Row& row) { return row.point->ranks; };
+  return rows.size() > 1 && std::ranges::count(rows, ranks(rows.front()), ranks) == std::ssize(rows);
+}
+
 std::string target_chart(const Study& study, const std::vector<Row>& rows, int ranks_per_node,
                          const std::string& note) {
   if (std::ranges::none_of(rows, [](const Row& row) { return std::isfinite(row.target.seconds.value); }))
     return "";
+  if (has_one_size(rows)) {
+    report::BarChart chart{"Time to " + study.target, "seconds", {"training, without start-up"}, {}, note};
+    std::vector<const Curve*> curves(rows.size());
+    std::ranges::transform(rows, curves.begin(), &Row::curve);
+    for (const Row& row : rows)
+      if (std::isfinite(row.target.seconds.value))
+        chart.bars.push_back({short_name(*row.curve, curves), {row.target.seconds.value}});
+    return report::svg(chart);
+  }
   const CurveLines times = curve_lines(rows, [](const Row& row) { return row.target.seconds; });
   return size_chart({.title = "Time to " + study.target,
                      .y_label = "seconds",
@@ -208,8 +223,9 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
           {"breakdown.svg", breakdown_chart(rows, note),
            "Bars are labelled ranks x samples per rank. The times come from traces of the last steps."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
-           "Training time without start-up. Error bars need three trainings. Points that missed the target "
-           "are not drawn."},
+           std::string("Training time without start-up. ") +
+               (has_one_size(rows) ? "" : "Error bars need three trainings. ") +
+               "Points that missed the target are not drawn."},
           curves};
 }
 

@@ -60,7 +60,9 @@ std::vector<std::string> method_of(const Study& study, const std::vector<Row>& r
         "It excludes communication that overlaps computation, and waiting for slower ranks.",
         study.script ? "the mean times of the phases" : "traces of later steps"));
   if (any([](const Row& row) { return std::isfinite(row.wire_bytes); }))
-    method.emplace_back("MB sent are the megabytes of gradients and deltas that rank 0 sends per step.");
+    method.emplace_back(
+        "MB sent are the megabytes of gradients and deltas that rank 0 sends per step. In a tree, other "
+        "ranks can send more.");
   if (any([](const Row& row) { return std::isfinite(row.flops_per_s); }))
     method.emplace_back(
         "Sustained FLOP/s is the model's FLOP count for the forward and backward pass of a sample, "
