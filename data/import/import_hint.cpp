@@ -4,12 +4,12 @@
 #include <cctype>
 #include <filesystem>
 #include <optional>
+#include <utility>
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
 
 #include "data/elements.h"
-#include "data/schema/split_tensors.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
 
@@ -40,15 +40,18 @@ std::string list_word(NameList items) {
   return quoted_word(fmt::format("[{}]", fmt::join(items, ", ")), false);
 }
 
-std::string name_among(const NameList& names, std::span<const char* const> usual) {
-  const int found = find_named(names, "", usual);
+std::string name_among(const NameList& names, const std::string& given, std::span<const char* const> usual) {
+  int found = find_named(names, given, usual);
+  if (found < 0) found = find_named(names, "", usual);
   return found < 0 ? "" : names[static_cast<std::size_t>(found)];
 }
 
 class HintFinder {
  public:
-  explicit HintFinder(const NameList& files)
-      : files_(files), file_(Hdf5File::open(expand_globs({files.front()}).front())) {}
+  HintFinder(const NameList& files, WantedTensors wanted)
+      : files_(files),
+        wanted_(std::move(wanted)),
+        file_(Hdf5File::open(expand_globs({files.front()}).front())) {}
 
   ImportHint find() {
     constexpr int kDeepestHinted = 4;
@@ -58,20 +61,27 @@ class HintFinder {
       std::erase_if(groups, [](const std::string& name) { return name.starts_with('#'); });
       std::erase_if(datasets,
                     [&](const std::string& name) { return !file_.has_dataset(group_ + "/" + name); });
-      const std::string usual = name_among(datasets, input_names());
+      const std::string usual = input_among(datasets);
       for (const std::string& name : datasets)
         if ((usual.empty() || name == usual) && !array(name).members().empty())
           return for_table(name, datasets);
-      if (groups.empty() || !usual.empty()) return for_datasets(datasets);
-      const std::string inputs = name_among(groups, input_names()),
-                        targets = name_among(groups, target_names());
-      if (!inputs.empty() && !targets.empty()) return for_two_groups(inputs, targets);
-      enter(groups);
+      if (groups.empty() || !usual.empty() || (!siblings_.empty() && !datasets.empty()))
+        return for_datasets(datasets);
+      const std::string inputs = input_among(groups), targets = target_among(groups);
+      if (!inputs.empty() && !targets.empty())
+        if (ImportHint hint = for_two_groups(inputs, targets); !hint.text.empty()) return hint;
+      enter(inputs.empty() ? groups : NameList{inputs});
     }
     return {};
   }
 
  private:
+  [[nodiscard]] std::string input_among(const NameList& names) const {
+    return name_among(names, wanted_.input, input_names());
+  }
+  [[nodiscard]] std::string target_among(const NameList& names) const {
+    return name_among(names, wanted_.target, target_names());
+  }
   [[nodiscard]] std::string here() const { return group_.empty() ? "/" : group_; }
   [[nodiscard]] Hdf5Array array(const std::string& name) const { return file_.dataset(group_ + "/" + name); }
   [[nodiscard]] Shape shape(const std::string& name) const { return array(name).storage().shape; }
@@ -86,7 +96,8 @@ class HintFinder {
         train != groups.end() && std::ranges::count(groups, SplitKind::none, split_kind) < 2;
     const std::string& name = are_splits ? *train : groups[groups.size() / 2];
     group_ += "/" + name;
-    pattern_ += groups.size() > 1 ? "/*" : "/" + name;
+    // Below a wildcard, the only group may have another name in each match.
+    pattern_ += groups.size() > 1 || (!siblings_.empty() && !is_sample_name(name)) ? "/*" : "/" + name;
     if (groups.size() > 1 && !are_splits) siblings_.push_back(groups.size());
   }
 
@@ -104,10 +115,13 @@ class HintFinder {
     NameList tensors{"input=" + input};
     if (!target.empty()) tensors.push_back(target);
     const std::string each = sample_axes == 0 ? "is one sample" : fmt::format("has {} samples", shape[0]);
-    return command(tensors, sample_axes,
-                   fmt::format("if each match of {}, such as one of shape {}, {}{}", input, shape.text(),
-                               each, target == "label=*" ? ", and its name is the class" : ""),
-                   is_certain);
+    return command(
+        tensors, sample_axes,
+        fmt::format("if each match of {}, such as one of shape {}, {}{}", input, shape.text(), each,
+                    target == "label=*" ? ", and its name is the class"
+                    : target.empty()    ? " (add a target to --tensors if there is one)"
+                                        : ""),
+        is_certain);
   }
 
   [[nodiscard]] ImportHint for_pandas() const {
@@ -129,27 +143,34 @@ class HintFinder {
   [[nodiscard]] ImportHint for_table(const std::string& table, const NameList& datasets) const {
     NameList members = array(table).members();
     const auto dtype = [&](const std::string& path) { return array(path).storage().dtype; };
-    std::string name = name_among(members, target_names()), target = table + "/" + name;
-    if (name.empty()) target = name = name_among(datasets, target_names());
-    if (name.empty()) target = table + "/" + (name = members.back());
+    std::string name = target_among(members), target = table + "/" + name;
+    if (name.empty()) target = name = target_among(datasets);
+    const bool is_complex = members == NameList{"r", "i"} || members == NameList{"real", "imag"};
+    if (name.empty() && !is_complex) target = table + "/" + (name = members.back());
     std::erase_if(members, [&](const std::string& each) {
       return table + "/" + each == target || !dtype(table + "/" + each);
     });
-    const std::string usual = name_among(members, input_names());
+    const std::string usual = input_among(members);
     if (!usual.empty() && shape(table + "/" + usual).rank() > shape(table).rank()) members = {usual};
     if (members.empty()) return {};
     for (std::string& member : members) member = fmt::format("{}/{}/{}", pattern_, table, member);
-    const std::string mapping =
-        target_of(name, pattern_ + "/" + target, dtype(target) && is_float(*dtype(target)));
-    return command({fmt::format("input={}", fmt::join(members, "+")), mapping},
-                   std::min(1, shape(table).rank()),
-                   fmt::format("to predict '{}' from the other members of '{}'", name, table), true);
+    NameList tensors{fmt::format("input={}", fmt::join(members, "+"))};
+    if (!name.empty())
+      tensors.push_back(target_of(name, pattern_ + "/" + target, dtype(target) && is_float(*dtype(target))));
+    const auto may_be_input = [&](const std::string& each) {
+      return each != target && dtype(each) && shape(each).rank() > 1;
+    };
+    return command(tensors, std::min(1, shape(table).rank()),
+                   name.empty()
+                       ? fmt::format("to read the complex numbers '{}' (add a target to --tensors)", table)
+                       : fmt::format("to predict '{}' from the members of '{}'", name, table),
+                   table == input_among(datasets) || std::ranges::none_of(datasets, may_be_input));
   }
 
   /// Returns the mapping for a target in an attribute of `object`, which `pattern` matches; empty if there is
   /// none.
   [[nodiscard]] std::string target_attribute(const std::string& object, const std::string& pattern) const {
-    const std::string key = name_among(file_.attributes(object), target_names());
+    const std::string key = target_among(file_.attributes(object));
     if (key.empty()) return {};
     return target_of(key, pattern + "@" + key,
                      file_.attribute_shown(object, key).find('.') != std::string::npos);
@@ -176,12 +197,12 @@ class HintFinder {
   }
 
   [[nodiscard]] ImportHint for_datasets(NameList datasets) const {
-    const std::string target = name_among(datasets, target_names());
+    const std::string target = target_among(datasets);
     std::erase_if(datasets, [&](const std::string& name) {
       return name == target || !array(name).storage().dtype || shape(name).rank() == 0;
     });
     if (datasets.empty()) return {};
-    std::string input = name_among(datasets, input_names());
+    std::string input = input_among(datasets);
     const auto row = [&](const std::string& name) {
       const Shape whole = shape(name);
       return std::vector(whole.extents().begin() + 1, whole.extents().end());
@@ -213,6 +234,7 @@ class HintFinder {
   }
 
   NameList files_;
+  WantedTensors wanted_;
   Hdf5File file_;
   std::string group_, pattern_;  ///< a typical group, and the pattern for all like it; empty for the root
   std::vector<std::size_t> siblings_;  ///< for each wildcard that is no split: the number of its matches
@@ -220,16 +242,17 @@ class HintFinder {
 
 }  // namespace
 
-ImportHint import_hint(const std::vector<std::string>& files) {
+ImportHint import_hint(const std::vector<std::string>& files, const WantedTensors& wanted) {
   try {
-    return HintFinder(files).find();
+    return HintFinder(files, wanted).find();
   } catch (const Error&) {  // the caller reports a better one
     return {};
   }
 }
 
-Error with_import_hint(const Error& error, const std::vector<std::string>& files) {
-  const ImportHint hint = import_hint(files);
+Error with_import_hint(const Error& error, const std::vector<std::string>& files,
+                       const WantedTensors& wanted) {
+  const ImportHint hint = import_hint(files, wanted);
   if (hint.text.empty()) return error;
   return {error.fault(), error.what(), hint.is_certain ? hint.text : error.hint() + "; or, " + hint.text};
 }

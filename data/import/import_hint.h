@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "core/error.h"
+#include "data/schema/split_tensors.h"
 
 namespace lockstep::data {
 
@@ -14,9 +15,10 @@ struct ImportHint {
 };
 
 /// `files` are paths or globs; the first file stands for all. The result is empty if that cannot be read.
-[[nodiscard]] ImportHint import_hint(const std::vector<std::string>& files);
+[[nodiscard]] ImportHint import_hint(const std::vector<std::string>& files, const WantedTensors& wanted = {});
 
 /// Returns an error of reading `files`, with their import_hint() if they have one.
-[[nodiscard]] Error with_import_hint(const Error& error, const std::vector<std::string>& files);
+[[nodiscard]] Error with_import_hint(const Error& error, const std::vector<std::string>& files,
+                                     const WantedTensors& wanted = {});
 
 }  // namespace lockstep::data

@@ -12,6 +12,7 @@
 #include "core/error.h"
 #include "data/elements.h"
 #include "data/image/image_depth.h"
+#include "data/import/import_hint.h"
 #include "data/inference/sample_schema.h"
 #include "data/inference/unlabelled_samples.h"
 #include "data/loader/assemble.h"
@@ -99,7 +100,11 @@ class Arrays final : public UnlabelledSamples {
         columns_{known.files().front().path, known.fact("table")},
         factor_(std::max<std::int64_t>(1, form.settings.integer("downsample"))),
         cache_(cache_bytes_of(form.settings)) {
-    for (const std::string& path : paths) open(path, known, form);
+    for (const std::string& path : paths) try {
+        open(path, known, form);
+      } catch (const Error& error) {
+        throw with_import_hint(error, {path}, {asked_.name, ""});
+      }
   }
 
   [[nodiscard]] std::int64_t size() const noexcept override { return size_; }

@@ -15,6 +15,7 @@
 #include "data/schema/layout.h"
 #include "data/schema/scales.h"
 #include "data/schema/statistics.h"
+#include "data/table/schema.h"
 #include "data/tensor_names.h"
 
 namespace lockstep::data {
@@ -87,6 +88,18 @@ int target_tensor(const Dataset& set, int input, const Options& settings) {
   if (settings.integer("downsample") > 1) return input;
   const int named = choose_tensor(set, settings.text("target"), settings.where("target"), target_names());
   return named < 0 ? std::max(box_tensor(set), input) : named;
+}
+
+std::string table_columns(const Dataset& set) {
+  if (set.fact("table").empty()) return {};
+  std::vector<std::string> names;
+  for (const TableColumn& column : TableSchema::from_text(set.fact("table"), set.files().front().path).inputs)
+    names.push_back(excerpt(column.name));
+  // Columns that leak the target tend to come last.
+  constexpr std::ptrdiff_t kAtEachEnd = 8;
+  if (std::ssize(names) > 2 * kAtEachEnd + 1)
+    *names.erase(names.begin() + kAtEachEnd, names.end() - kAtEachEnd - 1) = "...";
+  return fmt::format("; from the columns {}", fmt::join(names, ", "));
 }
 
 std::string target_meaning(const Dataset& set, const LoaderSpec& spec) {
@@ -193,9 +206,11 @@ ReadSummary summarise_reading(const Dataset& trained, const Options& settings,
   SeenTensor input(trained, index, settings);
   const SeenTensor target(trained, target_tensor(trained, index, settings), settings);
   input.normalise(settings);
-  add("input", input.text(options));
+  add("input", input.text(options) + table_columns(trained));
   add("targets", target.text(options) + "; " + target_meaning(trained, spec));
   add("scaling", scaling_text(input, settings));
+  if (spec.classes == 1 && !spec.boxes)
+    summary.warnings.emplace_back("there is only one class, so there is nothing to learn");
   summary.warnings.push_back(scale_warning(input, settings));
   if (const Dataset* const other = options.evaluated) {
     const int own = make_assembler(*other, settings, {.train = false})->input_tensor();

@@ -5,6 +5,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
+#include "data/image/image_tree.h"
 #include "data/split_names.h"
 #include "data/tensor_names.h"
 
@@ -49,6 +50,20 @@ std::string drop_scalar_input(const Hdf5File& file, SplitLocation& place, const 
   std::string name = chosen->name;
   place.tensors.erase(chosen);
   return name;
+}
+
+/// A split that is part of the names, as in "x_train", has only tensors with common names. This adds one that
+/// the user has named, such as "spectra_train".
+void add_named_tensor(const Hdf5File& file, SplitLocation& place, const std::string& given) {
+  if (given.empty() || place.group != "/" || place.tensors.empty() ||
+      find_named(names_in_split(place), given, {}) >= 0)
+    return;
+  const SplitKind split = parse_tensor_name(place.tensors.front().path.substr(1)).kind;
+  for (const std::string& name : file.datasets()) {
+    const SplitTensorName parts = parse_tensor_name(name);
+    if (split != SplitKind::none && parts.kind == split && parts.tensor == parse_tensor_name(given).tensor)
+      place.tensors.push_back({"/" + name, parts.tensor});
+  }
 }
 
 /// Where input and target are known, what has other rows than they only lies beside them.
@@ -101,6 +116,7 @@ int find_named(std::span<const std::string> names, const std::string& given,
 SplitTensors open_tensors(const Hdf5File& file, SplitLocation place, const WantedTensors& wanted,
                           BlockCache& cache) {
   SplitTensors split;
+  for (const std::string& given : {wanted.input, wanted.target}) add_named_tensor(file, place, given);
   if (std::string dropped = drop_scalar_input(file, place, wanted); !dropped.empty())
     split.beside.push_back(std::move(dropped));
   const Opened roles(place, wanted);
@@ -125,7 +141,10 @@ SplitTensors open_tensors(const Hdf5File& file, SplitLocation place, const Wante
     StoredTensor tensor = open(i);
     if (counts && tensor.rows != samples && tensor.spec.shape == Shape{samples}) transpose_table(tensor);
     const bool fits = tensor.rows == samples;
-    if (!fits && (counts || !roles.known())) throw unlike_rows(tensor, samples);
+    if (!fits && counts) throw unlike_rows(tensor, samples);
+    if (!fits && !roles.known())
+      throw Error(Fault::data, unlike_rows(tensor, samples).what(),
+                  "set data.input and data.target to two of: " + abbreviated_list(names_in_split(place), 10));
     if (fits) split.tensors.push_back(std::move(tensor));
     if (fits) continue;
     const std::string mismatch = fmt::format(" (of shape {}, but there are {} samples)",

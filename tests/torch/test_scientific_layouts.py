@@ -412,3 +412,32 @@ def test_a_stop_signal_ends_the_survey(tmp_path):
         command, preexec_fn=with_pending_signal, capture_output=True, text=True, check=False
     )
     assert (done.returncode, done.stdout) == (75, "stopped before the first step: SIGUSR1\n")
+
+
+def test_hint_covers_groups_whose_subgroups_have_other_names(lockstep):
+    groups = "quake/local", "other/noise"
+    write(**{f"{group}/trace{i}": np.full((8, 3), i) for group in groups for i in range(6)})
+    run_hint(lockstep("train", "c.yaml", status=3))
+    assert "2 classes: other, quake" in lockstep(
+        "train", "c.yaml", "--run-dir", "r", *sets("data.files=d-samples.h5")
+    )
+    assert "import hdf5 --input d.h5" in lockstep("predict", "r", "d.h5", status=3)
+
+
+def test_hint_keeps_complex_numbers_whole_and_takes_the_named_target(lockstep):
+    rng = np.random.default_rng(0)
+    kspace, image = rng.normal(size=(6, 4, 10)).view("c16"), rng.normal(size=(6, 4, 5))
+    write(kspace=kspace, rebuilt=image)
+    run_hint(
+        lockstep("train", "c.yaml", *sets("data.input=kspace", "data.target=rebuilt"), status=3)
+    )
+    with h5py.File("d-samples.h5") as file:
+        np.testing.assert_array_equal(file["train/input"], np.stack([kspace.real, kspace.imag], 1))
+        np.testing.assert_array_equal(file["train/target"][:, 0], image)
+
+
+def test_a_named_input_may_have_its_split_in_its_name(lockstep):
+    x = np.random.default_rng(0).normal(size=(2, 9, 4))
+    write(spectra_train=x[0], spectra_test=x[1], y_train=labels(9), y_test=labels(9))
+    lockstep("train", "c.yaml", "--run-dir", "r", *sets("data.input=spectra_train"))
+    assert_model_gets(lockstep, x[1])

@@ -35,7 +35,9 @@ std::string bar_text(const Bar& bar, double x, double y, double scale) {
         "<rect x=\"{:.1f}\" y=\"{:g}\" width=\"{:.1f}\" height=\"{:g}\" fill=\"{}\" stroke=\"#fff\"/>", x, y,
         width, kBarHeight, fill.colour);
     const std::string label = fmt::format("{:.3g}", bar.parts[part]);
-    if (width > 8.0 * static_cast<double>(label.size()))
+    const bool is_whole =
+        std::ranges::count(bar.parts, 0.0) + 1 == std::ssize(bar.parts);  // the total follows
+    if (width > 8.0 * static_cast<double>(label.size()) && !is_whole)
       text += fmt::format("<text x=\"{:.1f}\" y=\"{:g}\" text-anchor=\"middle\" style=\"fill:{}\">{}</text>",
                           x + width / 2, y + 15, fill.ink, label);
     x += width;

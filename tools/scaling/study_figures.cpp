@@ -215,13 +215,16 @@ std::vector<StudyFigure> study_figures(const Study& study, const std::vector<Row
   for (std::size_t i = 0; i < efficiency.lines.size(); ++i)
     for (report::Mark& mark : efficiency.lines[i].marks)
       mark.y = mark.y.times(speedups.references[i]->point->ranks / mark.x);
-  return {{"speedup.svg", size_chart(speedup, speedups, ranks_per_node, 1, 1),
+  // Without a second size or a forecast, each variant would be one point at 1.
+  const bool is_empty = has_one_size(rows) && speedups.lines.size() == rows.size();
+  return {{"speedup.svg", is_empty ? "" : size_chart(speedup, speedups, ranks_per_node, 1, 1),
            "Throughput relative to the reference, on logarithmic axes. Error bars are 95 % confidence "
            "intervals; points without one have fewer than three launches."},
-          {"efficiency.svg", size_chart(efficiency, speedups, ranks_per_node, 1, 0),
+          {"efficiency.svg", is_empty ? "" : size_chart(efficiency, speedups, ranks_per_node, 1, 0),
            "Speed-up divided by the ideal speed-up."},
           {"breakdown.svg", breakdown_chart(rows, note),
-           "Bars are labelled ranks x samples per rank. The times come from traces of the last steps."},
+           "Bars are labelled ranks x samples per rank. The times are means over traces of the last steps, "
+           "whereas the table has medians."},
           {"time-to-target.svg", target_chart(study, rows, ranks_per_node, note),
            std::string("Training time without start-up. ") +
                (has_one_size(rows) ? "" : "Error bars need three trainings. ") +

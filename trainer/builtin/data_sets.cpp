@@ -216,7 +216,8 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
     if (!std::ranges::all_of(set->sample(), data::is_sample_name, &data::TensorSpec::name))
       static_cast<void>(data::describe_samples(*set, config.section("data"), true));
   } catch (const Error& error) {
-    throw data::with_import_hint(error, files_of(config));
+    const Options settings = config.section("data");
+    throw data::with_import_hint(error, files_of(config), {settings.text("input"), settings.text("target")});
   }
   if (const int boxes = data::box_tensor(*set); boxes >= 0) {
     const std::int64_t rows = evaluated_box_rows(config, *set);

@@ -283,9 +283,10 @@ std::string text(const Evaluation& evaluation) {
                        kind == "label_accuracy";
     const bool whole = kind == "correct" || kind == "samples" || kind == "tokens" || kind == "elements";
     std::snprintf(number, sizeof number,
-                  share   ? "%.2f %%"
-                  : whole ? "%.0f"
-                          : "%.4f",
+                  share                                  ? "%.2f %%"
+                  : whole                                ? "%.0f"
+                  : value != 0 && std::abs(value) < 5e-5 ? "%.2e"
+                                                         : "%.4f",
                   share ? 100 * value : value);
     const bool is_trivial = kind == "top5" && !evaluation.classes.empty() && evaluation.classes.size() <= 5;
     line += (line.empty() ? "" : ", ") + name + " " + (is_trivial ? "n/a" : number);
