@@ -53,9 +53,9 @@ lockstep_library(
           image/tidy_tree.cpp
           loader/read_summary.cpp
           import/copy_sources.cpp
+          import/gathered_constants.cpp
           import/gathering.cpp
           import/import_hdf5.cpp
-          import/import_hint.cpp
           import/import_idx.cpp
           import/import_images.cpp
           import/import_numpy.cpp
@@ -78,6 +78,7 @@ lockstep_library(
           schema/boxes/labelled_share.cpp
           schema/converted_rows.cpp
           schema/files/file_survey.cpp
+          schema/files/import_hint.cpp
           schema/files/several_parts.cpp
           schema/open_samples.cpp
           schema/open_target.cpp

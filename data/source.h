@@ -56,6 +56,12 @@ struct SourceSpec {
   [[nodiscard]] const Feature& at(std::string_view feature) const;
 };
 
+/// What a model gets from a source, for the start of the log.
+struct ReadSummary {
+  std::vector<std::string> lines;  ///< each begins with a label
+  std::vector<std::string> warnings;
+};
+
 /// The microbatches of one rank. Used by one thread at a time.
 class Loader {
  public:

@@ -21,7 +21,7 @@ std::vector<std::string> folder_names(const ImageTree& tree) {
 /// "part1.zip" often holds only a directory "part1".
 const ImageTree& content_of(const ImageTree& part) {
   const bool wraps = part.folders.size() == 1 && part.images.empty() && part.folders[0].name == part.name;
-  return wraps ? part.folders[0] : part;
+  return wraps ? part.folders[0] : part;  // NOLINT(bugprone-return-const-ref-from-parameter): no temporaries
 }
 
 /// Returns the subdirectory `name`, which is created with `path` if there is none.
@@ -33,8 +33,8 @@ ImageTree& folder_in(ImageTree& tree, const std::string& name, const std::string
 
 /// `base` is the directory that contains all parts.
 void merge_tree(const ImageTree& from, ImageTree& into, const std::string& base) {
-  for (const std::string& image : from.images)
-    into.images.push_back(from.path.substr(base.size() + 1) + "/" + image);
+  const std::string directory = (from.path + "/").substr(base.size() + 1);
+  for (const std::string& image : from.images) into.images.push_back(directory + image);
   for (const ImageTree& folder : from.folders) merge_tree(folder, folder_in(into, folder.name, base), base);
 }
 

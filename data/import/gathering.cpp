@@ -11,13 +11,11 @@
 
 #include "core/error.h"
 #include "data/elements.h"
-#include "data/hdf5/memory_rows.h"
 #include "data/image/split_folders.h"
 #include "data/schema/cf/cf_conventions.h"
 #include "data/schema/cf/cf_grid.h"
 #include "data/schema/cf/grid_alignment.h"
 #include "data/schema/converted_rows.h"
-#include "data/schema/tensor_access.h"
 #include "data/schema/unwritten_data.h"
 #include "data/tensor_names.h"
 
@@ -30,21 +28,6 @@ constexpr const char* kSampleAxesHint =
 std::size_t wildcards_in(const std::string& source) {
   return static_cast<std::size_t>(std::ranges::count(source, '*'));
 }
-bool names_dataset(const std::string& source) {
-  return source != "*" && source.find('@') == std::string::npos;
-}
-
-std::string with_words(std::string source, const std::vector<std::string>& words) {
-  std::size_t at = 0;
-  for (const std::string& word : words) {
-    at = source.find('*', at);
-    if (at == std::string::npos) break;
-    source.replace(at, 1, word);
-    at += word.size();
-  }
-  return source;
-}
-
 /// Replaces the class numbers of a piece by their positions in `all`.
 void renumber_classes(const StoredTensor& piece, const std::map<std::string, std::int32_t>& all,
                       std::int64_t count, std::byte* into, const std::byte* stored) {
@@ -56,16 +39,6 @@ void renumber_classes(const StoredTensor& piece, const std::map<std::string, std
                   "correct the label");
     reinterpret_cast<std::int32_t*>(into)[i] = all.at(name->second);
   }
-}
-
-/// Numbers the names in sorted order, and gives them to `tensor`.
-void number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor) {
-  tensor.names.clear();
-  for (auto& [name, number] : names) {
-    number = static_cast<std::int32_t>(tensor.names.size());
-    tensor.names[number] = name;
-  }
-  tensor.spec.dtype = Dtype::i32;
 }
 
 void require_alike_pieces(const StoredTensor& first, const StoredTensor& piece) {
@@ -134,6 +107,30 @@ class Gathering::GatheredRows final : public RowReader {
   mutable StoredTensor piece_;
 };
 
+bool Gathering::names_dataset(const std::string& source) {
+  return source != "*" && source.find('@') == std::string::npos;
+}
+
+std::string Gathering::with_words(std::string source, const std::vector<std::string>& words) {
+  std::size_t at = 0;
+  for (const std::string& word : words) {
+    at = source.find('*', at);
+    if (at == std::string::npos) break;
+    source.replace(at, 1, word);
+    at += word.size();
+  }
+  return source;
+}
+
+void Gathering::number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor) {
+  tensor.names.clear();
+  for (auto& [name, number] : names) {
+    number = static_cast<std::int32_t>(tensor.names.size());
+    tensor.names[number] = name;
+  }
+  tensor.spec.dtype = Dtype::i32;
+}
+
 bool Gathering::is_needed(const std::vector<std::string>& files, const std::vector<std::string>& sources,
                           const Options& settings) {
   if (files.size() > 1 || settings.integer("sample_axes") == 0) return true;
@@ -185,6 +182,7 @@ Gathering::Gathering(std::vector<std::string> files, const std::vector<std::stri
   std::erase_if(matches_, [](const Match& match) { return match.rows == 0; });
   if (matches_.empty())
     throw Error(Fault::data, fmt::format("all matches of '{}' are empty", lead), "check the input");
+  assign_splits();
   notes_.push_back(fmt::format("gathered {} match(es) of '{}' in {} file(s), each with {}", matches_.size(),
                                lead, files_.size(),
                                sample_axes_ == 0 ? "one sample" : "samples along its first axis"));
@@ -261,78 +259,6 @@ void Gathering::choose_sample_axes(const std::vector<std::string>& sources, cons
   }
 }
 
-bool Gathering::is_constant(const std::string& source) const {
-  const Match& match = matches_.front();
-  return !names_dataset(source) ||
-         file_of(match).dataset(with_words(source, match.words)).storage().shape.rank() == 0;
-}
-
-std::string Gathering::constant_text(const Match& match, const std::string& source) const {
-  if (source == "*") {
-    const auto word = std::ranges::find(match.words, SplitKind::none, split_kind);
-    if (word != match.words.end()) return *word;
-    return match.words.empty() ? std::filesystem::path(files_[match.file]).stem().string()
-                               : match.words.back();
-  }
-  const Hdf5File& file = file_of(match);
-  if (const std::size_t at = source.rfind('@'); at != std::string::npos) {
-    const std::string object = at == 0 ? "/" : with_words(source.substr(0, at), match.words),
-                      key = source.substr(at + 1);
-    if (const auto text = file.attribute(object, key)) return *text;
-    throw Error(Fault::data, fmt::format("'{}:{}' has no attribute '{}'", file.path(), object, key),
-                "give every match this attribute");
-  }
-  const std::string path = with_words(source, match.words);
-  const Hdf5Array array = file.dataset(path);
-  if (array.storage().shape.rank() > 0)
-    throw Error(Fault::data, array.where() + " is an array, but the first match is a scalar",
-                "store all matches alike");
-  if (!array.storage().dtype) return array.read_texts(0, 1).front();
-  BlockCache unused(0);
-  StoredTensor tensor = open_target(file, path, "", unused, 0);
-  convert_rows(tensor, Dtype::f64);
-  double value = 0;
-  tensor.reader->read(0, 1, reinterpret_cast<std::byte*>(&value));
-  const auto name =
-      tensor.names.empty() ? tensor.names.end() : tensor.names.find(static_cast<std::int64_t>(value));
-  return name == tensor.names.end() ? fmt::format("{}", value) : name->second;
-}
-
-/// The values are numbers if all of them are, and otherwise the names of classes.
-StoredTensor Gathering::open_constant(const std::string& source, const std::string& name) const {
-  std::vector<std::string> texts;
-  texts.reserve(matches_.size());
-  for (const Match& match : matches_) texts.push_back(constant_text(match, source));
-  const std::int64_t width = std::ssize(numbers_in(texts.front()));
-  const auto has_width = [&](const std::string& text) { return std::ssize(numbers_in(text)) == width; };
-  const bool are_numbers =
-      width > 0 && !(source == "*" && is_class_name(name)) && std::ranges::all_of(texts, has_width);
-  StoredTensor tensor;
-  tensor.spec = {name, Dtype::f64, are_numbers && width > 1 ? Shape{width} : Shape{}};
-  tensor.rows = rows_;
-  tensor.samples_per_row = samples_per_row_;
-  tensor.where = fmt::format("'{}:{}'", files_.front(), source);
-  std::map<std::string, std::int32_t> names;
-  if (!are_numbers && !is_target_name(name))
-    throw Error(Fault::data, tensor.where + " is not always the same count of numbers",
-                "only a label can be text");
-  for (const std::string& text : texts)
-    if (!are_numbers) names[text] = 0;
-  if (!are_numbers) number_names(names, tensor);
-  std::vector<std::byte> bytes;
-  for (std::size_t i = 0; i < texts.size(); ++i) {
-    const std::vector<double> numbers = numbers_in(texts[i]);
-    const auto sample = are_numbers
-                            ? std::as_bytes(std::span(numbers))
-                            : std::span<const std::byte>(std::as_bytes(std::span(&names[texts[i]], 1)));
-    for (std::int64_t copy = 0; copy < matches_[i].rows * samples_per_row_; ++copy)
-      bytes.insert(bytes.end(), sample.begin(), sample.end());
-  }
-  tensor.reader = std::make_unique<MemoryRows>(
-      std::move(bytes), tensor.spec.bytes() * static_cast<std::size_t>(samples_per_row_));
-  return tensor;
-}
-
 StoredTensor Gathering::open_piece(const Match& match, const std::string& source, const std::string& name,
                                    BlockCache& cache) const {
   const std::string path = with_words(source, match.words);
@@ -379,18 +305,20 @@ StoredTensor Gathering::open(const std::string& source, const std::string& name,
   return whole;
 }
 
-std::vector<SplitKind> Gathering::splits() const {
-  std::vector<SplitKind> kinds;
+void Gathering::assign_splits() {
   for (const Match& match : matches_) {
     SplitKind kind = split_kind(split_word_in(std::filesystem::path(files_[match.file]).filename()));
     for (const std::string& word : match.words)
       if (split_kind(word) != SplitKind::none) kind = split_kind(word);
-    kinds.insert(kinds.end(), static_cast<std::size_t>(match.rows), kind);
+    splits_.insert(splits_.end(), static_cast<std::size_t>(match.rows), kind);
   }
-  const bool has_splits = std::ranges::count(kinds, SplitKind::train) > 0;
-  for (SplitKind& kind : kinds)
+  const bool has_splits = std::ranges::count(splits_, SplitKind::train) > 0;
+  if (!has_splits && std::ranges::count(splits_, splits_.front()) < std::ssize(splits_))
+    notes_.emplace_back(
+        "some names suggest a test or validation split, but none says 'train': all matches are training "
+        "data");
+  for (SplitKind& kind : splits_)
     if (!has_splits || kind == SplitKind::none) kind = SplitKind::train;
-  return kinds;
 }
 
 std::vector<bool> Gathering::series_starts() const {

@@ -6,6 +6,8 @@
 // the name that the first wildcard matched ("*").
 #pragma once
 
+#include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -31,7 +33,7 @@ class Gathering {
                                   BlockCache& cache) const;
 
   /// The split of each row: that of a matched name or a file's name, if the others include a training split.
-  [[nodiscard]] std::vector<SplitKind> splits() const;
+  [[nodiscard]] const std::vector<SplitKind>& splits() const noexcept { return splits_; }
   /// TimeSeries::starts: each match starts a series, unless it is one sample.
   [[nodiscard]] std::vector<bool> series_starts() const;
   [[nodiscard]] const std::vector<std::string>& notes() const noexcept { return notes_; }
@@ -44,9 +46,16 @@ class Gathering {
   };
   class GatheredRows;
 
+  [[nodiscard]] static bool names_dataset(const std::string& source);
+  /// Replaces the wildcards in order.
+  [[nodiscard]] static std::string with_words(std::string source, const std::vector<std::string>& words);
+  /// Numbers the names in sorted order, and gives them to `tensor`.
+  static void number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor);
+
   void find_matches(std::size_t file, const std::string& source, std::size_t at, const std::string& parent,
                     const std::vector<std::string>& words);
   void choose_sample_axes(const std::vector<std::string>& sources, const std::string& lead);
+  void assign_splits();
   [[nodiscard]] const Hdf5File& file_of(const Match& match) const;
   [[nodiscard]] bool is_constant(const std::string& source) const;
   [[nodiscard]] std::string constant_text(const Match& match, const std::string& source) const;
@@ -57,6 +66,7 @@ class Gathering {
   std::vector<std::string> files_;
   Options settings_;
   std::vector<Match> matches_;
+  std::vector<SplitKind> splits_;
   int sample_axes_ = 1;
   std::int64_t rows_ = 0, samples_per_row_ = 1;
   std::vector<std::string> incomplete_, notes_;  ///< the first are groups that lack the rest of a path

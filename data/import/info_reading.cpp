@@ -5,11 +5,11 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "core/error.h"
-#include "data/import/import_hint.h"
 #include "data/import/info.h"
 #include "data/loader/loader.h"
 #include "data/loader/read_summary.h"
 #include "data/schema/boxes/labelled_share.h"
+#include "data/schema/files/import_hint.h"
 #include "data/schema/split_location.h"
 
 namespace lockstep::data {

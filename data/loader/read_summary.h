@@ -8,18 +8,14 @@
 
 #include "core/config/options.h"
 #include "data/dataset.h"
+#include "data/source.h"
 
 namespace lockstep::data {
-
-struct ReadSummary {
-  std::vector<std::string> lines;  ///< each begins with a label that is padded to `width`
-  std::vector<std::string> warnings;
-};
 
 struct SummaryOptions {
   const Dataset* evaluated = nullptr;  ///< its values are compared with those of the training split
   std::map<std::string, std::string> origins = {};  ///< by tensor: where an importer has read it
-  int width = 9;
+  int width = 9;                                    ///< of the labels
 };
 
 /// Reads a few samples. `settings` is the "data" section. Throws like make_assembler().

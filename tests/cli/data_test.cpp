@@ -65,7 +65,9 @@ TEST_F(Data, idx_files_become_images_that_train) {
   }
   const std::string output =
       import("idx --input " + file("") + " --class-names [cat,dog,eel] --compression=0");
-  EXPECT_PRED2(holds, output, "train        4 samples\ntest         4 samples\nwrote " + file("out.h5"));
+  EXPECT_PRED2(holds, output, "train        4 samples\ntest         4 samples\ninput ");
+  EXPECT_PRED2(holds, output, "3 classes: cat, dog, eel\nscaling ");
+  EXPECT_PRED2(holds, output, "\nwrote " + file("out.h5"));
   for (const char* part : {"image  u8 [4, 1, 3, 3]", "classes 0: 1, 1: 2, 2: 1", "values 0 to 245",
                            "@class_names = cat, dog, eel", "@classes = 3"})
     EXPECT_PRED2(holds, info(), part);

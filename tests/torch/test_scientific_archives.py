@@ -82,6 +82,16 @@ LAYOUTS = {
         [],
         30,
     ),
+    "parts of parts": (
+        lambda: {
+            name: data
+            for i in (1, 2)
+            for j in (1, 2)
+            for name, data in photos(f"in/vol{i}/all/part{j}/").items()
+        },
+        [],
+        40,
+    ),
     "an archive per class": (
         lambda: {f"in/{name}.zip": zip_of(of_class(name)) for name in SHADES},
         [],

@@ -441,3 +441,15 @@ def test_a_named_input_may_have_its_split_in_its_name(lockstep):
     write(spectra_train=x[0], spectra_test=x[1], y_train=labels(9), y_test=labels(9))
     lockstep("train", "c.yaml", "--run-dir", "r", *sets("data.input=spectra_train"))
     assert_model_gets(lockstep, x[1])
+
+
+def test_weights_without_metadata_get_their_inputs_as_stored(lockstep):
+    x = np.random.default_rng(0).normal(20, 5, (12, 4))
+    write(x=x, label=labels(12))
+    lockstep("train", "c.yaml", "--run-dir", "r")
+    expected = linear_outputs(lockstep, x, "r")
+    with h5py.File("r.h5", "a") as file:
+        file.attrs.clear()
+    lockstep("eval", "c.yaml", "--weights", "r.h5", "--predictions", "p.h5")
+    with h5py.File("p.h5") as file:
+        np.testing.assert_allclose(file["prediction"], expected, atol=1e-3)

@@ -4,9 +4,9 @@
 #include <map>
 #include <set>
 
-#include "data/import/import_hint.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/class_labels.h"
+#include "data/schema/files/import_hint.h"
 #include "data/schema/split_location.h"
 #include "data/schema/split_tensors.h"
 #include "data/tensor_names.h"

@@ -264,10 +264,11 @@ Config with_normalisation_of(const Config& config, const std::string& weights, c
 
 Config with_statistics_of(const Config& config, const std::string& weights) {
   const Options settings = config.untracked().section("data");
-  if (settings.given(data::kStatisticsRule) || settings.texts("files").empty()) return config;
+  if (weights.empty() || settings.given(data::kStatisticsRule) || settings.texts("files").empty())
+    return config;
   try {
     const auto learned = learned_by(weights);
-    if (!learned || learned->fact(data::kStatisticsRule) == "auto") return config;
+    if (learned && learned->fact(data::kStatisticsRule) == "auto") return config;
   } catch (const Error&) {  // loading the weights reports that
     return config;
   }
@@ -278,7 +279,7 @@ Config with_initial_normalisation(const Config& config, const std::string& resum
   const std::string weights = config.section("init").text("weights");
   const bool resumes = !resumed.empty() && !steps_in(checkpoints_of(resumed)).empty();
   return resumes ? with_normalisation_of(with_statistics_of(config, resumed), resumed, resumed)
-                 : with_normalisation_of(config, weights);
+                 : with_normalisation_of(with_statistics_of(config, weights), weights);
 }
 
 void require_same_schema(const std::string& weights, const data::Dataset& dataset, const Options& settings) {

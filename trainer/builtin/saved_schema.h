@@ -43,7 +43,8 @@ void write_saved_schema(const std::string& run_directory, const data::Dataset& t
 [[nodiscard]] Config with_normalisation_of(const Config& config, const std::string& weights,
                                            const std::string& run = "");
 
-/// `config` with the data.statistics under which `weights` were trained, unless the user has set it.
+/// `config` with the data.statistics under which `weights` were trained, unless the user has set it. It is
+/// "plain" for weights of other programs and of earlier releases.
 [[nodiscard]] Config with_statistics_of(const Config& config, const std::string& weights);
 
 /// Both for training: from the run in `resumed` if it has a checkpoint, otherwise from init.weights.

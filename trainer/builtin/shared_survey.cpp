@@ -8,6 +8,7 @@
 #include "core/random.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
+#include "core/system/log.h"
 #include "core/system/output.h"
 #include "data/schema/open_samples.h"
 #include "trainer/files/run_file_names.h"
@@ -101,7 +102,9 @@ std::string SharedSurvey::make(const Config& config, comm::Control& control, con
 void SharedSurvey::store(const std::string& run_directory) {
   if (stored_.empty()) return;
   stored_.emplace_back(kSurveyFormat);
-  static_cast<void>(replace_file(run_directory + "/" + kSurveyFile, data::pack_records(stored_)));
+  if (const std::error_code failure =
+          replace_file(run_directory + "/" + kSurveyFile, data::pack_records(stored_)))
+    log::debug("cannot store the survey of the data files: {}", failure.message());
   stored_ = {};
 }
 

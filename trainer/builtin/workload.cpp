@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <filesystem>
 
+#include "data/loader/read_summary.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/data_weights.h"
 #include "trainer/builtin/examples.h"

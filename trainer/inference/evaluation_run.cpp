@@ -11,6 +11,7 @@
 #include "comm/collectives.h"
 #include "core/random.h"
 #include "core/system/log.h"
+#include "data/loader/read_summary.h"
 #include "data/text/tokenizer.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/builtin/examples.h"

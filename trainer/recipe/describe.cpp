@@ -5,6 +5,7 @@
 
 #include "comm/buckets.h"
 #include "comm/tree_accumulator.h"
+#include "data/loader/read_summary.h"
 #include "data/loader/store_images.h"
 #include "trainer/builtin/training_data.h"
 #include "trainer/metric/criterion.h"

@@ -9,7 +9,6 @@
 #include <vector>
 
 #include "comm/transport.h"
-#include "data/loader/read_summary.h"
 #include "data/source.h"
 #include "models/module.h"
 #include "trainer/metric/example.h"

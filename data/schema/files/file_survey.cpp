@@ -38,7 +38,7 @@ void put_bytes(std::string& record, std::string_view bytes) {
 template <class T>
 bool take_number(std::string_view& record, T& number) {
   if (record.size() < sizeof number) return false;
-  std::memcpy(&number, record.data(), sizeof number);
+  record.copy(reinterpret_cast<char*>(&number), sizeof number);
   record.remove_prefix(sizeof number);
   return true;
 }
@@ -65,7 +65,7 @@ std::string record_of(const FileSurvey::File& file) {
   return record;
 }
 
-FileSurvey::File parse_record(std::string_view record) {
+FileSurvey::File parse_file_record(std::string_view record) {
   FileSurvey::File file;
   if (!take_number(record, file.size) || !take_number(record, file.modified_ns) ||
       !take_number(record, file.signature))
@@ -229,7 +229,7 @@ class FileSurvey::JoinedRows final : public RowReader {
 
 std::string survey_file(const std::string& path, std::size_t files, const std::string& earlier) {
   FileSurvey::File file = status_of(path);
-  const FileSurvey::File known = parse_record(earlier);
+  const FileSurvey::File known = parse_file_record(earlier);
   if (known.signature != 0 && known.size == file.size && known.modified_ns == file.modified_ns)
     return earlier;
   try {
@@ -265,7 +265,7 @@ std::shared_ptr<const FileSurvey> FileSurvey::publish(const std::vector<std::str
   const auto survey = std::make_shared<FileSurvey>();
   survey->paths_ = std::move(paths);
   survey->files_.reserve(records.size());
-  for (const std::string& record : records) survey->files_.push_back(parse_record(record));
+  for (const std::string& record : records) survey->files_.push_back(parse_file_record(record));
   PublishedSurveys& published = published_surveys();
   const std::scoped_lock hold(published.mutex);
   published.by_patterns[patterns] = survey;

@@ -1,4 +1,4 @@
-#include "data/import/import_hint.h"
+#include "data/schema/files/import_hint.h"
 
 #include <algorithm>
 #include <cctype>
