@@ -11,7 +11,7 @@
 
 namespace lockstep::data {
 
-/// One dataset on its way to becoming a tensor.
+/// The HDF5 datasets of one imported tensor.
 struct ImportSource {
   std::string where;                                ///< file and dataset, for errors
   std::vector<std::unique_ptr<BlockCache>> caches;  ///< one a dataset
