@@ -450,6 +450,8 @@ def test_weights_without_metadata_get_their_inputs_as_stored(lockstep):
     expected = linear_outputs(lockstep, x, "r")
     with h5py.File("r.h5", "a") as file:
         file.attrs.clear()
-    lockstep("eval", "c.yaml", "--weights", "r.h5", "--predictions", "p.h5")
+    for command in ("eval", "--predictions", "p.h5"), ("predict", "d.h5", "--output", "p.csv"):
+        output = lockstep(command[0], "c.yaml", *command[1:], "--weights", "r.h5")
+        assert "set data.statistics to auto" in output
     with h5py.File("p.h5") as file:
         np.testing.assert_allclose(file["prediction"], expected, atol=1e-3)

@@ -18,6 +18,7 @@
 #include "data/loader/assemble.h"
 #include "data/schema/scales.h"
 #include "data/schema/schema_check.h"
+#include "data/schema/statistics.h"
 #include "trainer/builtin/config_schema.h"
 #include "trainer/builtin/data_sets.h"
 #include "trainer/checkpoint/checkpoint_folder.h"
@@ -118,6 +119,20 @@ InputScale fitted_to(InputScale scale, const data::TensorSpec& input) {
   return scale;
 }
 
+/// Weights without metadata may come from a run that has standardised each column of its vectors.
+std::string unknown_statistics(const std::string& weights, const data::Dataset& dataset,
+                               const Options& settings) {
+  const bool is_open = settings.text(data::kStatisticsRule) == "plain" && settings.boolean("normalise") &&
+                       settings.reals("mean").empty() && data::stated_numbers(dataset, "mean").size() < 2;
+  if (!is_open || !dataset.fact("table").empty() ||
+      !data::has_columns(data::SampleSchema(dataset, settings).input()))
+    return {};
+  return fmt::format(
+      "'{}' does not state its normalisation, so the input columns are not standardised separately; "
+      "if Lockstep 0.7 or later has trained it, set data.statistics to auto",
+      weights);
+}
+
 std::string scale_text(const InputScale& scale) {
   return fmt::format("data.mean=[{:.6g}] and data.deviation=[{:.6g}]", fmt::join(scale.mean, ","),
                      fmt::join(scale.deviation, ","));
@@ -216,7 +231,8 @@ std::string normalisation_mismatch(const std::string& weights, const data::Datas
                                    const Options& settings) {
   try {
     const auto learned = learned_scale(weights);
-    if (!learned || dataset.files().empty()) return {};
+    if (dataset.files().empty()) return {};
+    if (!learned) return unknown_statistics(weights, dataset, settings);
     const InputScale own = scale_of(dataset, &settings);
     if (are_alike(own, learned->scale)) return {};
     const data::SampleSchema samples(dataset, settings);
