@@ -41,6 +41,8 @@ constexpr Setting kHdf5OwnSettings[] = {
      "number of leading axes that index samples: 2 for [member, time, latitude, longitude]; 0: each file or "
      "match is one sample",
      "[0,8]"},
+    {"samples_last", SettingType::boolean, "false",
+     "the last axis indexes samples, as in a MATLAB array with one row per sample"},
     {"held_back", SettingType::integers, "[]", "indices along the first axis to hold out for validation"},
     {"validation_fraction", SettingType::real, "0",
      "fraction of the samples held out for validation: stratified by class, or the end of the first axis if "
@@ -123,7 +125,8 @@ std::vector<std::string> datasets_in(const Hdf5File& file, const std::string& pa
 }
 
 StoredTensor open_source(const Hdf5File& file, const std::string& path, const std::string& name,
-                         BlockCache& cache, int sample_axes) {
+                         BlockCache& cache, const Options& settings) {
+  const int sample_axes = static_cast<int>(settings.integer("sample_axes"));
   const Hdf5Array array = file.dataset(path);
   const Hdf5Storage& storage = array.storage();
   if (storage.shape.rank() < sample_axes) {
@@ -132,8 +135,13 @@ StoredTensor open_source(const Hdf5File& file, const std::string& path, const st
                             storage.shape.text(), sample_axes),
                 "choose another HDF5 dataset or reduce sample_axes");
   }
-  return is_class_name(name) && sample_axes == 1 ? open_target(file, path, name, cache)
-                                                 : open_tensor(file, path, name, cache, sample_axes);
+  if (settings.boolean("samples_last") && storage.shape.rank() > 1)
+    return open_samples_last(file, path, name);
+  StoredTensor tensor = is_class_name(name) && sample_axes == 1
+                            ? open_target(file, path, name, cache)
+                            : open_tensor(file, path, name, cache, sample_axes);
+  read_grid(tensor, sample_axes);
+  return tensor;
 }
 
 /// Opens the datasets of a mapping and appends them to `datasets`. Without a `gathering`, they are in `file`.
@@ -148,10 +156,10 @@ ImportSource open_mapping(const Hdf5File& file, const Gathering* gathering, cons
     BlockCache& cache = *source.caches.back();
     StoredTensor& dataset =
         datasets.emplace_back(gathering != nullptr ? gathering->open(path, name, cache)
-                                                   : open_source(file, path, name, cache, sample_axes));
-    if (gathering == nullptr) read_grid(dataset, sample_axes);
-    source.series_starts =
-        gathering != nullptr ? gathering->series_starts() : series_starts_of(dataset, sample_axes);
+                                                   : open_source(file, path, name, cache, settings));
+    if (!settings.boolean("samples_last"))
+      source.series_starts =
+          gathering != nullptr ? gathering->series_starts() : series_starts_of(dataset, sample_axes);
     if (datasets.size() == 1) continue;
     const std::string mismatch =
         align_grid(dataset, datasets.front().spec, datasets.front().where, GridRelation::same_samples).text;
@@ -234,8 +242,8 @@ Written import_hdf5(const Options& settings) {
   if (settings.texts("input").empty())
     throw Error(Fault::config, "no input file was given", "pass HDF5 files with --input");
   if (!settings.given("tensors")) {
-    if (settings.given("sample_axes") || settings.given("held_back"))
-      throw Error(Fault::config, "sample_axes and held_back require tensors to be set",
+    if (settings.given("sample_axes") || settings.given("held_back") || settings.boolean("samples_last"))
+      throw Error(Fault::config, "sample_axes, samples_last and held_back require tensors to be set",
                   "select the HDF5 datasets, for example --tensors '[field=/trefht]'");
     try {
       return import_samples(settings);
@@ -249,8 +257,11 @@ Written import_hdf5(const Options& settings) {
   for (const auto& mapping : settings.texts("tensors"))
     std::ranges::move(datasets_in(file, names_in(mapping).second), std::back_inserter(paths));
   if (paths.empty()) throw Error(Fault::config, "no tensors were specified", "set tensors: [field=/dataset]");
-  if (!Gathering::is_needed(files, paths, settings))
-    return copy_sources(make_sources(file, nullptr, settings), {}, settings);
+  const bool gathers = Gathering::is_needed(files, paths, settings);
+  if (settings.boolean("samples_last") && (gathers || settings.integer("sample_axes") != 1))
+    throw Error(Fault::config, "samples_last reads one axis of samples from the datasets of a single file",
+                "import each file separately, without sample_axes, and list the results in data.files");
+  if (!gathers) return copy_sources(make_sources(file, nullptr, settings), {}, settings);
   const Gathering gathering(files, paths, settings);
   Written written = copy_sources(make_sources(file, &gathering, settings), gathering.splits(), settings);
   written.notes.insert(written.notes.begin(), gathering.notes().begin(), gathering.notes().end());

@@ -12,7 +12,6 @@
 #include "data/elements.h"
 #include "data/image/image_tree.h"
 #include "data/schema/cf/cf_conventions.h"
-#include "data/schema/cf/cf_grid.h"
 #include "data/schema/files/file_survey.h"
 #include "data/schema/hdf5_samples.h"
 #include "data/schema/open_samples.h"
@@ -89,19 +88,12 @@ SplitPart open_part(const Hdf5File& file, const SplitLocation& place, const std:
 }
 
 /// Whether all that is special about the part is in the signature of its file.
-bool can_join(SplitPart& part, const FileSurvey& survey, std::size_t first, std::size_t end) {
-  for (StoredTensor& tensor : part.tensors) {
+bool can_join(const SplitPart& part, const FileSurvey& survey, std::size_t first, std::size_t end) {
+  for (const StoredTensor& tensor : part.tensors) {
     if (tensor.matlab || is_box_name(tensor.spec.name) || survey.rows(first, tensor.path) != tensor.rows)
       return false;
     for (std::size_t file = first; file < end; ++file)
       if (survey.rows(file, tensor.path) != survey.rows(file, part.tensors.front().path)) return false;
-    StoredTensor probe = StoredTensor{.spec = tensor.spec,
-                                      .rows = tensor.rows,
-                                      .where = tensor.where,
-                                      .file = tensor.file,
-                                      .path = tensor.path};
-    read_grid(probe);
-    if (probe.spec.grid) return false;
   }
   return true;
 }
@@ -116,11 +108,16 @@ void join_run(SplitPart& part, const FileSurvey& survey, std::size_t first, std:
   }
   for (StoredTensor& tensor : part.tensors) {
     const Hdf5Storage storage = part.file.dataset(tensor.path).storage();
-    const std::size_t row_bytes =
-        static_cast<std::size_t>(storage.shape.count() / storage.shape[0]) * size_of(*storage.dtype);
-    StoredTensor joined = open_tensor(part.file, tensor.path, tensor.spec.name, cache, 1,
-                                      survey.join(first, end, tensor.path, row_bytes, cache));
-    tensor.reader = std::move(joined.reader);
+    if (storage.dtype) {
+      const std::size_t row_bytes =
+          static_cast<std::size_t>(storage.shape.count() / storage.shape[0]) * size_of(*storage.dtype);
+      tensor.reader = open_tensor(part.file, tensor.path, tensor.spec.name, cache, 1,
+                                  survey.join(first, end, tensor.path, row_bytes, cache))
+                          .reader;
+    } else {
+      number_texts(tensor, end - first,
+                   [&](std::size_t file) { return survey.texts(first + file, tensor.path); });
+    }
     tensor.rows = rows;
     tensor.where += fmt::format(" and the next {} files", end - first - 1);
   }

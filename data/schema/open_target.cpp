@@ -14,36 +14,23 @@ namespace {
 
 constexpr std::int64_t kTextsAtOnce = 1 << 14;
 
-/// Calls `use` with every string of the dataset in order.
-template <class Use>
-void each_text(const Hdf5Array& array, const Use& use) {
-  const std::int64_t rows = array.storage().shape[0];
-  for (std::int64_t first = 0; first < rows; first += kTextsAtOnce) {
-    for (const auto& text : array.read_texts(first, std::min(kTextsAtOnce, rows - first))) use(text);
-  }
-}
-
 StoredTensor open_texts(const Hdf5File& file, const std::string& path, const std::string& name) {
   const Hdf5Array array = file.dataset(path);
-  std::map<std::string, std::int32_t> numbers;
-  each_text(array, [&](const std::string& text) { numbers[text] = 0; });
+  const std::int64_t rows = array.storage().shape[0];
   StoredTensor tensor;
-  for (auto& [text, number] : numbers) {
-    number = static_cast<std::int32_t>(tensor.names.size());
-    tensor.names[number] = text;
-  }
+  number_texts(tensor, static_cast<std::size_t>((rows + kTextsAtOnce - 1) / kTextsAtOnce),
+               [&](std::size_t block) {
+                 const std::int64_t first = static_cast<std::int64_t>(block) * kTextsAtOnce;
+                 return array.read_texts(first, std::min(kTextsAtOnce, rows - first));
+               });
   tensor.notes.push_back(
       fmt::format("'{}' contains strings: using them as class names, in sorted order", name));
-  std::vector<std::byte> labels(static_cast<std::size_t>(array.storage().shape[0]) * sizeof(std::int32_t));
-  auto* next = reinterpret_cast<std::int32_t*>(labels.data());
-  each_text(array, [&](const std::string& text) { *next++ = numbers[text]; });
   tensor.spec = {name, Dtype::i32, Shape{}};
-  tensor.rows = array.storage().shape[0];
+  tensor.rows = rows;
   tensor.where = array.where();
   tensor.file = file;
   tensor.path = path;
   if (const auto scales = file.scales(path); !scales.empty()) tensor.coordinate = scales.front();
-  tensor.reader = std::make_unique<MemoryRows>(std::move(labels), sizeof(std::int32_t));
   return tensor;
 }
 
@@ -53,6 +40,28 @@ bool are_booleans(const std::map<std::int64_t, std::string>& names) {
 }
 
 }  // namespace
+
+void number_texts(StoredTensor& tensor, std::size_t blocks,
+                  const std::function<std::vector<std::string>(std::size_t)>& read_block) {
+  std::map<std::string, std::int32_t> numbers;
+  std::size_t rows = 0;
+  for (std::size_t block = 0; block < blocks; ++block) {
+    for (const std::string& text : read_block(block)) {
+      numbers[text] = 0;
+      ++rows;
+    }
+  }
+  tensor.names.clear();
+  for (auto& [text, number] : numbers) {
+    number = static_cast<std::int32_t>(tensor.names.size());
+    tensor.names[number] = text;
+  }
+  std::vector<std::byte> labels(rows * sizeof(std::int32_t));
+  auto* next = reinterpret_cast<std::int32_t*>(labels.data());
+  for (std::size_t block = 0; block < blocks; ++block)
+    for (const std::string& text : read_block(block)) *next++ = numbers[text];
+  tensor.reader = std::make_unique<MemoryRows>(std::move(labels), sizeof(std::int32_t));
+}
 
 StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
                          BlockCache& cache, int sample_axes) {

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -42,6 +43,16 @@ struct StoredTensor {
 /// Like open_tensor(), but also accepts strings: each becomes its index among the sorted distinct strings.
 [[nodiscard]] StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
                                        BlockCache& cache, int sample_axes = 1);
+
+/// Replaces the reader and the class names of a tensor: each string of the blocks becomes its index among the
+/// sorted distinct strings. Reads each block twice.
+void number_texts(StoredTensor& tensor, std::size_t blocks,
+                  const std::function<std::vector<std::string>(std::size_t)>& read_block);
+
+/// Like open_tensor() for a dataset whose last axis indexes samples. It is fast only if one thread reads the
+/// samples in order.
+[[nodiscard]] StoredTensor open_samples_last(const Hdf5File& file, const std::string& path,
+                                             const std::string& name);
 
 /// Transposes a table so that its columns become samples. Loads all of it into memory.
 void transpose_table(StoredTensor& tensor);

@@ -25,6 +25,8 @@ constexpr std::int64_t kFewestIdentifierRows = 20;
 /// The same for unique integers that have neither the name nor the order of an identifier.
 constexpr std::int64_t kFewestUnnamedIdentifierRows = 100;
 
+constexpr std::size_t kMostDropNotes = 10;
+
 enum class Identifier { no, possible, certain };
 
 /// The distinct values of a column. Booleans that differ only in letter case are one value.
@@ -56,6 +58,7 @@ class TablePlan {
     TableSchema schema{.target = target_column(target),
                        .named = survey_.layout.header_row > 0,
                        .columns = static_cast<std::int64_t>(survey_.columns.size())};
+    std::vector<std::string> dropped;
     for (std::size_t i = 0; i < survey_.columns.size(); ++i) {
       if (i == target || !wanted(survey_.columns[i].name)) continue;
       const std::string why = left_out(i);
@@ -68,8 +71,13 @@ class TablePlan {
         continue;
       }
       if (lists(wishes_.columns, survey_.columns[i].name)) throw refused(survey_.columns[i], why);
-      notes_.push_back(fmt::format("column '{}' is dropped: {}", survey_.columns[i].name, why));
+      dropped.push_back(survey_.columns[i].name);
+      if (dropped.size() <= kMostDropNotes)
+        notes_.push_back(fmt::format("column '{}' is dropped: {}", dropped.back(), why));
     }
+    if (dropped.size() > kMostDropNotes)
+      notes_.push_back(fmt::format("{} of the {} columns are dropped; the last is '{}'", dropped.size(),
+                                   survey_.columns.size(), dropped.back()));
     if (!schema.inputs.empty()) return schema;
     throw Error(
         Fault::data,

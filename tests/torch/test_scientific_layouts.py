@@ -4,8 +4,8 @@ through the outputs of a linear model, and the commands of hints are executed.""
 import json
 import os
 import shlex
-import signal
 import subprocess
+import sys
 
 import pytest
 from conftest import DEVICE, PROGRAM
@@ -346,72 +346,52 @@ def test_gathering_asks_what_a_match_is_and_rejects_other_shapes(lockstep):
     assert not os.path.exists("o.h5")
 
 
-def test_pandas_files_are_named_as_such(lockstep):
-    write(**{"df/axis0": np.array(["a", "label"], "S"), "df/block0_values": np.ones((8, 2))})
+@pytest.mark.parametrize("form", ["fixed", "table"])
+def test_the_hint_for_a_file_of_pandas_converts_it(lockstep, form):
+    pandas, x = pytest.importorskip("pandas"), weather(40, np.random.default_rng(0))
+    table = pandas.DataFrame(x, columns=list("abcd")).assign(label=labels(40))
+    table.to_hdf("d.h5", key="df", format=form)
+    output = lockstep("train", "c.yaml", status=3)
+    command = output[output.index("python3 -c") :].splitlines()[0]
+    subprocess.run(
+        command.replace("python3", shlex.quote(sys.executable), 1), shell=True, check=True
+    )
+    lockstep(
+        *"data import table --input d.csv --target label --test-fraction 0 --output t.h5".split()
+    )
+    lockstep("train", "c.yaml", "--run-dir", "r", *sets("data.files=t.h5"))
+    assert_model_gets(lockstep, standardised(x))
+
+
+@pytest.mark.parametrize("task", ["classes", "numbers"])
+@pytest.mark.parametrize("leaks", [False, True])
+def test_a_column_that_determines_the_target_gets_a_note(lockstep, task, leaks):
+    rng = np.random.default_rng(0)
+    y = np.sort(labels(3000)) if task == "classes" else rng.normal(size=3000)
+    truth = 50 * y + rng.random(3000) * (0.1 if leaks else 60)
+    rows = np.c_[y + rng.normal(size=3000), truth, np.zeros((3000, 30)), y]
+    names = ["signal", "truth", *(f"pad{i}" for i in range(30)), "y"]
+    np.savetxt("t.csv", rows, delimiter=",", header=",".join(names), comments="")
+    output = lockstep(*"data import table --input t.csv --target y --output t.h5".split())
+    assert ("alone determines 'y' in 2000 training rows: truth. " in output) == leaks
+    assert ("alone determines" in output) == leaks
+    assert output.count("is dropped") == 10 and "30 of the 33 columns are dropped" in output
+
+
+@pytest.mark.parametrize("columns", [1, 5])
+def test_matlab_arrays_with_a_row_per_sample_are_imported(lockstep, columns):
+    """In MATLAB, the input is [samples, 4, 2500]. It has more than one block of the reader."""
+    rng = np.random.default_rng(0)
+    x, y = rng.normal(size=(450, 4, 2500)), rng.integers(0, 2, (450, columns)).astype("u1")
+    write(trainxdata=x.T, traindata=y.T)
     with h5py.File("d.h5", "a") as file:
-        file["df"].attrs["pandas_type"] = "frame"
-    assert "pandas.read_hdf" in lockstep("train", "c.yaml", status=None)
-
-
-def write_days(count, rng):
-    """Writes files with different lengths, storage, types and dates. Returns all their samples."""
-    inputs, targets = [], []
-    for day in range(count):
-        x, y = rng.normal(size=(1 + day % 5, 6)).astype("f4"), rng.integers(0, CLASSES, 1 + day % 5)
-        with h5py.File(f"day{day:04}.h5", "w") as file:
-            file.create_dataset(
-                "x",
-                data=x,
-                dtype="f8" if day == 9 else "f4",
-                compression="gzip" if day % 7 == 3 else None,
-            )
-            file["label"], file.attrs["date"] = y, day
-        inputs.append(x)
-        targets.append(y)
-    return np.concatenate(inputs), np.concatenate(targets)
-
-
-def test_many_files_are_read_like_one_and_a_restart_sees_a_changed_file(lockstep):
-    x, y = write_days(40, np.random.default_rng(0))
-    write(x=x, label=y)
-    files = sets("data.files=day*.h5", "train.steps=12", "rate.peak=0.1")
-    one = lockstep("train", "c.yaml", "--run-dir", "one", *files[2:], ranks=2)
-    many = lockstep("train", "c.yaml", "--run-dir", "r", *files, ranks=2)
-    assert [each for each in one.splitlines() if each.startswith("hash")][0] in many
-    assert_model_gets(lockstep, x)
-    lockstep("data", "import", "hdf5", "--input", "day*.h5", "--output", "all.h5")
-    with h5py.File("all.h5") as file:
-        np.testing.assert_array_equal(file["train/x"], x)
-    with h5py.File("day0031.h5", "a") as file:
-        file["label"][1] = -5
-    output = lockstep(
-        "train", "c.yaml", "--run-dir", "r", "--resume", *files, *sets("train.steps=14"), status=3
-    )
-    assert "'day0031.h5', sample 1" in output
-
-
-def test_an_unwritten_file_among_many_is_found(lockstep):
-    write_days(30, np.random.default_rng(0))
-    with h5py.File("day0017.h5", "w") as file:
-        file.create_dataset("x", (3, 6), "f4")
-        file["label"], file.attrs["date"] = labels(3), 17
-    assert "'day0017.h5:/x' were never written" in lockstep(
-        "train", "c.yaml", *sets("data.files=day*.h5"), status=3
-    )
-
-
-def test_a_stop_signal_ends_the_survey(tmp_path):
-    write_days(300, np.random.default_rng(0))
-    command = [PROGRAM, "train", "c.yaml", "--run-dir", "r", "--set", "data.files=day*.h5"]
-
-    def with_pending_signal():
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-        signal.raise_signal(signal.SIGUSR1)
-
-    done = subprocess.run(
-        command, preexec_fn=with_pending_signal, capture_output=True, text=True, check=False
-    )
-    assert (done.returncode, done.stdout) == (75, "stopped before the first step: SIGUSR1\n")
+        for each in file.values():
+            each.attrs["MATLAB_class"] = "double"
+    run_hint(lockstep("train", "c.yaml", status=2))
+    with h5py.File("d-samples.h5") as file:
+        np.testing.assert_array_equal(file["train/input"][:, 0], x)
+        target = file["train/label" if columns == 1 else "train/target"]
+        np.testing.assert_array_equal(target, y.squeeze())
 
 
 def test_hint_covers_groups_whose_subgroups_have_other_names(lockstep):

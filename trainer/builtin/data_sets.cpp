@@ -213,7 +213,8 @@ std::unique_ptr<data::Dataset> open_dataset(const Config& config) {
   try {
     set = open_split(config, "data", split, nullptr);
     // The loader would find that the tensors have no roles only later.
-    if (!std::ranges::all_of(set->sample(), data::is_sample_name, &data::TensorSpec::name))
+    const bool is_alone = set->sample().size() == 1 && set->sample().front().name != "tokens";
+    if (is_alone || !std::ranges::all_of(set->sample(), data::is_sample_name, &data::TensorSpec::name))
       static_cast<void>(data::describe_samples(*set, config.section("data"), true));
   } catch (const Error& error) {
     const Options settings = config.section("data");

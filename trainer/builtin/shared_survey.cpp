@@ -18,7 +18,7 @@ namespace {
 
 constexpr std::size_t kFilesPerRound = 128;  ///< per rank, between two looks at the stop request
 constexpr double kSurveyProgressEvery_s = 5;
-constexpr const char* kSurveyFormat = "lockstep file survey 1";
+constexpr const char* kSurveyFormat = "lockstep file survey 2";
 using RecordsByPath = std::unordered_map<std::string, std::string>;
 
 /// Collective.

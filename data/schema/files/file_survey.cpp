@@ -9,10 +9,12 @@
 #include <set>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
 #include "core/random.h"
 #include "data/io/offset_file.h"
+#include "data/schema/cf/cf_grid.h"
 #include "data/schema/unwritten_data.h"
 #include "data/tensor_names.h"
 
@@ -110,13 +112,18 @@ class FileExaminer {
     const Hdf5Array array = file_.dataset(path);
     const Hdf5Storage& storage = array.storage();
     layout_ += fmt::format("\ndataset {} {} {}", path, storage.type, storage.shape.rank());
+    const std::vector<std::string> keys = file_.attributes(path);
+    // A coordinate variable counts through the grids that use it, so the files may have different times.
+    if (std::ranges::count(keys, "CLASS") > 0 && file_.attribute(path, "CLASS") == "DIMENSION_SCALE")
+      return true;
     for (int axis = 1; axis < storage.shape.rank(); ++axis)
       layout_ += fmt::format(" {}", storage.shape[axis]);
-    for (const std::string& key : file_.attributes(path)) {
-      if (key == "DIMENSION_LIST") return false;
-      layout_ += fmt::format("\n@{}={}", key, file_.attribute_shown(path, key));
-    }
+    for (const std::string& key : keys)
+      layout_ += key == "DIMENSION_LIST" ? fmt::format("\n{}", fmt::join(file_.scales(path), " "))
+                                         : fmt::format("\n@{}={}", key, file_.attribute_shown(path, key));
+    if (storage.type == "string" && storage.shape.rank() == 1 && is_target_name(name)) add_texts(path, array);
     if (!storage.dtype || storage.shape.rank() == 0) return true;
+    add_grid(path, storage.shape);
     if (!storage.exact)
       for (const auto& [number, meaning] : array.enumeration())
         layout_ += fmt::format("\n{}={}", number, meaning);
@@ -132,6 +139,31 @@ class FileExaminer {
     found.values.resize(bytes);
     array.read({found.values.data(), storage.shape.count(), *storage.dtype});
     return true;
+  }
+
+  void add_grid(const std::string& path, const Shape& shape) {
+    StoredTensor tensor;
+    tensor.spec.shape = Shape(std::vector(shape.extents().begin() + 1, shape.extents().end()));
+    tensor.file = file_;
+    tensor.path = path;
+    read_grid(tensor);
+    if (!tensor.spec.grid) return;
+    layout_ += fmt::format("\ngrid {}", tensor.spec.grid->fixed_latitudes);
+    for (const Coordinate& each : tensor.spec.grid->coordinates) {
+      layout_ += fmt::format("\n{} {} {} {}", each.name, each.role, each.units, fmt::join(each.axes, " "));
+      for (const double value : each.values) put_number(layout_, value);
+    }
+  }
+
+  /// Labels that are not kept prevent the file from being joined with others.
+  void add_texts(const std::string& path, const Hdf5Array& array) {
+    const std::int64_t rows = array.storage().shape[0];
+    if (rows == 0 || static_cast<std::size_t>(rows) > room_ / sizeof(std::size_t)) return;
+    const std::vector<std::string> texts = array.read_texts(0, rows);
+    std::string packed = pack_records(texts);
+    if (packed.size() > room_ || std::ranges::count(texts, "") > 0) return;  // an empty one may be unwritten
+    room_ -= packed.size();
+    arrays_.push_back({.name_hash = name_hash(path), .rows = rows, .values = std::move(packed)});
   }
 
   Hdf5File file_;
@@ -312,6 +344,10 @@ const FileSurvey::Array* FileSurvey::array(std::size_t file, const std::string& 
 std::int64_t FileSurvey::rows(std::size_t file, const std::string& dataset) const {
   const Array* const found = array(file, dataset);
   return found == nullptr ? -1 : found->rows;
+}
+
+std::vector<std::string> FileSurvey::texts(std::size_t file, const std::string& dataset) const {
+  return unpack_records(array(file, dataset)->values);
 }
 
 std::unique_ptr<RowReader> FileSurvey::join(std::size_t first, std::size_t end, const std::string& dataset,

@@ -2,7 +2,7 @@
 //
 // A file's signature is a hash of all that decides how it is read, except for its numbers of rows. A run is a
 // sequence of files with one signature. Only the first file of a run is examined, and the others are opened
-// when their samples are read. A file that needs a closer look, such as one with coordinates or unwritten
+// when their samples are read. A file that needs a closer look, such as one with unwritten
 // rows, has no signature and is a run of its own.
 #pragma once
 
@@ -46,8 +46,10 @@ class FileSurvey : public std::enable_shared_from_this<FileSurvey> {
   [[nodiscard]] std::vector<std::string> distinct_paths() const;
   /// The index after the run that contains `file`.
   [[nodiscard]] std::size_t run_end(std::size_t file) const;
-  /// The rows of an HDF5 dataset in a file with a signature; -1 if it is not an array of numbers.
+  /// The rows of an HDF5 dataset in a file with a signature; -1 unless it holds numbers or text labels.
   [[nodiscard]] std::int64_t rows(std::size_t file, const std::string& dataset) const;
+  /// The text labels in an HDF5 dataset whose rows() are known.
+  [[nodiscard]] std::vector<std::string> texts(std::size_t file, const std::string& dataset) const;
   /// Reads the rows of `dataset` in the files [first, end) of a run as one array. `cache` must outlive it.
   [[nodiscard]] std::unique_ptr<RowReader> join(std::size_t first, std::size_t end,
                                                 const std::string& dataset, std::size_t row_bytes,
@@ -57,7 +59,7 @@ class FileSurvey : public std::enable_shared_from_this<FileSurvey> {
     std::uint64_t name_hash = 0;
     std::int64_t rows = 0;
     std::int64_t offset = -1;  ///< where the rows are stored as they are read; -1 if they need decoding
-    std::string values = {};   ///< all rows, if they are small
+    std::string values = {};   ///< all rows, if they are small; texts are packed records
   };
   struct File {
     std::int64_t size = -1, modified_ns = 0;

@@ -196,7 +196,33 @@ class HintFinder {
                   has_rows ? 1 : 0, !may_be_splits);
   }
 
+  /// Two arrays that agree only in their last axis, as MATLAB stores arrays with one row per sample.
+  [[nodiscard]] ImportHint for_samples_last(const NameList& datasets) const {
+    std::string input = input_among(datasets), target = target_among(datasets);
+    if (datasets.size() == 2 &&
+        (input.empty() || target.empty())) {  // DeepSEA's target is called 'traindata'
+      const bool is_first = shape(datasets[0]).count() > shape(datasets[1]).count();
+      input = datasets[is_first ? 0 : 1];
+      target = datasets[is_first ? 1 : 0];
+    }
+    if (input.empty() || target.empty() || !siblings_.empty() || files_.size() > 1) return {};
+    const Shape inputs = shape(input), targets = shape(target);
+    if (inputs.rank() < 2 || targets.rank() == 0 || inputs[0] == targets[0] ||
+        inputs.extents().back() != targets.extents().back())
+      return {};
+    const std::int64_t samples = inputs.extents().back();
+    const bool is_class =
+        targets.count() == samples && !is_float(array(target).storage().dtype.value_or(Dtype::i32));
+    ImportHint hint =
+        command({"input=" + group_ + "/" + input, target_of(target, group_ + "/" + target, !is_class)}, {},
+                fmt::format("if the last axis of '{}' and '{}' has the {} samples", input, target, samples),
+                file_.attribute(group_ + "/" + input, "MATLAB_class").has_value());
+    hint.text += " --samples-last";
+    return hint;
+  }
+
   [[nodiscard]] ImportHint for_datasets(NameList datasets) const {
+    if (ImportHint hint = for_samples_last(datasets); !hint.text.empty()) return hint;
     const std::string target = target_among(datasets);
     std::erase_if(datasets, [&](const std::string& name) {
       return name == target || !array(name).storage().dtype || shape(name).rank() == 0;
