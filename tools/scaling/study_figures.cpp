@@ -189,6 +189,12 @@ std::string training_chart(const Study& study, const std::vector<Row>& rows, con
     if (study.chooses) line.name = choice_name(row.curve->settings);
     line.dots = line.marks.size() <= kMostMarkers;
   }
+  if (!study.target.empty() && !curves.empty()) {
+    double end_s = 0;
+    for (const report::Line& line : chart.lines) end_s = std::max(end_s, line.marks.back().x);
+    const Estimate target{threshold_of(study.target)};
+    chart.lines.push_back({.name = "target", .marks = {{0, target}, {end_s, target}}, .ideal = true});
+  }
   // The candidates of a choice are not a grid of settings.
   return study.chooses && !curves.empty() ? report::svg(chart) : sweep_chart(chart, curves);
 }

@@ -104,7 +104,7 @@ TEST(StudyReport, stores_and_draws_the_evaluations_of_trainings) {
         {.reached = true, .steps = 9, .samples = 99, .seconds = 30, .evaluations = {{10, 0.5}, {30, 0.9}}}};
   const Study stored = read_study(study_text(study), "scaling.json");
   EXPECT_EQ(stored.points.back().target_runs.front().evaluations.back().value, 0.9);
-  for (const char* text : {">seconds<", ">accuracy<", "by compress.name<"})
+  for (const char* text : {">seconds<", ">accuracy<", ">target<", "by compress.name<"})
     EXPECT_PRED2(holds, file_of(stored, "curves.svg"), text);
 }
 
