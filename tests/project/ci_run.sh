@@ -17,8 +17,26 @@ RAN='torch.loop torch.train peers compat' expect 1 'no torch.run test has run' .
 expect 2 "unknown stage 'three'" .ci/run one three
 CODE=8 expect 0 'ran one \(comm\)' .ci/run one:comm
 FAILS=one expect 1 'ok +two' .ci/run one two
-FAILS=two expect 1 'FAILED +two' .ci/run --all
-CODE=8 expect 1 'ok +two' .ci/run --all
+
+# expect_stages 'STAGE...' STATUS COMMAND...: the command runs exactly these stages, in this order.
+expect_stages() {
+  expect "$2" '== record' "${@:3}"
+  [ "$(sed -nE 's/^== (style|one|two)/\1/p' "$work/output" | xargs)" = "$1" ] || { cat "$work/output" && fail "expected: $1"; }
+}
+rm "$XDG_STATE_HOME/lockstep/ci-record"
+echo '# parts: a b' >>.ci/stage/one
+FAILS=two expect_stages 'style one:a one:b two' 1 .ci/run --all
+FAILS=two expect 1 '^\| two \| FAILED' .ci/run --all
+expect_stages two 0 .ci/run --all
+commit
+expect_stages '' 0 .ci/run --all
+touch fix
+expect_stages '' 0 .ci/run --all --since HEAD
+FAILS=one expect 1 FAILED .ci/run one:b
+FAILS=one expect_stages one:b 1 .ci/run --all --since HEAD
+CODE=8 expect_stages 'one:b style one:a two' 1 .ci/run --all
+script .ci/stage/two 'date +%N >generated'
+expect 0 'two is not recorded' .ci/run two
 script .ci/stage/torch 'echo "ran torch ($*)"'
 expect 0 'ran torch \(2\.1\)' .ci/run torch-old
 

@@ -7,7 +7,7 @@ source=$(realpath "$(dirname "$0")/../..") work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{bin,tree/.ci/stage,tree/cmake}
 cd "$work/tree"
-cp "$source"/.ci/{run,test,mypy,tidy-recent,common.sh,expected-skips,*.py} .ci
+cp "$source"/.ci/{run,test,mypy,tidy-recent,common.sh,record.sh,expected-skips,*.py} .ci
 cp "$source"/cmake/{mpi_environment,run_tests,toolchain}.sh cmake
 
 # script PATH LINE...
@@ -28,7 +28,7 @@ script ../bin/python3 'case $* in "-m pip"*) exit 1 ;; "-c import"*) exit 0 ;; e
   "exec '$(python3 -c 'import sys; print(sys.executable)')' -S \"\$@\""
 script ../bin/apt-get 'exit 1'
 for mock in ../bin/{dpkg,ccache} install-dependencies.sh; do script "$mock"; done
-export PATH=$work/bin:$PATH PYTHONPYCACHEPREFIX=$work/pycache
+export PATH=$work/bin:$PATH PYTHONPYCACHEPREFIX=$work/pycache XDG_STATE_HOME=$work/state
 unset PYTHONDONTWRITEBYTECODE LOCKSTEP_REFERENCE_DATA LOCKSTEP_CI_BASE
 git init -q
 echo /build >.gitignore
