@@ -404,6 +404,17 @@ def test_hint_covers_groups_whose_subgroups_have_other_names(lockstep):
     assert "import hdf5 --input d.h5" in lockstep("predict", "r", "d.h5", status=3)
 
 
+def test_hint_takes_the_rows_of_episodes_of_different_lengths(lockstep):
+    x = np.random.default_rng(0).normal(size=(30, 7))
+    with h5py.File("d.h5", "w") as file:
+        for i, rows in enumerate(np.split(x, [5, 11, 20])):
+            file[f"data/demo_{i}/states"], file[f"data/demo_{i}/actions"] = rows[:, :5], rows[:, 5:]
+    names = sets("data.input=states", "data.target=actions", "loss=mse")
+    run_hint(lockstep("train", "c.yaml", *names, status=3))
+    with h5py.File("d-samples.h5") as file:
+        np.testing.assert_array_equal(np.c_[file["train/input"], file["train/target"]], x)
+
+
 def test_hint_keeps_complex_numbers_whole_and_takes_the_named_target(lockstep):
     rng = np.random.default_rng(0)
     kspace, image = rng.normal(size=(6, 4, 10)).view("c16"), rng.normal(size=(6, 4, 5))

@@ -189,8 +189,10 @@ class HintFinder {
                                      const std::string& targets) const {
     const Hdf5Storage stored = array(target).storage();
     const Shape all = shape(input);
+    const bool are_tables =
+        all.rank() == 2 && stored.shape.rank() == 2 && stored.shape != all;  // not an image and its mask
     const bool has_rows = all.rank() > 1 && stored.shape.rank() > 0 && stored.shape[0] == all[0] &&
-                          (stored.shape.rank() == 1 || all.rank() > 3);
+                          (stored.shape.rank() == 1 || all.rank() > 3 || are_tables);
     const bool may_be_splits = has_rows && siblings_.size() == 1 && siblings_[0] <= 3;
     return gather(inputs, target_of(name, targets, stored.dtype && is_float(*stored.dtype)), all,
                   has_rows ? 1 : 0, !may_be_splits);
