@@ -54,6 +54,7 @@ lockstep_library(
           loader/read_summary.cpp
           import/copy_sources.cpp
           import/gathered_constants.cpp
+          import/gathered_splits.cpp
           import/gathering.cpp
           import/import_hdf5.cpp
           import/import_idx.cpp

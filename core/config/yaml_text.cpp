@@ -170,6 +170,8 @@ void refuse_second_document(const std::string& yaml, const Source& source) {
 }
 
 YAML::Node load_one(const std::string& yaml, const Source& source) {
+  // On the command line, this is a glob pattern: a single value has no anchor that it could refer to.
+  if (source.lines.empty() && yaml.starts_with('*')) return YAML::Node(yaml);
   try {
     refuse_second_document(yaml, source);
     return YAML::Load(yaml);

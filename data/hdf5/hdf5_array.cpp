@@ -203,6 +203,9 @@ void Hdf5Array::read(FlatSpan into) const {
 }
 
 void Hdf5Array::read_box(const Hdf5Box& box, std::byte* into) const {
+  if (state_->compound && state_->compound->storage.shape != storage().shape)
+    throw Error(Fault::data, where() + " is an array inside a compound type, which can only be read by rows",
+                "store it as an HDF5 dataset of its own");
   const Hdf5Guard guard;
   const hid_t id = state_->id();
   const std::vector<hsize_t> corner(box.corner.begin(), box.corner.end());
@@ -210,8 +213,8 @@ void Hdf5Array::read_box(const Hdf5Box& box, std::byte* into) const {
   const auto file_space = owned(H5Dget_space(id), H5Sclose);
   H5Sselect_hyperslab(file_space.id(), H5S_SELECT_SET, corner.data(), nullptr, extents.data(), nullptr);
   const auto memory_space = rows_in_memory(extents, box.extents.front());
-  if (H5Dread(id, hdf5_type(*storage().dtype), memory_space.id(), file_space.id(), H5P_DEFAULT, into) >= 0)
-    return;
+  const Hdf5Handle type = state_->memory_type(hdf5_type(*storage().dtype));
+  if (H5Dread(id, type.id(), memory_space.id(), file_space.id(), H5P_DEFAULT, into) >= 0) return;
   const std::string reason = hdf5_reason();
   require_filters(*this);
   throw Error(Fault::data,

@@ -7,6 +7,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "data/image/split_folders.h"
+#include "data/image/square_image.h"
 #include "data/name_words.h"
 
 namespace lockstep::data {
@@ -46,6 +47,12 @@ bool are_parts(const std::vector<const ImageTree*>& folders, bool are_archives) 
     return !content_of(*each).folders.empty() && content_of(*each).images.empty();
   };
   if (folders.size() < 2 || !std::ranges::all_of(folders, has_folders)) return false;
+  const auto has_the_same_class = [&](const ImageTree* each) {
+    const std::vector<ImageTree>& below = content_of(*each).folders;
+    return below.size() == 1 && below[0].folders.empty() &&
+           below[0].name == content_of(*folders.front()).folders[0].name;
+  };
+  if (split_word_in(name).empty() && std::ranges::all_of(folders, has_the_same_class)) return false;
   if (has_word(name, {"part", "parts", "vol", "volume", "chunk", "shard", "batch"})) return true;
   const bool may_be_class = name_words(name).empty() || has_word(name, {"n", "class", "label", "category"});
   return (are_archives || !split_word_in(name).empty()) && !may_be_class;
@@ -70,12 +77,19 @@ void merge_parts(ImageTree& tree, std::vector<std::string>& notes) {
       merge_tree(folder, folder_in(merged, folder.name, tree.path), tree.path);
   tree.folders = std::move(merged.folders);
   notes.push_back(
-      fmt::format("merged the parts of '{}', which are not classes: {}", tree.path, abbreviated_list(parts)));
+      fmt::format("merged the parts of '{}', which are not classes: {}; if they are, put them into "
+                  "directories named class1, class2 and so on",
+                  tree.path, abbreviated_list(parts)));
 }
 
-/// Whether all of `copy` is also in `tree`, by name.
+/// Whether all of `copy` is also in `tree` by name, and the first and last image of each directory by
+/// content.
 bool is_contained(const ImageTree& copy, const ImageTree& tree) {
+  const auto is_equal = [&](const std::string& image) {
+    return read_image(copy.path + "/" + image) == read_image(tree.path + "/" + image);
+  };
   return std::ranges::includes(tree.images, copy.images) &&
+         (copy.images.empty() || (is_equal(copy.images.front()) && is_equal(copy.images.back()))) &&
          std::ranges::all_of(copy.folders, [&](const ImageTree& folder) {
            const auto same = std::ranges::find(tree.folders, folder.name, &ImageTree::name);
            return same != tree.folders.end() && &*same != &copy && is_contained(folder, *same);

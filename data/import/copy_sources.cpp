@@ -18,23 +18,36 @@
 namespace lockstep::data {
 namespace {
 
-/// The part that validation_fraction holds back: of every class where there is one label a place.
-std::vector<bool> drawn(const Options& settings, const std::vector<ImportSource>& sources) {
+/// The training places that validation_fraction holds back: of every class where there is one label a place.
+std::vector<bool> drawn(const Options& settings, const std::vector<ImportSource>& sources,
+                        const std::vector<SplitKind>& splits) {
   const double fraction = settings.real("validation_fraction");
   const auto labels = std::ranges::find_if(sources, [](const ImportSource& each) {
     return each.classes.classes && each.tensor.spec.shape.rank() == 0 && each.tensor.samples_per_row == 1;
   });
-  if (fraction > 0 && labels != sources.end())
-    return stratified_holdout(labels_of(labels->tensor), fraction,
-                              static_cast<std::uint64_t>(settings.integer("seed")));
-  const std::int64_t places = sources.front().tensor.rows;
-  return tail_holdout(places, static_cast<std::int64_t>(fraction * static_cast<double>(places)));
+  const auto trains = [&](std::size_t place) { return splits.empty() || splits[place] == SplitKind::train; };
+  std::vector<bool> held(static_cast<std::size_t>(sources.front().tensor.rows));
+  const std::int64_t places =
+      splits.empty() ? std::ssize(held) : std::ranges::count(splits, SplitKind::train);
+  std::vector<bool> chosen =
+      tail_holdout(places, static_cast<std::int64_t>(fraction * static_cast<double>(places)));
+  if (fraction > 0 && labels != sources.end()) {
+    const std::vector<std::int32_t> all = labels_of(labels->tensor);
+    std::vector<std::int32_t> classes;
+    for (std::size_t place = 0; place < all.size(); ++place)
+      if (trains(place)) classes.push_back(all[place]);
+    chosen = stratified_holdout(classes, fraction, static_cast<std::uint64_t>(settings.integer("seed")));
+  }
+  for (std::size_t place = 0, next = 0; place < held.size(); ++place)
+    held[place] = trains(place) && chosen[next++];
+  return held;
 }
 
 /// For each place along the first axis: does validation get it?
-std::vector<bool> held_back(const Options& settings, const std::vector<ImportSource>& sources) {
+std::vector<bool> held_back(const Options& settings, const std::vector<ImportSource>& sources,
+                            const std::vector<SplitKind>& splits) {
   const std::int64_t places = sources.front().tensor.rows;
-  std::vector<bool> held = drawn(settings, sources);
+  std::vector<bool> held = drawn(settings, sources, splits);
   for (const auto place : settings.integers("held_back")) {
     if (place < 0 || place >= places) {
       throw Error(Fault::config,
@@ -128,7 +141,7 @@ class Copier {
 
 Written copy_sources(std::vector<ImportSource> sources, const std::vector<SplitKind>& splits,
                      const Options& settings) {
-  const std::vector<bool> held = held_back(settings, sources);
+  const std::vector<bool> held = held_back(settings, sources, splits);
   std::map<std::string, std::string> origins;
   for (const ImportSource& source : sources) origins[source.tensor.spec.name] = source.where;
   SetWriter writer(settings);

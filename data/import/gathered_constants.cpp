@@ -22,10 +22,8 @@ bool Gathering::is_constant(const std::string& source) const {
 
 std::string Gathering::constant_text(const Match& match, const std::string& source) const {
   if (source == "*") {
-    const auto word = std::ranges::find(match.words, SplitKind::none, split_kind);
-    if (word != match.words.end()) return *word;
     return match.words.empty() ? std::filesystem::path(files_[match.file]).stem().string()
-                               : match.words.back();
+                               : match.words[class_word_];
   }
   const Hdf5File& file = file_of(match);
   if (const std::size_t at = source.rfind('@'); at != std::string::npos) {

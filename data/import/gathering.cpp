@@ -1,7 +1,6 @@
 #include "data/import/gathering.h"
 
 #include <algorithm>
-#include <filesystem>
 #include <iterator>
 #include <map>
 #include <utility>
@@ -55,6 +54,21 @@ void require_alike_pieces(const StoredTensor& first, const StoredTensor& piece) 
                             piece.names.empty() ? name_of(piece.spec.dtype) : "text", first.where,
                             first.names.empty() ? name_of(first.spec.dtype) : "text"),
                 "store both in the same type, because their values do not mean the same");
+}
+
+void require_same_class_names(const StoredTensor& first, const StoredTensor& piece) {
+  const auto names_of = [](const StoredTensor& tensor) {
+    const std::string group = tensor.path.substr(0, std::max<std::size_t>(1, tensor.path.rfind('/')));
+    const auto own =
+        tensor.file->has_group(group) ? tensor.file->attribute(group, "class_names") : std::nullopt;
+    return own ? own : tensor.file->attribute("/", "class_names");
+  };
+  const auto expected = names_of(first), found = expected ? names_of(piece) : std::nullopt;
+  if (found && found != expected)
+    throw Error(
+        Fault::data,
+        fmt::format("the attribute 'class_names' differs between {} and {}", first.where, piece.where),
+        "number the classes alike, or omit --tensors, so that they are matched by name");
 }
 
 }  // namespace
@@ -182,7 +196,7 @@ Gathering::Gathering(std::vector<std::string> files, const std::vector<std::stri
   std::erase_if(matches_, [](const Match& match) { return match.rows == 0; });
   if (matches_.empty())
     throw Error(Fault::data, fmt::format("all matches of '{}' are empty", lead), "check the input");
-  assign_splits();
+  assign_splits(std::ranges::count(sources, "*") > 0);
   notes_.push_back(fmt::format("gathered {} match(es) of '{}' in {} file(s), each with {}", matches_.size(),
                                lead, files_.size(),
                                sample_axes_ == 0 ? "one sample" : "samples along its first axis"));
@@ -288,6 +302,7 @@ StoredTensor Gathering::open(const std::string& source, const std::string& name,
       throw Error(Fault::data, mismatch.text, "import only matches with the same levels and channels");
     if (!mismatch.text.empty()) piece.notes.push_back(mismatch.text);
     require_alike_pieces(first, piece);
+    if (piece.names.empty() && is_class_name(name)) require_same_class_names(first, piece);
     std::vector<TensorSpec> joined{whole.spec};
     join_conventions(joined, pieces, piece.where);
     whole.spec.missing = joined.front().missing;
@@ -303,22 +318,6 @@ StoredTensor Gathering::open(const std::string& source, const std::string& name,
   whole.where = fmt::format("'{}:{}'", files_.front(), source);
   whole.reader = std::make_unique<GatheredRows>(*this, source, whole, std::move(names), cache);
   return whole;
-}
-
-void Gathering::assign_splits() {
-  for (const Match& match : matches_) {
-    SplitKind kind = split_kind(split_word_in(std::filesystem::path(files_[match.file]).filename()));
-    for (const std::string& word : match.words)
-      if (split_kind(word) != SplitKind::none) kind = split_kind(word);
-    splits_.insert(splits_.end(), static_cast<std::size_t>(match.rows), kind);
-  }
-  const bool has_splits = std::ranges::count(splits_, SplitKind::train) > 0;
-  if (!has_splits && std::ranges::count(splits_, splits_.front()) < std::ssize(splits_))
-    notes_.emplace_back(
-        "some names suggest a test or validation split, but none says 'train': all matches are training "
-        "data");
-  for (SplitKind& kind : splits_)
-    if (!has_splits || kind == SplitKind::none) kind = SplitKind::train;
 }
 
 std::vector<bool> Gathering::series_starts() const {

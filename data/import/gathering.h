@@ -55,7 +55,7 @@ class Gathering {
   void find_matches(std::size_t file, const std::string& source, std::size_t at, const std::string& parent,
                     const std::vector<std::string>& words);
   void choose_sample_axes(const std::vector<std::string>& sources, const std::string& lead);
-  void assign_splits();
+  void assign_splits(bool names_are_classes);
   [[nodiscard]] const Hdf5File& file_of(const Match& match) const;
   [[nodiscard]] bool is_constant(const std::string& source) const;
   [[nodiscard]] std::string constant_text(const Match& match, const std::string& source) const;
@@ -67,6 +67,7 @@ class Gathering {
   Options settings_;
   std::vector<Match> matches_;
   std::vector<SplitKind> splits_;
+  std::size_t class_word_ = 0;  ///< the wildcard that the source "*" stands for: the first that is no split
   int sample_axes_ = 1;
   std::int64_t rows_ = 0, samples_per_row_ = 1;
   std::vector<std::string> incomplete_, notes_;  ///< the first are groups that lack the rest of a path

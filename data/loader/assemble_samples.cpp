@@ -58,7 +58,12 @@ class SamplesWithTargets final : public Assembler {
     }
     shape_input(settings);
     const int spatial_axes = static_cast<int>(settings.integer("spatial_axes"));
-    const bool is_vector = planes_.rank() == 1 && !own_future_;
+    // A forecast with one mean keeps one scale for its targets, whose errors are then in their units.
+    const auto has_several = [&](const char* key) {
+      return settings.reals(key).size() > 1 || numbers_in(dataset.fact(key)).size() > 1;
+    };
+    const bool is_vector =
+        planes_.rank() == 1 && (!own_future_ || has_several("mean") || has_several("deviation"));
     normalisation_ = normalisation_of(dataset, settings, input().name,
                                       is_vector ? planes_[0] : channels_of(planes_, spatial_axes),
                                       input_unit(dataset, input()));

@@ -12,6 +12,7 @@
 #include <spdlog/fmt/ranges.h>
 
 #include "core/error.h"
+#include "core/random.h"
 #include "data/name_words.h"
 #include "data/schema/boxes/labelled_share.h"
 #include "data/schema/layout.h"
@@ -42,9 +43,10 @@ struct Scale {
 bool is_automatic(const Options& settings) { return settings.text(kStatisticsRule) == "auto"; }
 
 /// Of up to `most` samples, the first ones or spread over the set; none where numbers are infinite. Spread
-/// samples come in runs of `run`.
+/// samples are evenly spaced. With a `run`, they come in runs of that length at random offsets, so that data
+/// with a period is not always sampled in one phase.
 std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, bool spread,
-                             std::int64_t channels, std::int64_t run = 1) {
+                             std::int64_t channels, std::int64_t run = 0) {
   TensorSpec spec = set.sample()[static_cast<std::size_t>(tensor)];
   const auto bytes = static_cast<std::int64_t>(std::max<std::size_t>(1, spec.bytes()));
   if (spread) most = std::max(most, kNumbers / std::max<std::int64_t>(1, spec.shape.count()));
@@ -54,7 +56,14 @@ std::optional<Scale> measure(const Dataset& set, int tensor, std::int64_t most, 
   ChannelStatistics statistics(spec, static_cast<std::size_t>(channels));
   std::vector<std::byte> stored;
   for (std::int64_t i = 0; i < count; ++i) {
-    const std::int64_t sample[] = {spread ? (i - i % run) * set.size() / count + i % run : i};
+    std::int64_t sample[] = {spread ? i * set.size() / count : i};
+    if (run > 0) {
+      const std::int64_t first = i - i % run, length = std::min(run, count - first);
+      const std::int64_t begin = first * set.size() / count, end = (first + length) * set.size() / count;
+      const std::uint64_t offset = RandomSource(0, "statistics", static_cast<std::uint64_t>(first))
+                                       .below(0, static_cast<std::uint64_t>(end - begin - length + 1));
+      sample[0] = begin + static_cast<std::int64_t>(offset) + i % run;
+    }
     read_tensor(set, tensor, sample, stored);
     if (!statistics.add(stored.data(), 1)) return {};
   }
@@ -86,6 +95,7 @@ bool has_unequal_columns(const Dataset& set, int tensor) {
 bool is_far(const Scale& scale) {
   for (std::size_t i = 0; i < scale.mean.size(); ++i) {
     const double size = std::hypot(scale.mean[i], scale.deviation[i]);
+    if (size == 0 && scale.mean.size() > 1) continue;  // an unused channel has no scale
     if (size < kSmallest || size > kLargest) return true;
   }
   return false;

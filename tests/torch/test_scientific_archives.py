@@ -155,6 +155,18 @@ def test_numbered_directories_without_subdirectories_stay_classes(lockstep):
     assert "2 classes: part0, part1" in lockstep(*IMPORT)
 
 
+def test_parts_that_would_leave_one_class_stay_classes(lockstep):
+    write({f"in/part_{i}/images/{j}.png": png(i) for i in range(3) for j in range(2)})
+    assert "3 classes: part_0, part_1, part_2" in lockstep(*IMPORT)
+
+
+def test_other_images_under_the_same_names_are_no_copy(lockstep):
+    write(photos("in/") | dict.fromkeys(photos("in/extra/"), png(120)))
+    assert "is a copy" not in lockstep(*IMPORT)
+    with h5py.File("o.h5") as file:
+        assert sum(len(split["label"]) for split in file.values()) == 20
+
+
 def test_more_compressed_shards_than_open_files():
     for i in range(150):
         name = list(SHADES)[i % 2]

@@ -123,7 +123,7 @@ class FileExaminer {
                                          : fmt::format("\n@{}={}", key, file_.attribute_shown(path, key));
     if (storage.type == "string" && storage.shape.rank() == 1 && is_target_name(name)) add_texts(path, array);
     if (!storage.dtype || storage.shape.rank() == 0) return true;
-    add_grid(path, storage.shape);
+    if (storage.shape.rank() > 2 || !keys.empty()) add_grid(path, storage.shape);  // a plain table has none
     if (!storage.exact)
       for (const auto& [number, meaning] : array.enumeration())
         layout_ += fmt::format("\n{}={}", number, meaning);

@@ -46,6 +46,12 @@ std::string name_among(const NameList& names, const std::string& given, std::spa
   return found < 0 ? "" : names[static_cast<std::size_t>(found)];
 }
 
+/// As when MATLAB stores arrays with one row per sample.
+bool agree_in_last_axis(const Shape& inputs, const Shape& targets) {
+  return inputs.rank() > 1 && targets.rank() > 0 && inputs[0] != targets[0] &&
+         inputs.extents().back() == targets.extents().back();
+}
+
 class HintFinder {
  public:
   HintFinder(const NameList& files, WantedTensors wanted)
@@ -160,11 +166,14 @@ class HintFinder {
     const auto may_be_input = [&](const std::string& each) {
       return each != target && dtype(each) && shape(each).rank() > 1;
     };
-    return command(tensors, std::min(1, shape(table).rank()),
-                   name.empty()
-                       ? fmt::format("to read the complex numbers '{}' (add a target to --tensors)", table)
-                       : fmt::format("to predict '{}' from the members of '{}'", name, table),
-                   table == input_among(datasets) || std::ranges::none_of(datasets, may_be_input));
+    ImportHint hint = command(
+        tensors, std::min(1, shape(table).rank()),
+        name.empty() ? fmt::format("to read the complex numbers '{}' (add a target to --tensors)", table)
+                     : fmt::format("to predict '{}' from the members of '{}'", name, table),
+        table == input_among(datasets) || std::ranges::none_of(datasets, may_be_input));
+    if (!name.empty() && agree_in_last_axis(shape(table), shape(target)) && target == name)
+      hint.text += " --samples-last";
+    return hint;
   }
 
   /// Returns the mapping for a target in an attribute of `object`, which `pattern` matches; empty if there is
@@ -198,7 +207,6 @@ class HintFinder {
                   has_rows ? 1 : 0, !may_be_splits);
   }
 
-  /// Two arrays that agree only in their last axis, as MATLAB stores arrays with one row per sample.
   [[nodiscard]] ImportHint for_samples_last(const NameList& datasets) const {
     std::string input = input_among(datasets), target = target_among(datasets);
     if (datasets.size() == 2 &&
@@ -209,9 +217,7 @@ class HintFinder {
     }
     if (input.empty() || target.empty() || !siblings_.empty() || files_.size() > 1) return {};
     const Shape inputs = shape(input), targets = shape(target);
-    if (inputs.rank() < 2 || targets.rank() == 0 || inputs[0] == targets[0] ||
-        inputs.extents().back() != targets.extents().back())
-      return {};
+    if (!agree_in_last_axis(inputs, targets)) return {};
     const std::int64_t samples = inputs.extents().back();
     const bool is_class =
         targets.count() == samples && !is_float(array(target).storage().dtype.value_or(Dtype::i32));
