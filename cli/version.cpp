@@ -6,6 +6,7 @@
 #include "comm/transport/library_choice.h"
 #include "core/cpu_dispatch.h"
 #include "core/device/backends.h"
+#include "core/device/cuda_obstacle.h"
 #include "data/hdf5/hdf5_file.h"
 #include "models/ops/cpu/backend.h"
 #include "models/versions.h"
@@ -23,13 +24,19 @@ std::string compiler() {
 #endif
 }
 
+std::string cuda_text() {
+  if (is_built(DeviceKind::cuda)) return backend_of({DeviceKind::cuda, 0}).versions();
+  const auto obstacle = cuda_obstacle();
+  return obstacle ? fmt::format("not loaded: {}; {}", obstacle->problem, obstacle->hint) : "no";
+}
+
 std::vector<std::pair<std::string, std::string>> components() {
   std::vector<std::pair<std::string, std::string>> all{
       {"MPI", comm::describe_mpi_library()},
       {"HDF5", data::hdf5_version()},
       {"oneDNN", models::onednn_version()},
       {"CPU", fmt::format("{}{}", vector_set_name(), has_wide_vectors() ? "" : ", no Winograd convolution")},
-      {"CUDA", is_built(DeviceKind::cuda) ? backend_of({DeviceKind::cuda, 0}).versions() : "no"}};
+      {"CUDA", cuda_text()}};
   for (const auto& [name, version] : models::cuda_libraries()) all.emplace_back(name, version);
   all.emplace_back("NCCL", comm::nccl_version());
   all.emplace_back("compiler", compiler());

@@ -1,5 +1,5 @@
 # For pip, which has no install-dependencies.sh before it: resolves LOCKSTEP_CUDA=AUTO, and installs what a CUDA build lacks.
-if(NOT LOCKSTEP_CUDA STREQUAL "AUTO" AND NOT (SKBUILD AND LOCKSTEP_CUDA))
+if(NOT LOCKSTEP_CUDA STREQUAL "AUTO" AND NOT (SKBUILD AND LOCKSTEP_CUDA AND NOT LOCKSTEP_WHEEL_MPI))
   return()
 endif()
 

@@ -34,14 +34,23 @@ else()
   target_link_libraries(lockstep_cuda_runtime INTERFACE CUDA::cudart)
 endif()
 
+# The binary wheel also has a core without CUDA, so it collects the folders for GPUs here.
+if(LOCKSTEP_WHEEL_MPI)
+  add_library(lockstep_cuda_folders STATIC)
+endif()
+
 # lockstep_cuda_folder(comm nccl SOURCES ... LINKS ...): a folder for GPUs, part of lockstep_comm. Its sources are compiled apart, so that
 # the room's others are compiled as in a build without CUDA and a compiler cache keeps one object of each.
 function(lockstep_cuda_folder room folder)
   cmake_parse_arguments(arg "" "" "SOURCES;LINKS" ${ARGN})
   add_library(lockstep_${room}_${folder} OBJECT ${arg_SOURCES})
   target_link_libraries(lockstep_${room}_${folder} PRIVATE lockstep_compile spdlog::spdlog lockstep_cuda_runtime ${arg_LINKS})
-  target_sources(lockstep_${room} PRIVATE $<TARGET_OBJECTS:lockstep_${room}_${folder}>)
+  set(owner lockstep_${room})
+  if(TARGET lockstep_cuda_folders)
+    set(owner lockstep_cuda_folders)
+  endif()
+  target_sources(${owner} PRIVATE $<TARGET_OBJECTS:lockstep_${room}_${folder}>)
   foreach(library lockstep_cuda_runtime ${arg_LINKS})
-    target_link_libraries(lockstep_${room} INTERFACE $<LINK_ONLY:${library}>)
+    target_link_libraries(${owner} INTERFACE $<LINK_ONLY:${library}>)
   endforeach()
 endfunction()

@@ -37,7 +37,7 @@ if(TARGET lockstep_shared) # the binary wheel has one library per MPI ABI instea
 endif()
 # The CUDA libraries that cmake/cuda.sh installed are copied, because the source tree may not outlive the installation. As dependencies of
 # the wheel, NCCL and cuDNN would overwrite those of a PyTorch for another CUDA version.
-if(LOCKSTEP_OWN_LIBRARIES)
+if(LOCKSTEP_OWN_LIBRARIES AND NOT LOCKSTEP_WHEEL_MPI)
   set(own_libraries)
   foreach(name cudart cublas cublasLt nvrtc nvrtc-builtins nccl cudnn*)
     file(GLOB found "${LOCKSTEP_OWN_TOOLKIT}/lib/lib${name}.so.*" "${LOCKSTEP_OWN_LIBRARIES}/lib/lib${name}.so.*")

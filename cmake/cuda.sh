@@ -5,11 +5,14 @@
 #   cuda.sh architectures   prints those of this machine's GPUs, as in CMAKE_CUDA_ARCHITECTURES; nothing if they are unknown
 #   cuda.sh nvcc            prints the first nvcc that suits the driver, the GPUs and the C++ compiler
 #   cuda.sh install         installs what is missing in build/cuda-libraries and build/cuda-toolkit; fails without a toolkit or NCCL
+#   cuda.sh install-in DIR  installs CUDA 13 and all libraries there, whatever the system has (for packaging/wheel/build.sh)
 # LOCKSTEP_CUDA is auto (the default: if there is a supported GPU), on, off, or a version such as 12.9, which implies on.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 top=$(pwd -P)
 toolkit=$top/build/cuda-toolkit libraries=$top/build/cuda-libraries log=$top/build/cuda.log
+toolkit_wheels='cuda-toolkit[nvcc,cccl,cudart,cublas,nvrtc]'
+nccl_version='2.28.*' cudnn_version='9.19.*' frontend_version='1.35.*' # those that the GPU tests have run with
 
 request=${LOCKSTEP_CUDA:-auto}
 case ${request,,} in
@@ -75,7 +78,7 @@ install_wheels() {
   "${LOCKSTEP_PYTHON:-python3}" -m pip install --only-binary :all: --no-compile "${options[@]}" --target "$staging" "${@:2}" </dev/null >>"$log" 2>&1 ||
     { tail -n 3 "$log" && rm -rf "$staging" && return 1; }
   mkdir -p "$1"/{include,lib} && ln -sfn lib "$1/lib64" || return
-  for part in "$staging"/nvidia/*/{bin,include,lib,nvvm} "$staging/include"; do
+  for part in "$staging"/nvidia/*/{bin,include,lib,nvvm} "$staging"/{include,*.dist-info}; do # the last has the licence
     [ ! -d "$part" ] || cp -alf "$part" "$1" || return
   done
   for library in "$1"/lib/lib*.so.*; do [ ! -f "$library" ] || ln -sf "${library##*/}" "${library%.so.*}.so"; done
@@ -101,7 +104,7 @@ install_toolkit() {
   local version
   version=$(version)
   rm -rf "$toolkit" "$libraries"
-  if [[ $version != 12* ]] && install_wheels "$toolkit" "cuda-toolkit[nvcc,cccl,cudart,cublas,nvrtc]==$version.*"; then return; fi
+  if [[ $version != 12* ]] && install_wheels "$toolkit" "$toolkit_wheels==$version.*"; then return; fi
   rm -rf "$toolkit"
   install_conda_toolkit "$version"
 }
@@ -122,7 +125,6 @@ missing_libraries() {
   return $status
 }
 
-# The versions are those that the GPU tests have run with.
 install() {
   local nvcc major missing wheels=()
   mkdir -p build && : >"$log"
@@ -132,11 +134,17 @@ install() {
   [ -f "$libraries/cuda-$major" ] || rm -rf "$libraries"
   missing=" $(missing_libraries "$nvcc") " || return
   mkdir -p "$libraries" && touch "$libraries/cuda-$major"
-  [[ $missing != *' NCCL '* ]] || install_wheels "$libraries" "nvidia-nccl-cu$major==2.28.*" || { echo "NCCL cannot be installed." && return 1; }
-  [[ $missing != *' cuDNN '* ]] || wheels+=("nvidia-cudnn-cu$major==9.19.*")
-  [[ $missing != *' cuDNNFrontend '* ]] || wheels+=('nvidia-cudnn-frontend==1.35.*')
+  [[ $missing != *' NCCL '* ]] || install_wheels "$libraries" "nvidia-nccl-cu$major==$nccl_version" || { echo "NCCL cannot be installed." && return 1; }
+  [[ $missing != *' cuDNN '* ]] || wheels+=("nvidia-cudnn-cu$major==$cudnn_version")
+  [[ $missing != *' cuDNNFrontend '* ]] || wheels+=("nvidia-cudnn-frontend==$frontend_version")
   [ ${#wheels[@]} -eq 0 ] || install_wheels "$libraries" "${wheels[@]}" ||
     echo "cuDNN cannot be installed: PyTorch models will run on GPUs, but the built-in models with convolutions or attention will not."
+}
+
+install_in() {
+  mkdir -p build && : >"$log"
+  toolkit=$1 install_wheels "$1" "$toolkit_wheels==13.0.*"
+  install_wheels "$1" "nvidia-nccl-cu13==$nccl_version" "nvidia-cudnn-cu13==$cudnn_version" "nvidia-cudnn-frontend==$frontend_version"
 }
 
 case ${1:-} in
@@ -145,5 +153,6 @@ case ${1:-} in
   architectures) architectures ;;
   nvcc) find_nvcc ;;
   install) install ;;
+  install-in) install_in "${2:?give the directory}" ;;
   *) sed -n '2,/^set/s/^# //p' cmake/cuda.sh >&2 && exit 2 ;;
 esac

@@ -1,9 +1,12 @@
 // The registry of backends: the only C++ that knows which device folders are built.
 #include "core/device/backends.h"
 
+#include <dlfcn.h>
+
 #include <algorithm>
 #include <array>
 
+#include "core/device/cuda_obstacle.h"
 #include "core/error.h"
 
 namespace lockstep {
@@ -17,6 +20,9 @@ constexpr std::array kBackends = {
 #endif
 };
 
+constexpr CudaObstacle kNotBuilt{"this build has no CUDA",
+                                 "set 'device: cpu', or build with the preset 'cuda'"};
+
 const Backend* find_backend(DeviceKind kind) noexcept {
   const auto found = std::ranges::find_if(kBackends, [=](const Backend* each) { return each->kind == kind; });
   return found == kBackends.end() ? nullptr : *found;
@@ -24,10 +30,17 @@ const Backend* find_backend(DeviceKind kind) noexcept {
 
 }  // namespace
 
+std::optional<CudaObstacle> cuda_obstacle() {
+  const auto* obstacle = static_cast<CudaObstacle*>(dlsym(RTLD_DEFAULT, "lockstep_private_cuda_obstacle"));
+  if (obstacle == nullptr || obstacle->problem == nullptr) return std::nullopt;
+  return *obstacle;
+}
+
 const Backend& backend_of(Device device) {
   if (const Backend* backend = find_backend(device.kind)) return *backend;
-  throw Error(Fault::device, "device '" + name_of(device) + "' was requested, but this build has no CUDA",
-              "set 'device: cpu', or build with the preset 'cuda'");
+  const CudaObstacle obstacle = cuda_obstacle().value_or(kNotBuilt);
+  throw Error(Fault::device, "device '" + name_of(device) + "' was requested, but " + obstacle.problem,
+              obstacle.hint);
 }
 
 bool is_built(DeviceKind kind) noexcept { return find_backend(kind) != nullptr; }
@@ -35,7 +48,7 @@ bool is_built(DeviceKind kind) noexcept { return find_backend(kind) != nullptr; 
 int visible_devices(DeviceKind kind, std::string& why) {
   const Backend* backend = find_backend(kind);
   if (backend != nullptr) return backend->visible(why);
-  why = "this build has no CUDA";
+  why = cuda_obstacle().value_or(kNotBuilt).problem;
   return 0;
 }
 

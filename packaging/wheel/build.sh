@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the binary wheel in build/dist. Needs x86-64 Linux, micromamba, and stb_image.h (Debian's libstb-dev; otherwise set
 # STB_IMAGE_H), which conda-forge lacks. Everything else is installed in build/manylinux, and a second run is incremental.
+#   build.sh --cuda    builds the CUDA wheel in build/dist/cuda instead. It needs no GPU. CUDAARCHS overrides the architectures.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 work=$(pwd -P)/build/manylinux
@@ -14,6 +15,7 @@ conda=$work/conda
 stb=${STB_IMAGE_H:-/usr/include/stb/stb_image.h}
 
 fail() { echo "build.sh: $1" >&2; exit 2; }
+[[ $* == "" || $* == --cuda ]] || fail "the only option is --cuda"
 [ "$(uname -m)" = x86_64 ] || fail "the wheel is built on and for x86-64"
 command -v micromamba >/dev/null || fail "micromamba is not installed"
 [ -f "$stb" ] || fail "'$stb' does not exist: install libstb-dev, or set STB_IMAGE_H"
@@ -41,12 +43,27 @@ if [ "$(cat "$work/recipe" 2>/dev/null)" != "$recipe" ]; then
   echo "$recipe" >"$work/recipe"
 fi
 
+output=build/dist options=(-Cbuild-dir="$work/cmake" -Ccmake.define.LOCKSTEP_CUDA=OFF)
+if [ "$*" = --cuda ]; then
+  cuda=$work/cuda
+  if ! cmp -s cmake/cuda.sh "$cuda/recipe"; then
+    rm -rf "$cuda"
+    LOCKSTEP_PYTHON=python cmake/cuda.sh install-in "$cuda"
+    cp cmake/cuda.sh "$cuda/recipe"
+  fi
+  # A cubin also runs on the later minor versions of its compute capability. Newer GPUs compile the PTX of the last entry.
+  architectures=${CUDAARCHS:-75-real;80-real;90-real;100-real;120}
+  export CUDACXX=$cuda/bin/nvcc CUDAHOSTCXX=$CXX CUDAToolkit_ROOT=$cuda CUDNN_FRONTEND_ROOT=$cuda
+  output=build/dist/cuda options=(-Cbuild-dir="$work/cmake-cuda" -Ccmake.define.LOCKSTEP_CUDA=ON
+    -Ccmake.define.CMAKE_CUDA_ARCHITECTURES="$architectures" -Ccmake.define.NCCL_ROOT="$cuda" -Ccmake.define.cuDNN_ROOT="$cuda")
+fi
+
 rm -rf "$work/plain"
 # The executable runs during the build, to print its manual page.
-LOCKSTEP_LIBMPI=$work/mpi/mpich/lib/libmpi.so.12 python -m build --wheel --no-isolation --outdir "$work/plain" \
-  -Cbuild-dir="$work/cmake" -Ccmake.define.LOCKSTEP_WHEEL_MPI="$work/mpi" -Ccmake.define.LOCKSTEP_CUDA=OFF \
-  -Ccmake.define.LOCKSTEP_ONEDNN=REQUIRED >"$work/build.log" 2>&1 || { tail -n 60 "$work/build.log" && exit 1; }
+LOCKSTEP_LIBMPI=$work/mpi/mpich/lib/libmpi.so.12 python -m build --wheel --no-isolation --outdir "$work/plain" "${options[@]}" \
+  -Ccmake.define.LOCKSTEP_WHEEL_MPI="$work/mpi" -Ccmake.define.LOCKSTEP_ONEDNN=REQUIRED >"$work/build.log" 2>&1 ||
+  { tail -n 60 "$work/build.log" && exit 1; }
 
-mkdir -p build/dist
-rm -f build/dist/*.whl
-python -B packaging/wheel/bundle.py "$work"/plain/*.whl "$conda" build/dist
+mkdir -p $output
+rm -f $output/*.whl
+python -B packaging/wheel/bundle.py "$work"/plain/*.whl "$conda" $output

@@ -1,4 +1,5 @@
-// Loads the MPI library that mpi_search.h chooses, and then the liblockstep for its ABI.
+// Loads the MPI library that mpi_search.h chooses, and then the liblockstep for its ABI. The CUDA wheel
+// has a second liblockstep for each ABI, which is loaded if cuda_search.h finds everything that it needs.
 #include "packaging/wheel/loader.h"
 
 #include <dlfcn.h>
@@ -9,11 +10,15 @@
 #include <string>
 
 #include "comm/transport/library_choice.h"
+#include "core/device/cuda_obstacle.h"
+#include "packaging/wheel/cuda_search.h"
 #include "packaging/wheel/mpi_search.h"
 
 extern "C" {
 /// Read by comm::library_choice().
 lockstep::comm::LibraryChoice lockstep_private_library_choice;
+/// Read by cuda_obstacle().
+lockstep::CudaObstacle lockstep_private_cuda_obstacle;
 }
 
 namespace lockstep::wheel {
@@ -49,15 +54,31 @@ const char* abi_of(void* library, const std::string& file) {
   return is_open_mpi ? "openmpi" : "mpich";
 }
 
-std::string load_libraries() {
-  const std::filesystem::path directory = own_directory();
-  static const MpiLibrary mpi = choose_mpi_library(directory.parent_path().parent_path());
+/// Returns whether `file`, a liblockstep with CUDA, could be loaded. If not, the core can report why.
+bool load_with_cuda(const std::string& file, const std::filesystem::path& prefix, CudaUse use) {
+  if (use == CudaUse::never || !std::filesystem::exists(file)) return false;
+  try {
+    load_cuda_libraries(prefix, use);
+    loaded_liblockstep = open_library(file, RTLD_LOCAL, "reinstall Lockstep and NVIDIA's packages");
+    return true;
+  } catch (const LoadFailure& error) {
+    static const LoadFailure& kept = *new LoadFailure(error);  // threads may read it during exit
+    lockstep_private_cuda_obstacle = {kept.problem.c_str(), kept.hint.c_str()};
+    return false;
+  }
+}
+
+std::string load_libraries(CudaUse cuda) {
+  const std::filesystem::path directory = own_directory(), prefix = directory.parent_path().parent_path();
+  static const MpiLibrary mpi = choose_mpi_library(prefix);
   lockstep_private_library_choice = {mpi.file.c_str(), mpi.reason.c_str(), mpi.is_fallback};
   // In pip's Open MPI, this component prints an error for each shared-memory window.
   if (mpi.is_from_pip) ::setenv("OMPI_MCA_osc", "^ucx", 0);
   // Global, because the soname differs within the MPICH family, and so that mpi4py uses the same library.
   void* const libmpi = open_library(mpi.file, RTLD_GLOBAL, kChoiceHint);
-  const std::string file = directory / abi_of(libmpi, mpi.file) / "liblockstep.so.1";
+  const std::filesystem::path of_abi = directory / abi_of(libmpi, mpi.file);
+  if (std::string file = of_abi / "liblockstep_cuda.so.1"; load_with_cuda(file, prefix, cuda)) return file;
+  const std::string file = of_abi / "liblockstep.so.1";
   loaded_liblockstep = open_library(file, RTLD_LOCAL, "reinstall Lockstep");
   return file;
 }
@@ -65,11 +86,11 @@ std::string load_libraries() {
 }  // namespace
 }  // namespace lockstep::wheel
 
-const char* lockstep_private_load(const char** problem, const char** hint) {
+const char* lockstep_private_load(lockstep::wheel::CudaUse cuda, const char** problem, const char** hint) {
   using lockstep::wheel::LoadFailure;
   static LoadFailure failure;
   try {
-    static const std::string file = lockstep::wheel::load_libraries();
+    static const std::string file = lockstep::wheel::load_libraries(cuda);
     return file.c_str();
   } catch (const LoadFailure& error) {
     failure = error;

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 
 HEADER_ONLY = ("cxxopts", "nlohmann_json")
+# The CUDA wheel has code from the headers of these packages of pip, and none of their libraries.
+CUDA_HEADERS = ("nvidia_cuda_cccl", "nvidia_cuda_runtime", "nvidia_cudnn_frontend")
 INTRODUCTION = """\
 This wheel contains the following software. Each directory here has the licence of one package.
 
@@ -54,9 +56,16 @@ def write_stb_notice(conda: Path, directory: Path) -> str:
     return f"stb\t{version}\tMIT OR Unlicense\t\n"
 
 
-def write_notices(libraries: list[Path], conda: Path, directory: Path) -> None:
+def write_cuda_notice(name: str, cuda: Path, directory: Path) -> str:
+    """Copies the licences of one of NVIDIA's packages, and returns its line of the index."""
+    (info,) = cuda.glob(f"{name}-*.dist-info")
+    shutil.copytree(info / "licenses", directory / name)
+    return f"{name}\t{info.stem.partition('-')[2]}\tsee its directory\t\n"
+
+
+def write_notices(libraries: list[Path], conda: Path, cuda: Path | None, directory: Path) -> None:
     """Copies the licences, and writes an index with each package's name, version, licence and
-    libraries."""
+    libraries. `cuda` is the toolkit of the CUDA wheel."""
     records = (
         json.loads(file.read_text(encoding="utf-8")) for file in conda.glob("conda-meta/*.json")
     )
@@ -74,4 +83,6 @@ def write_notices(libraries: list[Path], conda: Path, directory: Path) -> None:
             shutil.copyfile(file, directory / name / file.name)
         index += f"{name}\t{package['version']}\t{package['license']}\t{' '.join(sonames)}\n"
     index += write_stb_notice(conda, directory)
+    if cuda is not None:
+        index += "".join(write_cuda_notice(name, cuda, directory) for name in CUDA_HEADERS)
     (directory / "README.txt").write_text(index, encoding="utf-8")

@@ -198,8 +198,11 @@ def main() -> None:
     setting = "--python" if runs_script or checks_script else "model.torch.python"
     require_python(setting)
 
-    from lockstep._base.library import LockstepError  # preloads the C++ runtime of a conda build
+    # This import preloads the C++ runtime of a conda build.
+    from lockstep._base.library import LockstepError, omit_cuda
 
+    if (runs_script or checks_script) and os.environ.get("LOCKSTEP_CUDA") != "on":
+        omit_cuda()  # a script leaves its GPU to PyTorch
     try:
         if runs_script:
             from lockstep._run.options import Options

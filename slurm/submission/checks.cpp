@@ -7,6 +7,7 @@
 
 #include "core/config/config_text.h"
 #include "core/device/backends.h"
+#include "core/device/cuda_obstacle.h"
 #include "core/system/host_clock.h"
 #include "core/system/input_file.h"
 #include "core/system/path_text.h"
@@ -247,8 +248,11 @@ class JobChecker {
   void check_device(const Config& config) {
     const std::string named = config.part_name("device");
     const std::string device = named != "auto" ? named : allocation_.gpus_per_node > 0 ? "cuda" : "cpu";
-    if (!build_supports(device) &&
-        (device == "cuda" || trainer::workload_of(config)->needs().builtin_kernels))
+    if (const auto obstacle = cuda_obstacle(); obstacle && device == "cuda")
+      reject(Fault::device, std::string("the job needs GPUs, but ") + obstacle->problem,
+             trainer::missing_gpu_hint());
+    else if (!build_supports(device) &&
+             (device == "cuda" || trainer::workload_of(config)->needs().builtin_kernels))
       reject(Fault::device, "this build of lockstep does not support device " + device,
              device == "cuda"
                  ? trainer::missing_gpu_hint()

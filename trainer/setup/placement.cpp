@@ -6,6 +6,7 @@
 
 #include "comm/collectives.h"
 #include "core/device/backends.h"
+#include "core/device/cuda_obstacle.h"
 #include "core/error.h"
 #include "core/random.h"
 #include "core/system/gpu_inventory.h"
@@ -81,12 +82,12 @@ void refuse_sharing(const std::string& host, const std::string& identity, bool a
 
 std::string missing_gpu_hint() {
   if (is_built(DeviceKind::cuda)) return "check nvidia-smi and CUDA_VISIBLE_DEVICES, or set device: cpu";
+  if (const auto obstacle = cuda_obstacle())
+    return obstacle->hint + std::string("; to train on CPUs, set device: cpu");
   // Unlike pip, this command also installs the compiler and libraries, which a user of the wheel lacks.
   return "to get the CUDA build, run `LOCKSTEP_CUDA=on ./quickstart.sh` in a checkout or source distribution "
-         "of "
-         "Lockstep; it installs what it needs. Scripts under `lockstep run` use GPUs without it. To train on "
-         "CPUs, "
-         "set device: cpu";
+         "of Lockstep; it installs what it needs. Or install the CUDA wheel (docs/guides/install.md). "
+         "Scripts under `lockstep run` use GPUs without either. To train on CPUs, set device: cpu";
 }
 
 bool wants_gpu(const Config& config) {
@@ -138,7 +139,8 @@ Device device_of(const Config& config, comm::World& world) {
   const Device device = place(config, world.local_rank(), world.local_size(), world.host());
   if (const auto unused = world.rank() == 0 ? unused_gpu(config, world.host()) : std::nullopt)
     log::warn("running on CPUs. {}\n  hint: {}", unused->what(), unused->hint());
-  if (world.size() == 1 || !is_built(DeviceKind::cuda) || !may_use_gpu(config)) return device;
+  const bool others_may_have_cuda = is_built(DeviceKind::cuda) || cuda_obstacle().has_value();
+  if (world.size() == 1 || !others_may_have_cuda || !may_use_gpu(config)) return device;
   comm::Control control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                                comm::schedules().create("recursive_doubling", Options())));
   refuse_sharing(world.host(), backend_of(device).identity(device),

@@ -11,10 +11,10 @@
 namespace lockstep::models::cuda {
 namespace {
 
-/// A program built against a newer cuDNN may not run on an older one.
+/// A program built against a newer cuDNN may not run on an older one. Patch releases have one API.
 void check_version() {
   const std::size_t here = cudnnGetVersion();
-  if (here >= CUDNN_VERSION && here / 10000 == CUDNN_MAJOR) return;
+  if (here / 100 >= CUDNN_VERSION / 100 && here / 10000 == CUDNN_MAJOR) return;
   const auto text = [](std::size_t v) { return fmt::format("{}.{}.{}", v / 10000, v / 100 % 100, v % 100); };
   throw Error(Fault::device,
               fmt::format("this build needs cuDNN {} or newer of the same major version, but {} is loaded",

@@ -14,6 +14,10 @@ LOADER = "lib/lockstep/liblockstep_loader.so"
 # These exit codes are those of include/lockstep/status.h.
 CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED = 2, 3, 4, 5, 6, 7
 STOPPED, UNFIT = 75, 77
+# These are values of CudaUse in packaging/wheel/loader.h.
+CUDA_NEVER, CUDA_WITH_PYTORCH = 0, 1
+
+_cuda_use = CUDA_WITH_PYTORCH
 
 
 class LockstepError(RuntimeError):
@@ -69,6 +73,12 @@ def preload_runtime() -> None:
 preload_runtime()
 
 
+def omit_cuda() -> None:
+    """Makes the CUDA wheel load the same libraries as the CPU wheel. Call it before library()."""
+    global _cuda_use
+    _cuda_use = CUDA_NEVER
+
+
 def load_mpi(loader: Path) -> str:
     """Lets the loader choose and load an MPI library, and returns the path of the liblockstep for
     its ABI."""
@@ -76,7 +86,7 @@ def load_mpi(loader: Path) -> str:
     load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load
     load.restype = ctypes.c_char_p
     problem, hint = ctypes.c_char_p(), ctypes.c_char_p()
-    path = load(ctypes.byref(problem), ctypes.byref(hint))
+    path = load(_cuda_use, ctypes.byref(problem), ctypes.byref(hint))
     if path is None:
         raise LockstepError(os.fsdecode(problem.value or b""), os.fsdecode(hint.value or b""))
     return os.fsdecode(path)
