@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# release.sh [TAG]: makes the files of a release in build/dist: the binary wheel, the source distribution and SHA256SUMS.
-# It tests both, which needs root on Debian, and publishes nothing. TAG, such as v1.2.3, must match the version.
+# release.sh [TAG]: makes the files of a release in build/dist: the CPU and CUDA wheels, the source distribution and SHA256SUMS.
+# It tests them, which needs root on Debian, and publishes nothing. TAG, such as v1.2.3, must match the version.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,4 +21,5 @@ diff <(git ls-files | sort) <(tar -tf build/dist/*.tar.gz | cut -d/ -f2- | grep 
 .ci/run packages
 
 cd build/dist
+mv cuda/*.whl . && rmdir cuda
 sha256sum lockstep-* | tee SHA256SUMS

@@ -41,5 +41,6 @@ jobs:
         with:
           name: dist
           path: dist
-      - run: cd dist && sha256sum --check SHA256SUMS && rm SHA256SUMS
+      # The index rejects local versions, so the CUDA wheel is only a file of the GitHub release.
+      - run: cd dist && sha256sum --check SHA256SUMS && rm SHA256SUMS ./*+cu*.whl
       - uses: pypa/gh-action-pypi-publish@release/v1

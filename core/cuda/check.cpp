@@ -44,8 +44,8 @@ std::string cure_of(cudaError_t status) {
     case cudaErrorInvalidDevice:
       return "check that CUDA_VISIBLE_DEVICES lists at least as many GPUs as there are ranks on this node";
     case cudaErrorNoKernelImageForDevice:
-      return "this build has no kernels for this GPU: add its architecture to -DCMAKE_CUDA_ARCHITECTURES and "
-             "rebuild";
+      return "this build has no kernels for this GPU: from compute capability 7.5 on, add its architecture "
+             "to -DCMAKE_CUDA_ARCHITECTURES and rebuild; for an older GPU, set device: cpu";
     default:
       return "";
   }

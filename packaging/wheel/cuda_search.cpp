@@ -8,7 +8,10 @@
 #include <string>
 #include <vector>
 
+#include "launch/container.h"
+#include "launch/ranks/messages.h"
 #include "packaging/wheel/mpi_search.h"
+#include "slurm/supervisor/job_supervisor.h"
 
 namespace lockstep::wheel {
 namespace {
@@ -87,7 +90,8 @@ fs::path packages_with(const fs::path& file, const fs::path& prefix) {
 /// Prefers the copy that the process has, then the one in `packages`, and then that of the dynamic linker.
 void load(const NvidiaLibrary& library, const fs::path& packages, const std::string& hint) {
   const fs::path packaged = packages / library.directory / library.soname;
-  const bool is_packaged = !packages.empty() && fs::exists(packaged);
+  std::error_code unreadable;
+  const bool is_packaged = !packages.empty() && fs::exists(packaged, unreadable);
   void* handle = loaded(library.soname);
   if (handle == nullptr) handle = dlopen(is_packaged ? packaged.c_str() : library.soname, RTLD_LAZY);
   if (handle == nullptr)
@@ -102,12 +106,21 @@ void load(const NvidiaLibrary& library, const fs::path& packages, const std::str
 
 }  // namespace
 
-void load_cuda_libraries(const fs::path& prefix, CudaUse use) {
-  if (use != CudaUse::to_submit) check_driver();
+bool wants_cuda(const Caller& caller) {
+  if (caller.command == "run" || caller.command == "check-script") {  // a script leaves its GPU to PyTorch
+    const char* const request = std::getenv("LOCKSTEP_CUDA");
+    return request != nullptr && std::string_view(request) == "on";
+  }
+  return caller.command != launch::kWrapperCommand && caller.command != launch::kContainerCommand &&
+         caller.command != slurm::kSupervisorCommand;
+}
+
+void load_cuda_libraries(const fs::path& prefix, const Caller& caller) {
+  // These commands plan jobs for other nodes, often on a login node without a driver.
+  if (caller.command != "slurm" && caller.command != "scale" && caller.command != "forecast") check_driver();
   // The packages of NCCL and cuDNN have the same files for both CUDA versions, so never suggest adding them.
   const std::string other_cuda = std::string(kNewerPyTorch) + ", or " + kForCuda12;
-  const bool in_python = use == CudaUse::with_pytorch;
-  if (in_python && loaded(kRuntime.soname) == nullptr)
+  if (caller.in_python && loaded(kRuntime.soname) == nullptr)
     throw LoadFailure{"this process has not imported a PyTorch for CUDA 13", other_cuda};
   const fs::path packages = packages_with(fs::path(kRuntime.directory) / kRuntime.soname, prefix);
   const bool has_cuda_12 =
@@ -116,7 +129,7 @@ void load_cuda_libraries(const fs::path& prefix, CudaUse use) {
   std::string hint = "run `pip install";
   for (const NvidiaLibrary& library : kLibraries) hint += std::string(" '") + library.requirement + "'";
   hint += std::string("`, or ") + kNewerPyTorch;
-  if (in_python) hint = kNewerPyTorch;  // it pins the versions of its libraries
+  if (caller.in_python) hint = kNewerPyTorch;  // it pins the versions of its libraries
   for (const NvidiaLibrary& library : kLibraries) load(library, packages, has_cuda_12 ? other_cuda : hint);
 }
 

@@ -3,13 +3,21 @@
 #pragma once
 
 #include <filesystem>
-
-#include "packaging/wheel/loader.h"
+#include <string_view>
 
 namespace lockstep::wheel {
 
+/// The process that loads Lockstep.
+struct Caller {
+  std::string_view command;  ///< "train"; empty in a user's own program
+  bool in_python = false;
+};
+
+/// Returns false for the commands that load the same code as in the CPU wheel on every machine.
+[[nodiscard]] bool wants_cuda(const Caller& caller);
+
 /// `prefix` is the Python environment that Lockstep is installed in. Throws LoadFailure, and then leaves the
 /// libraries loaded that it has already checked.
-void load_cuda_libraries(const std::filesystem::path& prefix, CudaUse use);
+void load_cuda_libraries(const std::filesystem::path& prefix, const Caller& caller);
 
 }  // namespace lockstep::wheel

@@ -55,10 +55,10 @@ const char* abi_of(void* library, const std::string& file) {
 }
 
 /// Returns whether `file`, a liblockstep with CUDA, could be loaded. If not, the core can report why.
-bool load_with_cuda(const std::string& file, const std::filesystem::path& prefix, CudaUse use) {
-  if (use == CudaUse::never || !std::filesystem::exists(file)) return false;
+bool load_with_cuda(const std::string& file, const std::filesystem::path& prefix, const Caller& caller) {
+  if (!wants_cuda(caller) || !std::filesystem::exists(file)) return false;
   try {
-    load_cuda_libraries(prefix, use);
+    load_cuda_libraries(prefix, caller);
     loaded_liblockstep = open_library(file, RTLD_LOCAL, "reinstall Lockstep and NVIDIA's packages");
     return true;
   } catch (const LoadFailure& error) {
@@ -68,7 +68,7 @@ bool load_with_cuda(const std::string& file, const std::filesystem::path& prefix
   }
 }
 
-std::string load_libraries(CudaUse cuda) {
+std::string load_libraries(const Caller& caller) {
   const std::filesystem::path directory = own_directory(), prefix = directory.parent_path().parent_path();
   static const MpiLibrary mpi = choose_mpi_library(prefix);
   lockstep_private_library_choice = {mpi.file.c_str(), mpi.reason.c_str(), mpi.is_fallback};
@@ -77,7 +77,7 @@ std::string load_libraries(CudaUse cuda) {
   // Global, because the soname differs within the MPICH family, and so that mpi4py uses the same library.
   void* const libmpi = open_library(mpi.file, RTLD_GLOBAL, kChoiceHint);
   const std::filesystem::path of_abi = directory / abi_of(libmpi, mpi.file);
-  if (std::string file = of_abi / "liblockstep_cuda.so.1"; load_with_cuda(file, prefix, cuda)) return file;
+  if (std::string file = of_abi / "liblockstep_cuda.so.1"; load_with_cuda(file, prefix, caller)) return file;
   const std::string file = of_abi / "liblockstep.so.1";
   loaded_liblockstep = open_library(file, RTLD_LOCAL, "reinstall Lockstep");
   return file;
@@ -86,11 +86,12 @@ std::string load_libraries(CudaUse cuda) {
 }  // namespace
 }  // namespace lockstep::wheel
 
-const char* lockstep_private_load(lockstep::wheel::CudaUse cuda, const char** problem, const char** hint) {
+const char* lockstep_private_load(const char* command, bool in_python, const char** problem,
+                                  const char** hint) {
   using lockstep::wheel::LoadFailure;
   static LoadFailure failure;
   try {
-    static const std::string file = lockstep::wheel::load_libraries(cuda);
+    static const std::string file = lockstep::wheel::load_libraries({command, in_python});
     return file.c_str();
   } catch (const LoadFailure& error) {
     failure = error;

@@ -199,10 +199,9 @@ def main() -> None:
     require_python(setting)
 
     # This import preloads the C++ runtime of a conda build.
-    from lockstep._base.library import LockstepError, omit_cuda
+    from lockstep._base.library import LockstepError, set_command
 
-    if (runs_script or checks_script) and os.environ.get("LOCKSTEP_CUDA") != "on":
-        omit_cuda()  # a script leaves its GPU to PyTorch
+    set_command(sys.argv[2])
     try:
         if runs_script:
             from lockstep._run.options import Options

@@ -29,6 +29,14 @@ lockstep --version
 logged() { timeout 900 "$@" >log 2>&1 || { cat log && exit 1; }; }
 logged lockstep train quickstart -n 2 --set train.epochs=1 --run-dir quickstart
 grep '^eval ' log
+wheel=$(echo ./*.whl)
+if [[ $wheel == *+cu* ]]; then # this command loads NVIDIA's libraries even without a driver
+  lockstep slurm quickstart --gpus-per-node 1 2>&1 | grep 'cannot be loaded'
+  pip install -q --no-cache-dir "$wheel[cuda]"
+  logged lockstep slurm quickstart --gpus-per-node 1 --set transport.name=nccl
+  if grep 'needs GPUs' log; then exit 1; fi
+  echo "the extra has installed" $(pip freeze | grep ^nvidia)
+fi
 pip install -q --no-cache-dir --no-compile torch numpy
 logged lockstep run -n 2 --run-dir script net.py
 logged lockstep train net.py -n 2 --steps 5 --run-dir net

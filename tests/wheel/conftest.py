@@ -10,6 +10,8 @@ WHEEL = Path(os.environ["LOCKSTEP_WHEEL"])
 PROGRAM = Path(os.environ["LOCKSTEP_PROGRAM"])
 PREFIX = PROGRAM.parents[1]
 TINY = ["quickstart", "--set", "model.name=mlp", "--set", "rate.peak=0.001", "--run-dir", "run"]
+HAS_CUDA = "+cu" in WHEEL.name
+collect_ignore = [] if HAS_CUDA else ["test_cuda.py"]
 
 
 def launchers(mpi):

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # run.sh WHEEL [PART...]: tests the binary wheel. Run it as root on Debian, with Debian's Open MPI and MPICH, and with
-# tests/torch/requirements.txt installed for the python3 on PATH. The default is all parts:
+# tests/torch/requirements.txt installed for the python3 on PATH. The default is these parts:
 #
 #   own      the tests of this directory: contents, choice of the MPI library, data formats, training and rescue
 #   basic    the tests of tests/torch that are marked `basic`, with each MPI library
 #   slurm    two-node jobs on the Slurm of tests/cluster/slurm.sh, with each MPI library
 #   bare     installs and trains as an ordinary user in Debian 12 and 13 systems that have only Python
+#
+# For the CUDA wheel, `own` and `bare` check more, and `gpu_scripts` runs the scripts of tests/torch/gpu on the simulated GPU.
 set -euo pipefail
 wheel=$(realpath "${1:?give the wheel}")
 shift
@@ -34,6 +36,8 @@ try_basic() {
   # Python does not recognise its environment through the link `pip`.
   for mpi in openmpi pip mpich; do PATH=$(realpath "$work/$mpi"):$PATH python3 -m pytest -p no:cacheprovider tests/torch -m basic; done
 }
+
+try_gpu_scripts() { tests/torch/gpu/run.sh -p no:cacheprovider test_gpu_{scripts,compression}.py; }
 
 try_slurm() { tests/cluster/slurm.sh --nodes 2 -- "$PWD/tests/wheel/on_slurm.sh" "$work"; }
 

@@ -5,7 +5,7 @@ import subprocess
 import zipfile
 
 import pytest
-from conftest import PREFIX, WHEEL
+from conftest import HAS_CUDA, PREFIX, WHEEL
 
 # Check the licence before you add a library.
 ALLOWED = {
@@ -43,6 +43,11 @@ OWN = {
     "libomitted",
 }
 SYSTEM = {"ld-linux-x86-64", "libc", "libdl", "libgcc_s", "libm", "libpthread", "librt", "libmpi"}
+NVIDIA = {"libcublasLt", "libcudart", "libcudnn", "libnccl", "libnvrtc"}  # never bundled
+if HAS_CUDA:
+    OWN |= {"liblockstep_cuda", "liblockstep_core_cuda"}
+    for headers in "nvidia_cuda_cccl", "nvidia_cuda_runtime", "nvidia_cudnn_frontend":
+        ALLOWED[headers] = ("see its directory",)
 # These are the newest symbol versions in manylinux_2_28 and in the libgomp of PyTorch 2.1.
 NEWEST = {"GLIBC": (2, 28), "GCC": (7, 0, 0), "GOMP": (4, 5), "OMP": (4, 5)}
 
@@ -72,7 +77,7 @@ def binaries(files):
 
 
 def test_wheel_is_small_and_serves_every_python():
-    assert WHEEL.stat().st_size <= 31_000_000
+    assert WHEEL.stat().st_size <= (100_000_000 if HAS_CUDA else 32_000_000)
     assert WHEEL.name.endswith("-py3-none-manylinux_2_28_x86_64.whl")
 
 
@@ -102,9 +107,10 @@ def test_binaries_need_only_glibc_2_28_and_mpi(binaries):
     bundled = {binary.name for binary in binaries}
     for binary in binaries:
         dynamic = readelf("--dynamic", binary)
+        external = SYSTEM | NVIDIA if "_cuda." in binary.name else SYSTEM
         assert {
             stem(name) for name in set(re.findall(r"NEEDED.*\[(.*)\]", dynamic)) - bundled
-        } <= SYSTEM, binary
+        } <= external, binary
         assert all(
             re.fullmatch(r"\$ORIGIN[^:]*", path)
             for path in re.findall(r"R(?:UN)?PATH.*\[(.*)\]", dynamic)

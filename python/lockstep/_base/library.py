@@ -14,10 +14,8 @@ LOADER = "lib/lockstep/liblockstep_loader.so"
 # These exit codes are those of include/lockstep/status.h.
 CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED = 2, 3, 4, 5, 6, 7
 STOPPED, UNFIT = 75, 77
-# These are values of CudaUse in packaging/wheel/loader.h.
-CUDA_NEVER, CUDA_WITH_PYTORCH = 0, 1
 
-_cuda_use = CUDA_WITH_PYTORCH
+_command = ""
 
 
 class LockstepError(RuntimeError):
@@ -73,10 +71,11 @@ def preload_runtime() -> None:
 preload_runtime()
 
 
-def omit_cuda() -> None:
-    """Makes the CUDA wheel load the same libraries as the CPU wheel. Call it before library()."""
-    global _cuda_use
-    _cuda_use = CUDA_NEVER
+def set_command(name: str) -> None:
+    """Records the `lockstep` command of this process, by which the CUDA wheel chooses its library.
+    Call it before library()."""
+    global _command
+    _command = name
 
 
 def load_mpi(loader: Path) -> str:
@@ -86,7 +85,7 @@ def load_mpi(loader: Path) -> str:
     load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load
     load.restype = ctypes.c_char_p
     problem, hint = ctypes.c_char_p(), ctypes.c_char_p()
-    path = load(_cuda_use, ctypes.byref(problem), ctypes.byref(hint))
+    path = load(os.fsencode(_command), True, ctypes.byref(problem), ctypes.byref(hint))
     if path is None:
         raise LockstepError(os.fsdecode(problem.value or b""), os.fsdecode(hint.value or b""))
     return os.fsdecode(path)
