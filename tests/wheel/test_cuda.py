@@ -7,7 +7,6 @@ import importlib.metadata
 import json
 import os
 import re
-import shutil
 import struct
 from pathlib import Path
 
@@ -89,29 +88,28 @@ def test_every_kernel_has_cubins_from_7_5_to_12_and_the_newest_ptx(run, tmp_path
 
 
 @pytest.mark.parametrize(
-    "model, settings",
-    [
-        (["net.py", "--run-dir", "run"], []),
-        (["net.py", "--run-dir", "run"], ["compress.name=int8", "compress.min_elements=1"]),
-        (TINY, []),
-    ],
-    ids=["model_file", "model_file_int8", "mlp"],
+    "model, compressor",
+    [([HERE / "net.py", "--run-dir", "run"], "int8"), (TINY, "none")],
+    ids=["model_file", "mlp"],
 )
-def test_four_ranks_train_with_ring_over_nccl(run, tmp_path, model, settings):
-    shutil.copy(HERE / "net.py", tmp_path)
-    options = [f"--set={each}" for each in ("allreduce.name=ring", *settings)]
+def test_four_ranks_train_with_ring_over_nccl(run, tmp_path, model, compressor):
+    settings = "allreduce.name=ring", f"compress.name={compressor}"
+    options = [f"--set={each}" for each in settings]
+    if compressor != "none":
+        options.append("--set=compress.min_elements=1")
     log = run(*SIMULATED, PROGRAM, "train", *model, "-n", 4, "--steps", 3, *options)
     print(log)
     summary = json.loads((tmp_path / "run/summary.json").read_text())
     assert (summary["ranks"], summary["steps"]) == (4, 3)
-    assert "simulated GPU" in log and "NCCL 2." in log and "ring" in log, log
+    pattern = rf"on cuda\n.* by NCCL [\d.]+; all-reduce algorithm: ring, compression: {compressor},"
+    assert re.search(pattern, log, re.DOTALL), log
 
 
 def test_without_a_driver_no_nvidia_library_is_loaded(run):
     log = run(PROGRAM, "train", *TINY, "--steps", 3, LD_DEBUG="files")
     initialised = re.findall(r"calling init: \S*/(lib\w+)", log)
     assert "liblockstep_core" in initialised and "warning" not in log
-    assert not [name for name in initialised if re.search("cuda|cublas|cudnn|nccl", name)]
+    assert not [name for name in initialised if re.match("lib(cu(da|blas|dnn)|nccl)|.*_cuda", name)]
 
 
 @pytest.mark.parametrize("config", ["quickstart", HERE / "net.py"], ids=["built_in", "model_file"])
@@ -179,10 +177,11 @@ def test_hint_does_not_overwrite_the_packages_of_a_pytorch_for_cuda_12(isolated,
 @pytest.mark.parametrize(
     "launcher, first_line, core",
     [
-        (["python3"], "import torch", "liblockstep_core_cuda"),
-        (["python3"], "", "liblockstep_core"),  # a later import could bring CUDA 12
-        ([PROGRAM, "run"], "import torch", "liblockstep_core"),
-        (["env", "LOCKSTEP_CUDA=on", PROGRAM, "run"], "import torch", "liblockstep_core_cuda"),
+        (["python3"], "", "liblockstep_core_cuda"),  # init() imports PyTorch
+        # This query loads the library at once. A later import of PyTorch could bring CUDA 12.
+        (["python3"], "import lockstep; lockstep.cuda_built()", "liblockstep_core"),
+        ([PROGRAM, "run"], "", "liblockstep_core"),
+        (["env", "LOCKSTEP_CUDA=on", PROGRAM, "run"], "", "liblockstep_core_cuda"),
     ],
     ids=["own_loop", "before_pytorch", "script", "script_on_request"],
 )

@@ -76,6 +76,12 @@ int cusolverDnXpotrf_bufferSize(Handle* /*handle*/, void* /*options*/, int /*tri
   return 0;
 }
 
+cublasStatus_t cublasLtCreate(cublasLtHandle_t* handle) {
+  static Handle any;
+  *handle = reinterpret_cast<cublasLtHandle_t>(&any);
+  return CUBLAS_STATUS_SUCCESS;
+}
+cublasStatus_t cublasLtDestroy(cublasLtHandle_t /*handle*/) { return CUBLAS_STATUS_SUCCESS; }
 cublasStatus_t cublasLtMatmulAlgoGetHeuristic(cublasLtHandle_t /*handle*/, cublasLtMatmulDesc_t /*product*/,
                                               cublasLtMatrixLayout_t /*a*/, cublasLtMatrixLayout_t /*b*/,
                                               cublasLtMatrixLayout_t /*c*/, cublasLtMatrixLayout_t /*d*/,
