@@ -2,6 +2,7 @@
 
 #include <spdlog/fmt/fmt.h>
 #include <spdlog/fmt/ranges.h>
+#include <unistd.h>
 
 #include <cerrno>
 #include <cstdlib>
@@ -25,9 +26,12 @@ namespace {
 /// them in again in every step, and small cached blocks keep the freed ones from merging. The largest tensors
 /// would leave holes in the heap, so they get transparent huge pages instead.
 std::string malloc_tunables(int heap_block_mib) {
-  return "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:glibc.malloc.hugetlb=1:"
-         "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=" +
-         std::to_string(heap_block_mib << 20);
+  // With pages of 64 KiB, a huge page has 512 MiB, and glibc would grow the heap in such steps.
+  const int use_huge_pages = ::getpagesize() == 4096 ? 1 : 0;
+  return fmt::format(
+      "glibc.malloc.tcache_count=0:glibc.malloc.mxfast=0:glibc.malloc.hugetlb={}:"
+      "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold={}",
+      use_huge_pages, heap_block_mib << 20);
 }
 
 constexpr const char* kDefaultPython = "python3";

@@ -59,6 +59,8 @@ check_cxx_symbol_exists(__x86_64__ "" LOCKSTEP_X86_64)
 set(target_clones 0)
 if(NOT LOCKSTEP_X86_64)
   message(STATUS "CPU kernels: default vectors of ${CMAKE_SYSTEM_PROCESSOR}; oneDNN computes all convolutions")
+  # Plain char is unsigned on Arm. Text and file formats must be parsed as on x86-64.
+  target_compile_options(lockstep_compile INTERFACE $<$<COMPILE_LANGUAGE:CXX>:-fsigned-char>)
 elseif(LOCKSTEP_SANITIZE OR LOCKSTEP_COVERAGE)
   message(STATUS "CPU kernels: SSE2 only, because this build is instrumented")
 else()

@@ -1,4 +1,7 @@
 // Memory that all ranks of a node reach: MPI shared windows.
+#include <unistd.h>
+
+#include <atomic>
 #include <cstdint>
 #include <cstring>
 #include <filesystem>
@@ -37,8 +40,8 @@ std::byte* next_cache_line(void* place) {
 }  // namespace
 
 std::vector<std::byte*> share_window(MpiJob& job, MPI_Comm comm, std::size_t bytes) {
-  constexpr std::size_t kPage = 4096;  // so that every rank's part has pages of its own
-  const std::size_t whole = (bytes + kCacheLine + kPage - 1) / kPage * kPage;
+  const auto page = static_cast<std::size_t>(::getpagesize());  // every rank's part has pages of its own
+  const std::size_t whole = (bytes + kCacheLine + page - 1) / page * page;
   if (!has_room(comm, whole)) return {};
   void* mine = nullptr;
   MPI_Win window = MPI_WIN_NULL;
@@ -59,7 +62,10 @@ std::vector<std::byte*> share_window(MpiJob& job, MPI_Comm comm, std::size_t byt
     check_mpi(MPI_Win_shared_query(window, rank, &size, &unit, &first), "MPI_Win_shared_query");
     blocks.push_back(next_cache_line(first));
   }
-  check_mpi(MPI_Barrier(comm), "MPI_Barrier");  // nobody uses a part that its owner has not cleared
+  // Nobody uses a part that its owner has not cleared. MPI does not promise that a barrier orders memory.
+  std::atomic_thread_fence(std::memory_order_release);
+  check_mpi(MPI_Barrier(comm), "MPI_Barrier");
+  std::atomic_thread_fence(std::memory_order_acquire);
   return blocks;
 }
 

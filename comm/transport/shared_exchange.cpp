@@ -32,6 +32,8 @@ constexpr auto kImpatient = std::chrono::milliseconds(1);
 void relax() noexcept {
 #if defined(__x86_64__)
   __builtin_ia32_pause();
+#elif defined(__aarch64__)
+  asm volatile("isb");  // `yield` takes no time on cores without SMT
 #endif
 }
 

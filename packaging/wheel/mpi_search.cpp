@@ -9,11 +9,11 @@
 #include <array>
 #include <cstdint>
 #include <cstdlib>
+#include <cstring>
 #include <fstream>
 #include <functional>
 #include <optional>
 #include <sstream>
-#include <string_view>
 #include <vector>
 
 namespace lockstep::wheel {
@@ -36,8 +36,15 @@ constexpr Named kLaunchers[] = {{"hydra_pmi_proxy", Family::mpich},   {"mpiexec.
                                 {"prted", Family::open_mpi},          {"prterun", Family::open_mpi},
                                 {"prte", Family::open_mpi},           {"mpirun.openmpi", Family::open_mpi},
                                 {"mpiexec.openmpi", Family::open_mpi}};
+#ifdef __aarch64__
+constexpr Elf64_Half kMachine = EM_AARCH64;
+constexpr const char* kMultiarchDirectory = "lib/aarch64-linux-gnu";
+#else
+constexpr Elf64_Half kMachine = EM_X86_64;
+constexpr const char* kMultiarchDirectory = "lib/x86_64-linux-gnu";
+#endif
 /// Below a prefix. Intel MPI has lib/release.
-constexpr std::array kLibraryDirectories{"lib", "lib64", "lib/x86_64-linux-gnu", "lib/release"};
+constexpr std::array kLibraryDirectories{"lib", "lib64", kMultiarchDirectory, "lib/release"};
 
 struct Candidate {
   fs::path file;
@@ -65,11 +72,12 @@ Family family_by_name(const Named (&names)[kCount], const fs::path& file) {
   return found == std::end(names) ? Family::unknown : found->family;
 }
 
-/// False for a missing file, and for the 32-bit libraries that a search path may also list.
-bool is_64_bit_library(const fs::path& file) {
-  std::array<char, EI_CLASS + 1> start{};
-  std::ifstream(file).read(start.data(), start.size());
-  return std::string_view(start.data(), SELFMAG) == ELFMAG && start[EI_CLASS] == ELFCLASS64;
+/// False for a missing file, and for the libraries of other architectures that a search path may also list.
+bool is_native_library(const fs::path& file) {
+  Elf64_Ehdr header{};
+  std::ifstream(file).read(reinterpret_cast<char*>(&header), sizeof header);
+  return std::memcmp(header.e_ident, ELFMAG, SELFMAG) == 0 && header.e_ident[EI_CLASS] == ELFCLASS64 &&
+         header.e_machine == kMachine;
 }
 
 /// Whether pip has installed this library.
@@ -92,7 +100,7 @@ void search_directory(const fs::path& directory, Family family, const std::strin
                       Candidates& found) {
   for (const Named& library : kLibraries) {
     const bool wanted = family == Family::unknown || family == library.family;
-    if (wanted && is_64_bit_library(directory / library.name))
+    if (wanted && is_native_library(directory / library.name))
       found.push_back({fs::absolute(directory / library.name), library.family, reason});
   }
 }
@@ -116,7 +124,7 @@ void search_system(Candidates& found) {
   for (std::string text; std::getline(cache, text, '\0');) {
     if (!text.starts_with('/') || text.find("/libmpi") == std::string::npos) continue;
     const Family family = family_by_name(kLibraries, text);
-    if (family != Family::unknown && is_64_bit_library(text))
+    if (family != Family::unknown && is_native_library(text))
       found.push_back({text, family, "a system library"});
   }
 }
