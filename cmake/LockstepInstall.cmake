@@ -90,6 +90,7 @@ set(manual "${PROJECT_BINARY_DIR}/lockstep.1")
 install(
   CODE "execute_process(
     COMMAND \"${PROJECT_SOURCE_DIR}/packaging/manual.sh\" \"$<TARGET_FILE:lockstep>\" \"${PROJECT_VERSION}\" \"${PROJECT_SOURCE_DIR}/docs/reference/run-files.md\"
+            ${CMAKE_CROSSCOMPILING_EMULATOR}
     OUTPUT_FILE \"${manual}\" COMMAND_ERROR_IS_FATAL ANY)")
 install(FILES "${manual}" DESTINATION share/man/man1)
 

@@ -1,7 +1,9 @@
 #!/bin/sh
-# manual.sh PROGRAM VERSION PAGE: prints lockstep(1), made from what the program says of itself and from the exit codes of docs/reference/run-files.md.
+# manual.sh PROGRAM VERSION PAGE [EMULATOR]: prints lockstep(1), made from what the program says of itself and from the exit codes of
+# docs/reference/run-files.md.
 set -eu
-program=$1 version=$2 page=$3
+program=$1 version=$2 page=$3 emulator=${4:-}
+run() { ${emulator:+"$emulator"} "$program" "$@"; }
 
 # As it stands, in the page's own characters: a backslash or a dot at the start of a line would be a command.
 verbatim() { printf '.EX\n'; sed -e 's/\\/\\e/g' -e 's/-/\\-/g' -e 's/^\([.'\'']\)/\\\&\1/'; printf '.EE\n'; }
@@ -9,7 +11,7 @@ verbatim() { printf '.EX\n'; sed -e 's/\\/\\e/g' -e 's/-/\\-/g' -e 's/^\([.'\'']
 names() { sed -nE "/^ *(usage: )?$1/,/^(\$| *lockstep )/{/^ *lockstep /d;s/^ {2,}([a-z][a-z0-9_-]*) +.*/\\1/p}"; }
 command() {
   printf '.SS lockstep %s\n' "$*"
-  text=$("$program" "$@" --help)
+  text=$(run "$@" --help)
   printf '%s\n' "$text" | verbatim
 }
 
@@ -29,15 +31,15 @@ lockstep \\- data\\-parallel training of neural networks over MPI
 .RI [ OPTION ]...
 .SH DESCRIPTION
 END
-"$program" --help | verbatim
+run --help | verbatim
 echo '.SH COMMANDS'
-for name in $("$program" --help | names 'commands:'); do
+for name in $(run --help | names 'commands:'); do
   command "$name"
   case $name in
-    bench) for own in $("$program" bench --help | sed '/Examples:/,$d' | names lockstep); do command bench "$own"; done ;;
+    bench) for own in $(run bench --help | sed '/Examples:/,$d' | names lockstep); do command bench "$own"; done ;;
     data)
       for verb in import generate; do
-        for own in $("$program" data --help | names "lockstep data $verb"); do command data "$verb" "$own"; done
+        for own in $(run data --help | names "lockstep data $verb"); do command data "$verb" "$own"; done
       done
       ;;
   esac

@@ -16,8 +16,9 @@ INTRODUCTION = """\
 This wheel contains the following software. Each directory here has the licence of one package.
 
 The libraries in lib/lockstep are conda-forge's builds of these versions, whose recipes name their
-source code. Only their file names, symbol names and search paths were changed. libgomp and
-libstdc++ are part of GCC, whose source code is at https://gcc.gnu.org/releases.html.
+source code, or Debian's if the version has a Debian revision. Only their file names, symbol names
+and search paths were changed. libgomp and libstdc++ are part of GCC, whose source code is at
+https://gcc.gnu.org/releases.html.
 This software is based in part on the work of the Independent JPEG Group.
 
 """
@@ -41,7 +42,8 @@ def licence_files(package: Package, conda: Path, packages: dict[str, Package]) -
             "build again"
         )
     if "GCC-exception" in package["license"]:  # these packages have only the text of the exception
-        files.append(texts(packages["binutils_impl_linux-64"]) / "COPYING3")
+        linker = packages.get("ld_impl_linux-64") or packages["ld_impl_linux-aarch64"]
+        files.append(texts(linker) / "COPYING3")
     return files
 
 
