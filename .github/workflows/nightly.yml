@@ -14,7 +14,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [asan, chaos, conda, containers, cuda, lint, manual, packages, recipes, simgrid, simulated-gpu, site, slurm, tests, torch, tsan, wheel]
+        stage: [aarch64, asan, chaos, conda, containers, cuda, lint, manual, packages, recipes, simgrid, simulated-gpu, site, slurm, tests, torch, tsan, wheel]
     uses: ./.github/workflows/run.yml
     with:
       stage: ${{ matrix.stage }}
+
+  # Emulation does not show the weaker memory order of Arm.
+  native-aarch64:
+    uses: ./.github/workflows/run.yml
+    with:
+      stage: aarch64
+      runner: ubuntu-24.04-arm

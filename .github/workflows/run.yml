@@ -12,16 +12,20 @@ on:
         description: Run packaging/release.sh instead, and upload its files as the artifact `dist`.
         type: boolean
         default: false
+      runner:
+        description: The label of the hosted machine.
+        type: string
+        default: ubuntu-24.04
 
 jobs:
   run:
     name: ${{ inputs.release && 'release' || inputs.stage || 'every change' }}
-    runs-on: ubuntu-24.04
+    runs-on: ${{ inputs.runner }}
     timeout-minutes: ${{ inputs.stage == '' && !inputs.release && 60 || 300 }}
     container:
       image: debian:12
       # The emulated hosts and Slurm nodes need namespaces. --init reaps the ranks that tests kill.
-      options: --init --shm-size=2g ${{ (inputs.release || contains(fromJSON('["", "chaos", "conda", "containers", "manual", "slurm", "wheel"]'), inputs.stage)) && '--privileged' || '' }}
+      options: --init --shm-size=2g ${{ (inputs.release || contains(fromJSON('["", "aarch64", "chaos", "conda", "containers", "manual", "slurm", "wheel"]'), inputs.stage)) && '--privileged' || '' }}
     env:
       STAGE: ${{ inputs.stage }}
       LOCKSTEP_CI_BASE: ${{ github.event.pull_request.base.sha }}
@@ -35,7 +39,7 @@ jobs:
         with:
           fetch-depth: 0 # the linters compare with the first release
           persist-credentials: false
-      - if: inputs.release || contains(fromJSON('["conda", "containers", "cuda", "lint", "manual", "torch", "wheel"]'), inputs.stage)
+      - if: inputs.release || contains(fromJSON('["aarch64", "conda", "containers", "cuda", "lint", "manual", "torch", "wheel"]'), inputs.stage)
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -49,10 +53,15 @@ jobs:
         with:
           name: dist
           path: build/dist
+      - if: inputs.stage == 'aarch64'
+        uses: actions/upload-artifact@v4
+        with:
+          name: aarch64-wheel-from-${{ runner.arch }}
+          path: build/dist/aarch64
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: logs-${{ inputs.stage || 'change' }}
+          name: logs-${{ inputs.stage || 'change' }}-${{ runner.arch }}
           path: |
             build/ci
             build/*/tests.log
