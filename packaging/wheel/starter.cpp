@@ -1,7 +1,9 @@
 // The `lockstep` executable of the binary wheel.
 #include <dlfcn.h>
 
+#include <algorithm>
 #include <cstdio>
+#include <string_view>
 
 #include "core/error.h"
 #include "packaging/wheel/loader.h"
@@ -9,7 +11,9 @@
 int main(int argc, char** argv) {
   const char* problem = nullptr;
   const char* hint = nullptr;
-  const char* const library = lockstep_private_load(&problem, &hint);
+  const char* name = argc > 1 ? argv[1] : "";
+  if (std::count(argv, argv + argc, std::string_view("--for-script")) > 0) name = "run";  // lockstep doctor
+  const char* const library = lockstep_private_load(name, false, &problem, &hint);
   if (library == nullptr) {
     std::fprintf(stderr, "\nlockstep: config error: %s\n  hint: %s\n", problem, hint);
     return static_cast<int>(lockstep::Fault::config);

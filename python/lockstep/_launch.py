@@ -198,8 +198,10 @@ def main() -> None:
     setting = "--python" if runs_script or checks_script else "model.torch.python"
     require_python(setting)
 
-    from lockstep._base.library import LockstepError  # preloads the C++ runtime of a conda build
+    # This import preloads the C++ runtime of a conda build.
+    from lockstep._base.library import LockstepError, set_command
 
+    set_command(sys.argv[2])
     try:
         if runs_script:
             from lockstep._run.options import Options

@@ -15,6 +15,8 @@ LOADER = "lib/lockstep/liblockstep_loader.so"
 CONFIG, DATA, COMMUNICATION, DEVICE, CHECKPOINT, DIVERGED = 2, 3, 4, 5, 6, 7
 STOPPED, UNFIT = 75, 77
 
+_command = ""
+
 
 class LockstepError(RuntimeError):
     """The error that Lockstep raises, for example after a timeout or when the ranks call different
@@ -69,6 +71,13 @@ def preload_runtime() -> None:
 preload_runtime()
 
 
+def set_command(name: str) -> None:
+    """Records the `lockstep` command of this process, by which the CUDA wheel chooses its library.
+    Call it before library()."""
+    global _command
+    _command = name
+
+
 def load_mpi(loader: Path) -> str:
     """Lets the loader choose and load an MPI library, and returns the path of the liblockstep for
     its ABI."""
@@ -76,7 +85,7 @@ def load_mpi(loader: Path) -> str:
     load = ctypes.CDLL(str(loader), os.RTLD_GLOBAL).lockstep_private_load
     load.restype = ctypes.c_char_p
     problem, hint = ctypes.c_char_p(), ctypes.c_char_p()
-    path = load(ctypes.byref(problem), ctypes.byref(hint))
+    path = load(os.fsencode(_command), True, ctypes.byref(problem), ctypes.byref(hint))
     if path is None:
         raise LockstepError(os.fsdecode(problem.value or b""), os.fsdecode(hint.value or b""))
     return os.fsdecode(path)
