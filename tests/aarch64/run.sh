@@ -70,33 +70,33 @@ try_script() {
 
 on_x86() { env -C "$home" "$LOCKSTEP_PROGRAM" "$@" >/dev/null; }
 
-# compare METRIC TOLERANCE: of the runs x86 and arm, which it then removes.
+# compare STEPS METRIC TOLERANCE: of the runs x86 and arm, which it then removes.
 compare() {
   python3 - "$home" "$@" <<'SCRIPT'
 import json, sys
-home, metric, tolerance = sys.argv[1:]
+home, steps, metric, tolerance = sys.argv[1:]
 x86, arm = (json.load(open(f"{home}/{run}/summary.json")) for run in ("x86", "arm"))
 print(f"{metric} after step {arm['steps']}: {x86['eval'][metric]:.6f} on x86-64, {arm['eval'][metric]:.6f} on aarch64")
-assert arm["ranks"] == 2 and arm["steps"] == x86["steps"]
+assert arm["ranks"] == 2 and arm["steps"] == x86["steps"] == int(steps)
 assert abs(arm["eval"][metric] - x86["eval"][metric]) <= float(tolerance)
 SCRIPT
   rm -r "$home"/{x86,arm}
 }
 
 try_resume() {
-  local train=(train quickstart -n 2)
-  on_x86 "${train[@]}" --run-dir x86 --steps 200
+  local train=(train quickstart -n 2 --set rate_shape=constant --set train.epochs=0)
+  on_x86 "${train[@]}" --run-dir x86 --set train.steps=64
   cp -r "$home/x86" "$home/arm" && chown -R 65534:65534 "$home/arm"
-  on_x86 "${train[@]}" --run-dir x86 --resume --steps 2
-  as_user lockstep "${train[@]}" --run-dir arm --resume --steps 2
-  compare loss 0.001
+  on_x86 "${train[@]}" --run-dir x86 --resume --set train.steps=66
+  as_user lockstep "${train[@]}" --run-dir arm --resume --set train.steps=66
+  compare 66 loss 0.001
 }
 
 try_train() {
   local train=(train quickstart -n 2 --set 'model.cnn.channels=[8,16,32]')
   on_x86 "${train[@]}" --run-dir x86
   as_user lockstep "${train[@]}" --run-dir arm
-  compare accuracy 0.005
+  compare 512 accuracy 0.005
 }
 
 [ "$(stat -c %s "$wheel")" -lt 100000000 ]
