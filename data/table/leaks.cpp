@@ -6,9 +6,9 @@
 #include <utility>
 
 #include <spdlog/fmt/fmt.h>
+#include <spdlog/fmt/ranges.h>
 
 #include "core/random.h"
-#include "data/image/image_tree.h"
 
 namespace lockstep::data {
 namespace {
@@ -16,6 +16,7 @@ namespace {
 constexpr std::size_t kLeakSampleRows = 2000, kLeakSampleValues = 4 << 20;
 constexpr std::size_t kFewestLeakRows = 100,
                       kFewestLeakRowsPerClass = 10;  // fewer can be separated by chance
+constexpr std::size_t kMostLeaksNamed = 10;
 constexpr double kLeakCorrelation = 0.9999;
 
 using ValuesAndTargets = std::vector<std::pair<float, double>>;
@@ -79,11 +80,15 @@ std::string LeakFinder::note() const {
       suspects.push_back(column.name);
   }
   if (suspects.empty()) return {};
+  if (const std::size_t count = suspects.size(); count > kMostLeaksNamed) {
+    suspects.resize(kMostLeaksNamed);
+    suspects.back() += fmt::format(" and {} more", count - kMostLeaksNamed);
+  }
   return fmt::format(
       "each of these columns alone determines '{}' in {} training rows: {}. If one is derived from the "
       "target, "
       "exclude it with --leave-out",
-      schema_.target.name, targets_.size(), abbreviated_list(suspects, 10));
+      schema_.target.name, targets_.size(), fmt::join(suspects, ", "));
 }
 
 }  // namespace lockstep::data

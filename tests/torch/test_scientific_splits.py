@@ -82,6 +82,12 @@ def test_files_that_number_their_classes_differently_are_not_gathered(lockstep):
     assert "3 classes: cat, dog, fox" in output
 
 
+def test_two_classes_of_unequal_size_are_not_taken_for_samples_last(lockstep):
+    write(cat=np.zeros((10, 5)), dog=np.ones((12, 5)))
+    run_hint(lockstep("train", "c.yaml", status=3))
+    assert splits("d-samples.h5") == dict(train=[0] * 10 + [1] * 12)
+
+
 def test_complex_numbers_with_the_samples_last(lockstep):
     x = np.random.default_rng(0).normal(size=(5, 24)).view("c16")
     write(x=x, y=labels(12)[None])

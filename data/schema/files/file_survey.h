@@ -2,8 +2,8 @@
 //
 // A file's signature is a hash of all that decides how it is read, except for its numbers of rows. A run is a
 // sequence of files with one signature. Only the first file of a run is examined, and the others are opened
-// when their samples are read. A file that needs a closer look, such as one with unwritten
-// rows, has no signature and is a run of its own.
+// when their samples are read. A file that needs a closer look, such as one with unwritten rows, has no
+// signature and is a run of its own.
 #pragma once
 
 #include <cstdint>

@@ -209,8 +209,12 @@ class HintFinder {
 
   [[nodiscard]] ImportHint for_samples_last(const NameList& datasets) const {
     std::string input = input_among(datasets), target = target_among(datasets);
-    if (datasets.size() == 2 &&
-        (input.empty() || target.empty())) {  // DeepSEA's target is called 'traindata'
+    const auto is_matlab = [&](const std::string& name) {
+      return file_.attribute(group_ + "/" + name, "MATLAB_class").has_value();
+    };
+    // Names do not help here: DeepSEA's target is 'traindata'. Arrays of one rank may instead be two classes.
+    if (datasets.size() == 2 && (input.empty() || target.empty()) &&
+        (is_matlab(datasets[0]) || shape(datasets[0]).rank() != shape(datasets[1]).rank())) {
       const bool is_first = shape(datasets[0]).count() > shape(datasets[1]).count();
       input = datasets[is_first ? 0 : 1];
       target = datasets[is_first ? 1 : 0];
@@ -224,7 +228,7 @@ class HintFinder {
     ImportHint hint =
         command({"input=" + group_ + "/" + input, target_of(target, group_ + "/" + target, !is_class)}, {},
                 fmt::format("if the last axis of '{}' and '{}' has the {} samples", input, target, samples),
-                file_.attribute(group_ + "/" + input, "MATLAB_class").has_value());
+                is_matlab(input));
     hint.text += " --samples-last";
     return hint;
   }
