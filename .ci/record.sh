@@ -27,20 +27,20 @@ every_stage() {
   done
 }
 
-# results [TREE]: prints for each stage its status (- if it has not run), seconds and tree, and the position of its last result
-# on any source, or 0 unless that was a pass.
+# results TREES: prints for each stage its last status on this source or one of these trees (- if it has not run), the seconds and the
+# tree. The last column is the position of its last result on any source, or 0 unless that was a pass.
 results() {
-  every_stage | awk -v tree="$tree" -v since="${1:-}" -v record="$record_file" '
+  every_stage | awk -v trees="$tree ${1//$'\n'/ }" -v record="$record_file" '
     BEGIN {
       while ((getline <record) > 0) {
-        if ($1 == tree || $1 == since) found[$1, $2] = $3 " " $4 " " substr($1, 1, 8)
+        if (index(" " trees, " " $1)) found[$2] = $3 " " $4 " " substr($1, 1, 8)
         passed[$2] = $3 == 0 ? ++lines : 0
       }
     }
-    { print $1, (tree, $1) in found ? found[tree, $1] : (since, $1) in found ? found[since, $1] : "- - -", passed[$1] + 0 }'
+    { print $1, $1 in found ? found[$1] : "- - -", passed[$1] + 0 }'
 }
 
-# open_stages [TREE]: those that have not passed. The ones that failed last time or have never run come first, then the oldest passes.
+# open_stages TREES: those that have not passed. The ones that failed last time or have never run come first, then the oldest passes.
 open_stages() { results "$@" | sort -snk5,5 | awk '$2 != "0" { print $1 }'; }
 
 print_record() {

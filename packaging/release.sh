@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# release.sh [TAG]: makes the files of a release in build/dist: the CPU and CUDA wheels, the source distribution and SHA256SUMS.
+# release.sh [TAG]: makes the files of a release in build/dist: the CPU, CUDA and Arm wheels, the source distribution and SHA256SUMS.
 # It tests them, which needs root on Debian, and publishes nothing. TAG, such as v1.2.3, must match the version.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,7 +13,7 @@ if [ $# -gt 0 ]; then
 fi
 
 rm -rf build/dist
-.ci/run wheel
+.ci/run wheel aarch64:script
 build/manylinux/conda/bin/python -m build --sdist --no-isolation --outdir build/dist >/dev/null
 # The stage `packages` shows that these files install.
 diff <(git ls-files | sort) <(tar -tf build/dist/*.tar.gz | cut -d/ -f2- | grep -vx PKG-INFO | sort) ||
@@ -21,5 +21,5 @@ diff <(git ls-files | sort) <(tar -tf build/dist/*.tar.gz | cut -d/ -f2- | grep 
 .ci/run packages
 
 cd build/dist
-mv cuda/*.whl . && rmdir cuda
+mv {cuda,aarch64}/*.whl . && rmdir cuda aarch64
 sha256sum lockstep-* | tee SHA256SUMS

@@ -32,9 +32,16 @@ commit
 expect_stages '' 0 .ci/run --all
 touch fix
 expect_stages '' 0 .ci/run --all --since HEAD
+FAILS=two expect 1 FAILED .ci/run two
+commit && touch second_fix
+expect_stages two 0 .ci/run --all --since HEAD~
+commit && touch third_fix
+expect_stages '' 0 .ci/run --all --since HEAD~2
 FAILS=one expect 1 FAILED .ci/run one:b
-FAILS=one expect_stages one:b 1 .ci/run --all --since HEAD
+FAILS=one expect_stages one:b 1 .ci/run --all --since HEAD~2
 CODE=8 expect_stages 'one:b style one:a two' 1 .ci/run --all
+expect 0 'ok +\./test\.sh' .ci/run change
+expect_stages '' 0 .ci/run --all
 script .ci/stage/two 'date +%N >generated'
 expect 0 'two is not recorded' .ci/run two
 script .ci/stage/torch 'echo "ran torch ($*)"'
