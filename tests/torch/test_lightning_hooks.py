@@ -46,14 +46,17 @@ PLATEAU = """
 """
 
 
-@pytest.fixture
-def project(tmp_path, warm_python):
-    project = Project(tmp_path, warm_python)
-    (tmp_path / "net.yaml").write_text(
-        f"model: {{name: torch, torch: {{file: net.py, python: {warm_python}}}}}\nbatch: "
-        "{per_rank: 4}"
+def lightning_project(path, python):
+    project = Project(path, python)
+    (path / "net.yaml").write_text(
+        f"model: {{name: torch, torch: {{file: net.py, python: {python}}}}}\nbatch: {{per_rank: 4}}"
     )
     return project
+
+
+@pytest.fixture
+def project(tmp_path, warm_python):
+    return lightning_project(tmp_path, warm_python)
 
 
 def write(project, *parts):

@@ -9,7 +9,14 @@ import pytest
 import torch
 from conftest import PROGRAM, ROOT, launch
 from harness import assert_weights
-from test_lightning_hooks import by_lightning, project, train_with_a_resume, write  # noqa: F401
+from test_lightning import python_for_check  # noqa: F401
+from test_lightning_hooks import (
+    by_lightning,
+    lightning_project,
+    project,  # noqa: F401
+    train_with_a_resume,
+    write,
+)
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -376,7 +383,8 @@ AVERAGES = {
 
 
 @pytest.mark.parametrize("name", AVERAGES)
-def test_an_average_that_checkpoints_lack_is_reported(project, name):  # noqa: F811
+def test_an_average_that_checkpoints_lack_is_reported(tmp_path, python_for_check, name):  # noqa: F811
+    project = lightning_project(tmp_path, python_for_check)  # noqa: F811
     write(project, AVERAGES[name])
     project.train("train.steps=4", "eval.every_steps=2", ranks=2)
     assert project.log.count(f"a resume will lose the copy of the weights in '{name}") == bool(
@@ -404,7 +412,8 @@ def test_the_weights_that_a_pruned_lstm_computes_are_no_average(tmp_path):
     assert "copies: []" in launch([sys.executable, "-c", probe], tmp_path)
 
 
-def test_an_average_in_the_extra_state_survives_a_resume(project):  # noqa: F811
+def test_an_average_in_the_extra_state_survives_a_resume(tmp_path, python_for_check):  # noqa: F811
+    project = lightning_project(tmp_path, python_for_check)  # noqa: F811
     saved = """
     class Net(Base):
         def on_train_start(self): self.average = [each.detach().clone() for each in self.parameters()]

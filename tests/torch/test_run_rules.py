@@ -308,7 +308,7 @@ def test_framework_trains_with_the_preset(scripts, framework):
     assert scripts.read("summary.json")["sync"]["outer_steps"] >= 2
 
 
-def test_check_compares_without_the_rule_and_then_tries_it(scripts):
+def test_check_compares_without_the_rule_and_then_tries_it(scripts, preloaded_python):
     resumes = """
     import lockstep
     first = 0
@@ -324,6 +324,6 @@ def test_check_compares_without_the_rule_and_then_tries_it(scripts):
             break
     """
     scripts.write(DDP_SCRIPT, resumes)
-    command = [PROGRAM, "check", "--python", scripts.python, "--set", "preset=across_sites"]
+    command = [PROGRAM, "check", "--python", preloaded_python, "--set", "preset=across_sites"]
     log = launch([*command, "--", "train.py"], scripts.path)
     assert "bit for bit" in log and "the script trains with preset=across_sites" in log
