@@ -34,6 +34,7 @@ nav:
       - guides/scripts.md
       - guides/resuming-scripts.md
       - guides/checking-scripts.md
+      - guides/less-traffic.md
       - guides/own-loop.md
   - Train a net.py:
       - guides/tutorial-net.md
@@ -67,6 +68,7 @@ nav:
       - reference/python-api.md
       - reference/python.md
       - reference/patches.md
+      - reference/checkpoint-rules.md
       - reference/net-file.md
       - reference/lightning.md
       - reference/models.md

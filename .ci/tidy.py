@@ -23,6 +23,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 Lines = dict[str, set[int]]  # line numbers by file
+# Clang can neither read the precompiled headers of g++ nor turn off its optimisation passes.
+ONLY_FOR_GCC = (
+    r" -include \S+/cmake_pch\.hxx| -fpch-preprocess| -fno-(ipa|tree|forward|lifetime)-\S+"
+)
 
 
 class Unit(NamedTuple):
@@ -52,8 +56,8 @@ def includes(path: str) -> list[str]:
     return [name for name in candidates if not name.startswith("..") and os.path.isfile(name)]
 
 
-def with_includes(source: str) -> set[str]:
-    found, pending = set(), [source]
+def with_includes(*sources: str) -> set[str]:
+    found, pending = set(), list(sources)
     while pending:
         if (path := pending.pop()) not in found:
             found.add(path)
@@ -89,10 +93,7 @@ def added_lines(commit: str) -> Lines:
 def units_of(build: str) -> Iterator[Unit]:
     for row in json.loads(Path(build, "compile_commands.json").read_text()):
         if not row["file"].endswith(".cu"):
-            # Clang cannot read the precompiled headers of g++.
-            command = re.sub(
-                r" -include \S+/cmake_pch\.hxx| -fpch-preprocess| -o \S+ -c .*", "", row["command"]
-            )
+            command = re.sub(rf"{ONLY_FOR_GCC}| -o \S+ -c .*", "", row["command"])
             yield Unit(build, row["file"], row["directory"], shlex.split(command))
 
 
@@ -109,7 +110,9 @@ def fewest_units(build: str, wanted: set[str]) -> Iterator[tuple[Unit, set[str]]
     reads = {}
     for unit in units_of(build):
         source = re.sub(r".*/translated/(.*)\.cpp", r"\1", os.path.relpath(unit.source))
-        reads[unit.source] = unit, with_includes(source) & wanted
+        pairs = zip(unit.command, unit.command[1:])
+        forced = [os.path.relpath(name) for option, name in pairs if option == "-include"]
+        reads[unit.source] = unit, with_includes(source, *forced) & wanted
     while reads := {
         source: (unit, names & wanted) for source, (unit, names) in reads.items() if names & wanted
     }:

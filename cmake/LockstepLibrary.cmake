@@ -4,7 +4,7 @@
 # - Third-party headers are precompiled.
 # - Only HOT sources, which loop over tensor elements or input bytes or run in every step, get the full optimisation of a release build.
 
-set(LOCKSTEP_UNITY_SIZE 88 CACHE STRING "Sources per translation unit; with many cores, fewer build faster")
+set(LOCKSTEP_UNITY_SIZE 104 CACHE STRING "Sources per translation unit; with many cores, fewer build faster")
 set(LOCKSTEP_COMMON_HEADERS
     <algorithm> <array> <atomic> <charconv> <chrono> <cmath> <condition_variable> <deque> <filesystem> <fstream> <functional> <map>
     <memory> <mutex> <numeric> <optional> <set> <span> <sstream> <string> <thread> <variant> <vector> <spdlog/fmt/fmt.h>)
@@ -26,7 +26,10 @@ endfunction()
 # g++ limits inlining more strictly in large translation units. Aligned loops keep their speed when other code moves.
 set(hot_options "$<$<AND:$<CONFIG:Release>,$<CXX_COMPILER_ID:GNU>>:--param=inline-unit-growth=70;-falign-loops=32>")
 lockstep_profile(hot OPTIONS ${hot_options})
-lockstep_profile(general OPTIONS $<$<CONFIG:Release>:-O1> $<$<BOOL:${LOCKSTEP_SANITIZE}>:-Og>
+# These analyses take a twelfth of the compile time at -O1, and mostly benefit loops.
+set(omitted_passes -fno-ipa-modref -fno-tree-pta -fno-tree-bit-ccp -fno-tree-sink -fno-forward-propagate -fno-lifetime-dse)
+lockstep_profile(general OPTIONS $<$<CONFIG:Release>:-O1> "$<$<AND:$<CONFIG:Release>,$<COMPILE_LANG_AND_ID:CXX,GNU>>:${omitted_passes}>"
+                 $<$<BOOL:${LOCKSTEP_SANITIZE}>:-Og>
                  LINKS nlohmann_json::nlohmann_json HEADERS <nlohmann/json.hpp>)
 if(OpenMP_CXX_FOUND)
   lockstep_profile(openmp OPTIONS ${hot_options} LINKS OpenMP::OpenMP_CXX)

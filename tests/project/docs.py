@@ -190,7 +190,10 @@ def check_commits(tree: Tree) -> Iterator[str]:
 
 
 def check_pages(tree: Tree) -> Iterator[str]:
+    site = (tree.root / "mkdocs.yml").read_text().split()
     for name in tree.pages:
+        if name.removeprefix("docs/") not in site:
+            yield f"mkdocs.yml does not list {name}"
         size = (tree.root / name).stat().st_size
         if name.startswith(GUIDES) and size > MAX_GUIDE_BYTES:
             yield (
@@ -233,6 +236,7 @@ VALID_TREE = {
         "# Use\n## The `run_dir` option\n## The `run_dir` option\n```sh\n# [](comment)\n```\n"
     ),
     "docs/plot.png": "\0",
+    "mkdocs.yml": "nav:\n- Overview: README.md\n- architecture.md\n- guides/use.md\n- new.md\n",
     "core/a.cpp": "// See docs/guides/use.md#use, or docs/architecture.md.\n",
     "test.sh": "grep '^docs/guides/use\\.md$'\n",
     "build/a.md": "[a](gone.md)",
@@ -314,6 +318,9 @@ def run_controls() -> None:
     expect({INDEX: "[a](new.md)", "docs/new.md": "## New"}, "has 0 H1 headings")
     expect(
         {"README.md": "[a](docs/new.md)", "docs/new.md": "# New"}, "does not link to docs/new.md"
+    )
+    expect(
+        {INDEX: "[a](other.md)", "docs/other.md": "# A"}, "mkdocs.yml does not list docs/other.md"
     )
     expect({}, "the index of the manual, does not exist", without=INDEX)
     expect(
