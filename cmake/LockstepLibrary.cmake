@@ -26,7 +26,7 @@ endfunction()
 # g++ limits inlining more strictly in large translation units. Aligned loops keep their speed when other code moves.
 set(hot_options "$<$<AND:$<CONFIG:Release>,$<CXX_COMPILER_ID:GNU>>:--param=inline-unit-growth=70;-falign-loops=32>")
 lockstep_profile(hot OPTIONS ${hot_options})
-# These analyses take a twelfth of the compile time at -O1, and mostly benefit loops.
+# These passes of -O1 lengthen the build, and mostly benefit loops.
 set(omitted_passes -fno-ipa-modref -fno-tree-pta -fno-tree-bit-ccp -fno-tree-sink -fno-forward-propagate -fno-lifetime-dse)
 lockstep_profile(general OPTIONS $<$<CONFIG:Release>:-O1> "$<$<AND:$<CONFIG:Release>,$<COMPILE_LANG_AND_ID:CXX,GNU>>:${omitted_passes}>"
                  $<$<BOOL:${LOCKSTEP_SANITIZE}>:-Og>

@@ -136,15 +136,6 @@ std::string Gathering::with_words(std::string source, const std::vector<std::str
   return source;
 }
 
-void Gathering::number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor) {
-  tensor.names.clear();
-  for (auto& [name, number] : names) {
-    number = static_cast<std::int32_t>(tensor.names.size());
-    tensor.names[number] = name;
-  }
-  tensor.spec.dtype = Dtype::i32;
-}
-
 bool Gathering::is_needed(const std::vector<std::string>& files, const std::vector<std::string>& sources,
                           const Options& settings) {
   if (files.size() > 1 || settings.integer("sample_axes") == 0) return true;

@@ -49,8 +49,6 @@ class Gathering {
   [[nodiscard]] static bool names_dataset(const std::string& source);
   /// Replaces the wildcards in order.
   [[nodiscard]] static std::string with_words(std::string source, const std::vector<std::string>& words);
-  /// Numbers the names in sorted order, and gives them to `tensor`.
-  static void number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor);
 
   void find_matches(std::size_t file, const std::string& source, std::size_t at, const std::string& parent,
                     const std::vector<std::string>& words);

@@ -41,6 +41,15 @@ bool are_booleans(const std::map<std::int64_t, std::string>& names) {
 
 }  // namespace
 
+void number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor) {
+  tensor.names.clear();
+  for (auto& [name, number] : names) {
+    number = static_cast<std::int32_t>(tensor.names.size());
+    tensor.names[number] = name;
+  }
+  tensor.spec.dtype = Dtype::i32;
+}
+
 void number_texts(StoredTensor& tensor, std::size_t blocks,
                   const std::function<std::vector<std::string>(std::size_t)>& read_block) {
   std::map<std::string, std::int32_t> numbers;
@@ -51,11 +60,7 @@ void number_texts(StoredTensor& tensor, std::size_t blocks,
       ++rows;
     }
   }
-  tensor.names.clear();
-  for (auto& [text, number] : numbers) {
-    number = static_cast<std::int32_t>(tensor.names.size());
-    tensor.names[number] = text;
-  }
+  number_names(numbers, tensor);
   std::vector<std::byte> labels(rows * sizeof(std::int32_t));
   auto* next = reinterpret_cast<std::int32_t*>(labels.data());
   for (std::size_t block = 0; block < blocks; ++block)

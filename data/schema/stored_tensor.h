@@ -44,6 +44,9 @@ struct StoredTensor {
 [[nodiscard]] StoredTensor open_target(const Hdf5File& file, const std::string& path, const std::string& name,
                                        BlockCache& cache, int sample_axes = 1);
 
+/// Numbers the names in sorted order, and makes them the classes of `tensor`.
+void number_names(std::map<std::string, std::int32_t>& names, StoredTensor& tensor);
+
 /// Replaces the reader and the class names of a tensor: each string of the blocks becomes its index among the
 /// sorted distinct strings. Reads each block twice.
 void number_texts(StoredTensor& tensor, std::size_t blocks,

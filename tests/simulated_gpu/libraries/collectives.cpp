@@ -49,8 +49,8 @@ void reduce(std::span<const T> all, std::span<T> result, ncclRedOp_t op) {
       const auto sum = static_cast<Wide>(op == ncclProd ? a * b : a + b);
       value = static_cast<T>(op == ncclMax ? std::max(a, b) : op == ncclMin ? std::min(a, b) : sum);
     }
-    const auto ranks = static_cast<Wide>(all.size() / count);
-    result[i] = op == ncclAvg ? static_cast<T>(static_cast<Wide>(value) / ranks) : value;
+    const std::size_t ranks = all.size() / count;
+    result[i] = op == ncclAvg ? static_cast<T>(static_cast<Wide>(value) / static_cast<Wide>(ranks)) : value;
   }
 }
 

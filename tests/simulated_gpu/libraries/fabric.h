@@ -20,7 +20,7 @@ struct Transfer {
 class Fabric {
  public:
   /// Collective. Connects the ranks. `name` must be unique on this machine.
-  Fabric(const std::string& name, int rank, int size);
+  Fabric(const std::string& name, int own_rank, int ranks);
   ~Fabric();
   Fabric(const Fabric&) = delete;
   Fabric& operator=(const Fabric&) = delete;
