@@ -105,6 +105,8 @@ def test_no_other_module_uses_private_names():
 
 
 def test_every_declared_patch_names_an_attribute():
+    import multiprocessing.spawn  # noqa: F401  (PyTorch 2.1 does not import it)
+
     import torch._dynamo
     import torch.distributed.checkpoint  # noqa: F401
     import torch.distributed.fsdp  # noqa: F401
