@@ -15,6 +15,7 @@ class PlannedAllreduce {
  public:
   /// Keeps non-owning references. Throws Fault::config if the algorithm does not support the topology.
   PlannedAllreduce(const Schedule& schedule, const Topology& topology, std::int64_t count);
+  PlannedAllreduce(const Schedule& schedule, Topology&& temporary, std::int64_t count) = delete;
 
   [[nodiscard]] std::int64_t rounds() const noexcept { return rounds_; }
   /// Valid until the next call.

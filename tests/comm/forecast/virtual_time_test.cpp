@@ -47,7 +47,8 @@ TEST(PlannedAllreduce, has_the_messages_and_bytes_of_the_plans_at_1_to_17_ranks)
 
 TEST(PlannedAllreduce, a_lost_message_would_be_seen) {  // negative control
   const auto ring = schedule_named("ring");
-  PlannedAllreduce shorter(*ring, 4, 96);
+  const Topology four(4);
+  PlannedAllreduce shorter(*ring, four, 96);
   EXPECT_NE(costs_of(shorter, 4)[0], ring->plan(0, 4, 97).cost());
 }
 
