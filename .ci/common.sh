@@ -54,6 +54,18 @@ run_tests() {
   check_skips "$stage" "$1" "$logs/$1.xml"
 }
 
+# run_sanitized PRESET TARGET [DIR]: `others` stands for all directories except comm and trainer.
+run_sanitized() {
+  configure "$1" -DLOCKSTEP_WERROR=ON
+  if [ "${3:-}" = others ]; then
+    build "$1" "$2"
+    run_tests "$1" -E '^(comm|trainer)'
+  else
+    build "$1" "$2${3:+_$3}"
+    run_tests "$1" -R "^${3:-}"
+  fi
+}
+
 # check_skips STAGE PRESET LOG...
 check_skips() {
   LOCKSTEP_REFERENCE_DATA=$(sed -n 's/^LOCKSTEP_REFERENCE_DATA:[A-Z]*=//p' "build/$2/CMakeCache.txt") .ci/skips.py "$1" "${@:3}"
