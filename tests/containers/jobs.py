@@ -97,9 +97,9 @@ def with_mpich(container: str) -> str:
     )
     log = (HOME / "project/mpich.out").read_text()
     assert "/.lockstep/lib/libmpi.so.12" in log and "passed: ready" in log, log
-    assert weights("mpich") == weights(train("native", 4, 20, "salloc -Q -N 2 -n 4")), (
-        "the weights differ"
-    )
+    # The order of summation depends on the placement, and `-n 4` would put three ranks on one node.
+    native = train("native", 4, 20, "salloc -Q -N 2 --ntasks-per-node 2")
+    assert weights("mpich") == weights(native), "the weights differ"
     return "equal weights"
 
 
