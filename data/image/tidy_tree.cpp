@@ -97,8 +97,9 @@ bool is_contained(const ImageTree& copy, const ImageTree& tree) {
 }
 
 void remove_copy(ImageTree& tree, std::vector<std::string>& notes) {
+  const std::vector<std::string> no_classes;
   const auto copy = std::ranges::find_if(tree.folders, [&](const ImageTree& folder) {
-    const ImageTree& inner = unwrapped(folder, {});
+    const ImageTree& inner = unwrapped(folder, no_classes);
     return inner.folders.size() > 1 && split_word_in(folder.name).empty() && is_contained(inner, tree);
   });
   if (copy == tree.folders.end()) return;
