@@ -16,12 +16,12 @@ checkout=$home/lockstep
 
 fail() { echo "without_root.sh: $1" >&2; exit "${2:-1}"; }
 
-# as_user COMMAND: runs it in a shell that inherits only the network settings.
+# as_user COMMAND: runs it in a shell that inherits only the network settings. The flag is the default of Ubuntu's compiler.
 as_user() {
   local network
   mapfile -t network < <(env | grep -iE '^((https?|no)_proxy|SSL_CERT_(FILE|DIR)|(CURL|REQUESTS)_CA_BUNDLE)=')
   setpriv --reuid=65534 --regid=65534 --clear-groups \
-    env -i -C "$home" "${network[@]}" HOME="$home" USER=nobody LANG=C.UTF-8 PATH="$home/bin" /bin/bash -euo pipefail -c "$1"
+    env -i -C "$home" "${network[@]}" CXXFLAGS=-D_FORTIFY_SOURCE=3 HOME="$home" USER=nobody LANG=C.UTF-8 PATH="$home/bin" /bin/bash -euo pipefail -c "$1"
 }
 
 prepare_home() {

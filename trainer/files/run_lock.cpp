@@ -169,7 +169,7 @@ void RunLock::write(std::int64_t beat) const {
                   {"relaunches", me.relaunches}};
   const std::string line = json.dump() + "\n";
   if (::pwrite(descriptor_, line.data(), line.size(), 0) != static_cast<ssize_t>(line.size())) return;
-  static_cast<void>(::ftruncate(descriptor_, static_cast<off_t>(line.size())));
+  std::ignore = ::ftruncate(descriptor_, static_cast<off_t>(line.size()));
   ::fsync(descriptor_);  // other nodes must see it
 }
 
@@ -231,7 +231,7 @@ void RunLock::keep(Watchdog& self) const {
 RunLock::~RunLock() {
   if (heartbeat_) {      // else the claim is another's
     heartbeat_->stop();  // before the file is emptied, or a late heartbeat would claim it again
-    static_cast<void>(::ftruncate(descriptor_, 0));
+    std::ignore = ::ftruncate(descriptor_, 0);
   }
   if (descriptor_ >= 0) ::close(descriptor_);
 }
