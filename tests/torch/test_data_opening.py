@@ -213,3 +213,24 @@ def test_classes_come_from_attributes(project, attributes, classes):
     """)
     project.train("train.steps=1")
     assert f"<classes> {classes}" in project.log
+
+
+def test_a_worker_does_not_collect_the_garbage_of_its_rank(project):
+    """A worker that frees a CUDA event or a pinned tensor of the rank aborts."""
+    project.write("""
+        import gc
+        class Garbage:
+            def __init__(self): self.cycle, self.owner = self, os.getpid()
+            def __del__(self): self.owner == os.getpid() or open("inherited", "w").close()
+        os.register_at_fork(before=Garbage)
+        RANK_PROCESS = os.getpid()
+        class Data(torch.utils.data.TensorDataset):
+            def __getitem__(self, i):
+                if os.getpid() != RANK_PROCESS:
+                    assert gc.isenabled()
+                    gc.collect(), open("read", "w").close()
+                return super().__getitem__(i)
+        def dataset(split): return Data(*pairs(split))
+    """)
+    project.train("train.steps=2", "model.torch.workers=2")
+    assert (project.path / "read").exists() and not (project.path / "inherited").exists()

@@ -16,6 +16,7 @@ import ctypes
 import fcntl
 import functools
 import io
+import gc
 import os
 import pickle
 import signal
@@ -279,10 +280,18 @@ def fork(work: Callable[[], None]) -> int:
     parent = os.getpid()
     offsets = file_offsets()
     sys.stdout.flush()
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
-        if process := os.fork():
-            return process
+    # The child must not collect its parent's garbage: CUDA aborts if it frees an event there.
+    was_collecting = gc.isenabled()
+    gc.disable()
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
+            if process := os.fork():
+                return process
+        gc.freeze()
+    finally:
+        if was_collecting:
+            gc.enable()
     try:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)

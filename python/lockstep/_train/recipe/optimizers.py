@@ -16,6 +16,7 @@ from ..._base.library import CHECKPOINT, LockstepError
 from ..._base.messages import warn
 from ..schedule import Scheduler, unpack
 from ..state.optimizer_objects import OptimizerObjects
+from ..state.variables import on_own_device
 from .script import Script
 
 SAVED_KIND = "own_optimizer"  # kOpaqueOptimizer in trainer/optim/optimizer.h
@@ -149,7 +150,8 @@ def apply_evaluation_mode(script: Script, model: nn.Module, address: int, size: 
 
     `address` and `size` locate the optimizer state of the same checkpoint.
     """
-    saved = read_state(address, size, "cpu")
+    on_gpu = any(each.is_cuda for each in model.parameters())
+    saved = read_state(address, size, on_own_device if on_gpu else "cpu")
     optimizers, _ = call_file(script, model)
     objects = OptimizerObjects(optimizers, model)
     match_layout(optimizers, model, saved)
