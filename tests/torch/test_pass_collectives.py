@@ -113,6 +113,7 @@ def test_sync_batch_norm_equals_batch_norm_of_the_whole_batch(project, settings)
     assert_weights(actual, plain, 1e-4)
 
 
+@pytest.mark.basic
 def test_compiled_model_communicates_between_its_graphs(project):
     compiled = """
     def model(task):

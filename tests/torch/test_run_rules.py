@@ -279,6 +279,7 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
     assert "waited in vain" in warning
 
 
+@pytest.mark.basic
 def test_compiled_model_gets_no_global_hook(scripts):
     compiled = "model = torch.compile(model, backend='eager')"
     scripts.write(DDP_SCRIPT, compiled, "for _ in range(8): step()")

@@ -40,6 +40,17 @@ def test_uncompiled_function_is_not_traced():
     assert not graphs
 
 
+def test_layer_of_torch_nn_can_break_the_graph(monkeypatch):
+    @private.uncompiled
+    def forward(self, x):
+        private.break_graph_if_fake(x)
+        return torch.from_numpy(x.numpy() + 1)
+
+    monkeypatch.setattr(torch.nn.Softsign, "forward", forward)
+    layer = torch.nn.Softsign()
+    assert torch.compile(lambda x: layer(x * 2), backend="eager")(torch.ones(1)) == 3
+
+
 def test_skipped_frame_starts_no_graph_but_its_callee_does():
     importlib.import_module("torch._dynamo").reset()
     graphs = []

@@ -97,6 +97,7 @@ _normalise: Callable[..., torch.Tensor] = _Normalise.apply
 def _synchronised(layer: nn.SyncBatchNorm, x: torch.Tensor) -> torch.Tensor:
     """Collective. Normalises with the statistics of all ranks, and updates the running
     statistics."""
+    torch_private.break_graph_if_fake(x)
     torch_private.check_input_dim(layer, x)
     with torch.no_grad():
         statistics = count, mean, variance = _global_statistics(x.detach())
@@ -135,7 +136,10 @@ class SyncBatchNorm(nn.SyncBatchNorm):
 
 
 def _forward(self: Any, input: torch.Tensor) -> torch.Tensor:
-    has_group = torch.distributed.is_available() and torch.distributed.group.WORLD is not None
+    # Before PyTorch 2.12, `group.WORLD` is never None in compiled code. The split check watches
+    # torch.distributed.is_initialized(), so the function is taken from its own module.
+    distributed = torch.distributed
+    has_group = distributed.is_available() and distributed.distributed_c10d.is_initialized()
     return _pytorch_forward(self, input) if has_group else SyncBatchNorm.forward(self, input)
 
 

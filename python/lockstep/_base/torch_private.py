@@ -222,6 +222,14 @@ def uncompiled(function: F) -> F:
     return disable(function)
 
 
+def break_graph_if_fake(tensor: torch.Tensor) -> None:
+    """Keeps the calling layer out of the graph. Before PyTorch 2.5, Dynamo calls a layer of
+    torch.nn with fake tensors, even if its code is uncompiled()."""
+    fake = sys.modules["torch._subclasses.fake_tensor"]
+    if isinstance(tensor, fake.FakeTensor):
+        raise fake.DataDependentOutputException(torch.ops.aten.item.default)
+
+
 def skip_own_frame(function: F) -> F:
     """Keeps Dynamo, which must be imported, from starting a graph in this function. It may still
     inline it."""
@@ -277,13 +285,14 @@ def dynamo_wrapper_class() -> Any:
 
 
 def compiled_wrapper_class() -> Any:
-    """Returns the class of torch.compile(module), or None until a graph has been compiled."""
+    """Returns the class of torch.compile(module), or None until Dynamo has traced code, which
+    need not have given a graph."""
     dynamo = sys.modules.get("torch._dynamo")
-    return (
-        dynamo.OptimizedModule
-        if dynamo and dynamo.utils.counters["stats"]["unique_graphs"]
-        else None
-    )
+    if dynamo is None:
+        return None
+    counters = dynamo.utils.counters  # with fullgraph=True, it counts no frames
+    has_traced = counters["frames"]["total"] or counters["stats"]["unique_graphs"]
+    return dynamo.OptimizedModule if has_traced else None
 
 
 def before_compiling(callback: Callable[[], None]) -> None:
