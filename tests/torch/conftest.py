@@ -53,10 +53,17 @@ def pytest_collection_modifyitems(config, items):
                 item.add_marker(pytest.mark.slow)
 
 
+def shares_gpu():
+    """Returns whether ranks may have to share a real GPU. The simulated ones suffice for all."""
+    return DEVICE == "cuda" and "SIMULATED_GPU_BUILD" not in os.environ
+
+
 def launch(command, cwd, ranks=1, status=0, env=None):
     """Returns stdout and stderr together. Python scripts can import lockstep. A `status` of None
     accepts any."""
     launcher = ["mpirun", "--bind-to", "none", "-n", str(ranks)] if ranks > 1 else []
+    if ranks > 1 and shares_gpu() and command[:2] == [PROGRAM, "train"]:
+        command = [*command[:2], "--set", "device.cuda.share=true", *command[2:]]
     path = os.pathsep.join(
         filter(None, [str(PROGRAM.parent / "share/lockstep/python"), os.environ.get("PYTHONPATH")])
     )

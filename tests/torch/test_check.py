@@ -6,6 +6,7 @@ import pytest
 from conftest import DEVICE
 from harness import Project, overrides
 
+TRIAL_STEPS = 5 if DEVICE == "cpu" else 6  # a GPU is one step ahead of the host's request to stop
 COUNTING = """
     class Data(torch.utils.data.TensorDataset):
         reads = 0
@@ -68,7 +69,8 @@ def test_a_correct_file_passes(project, check):
     assert re.search(
         r"^recipe +optimizer adamw with lr 0.01; schedule cosine", project.log, re.MULTILINE
     )
-    assert "5 of 700 steps" in project.log and f"batch of {101 % 12} sample" in project.log
+    assert f"{TRIAL_STEPS} of 700 steps" in project.log
+    assert f"batch of {101 % 12} sample" in project.log
     assert re.search(
         r"steps on 2 ranks in epochs of 4, with 2 evaluation\(s\) and a resume, agree with a "
         r"plain loop",
@@ -175,7 +177,7 @@ def test_a_counter_in_the_dataset_breaks_resume(project, check):
     project.write(COUNTING)
     assert (
         check(status=1) == only(resume="FAILED", comparison="FAILED")
-        and "other weights after step 5" in project.log
+        and f"other weights after step {TRIAL_STEPS}" in project.log
     )
 
 

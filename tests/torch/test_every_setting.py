@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
-from conftest import PROGRAM, launch
+from conftest import DEVICE, PROGRAM, launch
 from every_setting import all_settings, noted_keys
 from harness import overrides
 from scripted import DDP_SCRIPT
@@ -26,6 +26,8 @@ batch: {global: 12}
 train: {steps: 6}
 optimizer: {sgd: {momentum: 0.5}}
 """
+if DEVICE == "cuda":  # tuning selects other kernels in each run
+    CONFIG += "device: {cuda: {share: true, tune: false}}"
 # The keys that a run reads, although they leave its weights as they are.
 WITHOUT_EFFECT_ON_WEIGHTS = """
 run.* checkpoint.* eval.* exchange.* allreduce.* device.* debug.* train.ema train.on_nonfinite
@@ -103,7 +105,8 @@ def assert_reports_are_true(run, keys, reported, used):
 
 
 # Each of these is rejected by a run with all the others, or needs a file or a GPU.
-APART = """
+APART = (
+    """
 batch.per_rank train.epochs train.precision train.gradients train.reproducible train.until
 run.noise_scale run.sinks data.files data.split data.stage_in data.input data.target data.classes
 data.first_label data.boxes data.labelled_fraction data.labelled_count data.unlabelled data.*_axes
@@ -111,6 +114,8 @@ data.shape data.crop_size data.downsample data.sharding data.lead eval.files eva
 eval.every_epochs
 loss.*.class_weights debug.ranks_per_node debug.unsent_from batch.balance
 """.split()
+    + ["device.*"] * (DEVICE == "cuda")
+)
 TRAINING = [key for key in SETTINGS if not any(fnmatchcase(key, each) for each in APART)]
 UNUSED_IN_TRAINING = "sync.period", "run.on_nonfinite", "slurm.nodes", "optimizer.lamb.beta1"
 

@@ -369,7 +369,7 @@ AVERAGES = {
             super().__init__()
             self.average = Average(self.net)
         def on_train_batch_end(self, *_):
-            for own, each in zip(self.average.shadow, self.parameters()): own.lerp_(each.detach(), 0.1)
+            for own, each in zip(self.average.shadow, self.parameters()): own.lerp_(each.detach().cpu(), 0.1)
     """,
     "": """
     class Net(Base):

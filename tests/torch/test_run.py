@@ -22,7 +22,9 @@ for module in FRAMEWORKS.values():  # for the fork server
 
 def assert_as_under_torchrun(scripts, script, *arguments, ranks, env=None, torchrun_env=None):
     """Two ranks add in only one order. More ranks differ by rounding."""
-    scripts.torchrun(SCRIPTS / script, "theirs", *arguments, ranks=ranks, env=torchrun_env or env)
+    env = env or {"CUDA_VISIBLE_DEVICES": "-1"}  # a script for CPUs would use a GPU that it sees
+    theirs = {**env, **(torchrun_env or {})}
+    scripts.torchrun(SCRIPTS / script, "theirs", *arguments, ranks=ranks, env=theirs)
     scripts.run(SCRIPTS / script, "ours", *arguments, ranks=ranks, env=env)
     tolerance = 0 if ranks == 2 else 1e-5
     torch.testing.assert_close(

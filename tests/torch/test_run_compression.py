@@ -52,7 +52,11 @@ def percent_sent(scripts):
             "find_unused_parameters=True)",
             2,
         ),
-        (HSDP, 4),
+        pytest.param(
+            HSDP,
+            4,
+            marks=pytest.mark.skipif(torch.__version__ < "2.16", reason="needs PyTorch 2.16"),
+        ),
     ],
     ids=["ddp", "buckets", "hsdp"],
 )
