@@ -93,7 +93,7 @@ nav:
       - benchmarks/large-jobs.md
       - benchmarks/simulation.md
       - benchmarks/starts.md
-      - benchmarks/earlier-gpus.md
+      - benchmarks/gpus.md
   - Development:
       - architecture.md
       - source/CONTRIBUTING.md

@@ -12,7 +12,7 @@ constexpr std::string_view kDefault = "hierarchical";
 // up (docs/benchmarks/communication.md). Reproducible mode keeps to messages, which every transport has.
 constexpr std::string_view kOnOneNode = "shared";
 // NCCL's own, which also crosses nodes well. On two GPUs of one node `peer` is faster still
-// (docs/benchmarks/earlier-gpus.md), but not all GPUs reach each other.
+// (docs/benchmarks/gpus.md), but not all GPUs reach each other.
 constexpr std::string_view kOnGpus = "library";
 
 constexpr std::span<const Setting> kNoSettings{};

@@ -50,7 +50,7 @@ std::optional<ncclDataType_t> nccl_type(Dtype dtype) {
 }
 
 /// Whether NCCL's symmetric kernels, which read registered memory of peers, beat its rings: measured on two
-/// GPUs joined by NVLink (docs/benchmarks/earlier-gpus.md).
+/// GPUs joined by NVLink (docs/benchmarks/gpus.md).
 bool worth_symmetric(std::size_t bytes) {
   return bytes <= 32 << 10 || (bytes > 2 << 20 && bytes <= 32 << 20);
 }
