@@ -98,7 +98,7 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
         )
 
 
-def test_sharding_within_nodes_compresses_between_them_without_waits(scripts):
+def test_hsdp_within_nodes_compresses_between_them_without_waits(scripts):
     scripts.write(START, FSDP.replace("(3,)", "(4,)"), TRAIN)
     settings = [*INT4, "fsdp.within_nodes=true", "debug.link=1Gbit,5us", "debug.ranks_per_node=2"]
     results = train(scripts, settings, "cuda", 4)

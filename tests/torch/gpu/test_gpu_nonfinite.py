@@ -18,3 +18,16 @@ def test_the_step_the_rank_and_the_batch_are_named_on_gpus(scripts, wrap, source
         "ranks": [1],
         "indices": indices,
     }
+
+
+def test_the_report_is_the_same_if_the_numbers_arrive_at_once(scripts):
+    scripts.write(f"""
+        import runpy, torch
+        from lockstep._run.nonfinite.readback import Readback
+        send = Readback.send
+        Readback.send = lambda *arguments: (send(*arguments), torch.cuda.synchronize())[0]
+        runpy.run_path("{SCRIPTS}/nonfinite.py")
+    """)
+    scripts.run("-n", 3, "train.py", "ddp", "bit", env={"BACKEND": "nccl"}, status=7)
+    found = scripts.read("summary.json")["nonfinite"]
+    assert (found["step"], found["ranks"]) == (12, [1])

@@ -131,8 +131,9 @@ class Observations(Isolated):
         with self.lock:
             self.unread.append(current)
         self.passes += 1
-        if not math.isfinite(loss() or 0) and self.checked_step < self.step:
-            # The weights may be the cause of this loss, rather than its victim.
+        if not root.is_cuda and not math.isfinite(loss() or 0) and self.checked_step < self.step:
+            # The weights may be the cause of this loss, rather than its victim. A GPU's loss has
+            # arrived only on some ranks, and their checks alone would mislead the report.
             self.check_weights()
         witness = self._find_witness(root)
         if witness is not None and witness.requires_grad and not torch_private.compiles_backward():
