@@ -38,7 +38,8 @@ prepare_home() {
 readme_command() {
   local status=0
   as_user "cd lockstep && $1" </dev/null 2>&1 | tee "$log" || status=$?
-  if grep -qE 'warning: .*\[-W' "$log"; then
+  # Unlike Ubuntu's default, our flag also applies to files that are not optimised, about which glibc warns.
+  if grep -qP 'warning: (?!#warning _FORTIFY_SOURCE).*\[-W' "$log"; then
     # The next run must compile these files again.
     grep -oE "$checkout/[^: ]+\.(cpp|h):" "$log" | grep -v "^$checkout/build/" | tr -d : | as_user "xargs -r touch" || true
     fail "$1 compiled with warnings"
