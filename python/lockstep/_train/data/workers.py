@@ -15,8 +15,8 @@ import contextlib
 import ctypes
 import fcntl
 import functools
-import io
 import gc
+import io
 import os
 import pickle
 import signal
