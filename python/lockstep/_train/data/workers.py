@@ -282,7 +282,8 @@ def fork(work: Callable[[], None]) -> int:
     sys.stdout.flush()
     # The child must not collect its parent's garbage: CUDA aborts if it frees an event there.
     was_collecting = gc.isenabled()
-    gc.disable()
+    if was_collecting:  # otherwise the line sampler may be about to enable it again
+        gc.disable()
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # about PyTorch's idle threads
