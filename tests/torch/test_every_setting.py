@@ -36,9 +36,9 @@ train.max_skips model.recompute optimizer.shard data.threads data.cache_mb data.
 # Those that would change them only with other data, other values, or more steps.
 WITHOUT_EFFECT_HERE = """
 data.generate data.ignore_label data.layout data.normalise data.missing data.unwritten
-data.grid_mismatch data.tail loss.*.ignore_index optimizer.decays optimizer.sgd.decoupled
-optimizer.lars.epsilon rate.warmup_steps rate_shape.plateau.* compress.powersgd.rank compress.dgc.*
-sync.*.*
+data.grid_mismatch data.statistics data.tail loss.*.ignore_index optimizer.decays
+optimizer.sgd.decoupled optimizer.lars.epsilon rate.warmup_steps rate_shape.plateau.*
+compress.powersgd.rank compress.dgc.* sync.*.*
 """.split()
 
 

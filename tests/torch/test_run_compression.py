@@ -117,7 +117,11 @@ def test_script_trains_alike_with_the_compressors_for_gpus(scripts, model, ranks
         for _ in range(2 if model == RESUMES else 1):
             _, weights = train(scripts, name, *settings, ranks=ranks)
         results.append((weights, percent_sent(scripts)))
-    torch.testing.assert_close(results[1][0], results[0][0], rtol=0, atol=2e-5)
+    # The exact sums have different orders. A few values therefore round to the next level of
+    # int8, which moves a weight by up to 1e-4.
+    library, device = (torch.nn.utils.parameters_to_vector(weights) for weights, _ in results)
+    difference = (device - library).abs()
+    assert difference.quantile(0.9) < 1e-6 and difference.max() < 1e-4
     assert results[1][1] == pytest.approx(results[0][1], abs=2)
 
 

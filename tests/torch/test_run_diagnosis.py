@@ -48,8 +48,10 @@ class Net(nn.Module):
 
 class Optimizer(torch.optim.SGD):
     def step(self, closure=None):
+        loss = closure and closure()  # before the update, as in PyTorch's optimizers
         spend(1)
-        return super().step(closure)
+        super().step()
+        return loss
 
 class SlowToSave:
     def __reduce__(self):
