@@ -38,8 +38,8 @@ TEST_F(SlurmScript, options_go_to_sbatch_to_run_and_to_the_script) {
 }
 
 TEST_F(SlurmScript, a_gpu_job_is_submitted_by_any_build_and_repeated_from_any_directory) {
-  const Ran first =
-      slurm("-N 3 --gpus-per-node 4 --qos=high --checkpoints out --submit -- train.py 'a: #b' 1");
+  const Ran first = slurm(
+      "-N 3 --gpus-per-node 4 --qos=high --checkpoints out --freeze off --submit -- train.py 'a: #b' 1");
   EXPECT_EQ(first.output, "submitted job 4711: run directory runs/train-4711, log train-4711.out\n");
   const Ran again = in_scratch("cd runs; $L slurm --run-dir train-4711 -t 5");
   for (const char* text : {"--nodes=3\n", "--qos=high\n", "--time=5\n", "script=(-- train.py 'a: #b' 1)",

@@ -206,7 +206,7 @@ TEST_F(Submission, a_job_passes_on_the_variables_of_the_site_but_not_its_own) {
 }
 
 TEST_F(Submission, options_of_srun_reach_only_the_launch_and_are_kept) {
-  succeed("$L slurm q.yaml --srun-options \"--environment='a b,c' -l\" --submit");
+  succeed("$L slurm q.yaml --launcher srun --mpi pmix --srun-options \"--environment='a b,c' -l\" --submit");
   EXPECT_FALSE(holds(text_of(file("arguments")), "--environment"));
   succeed("$L slurm --run-dir runs/q-7 --submit");
   EXPECT_PRED2(holds, text_of(file("job.sh")), "srun_options=(--job-name=lockstep '--environment=a b,c' -l)");
