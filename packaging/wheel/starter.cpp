@@ -6,9 +6,11 @@
 #include <string_view>
 
 #include "core/error.h"
+#include "core/system/hangup.h"
 #include "packaging/wheel/loader.h"
 
 int main(int argc, char** argv) {
+  lockstep::keep_inherited_hangup();
   const char* problem = nullptr;
   const char* hint = nullptr;
   const char* name = argc > 1 ? argv[1] : "";

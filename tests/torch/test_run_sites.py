@@ -62,6 +62,25 @@ def test_mpi_does_not_start_cuda_before_the_script_or_the_script_is_told(
     assert ("sets CUDA_VISIBLE_DEVICES=2,3, but that has no effect" in log) == (modules is not None)
 
 
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_hangup_under_nohup_does_not_stop_a_run_with_ucx(tmp_path, site_mpi, ranks):
+    model = """
+import os, signal, torch
+def model():
+    return torch.nn.Linear(2, 1)
+def dataset(split):
+    return torch.utils.data.TensorDataset(torch.ones(64, 2))
+def loss(model, batch):
+    os.killpg(int(open("pid").read()), signal.SIGHUP)
+    return model(batch[0]).square().mean()
+"""
+    (tmp_path / "net.py").write_text(model)
+    start = f'echo $$ >pid && LD_PRELOAD={site_mpi} exec "$@"'
+    train = [PROGRAM, "train", "net.py", "-n", ranks, "--steps", 20, "--set", "device=cpu"]
+    command = ["setsid", "--wait", "nohup", "sh", "-c", start, "sh", *train]
+    assert "done after 20 steps" in launch(command, tmp_path)
+
+
 @pytest.mark.parametrize("has_gtl", [False, True])
 def test_gpu_support_of_cray_mpich_stays_on_only_with_its_library(
     lockstep, tmp_path, site_mpi, has_gtl

@@ -1,9 +1,11 @@
-/* A preloaded library that gives the installed MPI two habits of vendor libraries. It also stands for the CUDA driver.
+/* A preloaded library that gives the installed MPI three habits of vendor libraries. It also stands for the CUDA driver.
  *
  * UCX reads UCX_MODULES when it is loaded (ucs/sys/init.c), and its CUDA module calls cuInit() (uct/cuda/base/cuda_md.c).
+ * UCX also installs a handler for SIGHUP then, unless UCX_DEBUG_SIGNO is 0 (ucs/debug/debug.c).
  * Cray MPICH aborts if MPICH_GPU_SUPPORT_ENABLED is 1 and no GTL library is linked (intro_mpi(3)). */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,7 +15,12 @@ static int loads_cuda_module, has_driver_started;
 
 static int is_set_to(const char* name, const char* value) { return getenv(name) && strcmp(getenv(name), value) == 0; }
 
-__attribute__((constructor)) static void read_ucx_settings(void) { loads_cuda_module = !is_set_to("UCX_MODULES", "^cuda"); }
+static void enter_debug_mode(int number) { (void)number; }
+
+__attribute__((constructor)) static void read_ucx_settings(void) {
+  loads_cuda_module = !is_set_to("UCX_MODULES", "^cuda");
+  if (!is_set_to("UCX_DEBUG_SIGNO", "0")) sigaction(SIGHUP, &(struct sigaction){.sa_handler = enter_debug_mode}, NULL);
+}
 
 int cuDeviceGetCount(int* count) {
   *count = 0;
