@@ -49,18 +49,29 @@ bool cuda_aware() {
   return query != nullptr && reinterpret_cast<int (*)()>(query)() == 1;
 }
 
-/// Many Cray sites turn on GPU support for all programs. MPI_Init then aborts unless the program has been
-/// linked with a GPU transport library (libmpi_gtl_*).
-int init_thread(int* argc, char*** argv, int* provided) {
-  constexpr const char* kGpuSupport = "MPICH_GPU_SUPPORT_ENABLED";
-  const auto is_gtl = [](dl_phdr_info* library, std::size_t /*size*/, void* /*unused*/) {
-    return std::strstr(library->dlpi_name, "libmpi_gtl_") != nullptr ? 1 : 0;
+bool has_loaded_library(std::string name) {
+  const auto matches = [](dl_phdr_info* library, std::size_t /*size*/, void* part) {
+    return std::strstr(library->dlpi_name, static_cast<const char*>(part)) != nullptr ? 1 : 0;
   };
-  const char* const set = environment_variable(kGpuSupport);
-  const std::string hidden = set != nullptr && ::dl_iterate_phdr(is_gtl, nullptr) == 0 ? set : "";
-  if (!hidden.empty()) ::setenv(kGpuSupport, "0", 1);
+  return ::dl_iterate_phdr(matches, name.data()) != 0;
+}
+
+/// Calls MPI_Init_thread without the variables that would disturb it. Many Cray sites turn on GPU support for
+/// all programs, and MPI_Init then aborts unless the program has been linked with a GPU transport library.
+/// UCX warns of the variable of keep_inherited_hangup() if it was set after UCX had been loaded.
+int init_thread(int* argc, char*** argv, int* provided) {
+  const auto value_if = [](bool is_hidden, const char* name) {
+    return std::string(is_hidden && environment_variable(name) != nullptr ? environment_variable(name) : "");
+  };
+  constexpr const char *kGpuSupport = "MPICH_GPU_SUPPORT_ENABLED", *kDebugSignal = "UCX_DEBUG_SIGNO";
+  const std::string gpu_support = value_if(!has_loaded_library("libmpi_gtl_"), kGpuSupport);
+  const std::string debug_signal = value_if(has_loaded_library("libucs"), kDebugSignal);
+  if (!gpu_support.empty()) ::setenv(kGpuSupport, "0", 1);
+  if (!debug_signal.empty()) ::unsetenv(kDebugSignal);
   const int status = MPI_Init_thread(argc, argv, MPI_THREAD_MULTIPLE, provided);
-  if (!hidden.empty()) ::setenv(kGpuSupport, hidden.c_str(), 1);  // for the programs that this one starts
+  // The programs that this one starts get the original values.
+  if (!gpu_support.empty()) ::setenv(kGpuSupport, gpu_support.c_str(), 1);
+  if (!debug_signal.empty()) ::setenv(kDebugSignal, debug_signal.c_str(), 1);
   return status;
 }
 

@@ -11,10 +11,10 @@ namespace hangup_detail {
 inline struct sigaction inherited_action;
 inline bool is_recorded;
 
-inline void record() { is_recorded = ::sigaction(SIGHUP, nullptr, &inherited_action) == 0; }
+inline void record_hangup() { is_recorded = ::sigaction(SIGHUP, nullptr, &inherited_action) == 0; }
 
 // The dynamic linker calls this before the constructors of all libraries.
-[[gnu::used, gnu::section(".preinit_array")]] static void (*const kRecord)() = record;
+[[gnu::used, gnu::section(".preinit_array")]] static void (*const kRecordHangup)() = record_hangup;
 
 }  // namespace hangup_detail
 
