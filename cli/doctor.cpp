@@ -171,7 +171,7 @@ struct Beginning {
 /// Without a recipe the defaults tell on what a rank computes.
 Config config_of(const cxxopts::ParseResult& words) {
   if (words.count("config") > 0) return load_config(words);
-  return Config::parse("model: mlp", "the default config", {}, trainer::config_schema());
+  return Config::parse("model: mlp", "the default config", overrides_of(words), trainer::config_schema());
 }
 
 double limit_of(const cxxopts::ParseResult& words) {

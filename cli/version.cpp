@@ -38,7 +38,7 @@ std::vector<std::pair<std::string, std::string>> components() {
       {"CPU", fmt::format("{}{}", vector_set_name(), has_wide_vectors() ? "" : ", no Winograd convolution")},
       {"CUDA", cuda_text()}};
   for (const auto& [name, version] : models::cuda_libraries()) all.emplace_back(name, version);
-  all.emplace_back("NCCL", comm::nccl_version());
+  all.emplace_back("NCCL", cuda_obstacle() ? "not loaded" : comm::nccl_version());
   all.emplace_back("compiler", compiler());
   return all;
 }

@@ -104,20 +104,7 @@ void load(const NvidiaLibrary& library, const fs::path& packages, const std::str
                     hint};
 }
 
-}  // namespace
-
-bool wants_cuda(const Caller& caller) {
-  if (caller.command == "run" || caller.command == "check-script") {  // a script leaves its GPU to PyTorch
-    const char* const request = std::getenv("LOCKSTEP_CUDA");
-    return request != nullptr && std::string_view(request) == "on";
-  }
-  return caller.command != launch::kWrapperCommand && caller.command != launch::kContainerCommand &&
-         caller.command != slurm::kSupervisorCommand;
-}
-
-void load_cuda_libraries(const fs::path& prefix, const Caller& caller) {
-  // These commands plan jobs for other nodes, often on a login node without a driver.
-  if (caller.command != "slurm" && caller.command != "scale" && caller.command != "forecast") check_driver();
+void load_all(const fs::path& prefix, const Caller& caller) {
   // The packages of NCCL and cuDNN have the same files for both CUDA versions, so never suggest adding them.
   const std::string other_cuda = std::string(kNewerPyTorch) + ", or " + kForCuda12;
   if (caller.in_python && loaded(kRuntime.soname) == nullptr)
@@ -131,6 +118,39 @@ void load_cuda_libraries(const fs::path& prefix, const Caller& caller) {
   hint += std::string("`, or ") + kNewerPyTorch;
   if (caller.in_python) hint = kNewerPyTorch;  // it pins the versions of its libraries
   for (const NvidiaLibrary& library : kLibraries) load(library, packages, has_cuda_12 ? other_cuda : hint);
+}
+
+/// Adds the state of the libraries to a failure of the driver, because a login node needs only them.
+LoadFailure with_libraries(const LoadFailure& driver, const fs::path& prefix, const Caller& caller) {
+  try {
+    load_all(prefix, caller);
+    return {driver.problem + " (NVIDIA's libraries are installed)", driver.hint};
+  } catch (const LoadFailure& library) {
+    return {driver.problem + ", and " + library.problem, driver.hint + "; " + library.hint};
+  }
+}
+
+}  // namespace
+
+bool wants_cuda(const Caller& caller) {
+  if (caller.command == "run" || caller.command == "check-script") {  // a script leaves its GPU to PyTorch
+    const char* const request = std::getenv("LOCKSTEP_CUDA");
+    return request != nullptr && std::string_view(request) == "on";
+  }
+  return caller.command != launch::kWrapperCommand && caller.command != launch::kContainerCommand &&
+         caller.command != slurm::kSupervisorCommand;
+}
+
+void load_cuda_libraries(const fs::path& prefix, const Caller& caller) {
+  try {
+    // These commands plan jobs for other nodes, often on a login node without a driver.
+    if (caller.command != "slurm" && caller.command != "scale" && caller.command != "forecast")
+      check_driver();
+  } catch (const LoadFailure& driver) {
+    if (caller.command == "--version") throw with_libraries(driver, prefix, caller);
+    throw;
+  }
+  load_all(prefix, caller);
 }
 
 }  // namespace lockstep::wheel

@@ -167,6 +167,13 @@ def test_hint_for_missing_packages_lists_those_of_the_extra(isolated, driver):
     isolated("train", *TINY, "--steps", 3, LD_LIBRARY_PATH=driver(13000))
 
 
+def test_version_reports_the_packages_without_a_driver(run, isolated):
+    assert "no NVIDIA driver (NVIDIA's libraries are installed)" in run(PROGRAM, "--version")
+    output = isolated("--version")
+    assert "no NVIDIA driver, and the CUDA 13 runtime cannot be loaded" in output
+    assert "pip install" in output and re.search(r"NCCL +not loaded", output)
+
+
 def test_hint_does_not_overwrite_the_packages_of_a_pytorch_for_cuda_12(isolated, driver, packages):
     (packages / "cuda_runtime/lib").mkdir(parents=True)
     (packages / "cuda_runtime/lib/libcudart.so.12").touch()

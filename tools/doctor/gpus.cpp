@@ -101,8 +101,9 @@ Finding check_gpus_with_driver(Job& job) {
     return *found;
   }
   if (job.control.any(listing.has_value())) return {.value = "nvidia-smi reports no fault", .limit = limit};
-  return {.value = job.control.any(allocated > 0) ? "not checked: nvidia-smi is missing or does not respond"
-                                                  : "not checked: Slurm allocated no GPUs"};
+  if (job.control.any(allocated > 0))
+    return {.value = "not checked: nvidia-smi is missing or does not respond"};
+  return {.value = "not checked: this is not a Slurm job with GPUs"};
 }
 
 }  // namespace
@@ -183,9 +184,12 @@ Finding check_gpus(Job& job) {
   const int visible = visible_devices(DeviceKind::cuda, why);
   const Device own = own_device(job);
   const auto identities = job.control.gather(visible > 0 ? backend_of(own).identity(own) : "");
-  if (std::ranges::all_of(identities, &std::string::empty) && named != "cuda")
-    return job.for_script ? check_gpus_with_driver(job)
-                          : Finding{.value = "none: ranks compute on CPUs (" + why + ")"};
+  if (std::ranges::all_of(identities, &std::string::empty)) {
+    if (job.for_script) return check_gpus_with_driver(job);
+    if (named != "cuda") return {.value = "none: ranks compute on CPUs (" + why + ")"};
+    return {State::bad, "device cuda was requested, but " + why, "one GPU per rank",
+            trainer::missing_gpu_hint()};
+  }
   const auto told = job.control.gather(is_node_leader ? unhealthy_gpus() : "");
   std::vector<std::vector<GpuHealth>> health;
   for (int node = 0; node < job.places.nodes.nodes(); ++node)

@@ -127,12 +127,13 @@ std::optional<Error> unused_gpu(const Config& config, const std::string& host) {
 
 std::string backend_on(Device device, const Config& config) {
   if (device.kind == DeviceKind::cuda) return "cuda";
-  const std::string named = config.part_name("device");
-  return named == "auto" ? "cpu" : named;
+  return may_use_gpu(config) ? "cpu" : config.part_name("device");
 }
 
 Options device_settings(const Config& config, Device device) {
-  return config.part("device", device.kind == DeviceKind::cuda ? "cuda" : config.part_name("device"));
+  const std::string named = config.part_name("device");
+  if (device.kind == DeviceKind::cuda) return config.part("device", "cuda");
+  return config.part("device", named == "cuda" ? "cpu" : named);
 }
 
 Device device_of(const Config& config, comm::World& world) {

@@ -25,7 +25,8 @@ namespace lockstep::trainer {
 /// The reason and the remedy, if the config may use GPUs and this host has one that the build cannot use.
 [[nodiscard]] std::optional<Error> unused_gpu(const Config& config, const std::string& host);
 
-/// The models' backend on the device that the config led to.
+/// The models' backend on the device that the config led to. `lockstep doctor` continues on the CPU if the
+/// config's GPU is missing.
 [[nodiscard]] std::string backend_on(Device device, const Config& config);
 
 /// The settings of that backend: those of the device named, or, where `auto` found a GPU, of `cuda`.

@@ -36,6 +36,20 @@ TEST_F(Doctor, a_healthy_machine_gives_no_alarm) {
   }
 }
 
+TEST_F(Doctor, a_missing_gpu_is_bad_and_the_other_checks_still_run) {
+  for (const std::string& config : {file("recipe.yaml"), std::string()}) {
+    const Ran ran = shell("CUDA_VISIBLE_DEVICES= $L doctor " + config + " --set device=cuda --json " +
+                          file("found.json"));
+    expect_refused(ran, 77, {"device cuda was requested, but", "set device: cpu"});
+    EXPECT_EQ(alarms(file("found.json")), Names{"gpus"}) << ran.output;
+    EXPECT_EQ(json_of(file("found.json"))["checks"].size(), 21U);
+  }
+}
+
+TEST_F(Doctor, an_unknown_setting_is_rejected_without_a_config) {
+  expect_refused(shell("$L doctor --set nonsense=1"), 2, {"nonsense"});
+}
+
 TEST_F(Doctor, tasks_that_do_not_see_each_other_are_bad) {
   const Ran ran = shell("SLURM_JOB_ID=1 SLURM_STEP_NUM_TASKS=4 SLURM_PROCID=0 $L doctor");
   expect_refused(ran, 77, {"bad   ranks", "Slurm started 4 tasks but MPI sees 1", "--mpi=pmix"});
