@@ -44,13 +44,14 @@ def test_a_deadlock_is_named_at_the_deadline(scripts, name, backend):
     assert "did not arrive" not in log and "increase" not in log
 
 
-def test_the_timeout_of_the_script_names_a_deadlock(scripts):
+@pytest.mark.parametrize("cleanup", ["pass", "time.sleep(0.7)"], ids=["direct", "cleanup"])
+def test_the_timeout_of_the_script_names_a_deadlock(scripts, cleanup):
     scripts.write(
         DDP_SCRIPT,
-        "from datetime import timedelta",
+        "import time; from datetime import timedelta",
         "groups = [dist.new_group(), dist.new_group()]",
         "groups[0].set_timeout(timedelta(seconds=5))",
-        "dist.all_reduce(torch.ones(1), group=groups[rank])",
+        f"try: dist.all_reduce(torch.ones(1), group=groups[rank])\nfinally: {cleanup}",
     )
     assert "hint: this is a deadlock" in scripts.run(ranks=2, status=4)
 

@@ -34,7 +34,7 @@ from ..progress.steps import Steps
 from ..run_directory import RunDirectory
 from .gpu_position import GpuPosition
 from .inquiries import ANSWER_WITHIN_S, Inquiries
-from .positions import SAME_CALLS, Position, Positions, line_of
+from .positions import SAME_CALLS, SETTLED_S, Position, Positions, line_of
 from .stack_timer import StackTimer
 
 BLOCKED_AT_A_STOP_S = 5
@@ -87,7 +87,8 @@ class Hangs(Observer):
         self.polled_step = 0
         # Where the main thread was when it left the script with an error.
         self.failed_at: traceback.StackSummary | None = None
-        self.left_at = 0.0  # the time of that error
+        self.failed_after_s = 0.0  # how long it had been blocked before that error
+        self.last_block = 0.0, 0.0  # the beginning and end of the last state that lasted
         self.changed_at = self.armed_at = self.asked_at = 0.0
         # The longest time limit that has been investigated since the state last changed.
         self.reported_s = 0.0
@@ -104,7 +105,11 @@ class Hangs(Observer):
 
     def leave_script(self, raised: BaseException) -> None:
         """Keeps the position at which the main thread has got this error."""
-        self.left_at = time.monotonic()
+        since, now = self.changed_at, time.monotonic()
+        began_at, ended_at = self.last_block
+        if now - ended_at < SETTLED_S:  # a poll has seen the error unwind the stack
+            since = began_at
+        self.failed_after_s = now - since
         self.failed_at = traceback.extract_tb(raised.__traceback__)
 
     def _frames(self) -> list[tuple[FrameType, int]]:
@@ -145,6 +150,8 @@ class Hangs(Observer):
         """Notes whether the main thread has moved since the last poll."""
         state = self._stack(), self.steps.count, self.groups.counts()
         if state != self.state:
+            if self.state is not None and now - self.changed_at >= SETTLED_S:
+                self.last_block = self.changed_at, now
             self.state = state
             self.changed_at = now
             self.reported_s = 0.0
@@ -191,7 +198,7 @@ class Hangs(Observer):
             counts=counts,
             communicating=communicates and not self.ended,
             ended=self.ended,
-            blocked_s=round((self.left_at or time.monotonic()) - self.changed_at, 1),
+            blocked_s=round(self.failed_after_s or time.monotonic() - self.changed_at, 1),
             gpu_busy=gpu.busy,
             runs_ahead=gpu.busy and gpu.counts is None,
             in_backward=only_collectives and "torch/autograd/" in files[-1],
