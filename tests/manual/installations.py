@@ -76,6 +76,7 @@ def prepare_lab(directory: Path) -> None:
         SCRATCH,
         FIXTURES,
         CONDA / "envs",
+        HOME / ".cache/lockstep",  # the pages show a first start
         *(each for each in HOME.iterdir() if each.name not in KEPT),
     )
     SCRATCH.mkdir()
