@@ -3,10 +3,12 @@ raises no false alarm."""
 
 import re
 import shutil
+import subprocess
+import sys
 
 import fork_server
 import pytest
-from conftest import DEVICE, REDIRECT_LIBRARY, ROOT
+from conftest import DEVICE, PROGRAM, REDIRECT_LIBRARY, ROOT
 from harness import Project, overrides
 from test_departures import FIRST, LAST, PATCHING, settings_of, write_drawn
 from test_examples import write_photos
@@ -253,6 +255,26 @@ def test_the_reference_imports_no_training_code(project):
         "the reference fails: ValueError: it has 0 modules"
     )
     assert "verdict   incomplete" in project.log and "no problem found" not in project.log
+
+
+COUNT_THREADS = """
+import os, pathlib, types, torch
+from lockstep._reference import comparison
+torch.set_num_threads(3)
+torch.ones(10**5)  # as after reading a record
+def count(*_):
+    before = len(os.listdir("/proc/self/task"))
+    torch.set_num_threads(3)
+    return len(os.listdir("/proc/self/task")) - before
+comparison.run_reference = count
+assert comparison._in_new_process(types.SimpleNamespace(file="net.py"), pathlib.Path()) == 0
+"""
+
+
+def test_the_thread_pool_is_rebuilt_before_the_reference_begins(tmp_path):
+    """Otherwise the threads in which Transformers loads weights race to rebuild it."""
+    path = f"import sys; sys.path.insert(0, {str(PROGRAM.parent / 'share/lockstep/python')!r})"
+    subprocess.run([sys.executable, "-c", path + COUNT_THREADS], cwd=tmp_path, check=True)
 
 
 @pytest.mark.parametrize("seed", range(FIRST, min(LAST, FIRST + 199) + 1))

@@ -82,6 +82,8 @@ def _in_new_process(plan: Plan, directory: Path, variant: Variant = PLAIN) -> Ou
     path.unlink(missing_ok=True)
     if (child := os.fork()) == 0:
         try:
+            # PyTorch rebuilds its thread pool after a fork, and fails if two threads do so at once.
+            torch.set_num_threads(torch.get_num_threads())
             sys.path.insert(0, os.path.dirname(plan.file))
             sys.argv = [plan.file]
             try:
