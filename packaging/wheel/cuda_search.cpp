@@ -1,6 +1,7 @@
 #include "packaging/wheel/cuda_search.h"
 
 #include <dlfcn.h>
+#include <fnmatch.h>
 
 #include <cstddef>
 #include <cstdlib>
@@ -130,13 +131,23 @@ LoadFailure with_libraries(const LoadFailure& driver, const fs::path& prefix, co
   }
 }
 
+/// Reads LOCKSTEP_CUDA. It takes the values of cmake/cuda.sh, because users also export it for builds.
+bool cuda_is_requested() {
+  const char* const given = std::getenv("LOCKSTEP_CUDA");
+  const std::string request = given == nullptr ? "" : given;
+  const auto matches = [&](const char* pattern) {
+    return fnmatch(pattern, request.c_str(), FNM_EXTMATCH | FNM_CASEFOLD) == 0;
+  };
+  if (matches("@(on|1|yes|true|1[2-9]|1[2-9].[0-9]*)")) return true;
+  if (matches("?(auto|off|0|no|false)")) return false;
+  throw LoadFailure{"LOCKSTEP_CUDA is '" + request + "'", "set it to on or off"};
+}
+
 }  // namespace
 
 bool wants_cuda(const Caller& caller) {
-  if (caller.command == "run" || caller.command == "check-script") {  // a script leaves its GPU to PyTorch
-    const char* const request = std::getenv("LOCKSTEP_CUDA");
-    return request != nullptr && std::string_view(request) == "on";
-  }
+  // By default, a script leaves its GPU to PyTorch.
+  if (caller.command == "run" || caller.command == "check-script") return cuda_is_requested();
   return caller.command != launch::kWrapperCommand && caller.command != launch::kContainerCommand &&
          caller.command != slurm::kSupervisorCommand;
 }

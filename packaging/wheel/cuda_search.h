@@ -13,7 +13,8 @@ struct Caller {
   bool in_python = false;
 };
 
-/// Returns false for the commands that load the same code as in the CPU wheel on every machine.
+/// Returns false for the commands that load the same code as in the CPU wheel on every machine. Throws
+/// LoadFailure for an unknown value of LOCKSTEP_CUDA.
 [[nodiscard]] bool wants_cuda(const Caller& caller);
 
 /// `prefix` is the Python environment that Lockstep is installed in. Throws LoadFailure, and then leaves the

@@ -56,7 +56,7 @@ const char* abi_of(void* library, const std::string& file) {
 
 /// Returns whether `file`, a liblockstep with CUDA, could be loaded. If not, the core can report why.
 bool load_with_cuda(const std::string& file, const std::filesystem::path& prefix, const Caller& caller) {
-  if (!wants_cuda(caller) || !std::filesystem::exists(file)) return false;
+  if (!std::filesystem::exists(file) || !wants_cuda(caller)) return false;
   try {
     load_cuda_libraries(prefix, caller);
     loaded_liblockstep = open_library(file, RTLD_LOCAL, "reinstall Lockstep and NVIDIA's packages");

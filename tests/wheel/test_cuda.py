@@ -189,14 +189,22 @@ def test_hint_does_not_overwrite_the_packages_of_a_pytorch_for_cuda_12(isolated,
         (["python3"], "import lockstep; lockstep.cuda_built()", "liblockstep_core"),
         ([PROGRAM, "run"], "", "liblockstep_core"),
         (["env", "LOCKSTEP_CUDA=on", PROGRAM, "run"], "", "liblockstep_core_cuda"),
+        (["env", "LOCKSTEP_CUDA=True", PROGRAM, "run"], "", "liblockstep_core_cuda"),
+        (["env", "LOCKSTEP_CUDA=OFF", PROGRAM, "run"], "", "liblockstep_core"),
     ],
-    ids=["own_loop", "before_pytorch", "script", "script_on_request"],
+    ids=["own_loop", "before_pytorch", "script", "script_on", "script_true", "script_off"],
 )
 def test_python_loads_cuda_only_after_pytorch_and_not_for_scripts(
     run, tmp_path, launcher, first_line, core
 ):
     (tmp_path / "report.py").write_text(first_line + REPORT_CORE)
     assert f"loaded: {core}\n" in run(*SIMULATED, *launcher, "report.py")
+
+
+def test_unknown_request_for_cuda_is_an_error(run, tmp_path):
+    (tmp_path / "empty.py").touch()
+    output = run(PROGRAM, "run", "empty.py", status=2, LOCKSTEP_CUDA="gpu")
+    assert "LOCKSTEP_CUDA is 'gpu'" in output and "on or off" in output
 
 
 def test_rank_without_cuda_ends_a_job_whose_other_rank_has_a_gpu(run):
