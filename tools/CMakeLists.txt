@@ -99,7 +99,7 @@ add_library(lockstep_redirect MODULE check/redirect/directories.cpp check/redire
 target_link_libraries(lockstep_redirect PRIVATE lockstep_compile ${CMAKE_DL_LIBS})
 target_compile_options(lockstep_redirect PRIVATE -fno-exceptions -fno-sanitize=all -O2) # dlopen() in programs.cpp needs -O2
 target_compile_definitions(lockstep_redirect PRIVATE __NO_INLINE__) # before 2.33, glibc defines stat() in its header
-# Ubuntu's compiler fortifies by default, and glibc then defines open() in its header.
-target_compile_options(lockstep_redirect PRIVATE -Wp,-U_FORTIFY_SOURCE)
+# With _FORTIFY_SOURCE, glibc defines open() in its header. Only -U overrides Ubuntu's compiler, and only -Wp,-U overrides Fedora's flags.
+target_compile_options(lockstep_redirect PRIVATE -U_FORTIFY_SOURCE -Wp,-U_FORTIFY_SOURCE)
 target_link_options(lockstep_redirect PRIVATE -fno-sanitize=all LINKER:--as-needed)
 set_target_properties(lockstep_redirect PROPERTIES CXX_VISIBILITY_PRESET hidden UNITY_BUILD OFF LIBRARY_OUTPUT_DIRECTORY "${PROJECT_BINARY_DIR}/lib")

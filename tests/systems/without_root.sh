@@ -16,7 +16,7 @@ checkout=$home/lockstep
 
 fail() { echo "without_root.sh: $1" >&2; exit "${2:-1}"; }
 
-# as_user COMMAND: runs it in a shell that inherits only the network settings. The flag is the default of Ubuntu's compiler.
+# as_user COMMAND: runs it in a shell that inherits only the network settings. Many systems build with this flag.
 as_user() {
   local network
   mapfile -t network < <(env | grep -iE '^((https?|no)_proxy|SSL_CERT_(FILE|DIR)|(CURL|REQUESTS)_CA_BUNDLE)=')
