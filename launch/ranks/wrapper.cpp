@@ -59,6 +59,9 @@ class RankWrapper {
   explicit RankWrapper(const RankOrder& order) : attachment_(attach_to_supervisor(order.socket)) {
     if (!order.exit_file.empty()) job_.emplace(order.exit_file);
     std::signal(SIGPIPE, SIG_IGN);
+    // mpirun puts its own directory first, which could hide the user's nvidia-smi.
+    if (const auto path = order.environment.find("PATH"); path != order.environment.end() && path->second)
+      ::setenv("PATH", path->second->c_str(), 1);
     const auto binding = order.environment.find(kBindingVariable);
     bind_near_gpu(binding != order.environment.end() ? binding->second.value_or("") : "");
     const pid_t wrapper = ::getpid();

@@ -69,6 +69,7 @@ def run_script(client):
 def serve(listener):
     import torch  # noqa: F401
 
+    multiprocessing.set_start_method(None, force=True)  # scripts would inherit the server's
     # Without the freeze, garbage collection in each fork would visit, and so copy, all objects of
     # the imported modules.
     gc.freeze()

@@ -114,7 +114,7 @@ data.shape data.crop_size data.downsample data.sharding data.lead eval.files eva
 eval.every_epochs
 loss.*.class_weights debug.ranks_per_node debug.unsent_from batch.balance
 """.split()
-    + ["device.*"] * (DEVICE == "cuda")
+    + ["device.*", "transport.*.gpu_messages"] * (DEVICE == "cuda")
 )
 TRAINING = [key for key in SETTINGS if not any(fnmatchcase(key, each) for each in APART)]
 UNUSED_IN_TRAINING = "sync.period", "run.on_nonfinite", "slurm.nodes", "optimizer.lamb.beta1"
