@@ -115,7 +115,8 @@ std::unique_ptr<Transport> connect(std::string_view name, const Options& options
     throw Error(
         Fault::config,
         "a simulated link cannot delay " + (name == "nccl" ? "NCCL" : "the " + std::string(schedule.name())),
-        "choose an algorithm that sends messages over MPI, such as hierarchical or ring");
+        name == "nccl" ? "set transport.name=mpi, or remove debug.link"
+                       : "choose an algorithm that sends messages over MPI, such as hierarchical or ring");
   }
   auto transport = transports().create(name, options, world, site);
   if (!uses_peers || world.size() == 1) return transport;
