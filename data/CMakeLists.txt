@@ -40,6 +40,7 @@ lockstep_library(
           hdf5/hdf5_walk.cpp
           hdf5/numpy_hdf5.cpp
           hdf5/output_file.cpp
+          hdf5/output_lock.cpp
           hdf5/self_contained.cpp
           hdf5/writer.cpp
           image/image_archives.cpp

@@ -16,6 +16,7 @@
 #include "data/grid.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
+#include "data/hdf5/output_lock.h"
 #include "data/hdf5/row_writer.h"
 
 namespace lockstep::data {
@@ -55,6 +56,7 @@ std::string split_in(const std::filesystem::path& file, const std::filesystem::p
 
 struct SetWriter::State {
   WriterOptions options;
+  std::optional<OutputLock> lock;
   std::vector<std::pair<std::string, Fact>> facts;
   Written written;
   std::optional<Hdf5File> file;
@@ -74,6 +76,7 @@ struct SetWriter::State {
       std::error_code failure;
       std::filesystem::create_directories(folder, failure);
     }
+    if (!lock) lock.emplace(options.path);
     written.files.push_back(path);
     file = Hdf5File::create(aside(path));
   }

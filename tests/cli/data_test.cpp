@@ -205,6 +205,32 @@ TEST_F(Data, weather_is_made_up_alike_for_a_seed_and_with_balanced_classes) {
   EXPECT_PRED2(holds, train("{name: cnn, cnn: {channels: [2]}}"), "done after 1 steps");
 }
 
+TEST_F(Data, jobs_that_start_together_generate_a_missing_file_once) {
+  write_text(file("c.yaml"), "model: mlp\ndata: {files: ['" + file("new/w.h5") +
+                                 "'], generate: weather}\ntrain: {steps: 1}\ndevice: cpu\n");
+  const std::string output = run("(for n in 1 2 3 4; do $L train " + file("c.yaml") + " --run-dir " +
+                                 file("run") + "$n || echo FAILED & done; wait)");
+  EXPECT_EQ(output.find("FAILED"), std::string::npos) << output;
+  EXPECT_PRED2(holds, output, "because the file was missing");
+  EXPECT_EQ(output.find("because the file was missing"), output.rfind("because the file was missing"));
+  EXPECT_EQ(std::distance(std::filesystem::directory_iterator(file("new")), {}), 1);
+}
+
+TEST_F(Data, commands_with_the_same_output_leave_the_whole_file_of_one) {
+  const std::string generate = "$L data generate weather --train 512 --test 8 --seed $n --output ";
+  const std::string output =
+      run("(for n in 1 2 3; do " + generate + file("out.h5") + " || echo FAILED & done; wait)");
+  EXPECT_EQ(output.find("FAILED"), std::string::npos) << output;
+  run("(for n in 1 2 3; do " + generate + file("alone") + "$n.h5; done)");
+  const auto image = [&](const std::string& name) {
+    std::vector<float> values(std::size_t{512} * 4 * 32 * 32);
+    data::Hdf5File::open(file(name)).dataset("/train/image").read(flat(std::span(values)));
+    return values;
+  };
+  const std::vector<float> found = image("out.h5");
+  EXPECT_TRUE(found == image("alone1.h5") || found == image("alone2.h5") || found == image("alone3.h5"));
+}
+
 TEST_F(Data, many_files_are_written_and_read_as_one_set) {
   const std::string output =
       run("$L data generate weather --train 40 --test 8 --side 8 --samples-per-file 16 --output " +

@@ -6,6 +6,7 @@
 
 #include "comm/collectives.h"
 #include "core/config/yaml_text.h"
+#include "data/hdf5/output_lock.h"
 #include "data/import/tools.h"
 #include "trainer/setup/config_change.h"
 
@@ -15,11 +16,14 @@ namespace {
 
 namespace fs = std::filesystem;
 
+/// Returns an empty text if another job has made the file in the meantime.
 std::string make_file(const std::string& generator, const std::vector<std::string>& options,
                       const std::string& file) {
   std::error_code error;
   const fs::path folder = fs::path(file).parent_path();
   if (!folder.empty()) fs::create_directories(folder, error);  // writing the file tells what is wrong
+  const data::OutputLock lock(file);
+  if (fs::exists(file, error)) return "";
   const data::DataTool& tool = data::tool_named(data::generators(), "generator", generator);
   std::vector<std::pair<std::string, std::string>> given{{"output", quoted(file)}};
   for (const std::string& option : options) {
@@ -94,8 +98,9 @@ std::string generate_missing_data(const Config& config, comm::World& world) {
   const std::vector<std::string> arguments = settings.texts("generate_with");
   std::string made;
   if (world.rank() == 0 && !file_to_generate(config).empty())
-    made = make_file(generator, arguments, files.front()) +
-           ": synthetic data, because the file was missing and " + settings.where("generate") + " is set";
+    made = make_file(generator, arguments, files.front());
+  if (!made.empty())
+    made += ": synthetic data, because the file was missing and " + settings.where("generate") + " is set";
   // The others look for the file only now: a network file system remembers for a while what was missing.
   comm::Control(comm::make_collectives(world.transport(config.section("run").real("deadline_s")),
                                        comm::schedules().create("recursive_doubling", Options())))

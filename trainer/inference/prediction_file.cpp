@@ -13,6 +13,7 @@
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
+#include "data/hdf5/output_lock.h"
 #include "models/ops/kernel.h"
 
 namespace lockstep::trainer {
@@ -120,7 +121,8 @@ struct PredictionFile::State {
   std::unique_ptr<comm::Collectives> collectives;
   std::unique_ptr<Stream> stream = make_stream({}, {.name = "predictions", .threads = 1});
   std::vector<Column> columns;
-  std::optional<data::Hdf5File> file;  ///< rank 0
+  std::unique_ptr<data::OutputLock> lock;  ///< rank 0
+  std::optional<data::Hdf5File> file;      ///< rank 0
   std::int64_t round = 0;
   bool finished = false;
 };
@@ -142,6 +144,7 @@ PredictionFile::PredictionFile(const std::string& path, const Shape& output, std
   state_->columns.emplace_back("loss", Dtype::f32, loss_row(target, losses), microbatch);
   state_->columns.emplace_back("target", spec.target_dtype, target, microbatch);
   if (state_->collectives->rank() != 0) return;
+  state_->lock = std::make_unique<data::OutputLock>(path);
   data::check_output(path, Fault::data);
   state_->file = data::Hdf5File::create(state_->aside);
   state_->file->set_attribute("/", "format", "lockstep predictions 1");

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "data/hdf5/hdf5_file.h"
+#include "data/hdf5/output_lock.h"
 #include "trainer/predictions/prediction_writer.h"
 
 namespace lockstep::trainer {
@@ -28,6 +29,7 @@ class PartialFile {
 
  private:
   std::string path_;
+  data::OutputLock lock_{path_};
   bool finished_ = false;
 };
 

@@ -21,6 +21,7 @@
 #include "core/json_text.h"
 #include "core/system/input_file.h"
 #include "data/hdf5/output_file.h"
+#include "data/hdf5/output_lock.h"
 
 static_assert(std::endian::native == std::endian::little, "safetensors is little-endian, and so are we");
 
@@ -241,6 +242,7 @@ std::map<std::string, std::string> safetensors_facts(const std::string& path) {
 
 void write_safetensors(const std::string& path, const NamedTensors& tensors,
                        const std::map<std::string, std::string>& facts) {
+  const data::OutputLock lock(path);
   data::check_output(path, Fault::checkpoint);
   std::string header = header_of(tensors, facts);
   header.resize((header.size() + 7) / 8 * 8, ' ');  // data starts aligned

@@ -9,6 +9,7 @@
 #include "core/error.h"
 #include "data/hdf5/hdf5_file.h"
 #include "data/hdf5/output_file.h"
+#include "data/hdf5/output_lock.h"
 
 namespace lockstep::trainer {
 namespace {
@@ -75,6 +76,7 @@ std::map<std::string, std::string> state_dict_facts(const std::string& path) {
 
 void write_state_dict(const std::string& path, const NamedTensors& tensors,
                       const std::map<std::string, std::string>& facts) {
+  const data::OutputLock lock(path);
   data::check_output(path, Fault::checkpoint);
   as_weight_fault([&] {
     auto file = data::Hdf5File::create(path);
