@@ -90,6 +90,14 @@ extern "C" const char* lockstep_private_lost_host(const lockstep_context* contex
   return host.c_str();
 }
 
+/// Returns the message and the hint for a lost rank on two lines, or an empty text.
+extern "C" const char* lockstep_private_loss(const lockstep_context* context) {
+  thread_local std::string text;
+  const auto loss = lockstep::comm::loss_error(*context->world);
+  text = loss ? std::string(loss->what()) + "\n" + loss->hint() : "";
+  return text.c_str();
+}
+
 /// Returns the NcclNetworkWatch of the script's main thread. The first call creates it.
 static lockstep::NcclNetworkWatch& nccl_watch() {
   static auto& watch = *new lockstep::NcclNetworkWatch;

@@ -129,15 +129,21 @@ std::string Heartbeat::place_of(int rank) const {
 }
 
 Error Heartbeat::error(const RankFailure& loss, const Operation& operation) const {
-  const std::string then =
-      fmt::format("; rank {} was in {} (sequence {})", rank_, operation.name, operation.sequence);
+  const Error cause = error(loss);
+  return {cause.fault(),
+          fmt::format("{}; rank {} was in {} (sequence {})", cause.what(), rank_, operation.name,
+                      operation.sequence),
+          cause.hint()};
+}
+
+Error Heartbeat::error(const RankFailure& loss) const {
   if (loss.kind == RankFailure::Kind::failed)
-    return {Fault::communication, fmt::format("rank {} exited with an error{}", loss.rank, then),
+    return {Fault::communication, fmt::format("rank {} exited with an error", loss.rank),
             "see that rank's error message"};
   if (loss.kind == RankFailure::Kind::ended) {
     return {Fault::communication,
-            fmt::format("rank {} was lost: its process {} on {} terminated unexpectedly{}", loss.rank,
-                        processes_[static_cast<std::size_t>(loss.rank)], host_of(loss.rank), then),
+            fmt::format("rank {} was lost: its process {} on {} terminated unexpectedly", loss.rank,
+                        processes_[static_cast<std::size_t>(loss.rank)], host_of(loss.rank)),
             "check for an out-of-memory kill (dmesg on that host), a time limit, a crash or a manual kill"};
   }
   std::vector<int> ranks;
@@ -145,8 +151,8 @@ Error Heartbeat::error(const RankFailure& loss, const Operation& operation) cons
     if (topology_.node_of(rank) == topology_.node_of(loss.rank)) ranks.push_back(rank);
   }
   return {Fault::communication,
-          fmt::format("host {} with {} has not responded for {} s{}", host_of(loss.rank), rank_list(ranks),
-                      timeout_s_, then),
+          fmt::format("host {} with {} has not responded for {} s", host_of(loss.rank), rank_list(ranks),
+                      timeout_s_),
           "the host or its network is down: restart the job without that host"};
 }
 

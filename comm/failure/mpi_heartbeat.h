@@ -30,6 +30,8 @@ class Heartbeat {
 
   /// True on the lowest rank that is likely to have survived, or on a rank that reports its own error.
   [[nodiscard]] bool reports(const RankFailure& loss) const;
+  [[nodiscard]] Error error(const RankFailure& loss) const;
+  /// Also says what this rank was doing.
   [[nodiscard]] Error error(const RankFailure& loss, const Operation& operation) const;
   [[nodiscard]] std::string host_of(int rank) const;
   /// "n2, process 4711".

@@ -206,6 +206,11 @@ class MpiWorld final : public World, public FaultHandler {
     const auto loss = job_->watch.loss();
     return loss ? job_->watch.heartbeat().host_of(loss->rank) : "";
   }
+  [[nodiscard]] std::optional<Error> loss_error() const override {
+    const auto loss = job_->watch.loss();
+    if (!loss || loss->kind == RankFailure::Kind::failed) return std::nullopt;
+    return job_->watch.heartbeat().error(*loss);
+  }
   void announce_failure() const override { job_->watch.announce_failure(); }
   [[nodiscard]] bool peer_has_failed() const override {
     const auto loss = job_->watch.loss();

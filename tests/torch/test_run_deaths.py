@@ -4,6 +4,7 @@ tests/cluster/real_limits.py has the cases that need the kernel's own limits.
 """
 
 import re
+import sys
 
 import pytest
 import torch
@@ -292,3 +293,28 @@ def test_an_exceeded_quota_is_named_through_the_error_of_a_framework(scripts):
 def test_another_failed_save_does_not_blame_the_disk(scripts):
     scripts.write(RESUMING, "torch.save(1, 'missing/last.pt')")
     assert "disk" not in scripts.run(status=2).replace(str(scripts.path), "")
+
+
+def test_a_lost_rank_is_named_if_the_scripts_own_error_comes_first(scripts):
+    scripts.python = sys.executable  # the launcher must see the signal
+    scripts.write(
+        """
+        import os, signal, threading, time, torch.distributed as dist
+        from lockstep._run.launcher import Launcher
+        fail = Launcher.fail
+        def fail_on_main_thread(*arguments):
+            if threading.current_thread() is not threading.main_thread():
+                time.sleep(600)
+            fail(*arguments)
+        Launcher.fail = fail_on_main_thread
+        dist.init_process_group("gloo")
+        dist.barrier()
+        if dist.get_rank() == 1:
+            os.kill(os.getpid(), signal.SIGKILL)
+        dist.barrier()
+        """
+    )
+    scripts.run("-n", 2, "--cpu-backend=gloo", status=137)
+    outcome = scripts.read("outcome.json")
+    assert outcome["error"].startswith("rank 1 was lost"), scripts.log
+    assert "Traceback" in outcome["error"] and "out-of-memory" in outcome["hint"]

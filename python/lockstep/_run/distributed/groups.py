@@ -136,6 +136,15 @@ class Groups:
         library().lockstep_private_lost_host.restype = c_char_p
         return os.fsdecode(library().lockstep_private_lost_host(self.world.context))
 
+    def with_loss(self, error: LockstepError) -> LockstepError:
+        """Returns `error` with the rank that was lost, which NCCL and Gloo do not name."""
+        library().lockstep_private_loss.restype = c_char_p
+        text = os.fsdecode(library().lockstep_private_loss(self.world.context))
+        loss, _, hint = text.partition("\n")
+        if loss in error.message:
+            return error
+        return LockstepError(f"{loss}\n{error.message}", hint, error.status)
+
     def close(self, exit_code: int) -> None:
         """Collective. Ends MPI."""
         deadline = time.monotonic() + LAST_COLLECTIVES_S

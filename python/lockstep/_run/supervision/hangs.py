@@ -357,7 +357,7 @@ class Hangs(Observer):
         if not self.groups.lost_host():
             time.sleep(LET_CAUSE_REPORT_S)
         if self.groups.lost_host():
-            return error
+            return self.groups.with_loss(error)
         with self.server.connection() as store:
             if store is not None:
                 positions = self._inquire(store)
