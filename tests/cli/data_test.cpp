@@ -206,8 +206,9 @@ TEST_F(Data, weather_is_made_up_alike_for_a_seed_and_with_balanced_classes) {
 }
 
 TEST_F(Data, jobs_that_start_together_generate_a_missing_file_once) {
-  write_text(file("c.yaml"), "model: mlp\ndata: {files: ['" + file("new/w.h5") +
-                                 "'], generate: weather}\ntrain: {steps: 1}\ndevice: cpu\n");
+  write_text(file("c.yaml"),
+             "model: mlp\ndata: {files: ['" + file("new/w.h5") +
+                 "'], generate: weather}\nbatch: {global: 8}\ntrain: {steps: 1}\ndevice: cpu\n");
   const std::string output = run("(for n in 1 2 3 4; do $L train " + file("c.yaml") + " --run-dir " +
                                  file("run") + "$n || echo FAILED & done; wait)");
   EXPECT_EQ(output.find("FAILED"), std::string::npos) << output;
