@@ -12,6 +12,7 @@ import operator
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from multiprocessing.process import BaseProcess
 from types import FrameType
 from typing import Any, TypeVar
@@ -40,6 +41,8 @@ version_of: Callable[[torch.Tensor], int] = operator.attrgetter("_version")
 # small tensors.
 without_autograd: Scope = getattr(torch._C, "_AutoDispatchBelowADInplaceOrView", torch.no_grad)
 without_autocast: Scope = torch._C._DisableAutocast
+# This counts the active dispatch modes, such as the fake tensors of torch.export.
+dispatch_modes: Callable[[], int] = torch._C._len_torch_dispatch_stack
 VF: Any = torch._VF  # the kernels that torch.nn.functional calls, such as dropout
 # This function bypasses watch_cudnn_benchmark().
 set_cudnn_benchmark: Callable[[bool], None] = torch._C._set_cudnn_benchmark
@@ -89,6 +92,7 @@ gradient_hooks: Callable[[torch.Tensor], object] = operator.attrgetter(
 # Modules and optimizers
 
 BatchNorm = nn.modules.batchnorm._BatchNorm  # the base class of all batch norm layers
+CONVERT_MODULE = "_apply"  # the method of nn.Module behind to(), cpu() and half()
 EXTRA_STATE = "_extra_state"  # the key of get_extra_state() in a state_dict()
 # A module's own entries, including those that are None or tied.
 own_parameters: Callable[[nn.Module], Mapping[str, nn.Parameter | None]] = operator.attrgetter(
@@ -332,6 +336,12 @@ def group_backend(group: Any, device: torch.device) -> Any:
 
 def group_device_types(group: Any) -> list[str]:
     return [each.type for each in group._device_types]
+
+
+def group_timeout(group: Any) -> timedelta:
+    """Returns the timeout of a process group. A backend without options has PyTorch's default."""
+    backend = group_backend(group, group._device_types[0])
+    return getattr(getattr(backend, "options", None), "_timeout", dist.default_pg_timeout)
 
 
 def group_names() -> dict[Any, str]:
