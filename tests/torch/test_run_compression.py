@@ -55,7 +55,7 @@ def percent_sent(scripts):
         pytest.param(
             HSDP,
             4,
-            marks=pytest.mark.skipif(torch.__version__ < "2.16", reason="needs PyTorch 2.16"),
+            marks=pytest.mark.skipif(torch.__version__ < "2.9", reason="needs PyTorch 2.9"),
         ),
     ],
     ids=["ddp", "buckets", "hsdp"],

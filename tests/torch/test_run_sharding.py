@@ -21,6 +21,8 @@ for layer in net[0], net:
     fully_shard(layer, mesh=mesh, reshard_after_forward=shape[-1] if shape[-1] > 1 else True)
     if "summed" in sys.argv:
         layer.set_force_sum_reduction_for_comms(True)
+    if "factor" in sys.argv:
+        layer.set_gradient_divide_factor(5)
 is_manual = "manual" in sys.argv  # as in a pipeline
 if is_manual:
     net.set_manual_backward_finalization(True)
@@ -32,7 +34,9 @@ optimizer = torch.optim.SGD(net.parameters(), lr=0.5)
 torch.manual_seed(rank)
 for _ in range(0 if "load" in sys.argv else 8):
     optimizer.zero_grad()
-    for x in torch.randn(2, 16, 67):
+    for index, x in enumerate(torch.randn(2, 16, 67)):
+        if "accumulated" in sys.argv:
+            net.set_requires_all_reduce(index == 1)
         (net(x) - x).square().mean().backward()
         if is_manual:
             net.finalize_backward()
@@ -43,6 +47,11 @@ if "save" in sys.argv:
 torch.save([each.full_tensor().detach() for each in net.parameters()], f"weights.{rank}")
 """
 TWO_NODES = ["debug.link=10Gbit,5us", "debug.ranks_per_node=2"]
+WITHIN_NODES = [*TWO_NODES, "fsdp.within_nodes=true"]
+SINGLE_RANK_NODES = ["debug.link=10Gbit,5us", "debug.ranks_per_node=1", "fsdp.within_nodes=true"]
+needs_compressible_fsdp = pytest.mark.skipif(
+    torch.__version__ < "2.9", reason="FSDP2 is compressed from PyTorch 2.9 on"
+)
 
 
 def train(scripts, settings, *arguments, ranks=4):
@@ -58,6 +67,41 @@ def distance(weights, exact):
 
 def percent_sent(scripts):
     return float(re.search(r"sends ([\d.]+) % of the bytes", scripts.log)[1])
+
+
+@pytest.mark.basic
+@needs_compressible_fsdp
+def test_gradients_between_nodes_are_compressed(scripts):
+    scripts.write(FSDP)
+    exact = train(scripts, [], "summed")
+    for arguments in ["accumulated"], ["summed"]:
+        weights = train(scripts, [*WITHIN_NODES, "compress.name=int8"], *arguments)
+        assert 1e-6 < distance(weights, exact) < 3e-4 and percent_sent(scripts) < 28
+        assert not scripts.warnings()
+
+
+@pytest.mark.basic
+@needs_compressible_fsdp
+def test_compressed_reduce_scatter_follows_the_divide_factor(scripts):
+    scripts.write(FSDP)
+    exact = train(scripts, [], "factor", "summed", ranks=2)  # Gloo has no PREMUL_SUM
+    weights = train(scripts, ["compress.name=int8"], "factor", ranks=2)
+    assert 1e-6 < distance(weights, exact) < 3e-4
+
+
+def test_replicas_use_the_all_reduce_of_fsdp_once_auto_has_selected_none(scripts):
+    scripts.write(FSDP)
+    exact = train(scripts, [], ranks=2)
+    scripts.write(
+        """
+        from lockstep._run.distributed import compression
+        compression.choose_compressor = lambda *arguments: ("none", "selects none")
+        """,
+        FSDP,
+        "print('exchanges', compression.active_context().averages[0].steps)",
+    )
+    weights = train(scripts, [*SINGLE_RANK_NODES, "compress.name=auto"], ranks=2)
+    assert distance(weights, exact) < 1e-6 and "exchanges 1\n" in scripts.log
 
 
 def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):

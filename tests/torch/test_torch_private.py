@@ -451,6 +451,13 @@ if RECENT:
             hasattr(base, name) for name in vars(private.Backend) if re.match("_[a-z]", name)
         )
 
+    def test_coalesced_broadcast(world):
+        private.broadcast_coalesced(dist.group.WORLD, tensors := [torch.ones(2), torch.arange(3)])
+        assert [each.tolist() for each in tensors] == [[1, 1], [0, 1, 2]]
+
+
+if torch.__version__ >= "2.9":
+
     def test_fsdp2(world):
         from torch.distributed.device_mesh import init_device_mesh
         from torch.distributed.fsdp import fully_shard
@@ -482,9 +489,24 @@ if RECENT:
         layer.set_all_reduce_hook(print)
         assert private_fsdp.fsdp_parameter_groups(layer)[0].has_own_collectives
 
-    def test_coalesced_broadcast(world):
-        private.broadcast_coalesced(dist.group.WORLD, tensors := [torch.ones(2), torch.arange(3)])
-        assert [each.tolist() for each in tensors] == [[1, 1], [0, 1, 2]]
+    def test_fsdp2_with_a_stand_in_for_its_replicas(world):
+        from torch.distributed.device_mesh import init_device_mesh
+        from torch.distributed.fsdp import fully_shard
+
+        class StandIn:
+            def size(self):
+                return 2
+
+            def allreduce(self, tensors, options):
+                assert options.reduceOp == dist.ReduceOp.AVG
+                tensors[0].fill_(7)
+
+        mesh = init_device_mesh("cpu", (1, 1), mesh_dim_names=("replicate", "shard"))
+        layer = fully_shard(nn.Linear(2, 1, bias=False), mesh=mesh)
+        private_fsdp.replace_fsdp_replicas(layer, stand_in := StandIn())
+        assert private_fsdp.fsdp_parameter_groups(layer)[0].replicas is stand_in
+        layer(torch.ones(2)).sum().backward()
+        assert layer.weight.grad.to_local().tolist() == [[7, 7]]
 
 
 def test_gradient_hooks_are_found():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import operator
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -64,6 +65,14 @@ def fsdp_parameter_groups(layer: Any) -> list[FsdpGroup]:
             FsdpGroup(replicas, shards, each.fsdp_params, collective, is_replaced or has_hook)
         )
     return found
+
+
+def replace_fsdp_replicas(layer: Any, stand_in: Any) -> None:
+    """Gives the all-reduce of an HSDP layer another process group, of which it calls only size()
+    and allreduce(). set_custom_all_reduce() would need PyTorch 2.16."""
+    [group] = _groups_of(layer)
+    group.mesh_info = copy.copy(group.mesh_info)  # other layers may share it
+    group.mesh_info.replicate_process_group = stand_in
 
 
 def fsdp_parameters(model: nn.Module) -> list[Any]:

@@ -18,7 +18,6 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base import torch_private_fsdp as private
 from ..._base.auto_compression import choose_compressor
-from ..._base.library import LockstepError
 from .. import patches
 from . import compression, sharding
 from .compression import COMPRESSIBLE, Average, Context, in_buckets
@@ -26,8 +25,8 @@ from .device_codecs import Encoding, Ranks, reduce_scatter
 
 
 class Replicas:
-    """Takes the place of HSDP's all-reduce, and averages the shards of all layers after the
-    backward pass instead.
+    """Takes the place of the process group of HSDP's all-reduce, and averages the shards of all
+    layers after the backward pass instead.
 
     FSDP reduces each layer as one flat tensor. Afterwards the shards have their shapes again, which
     low-rank compressors need, and one connection serves all layers.
@@ -40,10 +39,17 @@ class Replicas:
         # tensors.
         self.parameters: dict[str, Any] = {}
 
-    def __call__(self, tensor: torch.Tensor, group: Any, op: Any, async_op: bool = False) -> None:
-        if op != dist.ReduceOp.AVG:
-            tensor.mul_(group.size())  # so that the later average is the sum
+    def size(self) -> int:
+        return len(self.average.members)
+
+    def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
+        """Defers the all-reduce of a layer. torch.distributed.all_reduce() calls this method."""
+        if not self.average.compressor:  # `auto` has selected none, so the transfer can overlap
+            return self.average.process_group.allreduce(tensors, options)
+        if options.reduceOp != dist.ReduceOp.AVG:
+            tensors[0].mul_(self.size())  # so that the later average is the sum
         self.pending = True
+        return None
 
     @torch.no_grad()
     def after_backward(self) -> None:
@@ -117,7 +123,8 @@ class ReduceScatter:
         if op == dist.ReduceOp.AVG:
             factor = 1 / self.ranks.size
         elif op != dist.ReduceOp.SUM:
-            factor = op.factor  # set_gradient_divide_factor() selects PREMUL_SUM
+            # set_gradient_divide_factor() selects PREMUL_SUM. Older releases lack `op.factor`.
+            _, factor = op.__getstate__()
         with torch_private.without_autocast():
             output.copy_(reduce_scatter(self.encodings[name], self.ranks, whole).mul_(factor))
         return self.encodings[name].bytes_per_value / whole.itemsize
@@ -144,9 +151,8 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return "with the script's own collectives"
     if any(each.dtype not in COMPRESSIBLE for each in parameters if each.requires_grad):
         return "without fp32, bf16 or fp16 gradients"
-    method = "set_custom_all_reduce" if first.replicas else "set_custom_reduce_scatter"
-    if not hasattr(layer, method):
-        return f"in PyTorch {torch.__version__}, which has no {method}()"
+    if not hasattr(layer, "set_custom_reduce_scatter"):
+        return f"in PyTorch {torch.__version__}; that needs 2.9 or later"
     if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
     is_dense = plan["name"] in plan["on_device"].keys() - {"powersgd"} | {"auto"}
@@ -164,7 +170,10 @@ def _layers_to_compress(
     """Yields each layer that communicates and can be compressed, and warns about the others."""
     for layer in layers:
         groups = private.fsdp_parameter_groups(layer)
-        is_done = any(isinstance(each.collective, (Replicas, ReduceScatter)) for each in groups)
+        is_done = any(
+            isinstance(each.replicas or each.collective, (Replicas, ReduceScatter))
+            for each in groups
+        )
         if is_done or not any(each.replicas or each.shards for each in groups):
             continue
         if obstacle := _obstacle(context, layer, groups):
@@ -194,7 +203,7 @@ def _compress(context: Context, model: torch.nn.Module) -> None:
                 id(private.fsdp_parameter(record))
             )
             known[name or str(len(known))] = record
-        layer.set_custom_all_reduce(replicas[group.replicas])
+        private.replace_fsdp_replicas(layer, replicas[group.replicas])
     for each, layer in itertools.product(replicas.values(), layers):
         private.after_fsdp_backward(layer, each.after_backward)
 
@@ -204,18 +213,10 @@ def compress_replicas(model: torch.nn.Module) -> None:
     gradients of an FSDP2 model now.
 
     `lockstep run` does this by itself at the model's first forward pass, so the call is optional.
-    It does nothing without a compressor. It raises `LockstepError` if the FSDP2 of this PyTorch
-    release has no `set_custom_all_reduce()`.
+    It does nothing without a compressor, and only warns with a PyTorch before 2.9.
     """
-    if (context := compression.active_context()) is None:
-        return
-    layers = list(filter(private.is_fsdp_layer, model.modules()))
-    if layers and not hasattr(layers[0], "set_custom_all_reduce"):
-        raise LockstepError(
-            f"FSDP2 of PyTorch {torch.__version__} has no set_custom_all_reduce()",
-            "upgrade PyTorch",
-        )
-    _compress(context, model)
+    if (context := compression.active_context()) is not None:
+        _compress(context, model)
 
 
 def install(context: Context) -> None:
