@@ -104,6 +104,58 @@ def test_replicas_use_the_all_reduce_of_fsdp_once_auto_has_selected_none(scripts
     assert distance(weights, exact) < 1e-6 and "exchanges 1\n" in scripts.log
 
 
+COPIES = """
+import datetime, sys, torch, torch.distributed as dist
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+dist.init_process_group("gloo", timeout=datetime.timedelta(hours=3))
+mesh = init_device_mesh("cpu", (dist.get_world_size(),))
+torch.manual_seed(dist.get_rank() if "unseeded" in sys.argv else 0)
+student, teacher = (fully_shard(torch.nn.Linear(5, 3), mesh=mesh) for _ in range(2))
+teacher.load_state_dict(student.state_dict())
+unused = fully_shard(torch.nn.Linear(5, 3, device="meta"), mesh=mesh)
+student(torch.ones(5)).sum().backward()
+torch.save([each.weight.full_tensor().detach() for each in (student, teacher)],
+           f"weights.{dist.get_rank()}")
+"""
+
+
+@pytest.mark.basic
+@needs_compressible_fsdp
+def test_a_sharded_copy_of_unequal_replicas_becomes_equal_too(scripts):
+    scripts.write(COPIES)
+    student, teacher = train(scripts, SINGLE_RANK_NODES, "unseeded", ranks=2)
+    assert torch.equal(student, teacher)
+    (warning,) = scripts.warnings()
+    assert "fsdp.within_nodes: the nodes have initialised different weights" in warning
+    assert "Any other copy" in warning and "from one seed" in warning
+
+
+@pytest.mark.basic
+@needs_compressible_fsdp
+def test_the_groups_of_the_new_mesh_have_the_timeout_of_the_script(scripts):
+    scripts.write(
+        COPIES,
+        """
+        for name in "dp_replicate", "dp_shard":
+            group = student.weight.device_mesh[name].get_group()
+            timeout = group._get_backend(torch.device("cpu")).options._timeout
+            assert timeout == datetime.timedelta(hours=3), timeout
+        """,
+    )
+    train(scripts, SINGLE_RANK_NODES, ranks=2)
+    assert not scripts.warnings()
+
+
+def test_the_log_names_what_the_new_mesh_breaks_before_the_script_fails(scripts):
+    scripts.write(COPIES.replace("unused =", "assert len(student.weight.placements) == 1 #"))
+    scripts.run(*overrides(SINGLE_RANK_NODES), ranks=2, status=2)
+    before, _ = scripts.log.split("AssertionError", 1)
+    (note,) = re.findall("fsdp.within_nodes gives .*", before)
+    assert "expects a 1-D mesh fails" in note and "remove the setting" in note
+    assert "own gradient norm, then counts each value once per node" in note
+
+
 def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):
     scripts.write(FSDP)
     exact = train(scripts, [])

@@ -17,11 +17,22 @@ import torch.distributed as dist
 from torch import nn
 
 from ..._base.drift import checksums
-from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
+from ..._base.torch_private_fsdp import fsdp_parameters, group_timeout, is_fsdp_layer
 from .compression import Context
 
 SETTING = "fsdp.within_nodes"
 COPIES_OF_TRAINED = 4  # the parameter, its gradient, and the two moments of Adam
+OTHER_MESH = (
+    f"{SETTING} gives the parameters a 2-D mesh and the placements (Replicate(), Shard(0)). A sum "
+    "of local shards over all ranks, as in a script's own gradient norm, then counts each value "
+    "once per node, and code that expects a 1-D mesh fails. In both cases, remove the setting, or "
+    "use DTensor operations and device_mesh['dp_shard']"
+)
+UNEQUAL = (
+    f"{SETTING}: the nodes have initialised different weights, so the newly sharded modules get "
+    "those of the first node. Any other copy, such as a moving average in a list, stays unequal; "
+    "if the script has one, initialise all ranks from one seed, or remove the setting"
+)
 
 
 def memory_text(parameters: Iterable[torch.Tensor], per_node: int, ranks: int) -> str:
@@ -50,6 +61,7 @@ class WithinNodes:
     def __init__(self, context: Context) -> None:
         self.context = context
         self.meshes: dict[tuple[Any, str], Any] = {}  # by default process group and device type
+        self.new_layers: list[nn.Module] = []  # those sharded since the last first pass of a model
 
     def with_node_mesh(self, fully_shard: Callable[..., Any]) -> Callable[..., Any]:
         """Returns a wrapper of fully_shard() that replaces a mesh of all ranks."""
@@ -67,6 +79,7 @@ class WithinNodes:
             reshards = options.get("reshard_after_forward")
             if type(reshards) is int and per_node % reshards != 0:
                 options["reshard_after_forward"] = True  # a number must divide the shards
+            self.new_layers += module if isinstance(module, list) else [module]
             return fully_shard(module, **options)
 
         return shard_within_nodes
@@ -100,21 +113,28 @@ class WithinNodes:
 
     def _mesh(self, device: str, per_node: int) -> Any:
         """Collective at the first call. Returns the mesh of nodes by ranks."""
-        from torch.distributed.device_mesh import init_device_mesh
+        from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 
         key = dist.group.WORLD, device
         if key not in self.meshes:
-            shape = dist.get_world_size() // per_node, per_node
+            # init_device_mesh() selects the GPU, but its subgroups would lack the script's timeout.
+            ranks = init_device_mesh(device, (dist.get_world_size(),)).mesh.view(-1, per_node)
+            timeout = group_timeout(dist.group.WORLD)
+            members = ranks.T.tolist(), ranks.tolist()
+            groups = [dist.new_subgroups_by_enumeration(each, timeout)[0] for each in members]
             names = "dp_replicate", "dp_shard"
-            self.meshes[key] = init_device_mesh(device, shape, mesh_dim_names=names)
+            self.meshes[key] = DeviceMesh.from_group(groups, device, ranks, mesh_dim_names=names)
+            self.context.note_once(OTHER_MESH)
         return self.meshes[key]
 
     def before_first_pass(self, model: nn.Module) -> None:
         """Collective. Makes the replicas equal, and prints the memory that the model needs."""
+        # A moving average may never run a forward pass, so all new layers are included.
+        layers, self.new_layers = nn.ModuleList([model, *self.new_layers]), []
         for mesh in self.meshes.values():
-            own = [each for each in fsdp_parameters(model) if each.device_mesh == mesh]
-            if own:
-                _copy_first_replica([each.data.to_local() for each in own], mesh)
+            if _copy_first_replica(layers, mesh):
+                self.context.warn_once(UNEQUAL)
+            if own := [each for each in fsdp_parameters(model) if each.device_mesh == mesh]:
                 nodes, per_node = mesh.shape
                 self.context.note_once(
                     f"{SETTING}: each of {nodes} nodes shards its own replica over {per_node} "
@@ -138,14 +158,15 @@ def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
             yield from _unsharded_parameters(child)
 
 
-def _copy_first_replica(shards: list[torch.Tensor], mesh: Any) -> None:
-    """Collective. Broadcasts the shards that differ between nodes.
+def _copy_first_replica(layers: nn.Module, mesh: Any) -> bool:
+    """Collective. Broadcasts the shards that differ between nodes, and returns whether any did.
 
     A script that expects no replicas may initialise each rank's shard from another seed.
     """
-    group, shards = mesh.get_group(0), [each for each in shards if each.numel()]
+    local = (each.data.to_local() for each in fsdp_parameters(layers) if each.device_mesh == mesh)
+    group, shards = mesh.get_group(0), [each for each in local if each.numel() and not each.is_meta]
     if not shards:
-        return
+        return False
     own = torch.tensor(checksums(shards), device=mesh.device_type)
     everyone = [torch.empty_like(own) for _ in range(group.size())]
     dist.all_gather(everyone, own, group=group)
@@ -154,3 +175,4 @@ def _copy_first_replica(shards: list[torch.Tensor], mesh: Any) -> None:
         staged = shard.to(mesh.device_type).contiguous()  # it may be offloaded to the CPU
         dist.broadcast(staged, dist.get_global_rank(group, 0), group=group)
         shard.copy_(staged)
+    return any(differs)
