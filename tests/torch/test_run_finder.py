@@ -2,10 +2,12 @@
 histories."""
 
 import errno
+import itertools
 import json
 import os
 import pickle
 import re
+import shutil
 import sys
 from pathlib import Path
 
@@ -224,6 +226,74 @@ def test_the_log_and_the_error_cite_the_rules_that_decided(tmp_path, layout, cit
         assert ("restore a usable copy" in error.hint) == (layout == "only_damaged")
     citations = [re.search(r" \[rules?: (.*)\]$", line)[1] for line in lines]
     assert ", ".join(citations) == ", ".join(cited), lines
+
+
+def record_of(directory, saves):
+    """Writes the saves in their order, each a dictionary of files, and returns their record."""
+    record = Record(launch=1)
+    finder = Finder(Place(str(directory)), record)
+    for step, files in enumerate(saves, 1):
+        chosen_in(directory, files)
+        for each in finder.candidates():
+            if record.save_at(each.path) is None:
+                record.add(each, step)
+    return record
+
+
+def chosen_after_copying(directory, record, order):
+    """Gives the files new times in this order, and returns the chosen path or ERROR."""
+    for age, name in enumerate(order, 100):
+        os.utime(directory / name, (age, age))
+    choice = Finder(Place(str(directory)), record).choose()
+    return str(choice.path.relative_to(directory)) if choice.is_settled else ERROR
+
+
+@pytest.mark.parametrize("target", ["out", "other"])
+@pytest.mark.parametrize(
+    "saves, latest",
+    [
+        ([{"step_4.pt": AT_4}, {"step_8.pt": AT_8}], "step_8.pt"),
+        ([{"odd.pt": FULL}, {"even.pt": FULL}], "even.pt"),
+        ([{"b/last.pt": FULL}, {"c/last.pt": FULL}, {"a/last.pt": FULL}], "a/last.pt"),
+        ([inside("checkpoint-4", TRAINER), inside("checkpoint-8", TRAINER)], "checkpoint-8"),
+    ],
+    ids=["steps", "no_steps", "one_name", "directories"],
+)
+def test_a_run_that_was_copied_without_times_resumes_from_its_last_save(
+    tmp_path, saves, latest, target
+):
+    record = record_of(tmp_path / "out", saves)
+    if target != "out":
+        shutil.copytree(tmp_path / "out", tmp_path / target)
+    for order in itertools.permutations(saves):
+        names = itertools.chain.from_iterable(order)
+        assert chosen_after_copying(tmp_path / target, record, names) == latest
+
+
+def test_files_that_are_not_copies_of_finite_saves_do_not_take_their_order(tmp_path):
+    out, copy = tmp_path / "out", tmp_path / "copy"
+    record = record_of(out, [{"a.pt": AT_4}, {"b.pt": AT_8}])
+    shutil.copytree(out, copy)
+    record.nonfinite = {str(out / "b.pt"): 0}
+    assert chosen_after_copying(copy, record, ["b.pt", "a.pt"]) == ERROR
+    record.nonfinite = {}
+
+    (copy / "b.pt").write_bytes(contents_at(8, adam=False, counts=True).full)  # has another size
+    assert chosen_after_copying(copy, record, ["b.pt", "a.pt"]) == ERROR
+
+    shutil.move(out / "a.pt", out / "c.pt")
+    (out / "experiment").mkdir()
+    shutil.move(out / "b.pt", out / "experiment")  # the place has not moved
+    assert chosen_after_copying(out, record, ["experiment/b.pt", "c.pt"]) == ERROR
+
+
+def test_a_save_that_the_record_has_missed_is_not_taken_for_a_copy(tmp_path):
+    record = record_of(tmp_path / "1", [{"a.pt": FULL}, {"b.pt": FULL}])
+    assert chosen_after_copying(tmp_path / "1", record, ["a.pt"]) == "a.pt"
+
+    record = record_of(tmp_path / "2", [{"a.pt": AT_4}, {"b.pt": AT_8}])
+    (tmp_path / "2/a.pt").write_bytes(contents_at(12, adam=True, counts=True).full)
+    assert chosen_after_copying(tmp_path / "2", record, ["b.pt", "a.pt"]) == "a.pt"
 
 
 def test_checkpoints_behind_a_link_are_not_overlooked(tmp_path):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
+from pathlib import Path
 
 from .assessment import Assessment, Grade
 from .completeness import State
@@ -81,11 +82,24 @@ class Winner(enum.Enum):
 class Pair:
     """What PAIR_RULES know about two usable checkpoints, of which `new` was written later."""
 
-    def __init__(self, new: Assessment, old: Assessment, record: Record, needs_path: bool) -> None:
+    def __init__(
+        self, new: Assessment, old: Assessment, record: Record, needs_path: bool, place: Path
+    ) -> None:
         self.new, self.old = new, old
         self.record = record
         self.needs_path = needs_path  # the script gets the checkpoint's path as an argument
+        self.place = place  # the directory that was searched
         self.order = order_of(new.counters, old.counters)
+
+    @property
+    def is_swapped_by_copying(self) -> bool:
+        """Returns whether the older is a copy of a later save than the newer."""
+        record, new, old = self.record, self.new.candidate, self.old.candidate
+        first, second = record.origin_of(new, self.place), record.origin_of(old, self.place)
+        # Without steps to compare, the newer may be a save that the record has missed.
+        is_copy = any(first) and not (record.has_saved(old) or record.may_be_cut(new))
+        is_plausible = self.order == Order.BEHIND or (self.order == Order.UNKNOWN and is_copy)
+        return first < second and is_plausible
 
     @property
     def is_one_save(self) -> bool:
@@ -139,6 +153,13 @@ PAIR_RULES: list[Rule[Pair, Winner]] = [
         applies=lambda pair: pair.order == Order.BEHIND and (pair.old.save or pair.is_simultaneous),
         result=Winner.OLDER,
         reason="The newer is a copy of an earlier checkpoint.",
+    ),
+    Rule(
+        name="copied-run",
+        when="By its name and size, the older is a later recorded save, and any steps agree",
+        applies=lambda pair: pair.is_swapped_by_copying,
+        result=Winner.OLDER,
+        reason="The run was copied without its modification times, as by `cp -r` or `scp`.",
     ),
     Rule(
         name="newer-but-behind",

@@ -281,7 +281,7 @@ class Finder:
         rivals, rules = _top_rank(usable)
         winner = rivals[0]
         for older in rivals[1:]:
-            pair = Pair(winner, older, self.record, needs_path)
+            pair = Pair(winner, older, self.record, needs_path, self.place.directory)
             rule = decide(PAIR_RULES, pair)
             if rule.result == Winner.NEITHER:
                 path = winner.candidate.path

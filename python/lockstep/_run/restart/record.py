@@ -116,6 +116,18 @@ class Record:
         is_unchanged = all(candidate.versions.get(name) == old for name, old in save.files.items())
         return save if is_unchanged else None
 
+    def origin_of(self, copy: Candidate, place: Path) -> tuple[int, int]:
+        """Returns the launch and the step of the finite save that this may be a copy of, or zeros.
+        A copy has the same sizes, and the same path or one that ends alike in a new place."""
+        sizes = {(name, size) for name, (size, _) in copy.versions.items()}
+        for start, save in itertools.product(range(len(copy.path.parts)), reversed(self.saves)):
+            path, ending = Path(save.path), copy.path.parts[start:]
+            is_moved = path.parts[-len(ending) :] == ending and not path.is_relative_to(place)
+            is_whole = all((name, size) in sizes for name, (size, _) in save.files.items())
+            if (is_moved or path == copy.path) and is_whole and save.path not in self.nonfinite:
+                return save.launch, save.step
+        return 0, 0
+
     def has_saved(self, candidate: Candidate) -> bool:
         """Returns whether this run has written the candidate, and not only resumed from it."""
         save = self.save_of(candidate)
