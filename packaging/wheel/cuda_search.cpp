@@ -52,7 +52,8 @@ constexpr const NvidiaLibrary& kRuntime = kLibraries[0];
 constexpr int kOldestDriver = 13000;  // 1000 * major + 10 * minor of the newest CUDA that it runs
 
 constexpr const char* kForCuda12 =
-    "build Lockstep for CUDA 12 with `LOCKSTEP_CUDA=12 ./quickstart.sh` in a checkout";
+    "build Lockstep for CUDA 12 with `LOCKSTEP_CUDA=12 ./quickstart.sh` in a checkout. With a V100 or an "
+    "older GPU, do neither: such GPUs work only with `lockstep run`";
 constexpr const char* kNewerPyTorch = "install PyTorch 2.11 or later for CUDA 13";
 
 void* loaded(const char* soname) { return dlopen(soname, RTLD_LAZY | RTLD_NOLOAD); }
