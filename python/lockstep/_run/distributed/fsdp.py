@@ -49,7 +49,6 @@ class Replicas:
         if options.reduceOp != dist.ReduceOp.AVG:
             tensors[0].mul_(self.size())  # so that the later average is the sum
         self.pending = True
-        return None
 
     @torch.no_grad()
     def after_backward(self) -> None:
@@ -122,9 +121,8 @@ class ReduceScatter:
         factor = 1.0
         if op == dist.ReduceOp.AVG:
             factor = 1 / self.ranks.size
-        elif op != dist.ReduceOp.SUM:
-            # set_gradient_divide_factor() selects PREMUL_SUM. Older releases lack `op.factor`.
-            _, factor = op.__getstate__()
+        elif op != dist.ReduceOp.SUM:  # set_gradient_divide_factor() selects PREMUL_SUM
+            _, factor = op.__getstate__()  # older releases have no `op.factor`
         with torch_private.without_autocast():
             output.copy_(reduce_scatter(self.encodings[name], self.ranks, whole).mul_(factor))
         return self.encodings[name].bytes_per_value / whole.itemsize
@@ -170,10 +168,8 @@ def _layers_to_compress(
     """Yields each layer that communicates and can be compressed, and warns about the others."""
     for layer in layers:
         groups = private.fsdp_parameter_groups(layer)
-        is_done = any(
-            isinstance(each.replicas or each.collective, (Replicas, ReduceScatter))
-            for each in groups
-        )
+        ours = Replicas, ReduceScatter
+        is_done = any(isinstance(each.replicas or each.collective, ours) for each in groups)
         if is_done or not any(each.replicas or each.shards for each in groups):
             continue
         if obstacle := _obstacle(context, layer, groups):

@@ -23,10 +23,9 @@ from .compression import Context
 SETTING = "fsdp.within_nodes"
 COPIES_OF_TRAINED = 4  # the parameter, its gradient, and the two moments of Adam
 OTHER_MESH = (
-    f"{SETTING} gives the parameters a 2-D mesh and the placements (Replicate(), Shard(0)). A sum "
-    "of local shards over all ranks, as in a script's own gradient norm, then counts each value "
-    "once per node, and code that expects a 1-D mesh fails. In both cases, remove the setting, or "
-    "use DTensor operations and device_mesh['dp_shard']"
+    f"{SETTING} gives the parameters a 2-D mesh. Code that expects a 1-D mesh fails, and a sum of "
+    "local shards over all ranks, as in a script's own gradient norm, counts each value once per "
+    "node. In both cases, remove the setting, or use the parameters' device_mesh['dp_shard']"
 )
 UNEQUAL = (
     f"{SETTING}: the nodes have initialised different weights, so the newly sharded modules get "
@@ -75,7 +74,7 @@ class WithinNodes:
             if obstacle := self._obstacle(module, options, per_node):
                 self.context.warn_once(f"{SETTING} is not applied, because {obstacle}")
                 return fully_shard(module, **options)
-            options["mesh"] = self._mesh(_device_type(options.get("mesh")), per_node)
+            options["mesh"] = self._mesh(options.get("mesh"), per_node)
             reshards = options.get("reshard_after_forward")
             if type(reshards) is int and per_node % reshards != 0:
                 options["reshard_after_forward"] = True  # a number must divide the shards
@@ -111,17 +110,21 @@ class WithinNodes:
             return "the model uses tensor parallelism"
         return ""
 
-    def _mesh(self, device: str, per_node: int) -> Any:
+    def _mesh(self, given: Any, per_node: int) -> Any:
         """Collective at the first call. Returns the mesh of nodes by ranks."""
         from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 
+        if given is None:  # the default mesh of FSDP2 is on the accelerator
+            device = (torch.accelerator.current_accelerator() or torch.device("cpu")).type
+        else:
+            device = given.device_type
         key = dist.group.WORLD, device
         if key not in self.meshes:
             # init_device_mesh() selects the GPU, but its subgroups would lack the script's timeout.
             ranks = init_device_mesh(device, (dist.get_world_size(),)).mesh.view(-1, per_node)
             timeout = group_timeout(dist.group.WORLD)
             members = ranks.T.tolist(), ranks.tolist()
-            groups = [dist.new_subgroups_by_enumeration(each, timeout)[0] for each in members]
+            groups: Any = [dist.new_subgroups_by_enumeration(each, timeout)[0] for each in members]
             names = "dp_replicate", "dp_shard"
             self.meshes[key] = DeviceMesh.from_group(groups, device, ranks, mesh_dim_names=names)
             self.context.note_once(OTHER_MESH)
@@ -140,14 +143,6 @@ class WithinNodes:
                     f"{SETTING}: each of {nodes} nodes shards its own replica over {per_node} "
                     f"rank(s); {memory_text(own, per_node, nodes * per_node)}"
                 )
-
-
-def _device_type(mesh: Any) -> str:
-    """Returns the device type of the script's mesh, or that of the default mesh of FSDP2."""
-    if mesh is not None:
-        return str(mesh.device_type)
-    accelerator = torch.accelerator.current_accelerator()
-    return "cpu" if accelerator is None else accelerator.type
 
 
 def _unsharded_parameters(module: nn.Module) -> Iterable[torch.Tensor]:
