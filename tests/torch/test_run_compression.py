@@ -175,7 +175,26 @@ def test_unused_compressor_is_reported_once_in_the_first_steps(scripts):
         "powersgd is not applied"
         in (scripts.path / "run/rank-0.log").read_text().partition("still training")[0]
     )
-    assert len(scripts.warnings()) == 1
+    (warning,) = scripts.warnings()
+    assert "FSDP1" in warning and "fsdp_version: 2" in warning
+    assert "leave that to DistributedDataParallel or lockstep.DistributedOptimizer" in warning
+
+
+@pytest.mark.parametrize("name", ["int8", "int4", "powersgd", "ef_sign", "sign_vote"])
+def test_the_log_says_whether_masked_weights_change(scripts, name):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        mask = torch.arange(96 * 64).view(96, 64) % 5 == 0
+        net[0].weight.data *= mask
+        net[0].weight.register_hook(lambda gradient: gradient * mask)
+        for _ in range(6): step()
+        print("zeros are kept:", not net[0].weight[~mask].any())
+        """,
+    )
+    scripts.run("--set", f"compress.name={name}", ranks=2)
+    assert f"zeros are kept: {name == 'int8'}" in scripts.log
+    assert (f"{name} can add noise to gradients that are zero" in scripts.log) == (name != "int8")
 
 
 @pytest.mark.parametrize(

@@ -153,7 +153,7 @@ def test_the_log_names_what_the_new_mesh_breaks_before_the_script_fails(scripts)
     before, _ = scripts.log.split("AssertionError", 1)
     (note,) = re.findall("fsdp.within_nodes gives .*", before)
     assert "expects a 1-D mesh fails" in note and "remove the setting" in note
-    assert "own gradient norm, then counts each value once per node" in note
+    assert "own gradient norm, counts each value once per node" in note
 
 
 def test_sharding_within_nodes_keeps_the_result_and_the_checkpoint(scripts):
@@ -195,6 +195,7 @@ def test_settings_that_cannot_apply_say_so(scripts):
     scripts.write(DDP_SCRIPT, "for _ in range(4): step()")
     scripts.run("--set", "fsdp.within_nodes=true", ranks=2)
     assert "does not call torch.distributed.fsdp.fully_shard()" in scripts.warnings()[0]
+    assert "fsdp_version: 2" in scripts.warnings()[0]
 
 
 OWN_LOOP = """

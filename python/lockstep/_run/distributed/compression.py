@@ -40,6 +40,8 @@ MEASURED_STEPS = 3
 EXPECTED_BY_STEP = 3  # a model to compress exists by then
 NO_SAVING = 0.9  # a compressor that sends this share of the bytes gets a warning
 COMPRESSIBLE = (torch.float32, torch.bfloat16, torch.float16)
+NOISY = ("int4", "powersgd", "ef_sign", "sign_vote")  # these do not keep the zeros of a gradient
+FOR_FSDP1 = "For FSDP1, switch to FSDP2, under Accelerate with `fsdp_version: 2`"
 Predicate = Callable[[Bucket], bool]
 
 
@@ -75,17 +77,24 @@ class Context:
         self.warn_once(f"{self.options.compressor} is not applied{reason}")
 
     def warn_if_unused(self) -> None:
-        """Warns if no model has taken the compressor, or fsdp.within_nodes."""
+        """Warns if no model has taken the compressor, or fsdp.within_nodes, and notes noise."""
         # Lockstep's DistributedOptimizer compresses too.
         is_used = self.averages or self.reduce_scatters or self.groups.own_loop
         if self is _context and not (is_used or self.reasons):
             self.warn_not_applied(
-                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks"
+                ": the script uses neither DistributedDataParallel nor FSDP2 on several ranks. "
+                f"{FOR_FSDP1}. If the script all-reduces its gradients itself, leave that to "
+                "DistributedDataParallel or lockstep.DistributedOptimizer"
+            )
+        if is_used and self.options.compression["name"] in NOISY:
+            self.note_once(
+                f"{self.options.compressor} can add noise to gradients that are zero. If the "
+                "script masks them, as for pruning, also mask the weights in each step, or use int8"
             )
         if self.options.shards_within_nodes and not self.shards:
             self.warn_once(
                 "fsdp.within_nodes is not applied, because the script does not call "
-                "torch.distributed.fsdp.fully_shard()"
+                f"torch.distributed.fsdp.fully_shard(). {FOR_FSDP1}"
             )
 
 
