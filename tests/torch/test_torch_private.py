@@ -2,7 +2,6 @@
 such a name."""
 
 import ast
-import datetime
 import inspect
 import re
 import sys
@@ -508,11 +507,6 @@ if torch.__version__ >= "2.9":
         assert private_fsdp.fsdp_parameter_groups(layer)[0].replicas is stand_in
         layer(torch.ones(2)).sum().backward()
         assert layer.weight.grad.to_local().tolist() == [[7, 7]]
-
-
-def test_timeout_of_a_group(world):
-    timeout = datetime.timedelta(hours=3)
-    assert private_fsdp.group_timeout(dist.new_group(timeout=timeout)) == timeout
 
 
 def test_gradient_hooks_are_found():

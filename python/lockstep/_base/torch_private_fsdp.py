@@ -5,17 +5,12 @@ from __future__ import annotations
 import copy
 import operator
 from collections.abc import Callable
-from datetime import timedelta
 from typing import Any, NamedTuple
 
 import torch.distributed as dist
 from torch import nn
 
 from .torch_private import original_module
-
-
-def group_timeout(group: Any) -> timedelta:
-    return group._get_backend(group._device_types[0]).options._timeout  # type: ignore[no-any-return]
 
 
 def is_fsdp_layer(module: nn.Module) -> bool:

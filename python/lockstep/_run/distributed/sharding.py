@@ -17,7 +17,8 @@ import torch.distributed as dist
 from torch import nn
 
 from ..._base.drift import checksums
-from ..._base.torch_private_fsdp import fsdp_parameters, group_timeout, is_fsdp_layer
+from ..._base.torch_private import group_timeout
+from ..._base.torch_private_fsdp import fsdp_parameters, is_fsdp_layer
 from .compression import Context
 
 SETTING = "fsdp.within_nodes"
