@@ -6,6 +6,8 @@ components that react. launcher.py fills the list, and so decides their order.
 
 from __future__ import annotations
 
+import functools
+
 from torch.optim import Optimizer
 
 
@@ -52,6 +54,10 @@ class Observer:
         """This rank has reported why the job is aborted, and the other ranks can stay silent."""
 
 
+EVENTS = [name for name in vars(Observer) if not name.startswith("_")]
+IN_REVERSE = "before_step", "before_save"
+
+
 class Observers(Observer):
     """Passes each event to all members.
 
@@ -61,55 +67,9 @@ class Observers(Observer):
 
     def __init__(self) -> None:
         self.members: list[Observer] = []
+        for event in EVENTS:
+            setattr(self, event, functools.partial(self._pass_on, event))
 
-    def before_step(self, completed: int, optimizer: Optimizer) -> None:
-        for member in reversed(self.members):
-            member.before_step(completed, optimizer)
-
-    def after_step(self, step: int, optimizer: Optimizer) -> None:
-        for member in self.members:
-            member.after_step(step, optimizer)
-
-    def before_epoch(self, iteration: object, sampler: object, indices: object) -> None:
-        for member in self.members:
-            member.before_epoch(iteration, sampler, indices)
-
-    def before_batch(self) -> None:
-        for member in self.members:
-            member.before_batch()
-
-    def after_batch(self, batch: object) -> None:
-        for member in self.members:
-            member.after_batch(batch)
-
-    def before_save(self) -> None:
-        for member in reversed(self.members):
-            member.before_save()
-
-    def after_save(self, path: str) -> None:
-        for member in self.members:
-            member.after_save(path)
-
-    def on_nonfinite_weights(self, step: int) -> None:
-        for member in self.members:
-            member.on_nonfinite_weights(step)
-
-    def before_early_stop(self) -> None:
-        for member in self.members:
-            member.before_early_stop()
-
-    def before_blocked_stop(self) -> None:
-        for member in self.members:
-            member.before_blocked_stop()
-
-    def before_abort(self) -> None:
-        for member in self.members:
-            member.before_abort()
-
-    def on_abrupt_stop(self) -> None:
-        for member in self.members:
-            member.on_abrupt_stop()
-
-    def after_final_report(self) -> None:
-        for member in self.members:
-            member.after_final_report()
+    def _pass_on(self, event: str, *arguments: object) -> None:
+        for member in reversed(self.members) if event in IN_REVERSE else self.members:
+            getattr(member, event)(*arguments)
