@@ -22,7 +22,7 @@ from typing import Any
 
 import torch
 
-from .library import DEVICE, LockstepError, check, library
+from .library import DEVICE, LockstepError, call_private
 
 KILLED = 128 + signal.SIGKILL  # the exit code of a killed rank, after which a job relaunches
 KILLED_WORKER = re.compile(r"DataLoader worker \(pid (\d+)\) is killed by signal: Killed")
@@ -51,7 +51,7 @@ def _explain(**facts: object) -> str:
     """Returns the library's hint for these facts, or an empty string if it has none."""
     text = c_char_p()
     with contextlib.suppress(LockstepError):
-        check(library().lockstep_private_explain(json.dumps(facts).encode(), byref(text)))
+        call_private("explain", json.dumps(facts).encode(), byref(text))
     return (text.value or b"").decode(errors="replace")
 
 

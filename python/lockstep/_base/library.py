@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import json
 import os
 from pathlib import Path
+from typing import Any
 
 LIBRARY = "lib/liblockstep.so.1"
 # The binary wheel has one library per MPI ABI, and this loader chooses among them.
@@ -128,3 +130,15 @@ def check(status: int) -> None:
         raise LockstepError(
             message, library().lockstep_error_hint().decode(errors="replace"), status
         )
+
+
+def call_private(function: str, *arguments: object) -> None:
+    """Calls lockstep_private_FUNCTION(), and raises its error if it fails."""
+    check(getattr(library(), "lockstep_private_" + function)(*arguments))
+
+
+def ask_private(function: str, *arguments: object) -> dict[str, Any]:
+    """Like call_private(), but returns the JSON reply that a further, last argument receives."""
+    reply = ctypes.c_char_p()
+    call_private(function, *arguments, ctypes.byref(reply))
+    return dict(json.loads(reply.value or b"{}"))

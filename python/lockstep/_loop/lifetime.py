@@ -11,7 +11,7 @@ from ctypes import byref, c_double, c_void_p
 from typing import Any, NoReturn
 
 from .._base.job import Job, begin, current, default_settings, shutdown
-from .._base.library import LockstepError, check, library
+from .._base.library import LockstepError, call_private, check, library
 from .._base.process_sets import ProcessSet, add_process_set
 from .._base.relaxed.rule import for_library, merged, resolve
 
@@ -72,7 +72,7 @@ def _connect(comm: Any, settings: Mapping[str, object] | None) -> None:
     if comm is not None:
         check(library().lockstep_init_fortran(comm.py2f(), byref(context)))
     elif (deadline_s := _given_deadline_s(chosen)) > 0:
-        check(library().lockstep_private_init_world(c_double(deadline_s), b"", byref(context)))
+        call_private("init_world", c_double(deadline_s), b"", byref(context))
     else:  # a script may do any amount of work before init(), so the default timeout does not apply
         check(library().lockstep_init_world(byref(context)))
     started = Job.connect(context, for_library(expanded))

@@ -30,7 +30,7 @@ from .._base.library import (
     STOPPED,
     UNFIT,
     LockstepError,
-    check,
+    call_private,
     library,
 )
 from .._base.run_files import CONFIG_FILE, SCRIPT_FILE, SUMMARY_FILE, rank_log_name
@@ -173,7 +173,7 @@ class RunDirectory:
             torch=torch.__version__,
         )
         try:
-            check(library().lockstep_private_open_run(*texts, byref(created)))
+            call_private("open_run", *texts, byref(created))
             path = Path(os.fsdecode(created.value or b"")).absolute()
             (path / CONFIG_FILE).write_text(config)
             restarts = _earlier_launches(path)

@@ -18,7 +18,7 @@ from typing import Any
 
 from .._base.group import Place, setting_list
 from .._base.job import Job
-from .._base.library import COMMUNICATION, UNFIT, LockstepError, check, library
+from .._base.library import COMMUNICATION, UNFIT, LockstepError, call_private, library
 
 COLLECTIVES = ("barrier", "allreduce", "allgather", "broadcast", "reduce_scatter", "alltoall")
 
@@ -121,11 +121,7 @@ class CommandJob(Job):
             raise self.failure
         try:
             if not self.comm:
-                check(
-                    library().lockstep_private_connect(
-                        setting_list(self.settings), byref(self.comm)
-                    )
-                )
+                call_private("connect", setting_list(self.settings), byref(self.comm))
             super().call(function, *arguments)
         except LockstepError as error:
             if error.status == COMMUNICATION:

@@ -9,7 +9,7 @@ import os
 from ctypes import c_int64
 from pathlib import Path
 
-from ..._base.library import check, library
+from ..._base.library import call_private
 from ..._base.run_files import METRICS_FILE
 
 
@@ -26,9 +26,5 @@ class TensorBoard:
 
     def write(self) -> None:
         if lines := [self.lines.popleft() for _ in range(len(self.lines))]:
-            arguments = (
-                os.fsencode(self.directory),
-                c_int64(self.earlier_steps),
-                json.dumps(lines).encode(),
-            )
-            check(library().lockstep_private_tensorboard(*arguments))
+            path, text = os.fsencode(self.directory), json.dumps(lines).encode()
+            call_private("tensorboard", path, c_int64(self.earlier_steps), text)

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from ctypes import CFUNCTYPE, byref, c_char_p, c_double, c_int64
 
 from ..._base.group import Group
-from ..._base.library import DATA, LockstepError, check, library
+from ..._base.library import DATA, LockstepError, call_private, library
 from ..run_directory import RunDirectory
 from .disks import in_parallel, local_directory, mount_of
 
@@ -149,11 +149,7 @@ class DataStage:
         sizes = c_int64(len(listing)), c_int64(len(os.fsencode(self.parent)))
         on_folder = CFUNCTYPE(None, c_char_p)(self._adopt)
         try:
-            check(
-                library().lockstep_private_reserve_copies(
-                    listing, *sizes, os.fsencode(self.place), on_folder
-                )
-            )
+            call_private("reserve_copies", listing, *sizes, os.fsencode(self.place), on_folder)
         except LockstepError as error:
             self.folder, self.problem = "", error.message
 
@@ -190,11 +186,7 @@ class DataStage:
             c_double(NO_DEADLINE_S),
             CFUNCTYPE(None)(self._halt_if_discarded),
         )
-        check(
-            library().lockstep_private_fill_copies(
-                self.world.context, *arguments, byref(text), byref(failure)
-            )
-        )
+        call_private("fill_copies", self.world.context, *arguments, byref(text), byref(failure))
         self.problem = self.problem or os.fsdecode(failure.value or b"")
         if self.folder and not self.problem:
             try:

@@ -10,7 +10,7 @@ import time
 from ctypes import byref, c_double, c_void_p
 
 from ..._base.group import NO_DEADLINE, Group
-from ..._base.library import check, library
+from ..._base.library import call_private
 from ..options import Options
 
 
@@ -72,11 +72,7 @@ class Early:
             # Python must load its own OpenSSL first, which may be newer than that of liblockstep.
             importlib.import_module("ssl")
         context, directory = c_void_p(), os.fsencode(self.options.run_directory)
-        check(
-            library().lockstep_private_init_world(
-                c_double(self.options.deadline_s), directory, byref(context)
-            )
-        )
+        call_private("init_world", c_double(self.options.deadline_s), directory, byref(context))
         if self.options.hides_cuda:
             os.environ.pop("UCX_MODULES", None)
         self.world = Group.connect(context, NO_DEADLINE)

@@ -6,13 +6,11 @@ that Python reads itself.
 
 from __future__ import annotations
 
-import json
-from ctypes import byref, c_char_p
 
 from torch.optim import Optimizer
 
 from ..._base.group import setting_list
-from ..._base.library import check, library
+from ..._base.library import ask_private
 from ..._base.relaxed import local_steps
 from ..._base.relaxed.rule import for_library
 from ..distributed import compression, nccl_algorithm
@@ -66,11 +64,7 @@ class Settings(Observer):
         if note := nccl_algorithm.effect():
             self.reaches_nccl = True
             self.context.note_once(note)
-        answer = c_char_p()
-        check(
-            library().lockstep_private_unused_settings(setting_list(self.settings), byref(answer))
-        )
-        notes = json.loads(answer.value or b"{}")
+        notes = ask_private("unused_settings", setting_list(self.settings))
         is_read = {"allreduce.name": self.reaches_nccl, "debug.ranks_per_node": self.context.shards}
         unused = [key for key in notes if not (is_read.get(key) or compression.has_read(key))]
         for key in unused:

@@ -9,14 +9,14 @@ import signal
 import weakref
 from array import array
 from collections.abc import Callable
-from ctypes import byref, c_char_p, c_double, c_void_p
+from ctypes import byref, c_double, c_void_p
 from typing import Any
 
 import torch
 from torch.optim import Optimizer
 
 from ..._base import exhaustion
-from ..._base.library import check, library
+from ..._base.library import ask_private, call_private
 from ..distributed.groups import Groups
 from ..frameworks import saves_on_sigterm
 from ..observers import Observer
@@ -71,11 +71,7 @@ class Usage(Observer):
         exhaustion.save_places[:] = [str(restart.place.directory), directory.path]
         self.handle = c_void_p()
         settings = os.fsencode(directory.path), c_double(options.memory_gib), options.memory_stop
-        check(
-            library().lockstep_private_open_usage(
-                groups.world.context, *settings, byref(self.handle)
-            )
-        )
+        call_private("open_usage", groups.world.context, *settings, byref(self.handle))
 
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         exhaustion.between_steps(step)
@@ -136,9 +132,7 @@ class Usage(Observer):
     def _update(self, request: dict[str, object]) -> dict[str, Any]:
         """Passes a request to the monitor, prints its warnings, and returns its reply."""
         text = json.dumps(dict(request, step=self.directory.step, saves=self.saves)).encode()
-        reply = c_char_p()
-        check(library().lockstep_private_update_usage(self.handle, text, byref(reply)))
-        fields: dict[str, Any] = json.loads(reply.value or b"{}")
+        fields = ask_private("update_usage", self.handle, text)
         for warning in fields["warnings"]:
             self.directory.print(f"warning: {warning}")
         return fields

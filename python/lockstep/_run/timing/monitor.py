@@ -8,7 +8,7 @@ import os
 import sys
 import weakref
 from array import array
-from ctypes import byref, c_char_p, c_int64, c_void_p
+from ctypes import byref, c_int64, c_void_p
 from typing import Any
 
 import torch
@@ -16,7 +16,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
 from ..._base import lines
-from ..._base.library import check, library
+from ..._base.library import ask_private, call_private
 from ..._base.relaxed import local_steps
 from ..._base.torch_private import ddp_comm_hooks
 from ..distributed import compression, ddp
@@ -107,9 +107,7 @@ class Monitor(Observer):
             self.status["deadline_s"] = int(job_end)
         self.handle = c_void_p()
         path = os.fsencode(directory.path)
-        check(
-            library().lockstep_private_open_monitor(groups.world.context, path, byref(self.handle))
-        )
+        call_private("open_monitor", groups.world.context, path, byref(self.handle))
 
     def install(self) -> None:
         """Starts timing the phases. Without this call, status.json has no diagnosis."""
@@ -218,15 +216,9 @@ class Monitor(Observer):
             code=lines.report(samples, self.phases.settings),
             last=last,
         )
-        reply = c_char_p()
         address = c_void_p(times.buffer_info()[0])
         text = json.dumps(request).encode()
-        check(
-            library().lockstep_private_update_monitor(
-                self.handle, address, c_int64(len(steps)), text, byref(reply)
-            )
-        )
-        fields: dict[str, Any] = json.loads(reply.value or b"{}")
+        fields = ask_private("update_monitor", self.handle, address, c_int64(len(steps)), text)
         line = fields.pop("line", "")
         if line and prints:
             self.directory.note(f"verdict: {line}")
