@@ -61,8 +61,6 @@ def costly_settings(loss: object) -> list[str]:
 
     Call it just before the backward pass, and rarely, because it visits the whole graph.
     """
-    if isinstance(loss, (list, tuple)) and loss:
-        loss = loss[0]
     leaves, multiplied = _leaves(loss) if isinstance(loss, torch.Tensor) else ([], [])
     notable = NOTABLE * _elements(leaves)
     in_float64 = [each for each in leaves if each.dtype == torch.float64]

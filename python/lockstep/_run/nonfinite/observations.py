@@ -120,9 +120,8 @@ class Observations(Isolated):
         os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
 
     @isolated
-    def before_backward(self, tensors: Any) -> None:
+    def before_backward(self, root: object) -> None:
         """Reads the loss of a backward pass, and arranges to read the witness's gradient."""
-        root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
         if not isinstance(root, torch.Tensor) or is_capturing():
             return
         local = local_part(root) if root.numel() == 1 else None

@@ -272,8 +272,9 @@ class Phases:
                 return backward(tensors, grad_tensors, *arguments, **keywords)
             if losses is not None:
                 losses.before_backward(tensors, grad_tensors)
-            nonfinite.before_backward(tensors)
-            hook = self._begin_backward(tensors)
+            root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
+            nonfinite.before_backward(root)
+            hook = self._begin_backward(root)
             self.in_backward = True
             try:
                 backward(tensors, grad_tensors, *arguments, **keywords)
@@ -287,7 +288,7 @@ class Phases:
         return uncompiled(timed)
 
     @failsafe
-    def _begin_backward(self, tensors: Any) -> Any:
+    def _begin_backward(self, root: object) -> Any:
         """Begins the backward phase. Returns a hook to remove after the pass, or None."""
         timeline = self.timeline
         if get_ident() != timeline.thread:
@@ -304,8 +305,8 @@ class Phases:
             timeline.activity = FORWARD
         self.seen.update((timeline.switch(BACKWARD), BACKWARD))
         if self.reads_settings:
-            self.reads_settings, self.settings = False, costly_settings(tensors)
-        return self.waits.watch_backward(tensors)
+            self.reads_settings, self.settings = False, costly_settings(root)
+        return self.waits.watch_backward(root)
 
     @failsafe
     def _end_backward(self, hook: Any) -> None:

@@ -24,7 +24,7 @@ from ..._base.exchange import Exchange
 from ..._base.group import Group
 from ..._base.relaxed.barrier import OptionalBarrier
 from .. import patches
-from ..distributed import backend
+from ..distributed import backend, ddp
 from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
@@ -139,13 +139,10 @@ class Waits:
 
         Returns a hook to remove after the pass, or None.
         """
-        if isinstance(root, (list, tuple)) and root:
-            root = root[0]
         if self.ranks == 1 or not (isinstance(root, torch.Tensor) and root.requires_grad):
             return None
-        for reference in self.models:
-            model = reference()
-            if model is not None and model.require_forward_param_sync:
+        for model in ddp.alive(self.models):
+            if model.require_forward_param_sync:
                 # DDP clears this flag under no_sync(), when it reduces no gradients.
                 self.reductions += 1
                 self.reducing = model.process_group, self.gpu.count(model.process_group)
