@@ -9,6 +9,7 @@ import os
 import re
 import runpy
 import sys
+import traceback
 import types
 
 from .._base.library import COMMUNICATION, CONFIG, LockstepError
@@ -102,7 +103,5 @@ def describe(raised: BaseException, backend_failure: LockstepError | None) -> Lo
 
 def _passed_through_script(error: BaseException) -> bool:
     """Returns whether the error was raised while the script was running."""
-    frames = error.__traceback__
-    while frames is not None and frames.tb_frame.f_code is not execute.__code__:
-        frames = frames.tb_next
-    return frames is not None
+    frames = traceback.walk_tb(error.__traceback__)
+    return any(frame.f_code is execute.__code__ for frame, _ in frames)

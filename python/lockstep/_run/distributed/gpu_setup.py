@@ -9,13 +9,13 @@ import re
 from collections.abc import Callable
 
 import torch
-import torch.distributed as dist
 
 from ..._base.group import Place
 from ..._base.library import LockstepError, library
 from .. import patches
 from ..run_directory import RunDirectory
 from .groups import Groups
+from .nccl_algorithm import uses_nccl
 
 # The CUDA driver reads these variables only once, when it starts.
 GPU_CHOICES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")
@@ -96,11 +96,7 @@ def after_step(step: int) -> None:
     """Warns if NCCL has chosen a slow network, once it must have connected."""
     if _network_reporter is None or step != CONNECTED_BY_STEP:
         return
-    if (
-        torch.cuda.is_initialized()
-        and dist.is_initialized()
-        and "nccl" in dist.get_backend_config()
-    ):
+    if uses_nccl():
         library().lockstep_private_nccl_warning.restype = ctypes.c_char_p
         if warning := os.fsdecode(library().lockstep_private_nccl_warning()):
             _network_reporter.note(f"warning: {warning}")

@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 import time
+from array import array
 from collections.abc import Callable, Mapping, Sequence
 from ctypes import c_char_p
 from typing import Any, NamedTuple, NoReturn
@@ -33,6 +34,13 @@ class Count(NamedTuple):
     members: Sequence[int]
     collectives: int
     exact: bool = True  # PyTorch's own backends may also count sends and receives
+
+
+def sum_counts(group: Group, values: list[int], tag: str) -> list[int]:
+    """Collective. Returns the sums of the values over the ranks."""
+    counts = array("i", values)
+    group.allreduce_counts(counts, tag)
+    return counts.tolist()
 
 
 class Groups:

@@ -43,14 +43,15 @@ def select(name: str) -> None:
         os.environ[VARIABLE] = _value
 
 
+def uses_nccl() -> bool:
+    """Returns whether the script has started CUDA, and has a process group with NCCL."""
+    has_started = torch.cuda.is_initialized() and dist.is_initialized()
+    return bool(has_started and "nccl" in dist.get_backend_config())
+
+
 def effect() -> str:
     """Returns a note on the selection if the script uses NCCL, and otherwise an empty string."""
-    uses_nccl = (
-        torch.cuda.is_initialized()
-        and dist.is_initialized()
-        and "nccl" in dist.get_backend_config()
-    )
-    if not (_value and uses_nccl):
+    if not (_value and uses_nccl()):
         return ""
     if os.environ.get(VARIABLE) != _value:
         return f"warning: allreduce.name has no effect on NCCL, because the script sets {VARIABLE}"

@@ -6,14 +6,13 @@ from __future__ import annotations
 import dataclasses
 import threading
 import time
-from array import array
 
 import torch
 from torch.optim import Optimizer
 
 from ..._base.group import Group
 from ..._base.library import DIVERGED, LockstepError
-from ..distributed.groups import Groups
+from ..distributed.groups import Groups, sum_counts
 from ..observers import Observer, Observers
 from ..options import Options
 from ..progress.samples import Samples
@@ -131,14 +130,13 @@ class Watch(Observer):
         over."""
         if self.mode == "off":
             return
-        counts = array("i", [self.is_bad])
-        group.allreduce_counts(counts, "the check for NaN")
-        if counts[0] and self.origin is None:
+        (bad_ranks,) = sum_counts(group, [self.is_bad], "the check for NaN")
+        if bad_ranks and self.origin is None:
             everyone = group.allgather_object(self._contribution())
             if any(each.findings.bad_step is not None for each in everyone):
                 # The weights may have recovered since the counts were exchanged.
                 self._report(origin.find(everyone, self.groups.hosts))
-        elif not counts[0] and self.origin is not None:
+        elif not bad_ranks and self.origin is not None:
             self.origin = None
             self.observers.on_nonfinite_weights(0)
             self.directory.note(f"the weights are finite again after step {self.directory.step}")

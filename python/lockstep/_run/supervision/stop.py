@@ -17,14 +17,12 @@ import signal
 import sys
 import threading
 import time
-from array import array
 from collections.abc import Callable
 from typing import NoReturn
 
-from ..._base.group import Group
 from ..._base.relaxed.local_steps import before_stop
 from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
-from ..distributed.groups import NO_DEADLINE, Groups
+from ..distributed.groups import NO_DEADLINE, Groups, sum_counts
 from ..observers import Observers
 from ..run_directory import RunDirectory
 from ..script import Ended
@@ -33,13 +31,6 @@ from .handlers import Handlers
 # After SIGTERM, the job waits this long for a step. By default, Slurm kills it after 30 s.
 TERMINATE_WITHIN_S = 20
 LONGEST_TIMER_S = 10
-
-
-def _add(group: Group, values: list[int], tag: str) -> list[int]:
-    """Collective. Returns the sums of the values over the ranks."""
-    counts = array("i", values)
-    group.allreduce_counts(counts, tag)
-    return counts.tolist()
 
 
 class Stop:
@@ -115,7 +106,7 @@ class Stop:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
         self.file.poll()
         flags: list[int] = [ended, self._signal() > 0, is_blocked]
-        count, signals, blocked = _add(control, flags, "a round of supervision")
+        count, signals, blocked = sum_counts(control, flags, "a round of supervision")
         self.some_blocked = blocked > 0
         if signals and not self.requested:
             with self.lock:
@@ -145,9 +136,9 @@ class Stop:
     def _clean_up_and_abort(self) -> None:
         """Collective. Cleans up and ends the job, while the script can neither step nor fail."""
         with self.lock, self.directory.aborting:
-            _add(self.groups.control, [0], "the start of the clean-up")
+            sum_counts(self.groups.control, [0], "the start of the clean-up")
             self.observers.before_early_stop()
-            _add(self.groups.control, [0], "the end of the clean-up")
+            sum_counts(self.groups.control, [0], "the end of the clean-up")
             self.abort(self._name())
 
     def _stop_without_step(self) -> None:
@@ -218,7 +209,9 @@ class Stop:
         self.polled = True
         self.handlers.holds_sigterm = False
         mine = self._signal()
-        counts = _add(self.polls, [mine == each for each in SIGNALS], "lockstep.should_stop()")
+        counts = sum_counts(
+            self.polls, [mine == each for each in SIGNALS], "lockstep.should_stop()"
+        )
         self.reason = self.reason or next(
             (each.name for each, count in zip(SIGNALS, counts) if count), ""
         )

@@ -7,7 +7,6 @@ import json
 import os
 import signal
 import weakref
-from array import array
 from collections.abc import Callable
 from ctypes import byref, c_double, c_void_p
 from typing import Any
@@ -17,7 +16,7 @@ from torch.optim import Optimizer
 
 from ..._base import exhaustion
 from ..._base.library import ask_private, call_private
-from ..distributed.groups import Groups
+from ..distributed.groups import Groups, sum_counts
 from ..frameworks import saves_on_sigterm
 from ..observers import Observer
 from ..options import Options
@@ -86,8 +85,8 @@ class Usage(Observer):
         """Collective, in each round of supervision. Samples the usage, and may request a stop."""
         self.rounds += 1
         own = self._saves()
-        counts = array("i", [own >= EARLIER_STEP, own >= CURRENT_STEP])
-        self.control.allreduce_counts(counts, "what a stop would save")
+        flags: list[int] = [own >= EARLIER_STEP, own >= CURRENT_STEP]
+        counts = sum_counts(self.control, flags, "what a stop would save")
         self.saves = sum(map(bool, counts))
         request: dict[str, object] = {}
         if self.rounds >= FIRST_GPU_ROUND and self.rounds & (self.rounds - 1) == 0:
