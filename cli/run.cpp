@@ -170,6 +170,7 @@ nlohmann::json script_run_options(const cxxopts::ParseResult& words, const launc
   return {{"name", command.name()},
           {"run_directory", path_word(words, "run-dir")},
           {"settings", launch::without_presets(overrides_of(words))},
+          {"typed", overrides_of(words)},
           {"shards_within_nodes", config.section("fsdp").boolean("within_nodes")},
           {"compression", launch::compression_plan(config)},
           {"simulated_link", simulation.link.empty() ? "" : simulation.text()},

@@ -219,18 +219,13 @@ def test_own_loop_under_mpirun_skips_alike_and_resumes_its_outer_state(scripts):
     "change, message",
     [
         (
-            "from torch.distributed.optim import ZeroRedundancyOptimizer as Zero\n"
-            "optimizer = Zero(net.parameters(), torch.optim.SGD, lr=0.1)",
-            "ZeroRedundancyOptimizer",
-        ),
-        (
             "from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook\n"
             "model.register_comm_hook(None, allreduce_hook)",
             "own DDP communication hook",
         ),
         (None, "outside DistributedDataParallel"),
     ],
-    ids=["zero", "hook", "no_ddp"],
+    ids=["hook", "no_ddp"],
 )
 def test_what_cannot_work_is_rejected_before_the_first_update(scripts, change, message):
     start = DDP_SCRIPT if change else DDP_SCRIPT.replace("DDP(net)", "net")
@@ -264,6 +259,7 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
     scripts.write(
         DDP_SCRIPT,
         """
+        import select
         from lockstep._base.relaxed import barrier
         barrier.TIMEOUT_S = 1
         for epoch in range(3):
@@ -271,7 +267,7 @@ def test_rank_that_evaluates_while_the_others_poll_a_file_does_not_hang(scripts)
             if rank == 0:
                 model.eval(), model.train(), open(f"evaluated-{epoch}", "w").close()
             while not os.path.exists(f"evaluated-{epoch}"):
-                time.sleep(0.01)
+                select.select([], [], [], 0.01)  # a rank in time.sleep() would take part
         """,
     )
     scripts.run(*overrides(["sync.name=local_sgd", "sync.period=3"]), ranks=2)

@@ -2,6 +2,7 @@
 such a name."""
 
 import ast
+import datetime
 import inspect
 import re
 import sys
@@ -231,6 +232,12 @@ def test_dispatch_mode_sees_overloads():
     assert packets == [torch.ops.aten.mm]
 
 
+def test_dispatch_modes_are_counted():
+    with torch._subclasses.FakeTensorMode():
+        assert private.dispatch_modes() == 1
+    assert private.dispatch_modes() == 0
+
+
 def test_names_of_autograd_nodes():
     x = torch.ones(2, 3, requires_grad=True)
     results = {
@@ -387,6 +394,18 @@ def test_rendezvous_calls_the_store_factory(monkeypatch):
     )
     store, _, _ = next(dist.rendezvous("tcp://127.0.0.1:1", rank=0, world_size=1))
     assert store == ("127.0.0.1", 1)
+
+
+def test_conversions_call_one_method(monkeypatch):
+    calls = []
+    monkeypatch.setattr(nn.Module, private.CONVERT_MODULE, lambda *_: calls.append(1))
+    nn.Identity().half(), nn.Identity().cpu(), nn.Identity().to("cpu")
+    assert len(calls) == 3
+
+
+def test_timeout_of_a_group(world):
+    group = dist.new_group(timeout=datetime.timedelta(seconds=77))
+    assert private.group_timeout(group).total_seconds() == 77
 
 
 def test_process_group(world):

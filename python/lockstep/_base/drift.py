@@ -10,7 +10,14 @@ import torch
 DRIFTING = "the replicas are drifting apart"
 ROUNDING = 1e-5  # relative distance that different processors or thread counts may cause in fp32
 CHUNK = 1 << 22  # elements; limits the temporary memory of a checksum
+ELEMENTS = 64  # this many elements of each parameter are sampled
 INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
+
+
+def elements_of(parameter: torch.Tensor) -> torch.Tensor:
+    """Returns a view of some elements that are evenly spaced in memory, whatever the strides."""
+    count = min(ELEMENTS, parameter.numel())
+    return parameter.data.as_strided((count,), (parameter.numel() // count,))
 
 
 def checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:

@@ -67,6 +67,7 @@ class Group:
         self.groups: dict[int, Group | None] = {}
         self.helpers: list[Group] = []  # further subgroups, for synchronisation rules
         self.before_close: list[Callable[[], None]] = []  # these end the threads that use them
+        self.before_barrier: list[Callable[[], None]] = []  # these let such a rule average
         self.parent_ranks: list[int] | None = None  # the parent's ranks, if this is a subgroup
         self.calls = 0  # collectives that this rank has begun, for hang reports
         self.optimizers = 0

@@ -179,6 +179,8 @@ def barrier(process_set: ProcessSet | None = None) -> None:
     group = group_of(process_set)
     if group.requests.pending:
         group.requests.start_round(blocked=False)
+    for serve in group.before_barrier:
+        serve()
     group.call("barrier", None)
 
 

@@ -51,7 +51,6 @@ class StopFile:
 
 supervisor: Callable[[], bool] | None = None  # `lockstep run` sets this to implement should_stop()
 on_saved: Callable[[Path], None] | None = None  # `lockstep run` sets this on rank 0
-before_stop: Callable[[], None] | None = None  # collective; a synchronisation rule sets it
 _received: list[int] | None = None
 _stop_file: StopFile | None = None
 
@@ -92,8 +91,10 @@ def should_stop() -> bool:
     run. Raises `LockstepError` under `lockstep train`, which stops by itself.
     """
     stops = _agree_on_stop() if supervisor is None else supervisor()
-    if stops and before_stop is not None:
-        before_stop()
+    if stops and "torch" in sys.modules:
+        from .relaxed.registry import rules
+
+        rules().before_stop()
     return stops
 
 

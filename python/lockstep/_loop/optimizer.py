@@ -17,6 +17,7 @@ from .._base.library import ArgumentError, LockstepError
 from .._base.process_sets import ProcessSet, global_process_set, optimizer_group
 from .._base.reduction import Average, ReduceOp
 from .._base.relaxed.local_steps import LocalSteps
+from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import for_library, merged, resolve
 from .reducer import Reducer
 from .relaxed import LibraryLinks, apply_rule
@@ -208,14 +209,21 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._replicas.record_step(local=self._skips_synchronize and self._reducer.averaged is None)
         if self._rule is not None:
             self._reducer.find_parameters()
-            names = {id(each): name for name, each in self._reducer.parameters.items()}
-            self._rule.before_step(self, names)
+            self._rule.register(self._reducer.parameters)
+            trained = (each for each in self._reducer.parameters.values() if each.requires_grad)
+            size = sum(each.nbytes for each in trained)
+            self._rule.links.count_gradients(size, self._rule.is_local)
+            self._rule.after_pass(())
+            self._rule.before_step(self, has_closure=False, created_at=0)
         try:
             result = step(*arguments, **options)
         finally:
             self._reducer.averaged = None
         if self._rule is not None:
             self._rule.after_step(self)
+            rules().expect_forward(self._rule)
+            if not self._rule.is_local:
+                self._reducer.widen()
         return result
 
     def _distribute(self, closure: Callable[[], Any]) -> Callable[[], Any]:
@@ -227,7 +235,8 @@ class DistributedOptimizer(torch.optim.Optimizer):
             self._reducer.group.gather_integers(len(self._reducer.overlap.passes), "step(closure)")
         ):
             self._reducer.synchronize("step(closure)")
-        return functools.partial(self._run_closure, closure)
+        run = functools.partial(self._run_closure, closure)
+        return run if self._rule is None else self._rule.outside_step(self, run)
 
     def _run_closure(self, closure: Callable[[], Any]) -> Any:
         self._reducer.averaged = None
@@ -267,7 +276,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         Under a synchronisation rule, it averages the replicas and returns the outer state instead.
         """
         if self._rule is not None:
-            self._rule.synchronise()
+            self._rule.before_read()
             return {"outer": copy.deepcopy(self._rule.state_dict())}
         return self._reducer.state_dict()
 

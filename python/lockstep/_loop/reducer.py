@@ -172,6 +172,12 @@ class Reducer:
         self.reductions += 1
         self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
 
+    def widen(self) -> None:
+        """Collective. Reduces all further gradients over the whole group."""
+        if self.within is not self.group:
+            self.within = self.group
+            self.rebuild(0, [], {})
+
     def share_nonfinite(self, gradients: list[torch.Tensor]) -> None:
         """Collective. Makes the gradients of all groups NaN if one has NaN or Inf, so that all skip
         the same steps. It also scales a group's sum to one over all ranks."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import warnings
 from collections.abc import Mapping
 
@@ -14,9 +15,10 @@ from .._base.group import NO_DEADLINE, Group
 from .._base.job import job
 from .._base.library import library
 from .._base.reduction import Average, Reduction
-from .._base.relaxed.barrier import OptionalBarrier
+from .._base.relaxed.barrier import PARTIAL, OptionalBarrier
 from .._base.relaxed.links import Links, Tensors, ring_share
 from .._base.relaxed.local_steps import LocalSteps
+from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import Rule, for_library
 
 
@@ -71,7 +73,10 @@ def _subgroup(group: Group, ranks: list[int], settings: Mapping[str, object]) ->
 def _position(group: Group) -> dict[str, int]:
     """Returns the counts of collectives that show how far this rank is in the program."""
     groups = [job(), group, *group.helpers[1:]]  # the first helper is the barrier's connection
-    return {f"{index} {each.parent_ranks}": each.calls for index, each in enumerate(groups)}
+    return {
+        f"{PARTIAL if index > 1 else ''}{index} {each.parent_ranks}": each.calls
+        for index, each in enumerate(groups)
+    }
 
 
 @functools.cache
@@ -79,7 +84,8 @@ def _barrier_of(group: Group) -> OptionalBarrier:
     """Collective at the first call. Returns the barrier that the group's optimizers share."""
     connection = _subgroup(group, list(range(group.place.size)), NO_DEADLINE)
     barrier = OptionalBarrier(connection, functools.partial(_position, group))
-    group.before_close.append(barrier.close)
+    group.before_barrier.append(functools.partial(rules().serve, barrier, math.inf))
+    group.before_close += [group.before_barrier[-1], barrier.close]
     return barrier
 
 
@@ -96,4 +102,4 @@ def apply_rule(
     links = LibraryLinks(group, rule, settings)
     compresses = settings.get("compress.name", "none") != "none" or "compress.rules" in settings
     steps = LocalSteps(rule, links, barrier, f"optimizer {len(group.helpers)}", compresses, warn)
-    return steps, links
+    return rules().add(steps), links

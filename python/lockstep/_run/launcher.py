@@ -26,13 +26,14 @@ from . import exits, patches, script
 from .check.probe import Probe
 from .distributed import backend, compression, ddp, fsdp, gpu_setup, rendezvous
 from .distributed.groups import Groups
-from .distributed.relaxed import Relaxation
 from .frozen import use as frozen
 from .nonfinite.watch import Watch
 from .observers import Observers
 from .progress.progress import Progress
 from .progress.step_log import StepLog
 from .progress.steps import Steps
+from .relaxed.relaxation import Relaxation
+from .relaxed.rule_state import RuleState
 from .restart.restart import Restart
 from .run_directory import RunDirectory
 from .startup import trial
@@ -42,7 +43,6 @@ from .supervision import workers
 from .supervision.drift import Drift
 from .supervision.hangs import Hangs
 from .supervision.mistakes import Mistakes
-from .supervision.rule_state import RuleState
 from .supervision.settings import Settings
 from .supervision.stack_timer import StackTimer
 from .supervision.stop import Stop
@@ -130,7 +130,7 @@ class Launcher:
         """Collective, after the script. Waits for the other ranks, and returns the exit code."""
         self.ended.set()
         if self.relaxation is not None:
-            self.relaxation.barrier.close()
+            self.guarded(self.relaxation.close)
         for thread in self.threads:
             thread.join()
         return self.guarded(self.finish)
@@ -167,7 +167,7 @@ class Launcher:
         if options.preset_note and resolved.rule is None:  # a rule has its own note
             self.directory.note(options.preset_note)
         if resolved.rule is not None:
-            self.rule_state = RuleState(resolved.rule, self.groups, self.directory)
+            self.rule_state = RuleState(resolved.rule, self.communication)
             self.observers.members.append(self.rule_state)
 
     def install_communication(self, rule: Rule | None) -> None:

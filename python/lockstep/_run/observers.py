@@ -29,8 +29,8 @@ class Observer:
     def after_batch(self, batch: object) -> None:
         """A DataLoader has delivered this batch."""
 
-    def before_save(self) -> None:
-        """The script has called torch.save()."""
+    def before_save(self, saved: object) -> None:
+        """The script has called torch.save() with this object."""
 
     def after_save(self, path: str) -> None:
         """A save has ended, on any thread. The path is empty unless it is that of a single file."""

@@ -6,6 +6,8 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
+SELECTING_A_RULE = "preset", "sync.name=", "sync="
+
 
 @dataclass(frozen=True)
 class Options:
@@ -35,6 +37,7 @@ class Options:
     tensorboard: bool
     hides_cuda: bool  # cli/run.cpp has set UCX_MODULES to keep MPI from starting CUDA
     accelerator: bool  # this node may have a GPU or another accelerator
+    rule_setting: str  # the last --set that selects a rule or a preset, as the user has typed it
     preset_note: str  # the note on a preset that can cost accuracy; may be empty
     trial_seed: int  # the seed of a launch of a study that trains; otherwise negative
     redirect_library: str  # its path, for such a launch
@@ -43,6 +46,8 @@ class Options:
     @staticmethod
     def parse(text: str, command: list[str]) -> Options:
         fields = json.loads(text)
+        typed = [each for each in fields.pop("typed") if each.startswith(SELECTING_A_RULE)]
+        fields["rule_setting"] = typed[-1] if typed else ""
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
         fields["sets_memory_stop"] = "run.memory_stop" in fields["settings"]
         # These settings have their own fields. The remaining ones configure the collectives.

@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from .._base.patching import replaced
+from .._base.torch_private import CONVERT_MODULE, uncompiled
 
 LOADER = "torch.utils.data.dataloader._BaseDataLoaderIter"
 WORKER_HANDLERS = "torch.utils.data._utils.signal_handling._set_worker_signal_handlers"
@@ -24,6 +25,7 @@ CHECKPOINT = "torch.distributed.checkpoint"
 GROUP = "torch.distributed.ProcessGroup"
 DDP = "torch.nn.parallel.DistributedDataParallel"
 DDP_BUFFERS = f"{DDP}._distributed_broadcast_coalesced"
+DDP_JOINED = f"{DDP}._sync_final_model"
 FSDP = "torch.distributed.fsdp"
 FSDP_START = f"{FSDP}._fully_shard._fsdp_state.FSDPState._lazy_init"
 FILE_FUNCTIONS = (
@@ -129,14 +131,25 @@ SUPERVISING = (
         "only one.",
     ),
     Patch(
-        (DDP_BUFFERS, "torch.optim.Optimizer.__init__", "torch.distributed.destroy_process_group"),
-        "Only with a synchronisation rule: broadcasts buffers within a group, finds the "
-        "optimizers, and notices a rank that has finished.",
+        (DDP_BUFFERS, "torch.nn.SyncBatchNorm.forward"),
+        "Only with a synchronisation rule: keeps buffers and batch statistics within a group.",
     ),
     Patch(
-        ("torch.nn.Module.train", "torch.nn.Module.load_state_dict"),
-        "Only with a synchronisation rule: averages the replicas before an evaluation, and "
-        "restarts the outer optimizer from loaded weights.",
+        ("torch.optim.Optimizer.__init__", "torch.amp.GradScaler.__init__"),
+        "Only with a synchronisation rule: finds the optimizers, and whether steps may be skipped.",
+    ),
+    Patch(
+        (
+            *(f"torch.nn.Module.{name}" for name in ("train", "state_dict", "__getstate__")),
+            *(f"torch.nn.Module.{name}" for name in ("named_parameters", CONVERT_MODULE)),
+            "torch.distributed.destroy_process_group",
+            DDP_JOINED,
+        ),
+        "Only with a synchronisation rule: averages the replicas before an evaluation or a save.",
+    ),
+    Patch(
+        (*(f"{GROUP}.{name}" for name in COLLECTIVES + SHARDING_COLLECTIVES), "time.sleep"),
+        "Only with a synchronisation rule: lets a waiting rank take part in that average.",
     ),
     Patch(
         (FSDP_START, f"{FSDP}.fully_shard"),
@@ -238,6 +251,15 @@ def install(name: str, wrap: Callable[[Any], Any], owner: object = None) -> Any:
 def assign(name: str, replacement: object) -> None:
     """Like install(), for a replacement that does not call the attribute."""
     install(name, lambda _: replacement)
+
+
+def as_override(wrapper: Any) -> Any:
+    """Returns the wrapper with its code object renamed to the method that it wraps.
+
+    For a subclass in Python, pybind11 would otherwise call the wrapper again.
+    """
+    wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
+    return uncompiled(wrapper)
 
 
 def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:

@@ -9,7 +9,7 @@ from scripted import SCRIPTS
 
 SCENARIOS = (
     "host_waits infinity skipped_steps early_stopping evaluation_on_one_rank accumulation "
-    "batch_norm"
+    "batch_norm sync_batch_norm save_on_rank_0"
 ).split()
 SCRIPT = """
 import os, signal, sys, torch, torch.distributed as dist, simulated_gpu as gpu
@@ -32,7 +32,8 @@ def test_ranks_neither_hang_nor_part_ways_nor_wait_for_the_gpu(scripts):
     settings = overrides(["preset=across_sites", "sync.period=4", "run.deadline_s=100"])
     scripts.run(*settings, SCRIPTS / "relaxed.py", "cuda", *SCENARIOS, ranks=4)
     first, *others = scripts.saved("results", 4)
-    assert [each.pop("host_waits") for each in (first, *others)] == [0] * 4
+    # Only an outer step waits, to read the result of the checks.
+    assert [each.pop("host_waits") for each in (first, *others)] == [[0, 0, 0, 1] * 2] * 4
     torch.testing.assert_close(others, [first] * 3, rtol=0, atol=0)
     assert "to the host" not in scripts.log and "drifting" not in scripts.log
 

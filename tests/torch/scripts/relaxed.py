@@ -183,17 +183,45 @@ def uneven_inputs():
 
 
 def host_waits():
-    """Returns the waits of two periods, between the checks of `lockstep run` at powers of 2."""
+    """Returns the waits of each step of two periods, between the checks at powers of 2."""
     model, optimizer = start(nn.BatchNorm1d(48))
     batches = torch.randn(28, 8, 40).to(device)
-    for step, x in enumerate(batches):
-        if step == 20:
-            torch.cuda.synchronize()
-            before = gpu.counters()
+    waits = []
+    for x in batches:
+        before = gpu.counters()
         optimizer.zero_grad()
         loss_of(model, x).backward()
         optimizer.step()
-    return gpu.counters(before)["host_waits"]
+        waits.append(gpu.counters(before)["host_waits"])
+    return waits[20:]
+
+
+def sync_batch_norm():
+    """The simulated GPU lacks the layer's kernels, so a stand-in averages the input's mean."""
+
+    def normalise(x, weight, bias, mean, variance, epsilon, momentum, group, size):
+        mean.copy_(x.detach().mean(0))
+        dist.all_reduce(mean, dist.ReduceOp.AVG, group)
+        return x * weight + bias
+
+    nn.modules.batchnorm.sync_batch_norm.apply = normalise
+    net = nn.Sequential(nn.SyncBatchNorm(40)).to(device)
+    model, optimizer = DDP(net), torch.optim.SGD(net.parameters(), lr=0.01)
+    for _ in range(2):
+        model(torch.full((8, 40), float(rank), device=device)).sum().backward()
+        optimizer.step()
+    assert net[0].running_mean[0].item() == rank // 2 * 2 + 0.5
+    assert copy.deepcopy(net)[0].running_mean[0].item() == 1.5
+
+
+def save_on_rank_0():
+    model, optimizer = start()
+    train(model, optimizer, 3)
+    own = model.module[0].weight.detach().clone()
+    saved = state(model) if rank == 0 else None
+    dist.barrier()
+    dist.all_reduce(own, dist.ReduceOp.AVG)
+    torch.testing.assert_close((saved or state(model))[0], own.cpu())
 
 
 torch.save({name: globals()[name]() for name in sys.argv[2:]}, f"results.{rank}")

@@ -8,18 +8,25 @@ in the program, and will not come. The result depends on the program's order, no
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import queue
 import threading
 import time
+import zlib
 from array import array
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from ..group import Group
+from ..group import ROUND, Group
 from ..library import LockstepError
 
-INTERVAL_S = 0.1  # between two reports of a rank that is not at the barrier
-# Other ranks may wait for rank 0 without a collective, such as by polling a file. Only a timeout
+IDLE = "idle"  # the offer of a rank that waits only in case another one needs it
+PARTIAL = "~"  # begins the name of a counter that only some ranks have
+# The time between two reports of a rank that is not at the barrier. A report in flight delays the
+# next meeting by several latencies, so they are frequent only once a rank has waited for one.
+INTERVAL_S, SHORT_INTERVAL_S = 1.0, 0.1
+# Other ranks may wait for rank 0 without a collective, such as for a message. Only a timeout
 # resolves that.
 TIMEOUT_S = 120.0
 # Rank 0 may save or upload for a long time before it comes. This is the default timeout of Gloo.
@@ -29,15 +36,22 @@ TIMEOUT_OF_OTHERS_S = 1800.0
 class Report(NamedTuple):
     """The state of one rank in one round."""
 
-    offer: Any  # None unless the rank waits
+    offer: Any  # None unless the rank waits; True in place of a long one until all wait
     position: Mapping[str, int]
     has_ended: bool
-    is_overdue: bool
+    waited_s: float  # since any rank has last advanced
+    timeout_s: float
 
 
 def _is_behind(report: Report, furthest: Mapping[str, int]) -> bool:
     """Returns whether another rank has begun a collective that this rank has not reached."""
     return any(count < furthest[name] for name, count in report.position.items())
+
+
+def _longest_call(reports: list[Report]) -> tuple[float, float]:
+    """Returns the wait and the timeout of the rank that needs the others most urgently."""
+    calls = [(each.waited_s, each.timeout_s) for each in reports if each.offer not in (None, IDLE)]
+    return max(calls, key=lambda call: call[0] - call[1], default=(0, 0))
 
 
 class OptionalBarrier:
@@ -52,7 +66,11 @@ class OptionalBarrier:
         self.connection = connection
         self.position = position
         self.offer: Any = None
-        self.arrived_at = 0.0
+        self.interval_s = INTERVAL_S
+        self.timeout_s = self.advanced_at = 0.0
+        self.positions: object = None  # those of all ranks in the last round
+        self.wanted = threading.Event()  # is set while another rank waits long for this one
+        self.lock = threading.Lock()
         self.has_ended = False
         self.has_timed_out = False  # it becomes True on all ranks
         self.failure: LockstepError | None = None
@@ -63,13 +81,25 @@ class OptionalBarrier:
             connection.prepare_for_thread()
             self.thread.start()
 
-    def wait(self, offer: Any) -> list[Any] | None:
+    @contextlib.contextmanager
+    def turn(self) -> Iterator[bool]:
+        """Yields whether the block may wait. It may not if it has interrupted another one."""
+        has_turn = self.lock.acquire(blocking=False)
+        try:
+            yield has_turn
+        finally:
+            if has_turn:
+                self.lock.release()
+
+    def wait(self, offer: Any, timeout_s: float = 0) -> list[Any] | None:
         """Returns the offers of all ranks, or None if a rank does not come. `offer` is not None."""
         if self.connection.place.size == 1:
             return [offer]
         if self.has_ended:
             return None
-        self.arrived_at = time.monotonic()
+        self.advanced_at = time.monotonic()
+        is_first = self.connection.place.rank == 0
+        self.timeout_s = timeout_s or (TIMEOUT_S if is_first else TIMEOUT_OF_OTHERS_S)
         self.offer = offer
         self.wake.set()
         answer = None if self.failure else self.answers.get()
@@ -92,7 +122,7 @@ class OptionalBarrier:
         try:
             while self._round():
                 if self.offer is None and not self.has_ended:
-                    self.wake.wait(INTERVAL_S)
+                    self.wake.wait(self.interval_s)
                 self.wake.clear()
         except LockstepError as error:
             self.failure = error
@@ -102,30 +132,47 @@ class OptionalBarrier:
         """Collective. Answers the waiting ranks if it can, and returns False once all have
         ended."""
         offer, has_ended = self.offer, self.has_ended
+        position = {} if offer is None else self.position()
+        shared = sorted(each for each in position.items() if not each[0].startswith(PARTIAL))
+        self.wanted.clear()
+        # The library compares the tags of a call. So the usual round costs one latency.
+        tag = f"{ROUND} {has_ended} {offer is None} {zlib.crc32(repr((offer, shared)).encode())}"
+        ranks = self.connection.place.size
+        if self.connection.attempt("barrier", tag.encode()):
+            if offer is not None:
+                self._release([offer] * ranks)
+            return not has_ended
         counts = array("i", [offer is not None, has_ended])
         self.connection.allreduce_counts(counts, "a round of the synchronisation rule")
         waiting, ended = counts
         if waiting:
-            timeout_s = TIMEOUT_S if self.connection.place.rank == 0 else TIMEOUT_OF_OTHERS_S
-            is_overdue = offer is not None and time.monotonic() - self.arrived_at > timeout_s
-            own = Report(offer, self.position(), has_ended, is_overdue)
-            self._answer(own, self.connection.allgather_object(own))
-        return ended < self.connection.place.size
+            shown = offer if waiting == ranks or offer in (None, IDLE) else True
+            waited_s = 0 if offer is None else time.monotonic() - self.advanced_at
+            own = Report(shown, self.position(), has_ended, waited_s, self.timeout_s)
+            reports = self.connection.allgather_object(own)
+            if (positions := [each.position for each in reports]) != self.positions:
+                self.positions, self.advanced_at = positions, time.monotonic()
+            self._answer(own, reports)
+        return ended < ranks
 
     def _answer(self, own: Report, reports: list[Report]) -> None:
         """Releases this rank if all have come to the same place, or if one will never come."""
-        is_overdue = any(each.is_overdue for each in reports)
-        furthest: dict[str, int] = {}
+        furthest: collections.Counter[str] = collections.Counter()
         for each in reports:
-            furthest.update(
-                {name: max(count, furthest.get(name, 0)) for name, count in each.position.items()}
-            )
-        if all(each.offer is not None and not _is_behind(each, furthest) for each in reports):
+            furthest |= collections.Counter(each.position)
+        are_behind = [_is_behind(each, furthest) for each in reports if each.offer is not None]
+        if are_behind == [False] * len(reports):
             self._release([each.offer for each in reports])
             return
-        self.has_timed_out |= is_overdue
-        is_hopeless = is_overdue or any(each.has_ended for each in reports)
-        if own.offer is not None and (is_hopeless or _is_behind(own, furthest)):
+        if any(are_behind):
+            self.interval_s = SHORT_INTERVAL_S
+        longest_s, timeout_s = _longest_call(reports)
+        self.has_timed_out |= longest_s > timeout_s
+        is_overdue = longest_s > timeout_s or own.waited_s > own.timeout_s
+        if own.offer is None:
+            if longest_s > INTERVAL_S / 2:
+                self.wanted.set()
+        elif is_overdue or _is_behind(own, furthest) or any(each.has_ended for each in reports):
             self._release(None)
 
     def _release(self, answer: list[Any] | None) -> None:

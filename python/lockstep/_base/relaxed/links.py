@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import abc
 import functools
+import os
 from collections.abc import Callable, Mapping, Sequence
 
 import torch
@@ -49,6 +50,12 @@ class Links(abc.ABC):
         self.ranks_within = list(range(rank - self.member, rank - self.member + self.members))
         self.ranks_across = list(range(self.member, ranks, self.members))
         self.bytes_sent = 0.0  # by this rank; uncompressed all-reduces count as rings
+        # Tensors are sent from here. A script may move its model to the CPU, which NCCL cannot use.
+        self.device = torch.device("cpu")
+        self.process = os.getpid()
+        self.timeout_s = 1800.0  # for a group that is late in its steps; Gloo's default
+        self.crossing_bytes = 0.0  # this rank's part of all that its group has contributed
+        self.gradient_bytes = 0  # what the group would have contributed under DDP
         self.planned: list[str] = []  # the deltas of the current exchange; clearing it drops that
 
     @abc.abstractmethod
@@ -72,16 +79,19 @@ class Links(abc.ABC):
         """Returns whether the collectives can still be called."""
         return True
 
-    def share_buffers(self, device: torch.device) -> None:  # noqa: B027 (only DDP shares buffers)
+    def share_buffers(self) -> None:  # noqa: B027 (only DDP shares buffers)
         """Collective. Makes the models' buffers equal, such as the statistics of batch norm."""
 
-    def average(self, tensors: Tensors, device: torch.device, compresses: bool = False) -> float:
-        """Collective. Replaces the tensors by their means over the groups. They are sent from
-        `device`, because a script may move its model to the CPU, which NCCL does not serve.
+    def count_gradients(self, size: int, is_local: bool) -> None:
+        self.gradient_bytes += size
+        self.crossing_bytes += 0 if is_local else size / self.members
+
+    def average(self, tensors: Tensors, compresses: bool = False) -> float:
+        """Collective. Replaces the tensors by their means over the groups.
 
         Returns the share of the uncompressed bytes that this rank has sent between the groups.
         """
-        sent = 0.0
+        sent, device = 0.0, self.device
         if self.groups == 1:
             return sent
         shares = self._shares(tensors)
@@ -97,6 +107,7 @@ class Links(abc.ABC):
             sent = 1.0
             _as_flat(shares[self.member], device, self.average_across)
         self.bytes_sent += own_bytes * (sent * ring_share(self.groups) + self.members - 1)
+        self.crossing_bytes += own_bytes * sent
         for member, share in enumerate(shares):
             if share and self.members > 1:
                 _as_flat(share, device, functools.partial(self.broadcast_within, member=member))

@@ -7,23 +7,18 @@ With momentum m, its buffer b and the delta d = anchor - weights, as in trainer/
 
 from __future__ import annotations
 
-import weakref
-import zlib
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import torch
-from torch.optim import Optimizer
 
 from ..drift import checksums
-from .links import Links
+from .links import Links, Tensors
+from .optimizers import FIRST_MOMENTS
 from .rule import Rule
 
-FIRST_MOMENTS = ("momentum_buffer", "exp_avg")  # their keys in the optimizers of torch.optim
 
-
-def _real(tensor: torch.Tensor) -> torch.Tensor:
+def real(tensor: torch.Tensor) -> torch.Tensor:
     """Returns a real view of the tensor, whose changes autograd does not notice."""
     return torch.view_as_real(tensor.data) if tensor.is_complex() else tensor.data
 
@@ -34,27 +29,15 @@ class Entry:
 
     name: str
     parameter: torch.Tensor
-    optimizer: weakref.ref[Optimizer]
     anchor: torch.Tensor  # in at least fp32
     momentum: torch.Tensor | None
+    updated_at: int = 0  # the number of backward passes at its last step
 
     def delta(self, device: torch.device) -> torch.Tensor:
         """Returns anchor - weights in fp32, without the rounding error of 16-bit weights."""
-        weights = _real(self.parameter).to(self.anchor.device)
+        weights = real(self.parameter).to(self.anchor.device)
         start = self.anchor.to(weights.dtype).to(self.anchor.dtype)
         return (start - weights).to(device, torch.float32).contiguous()
-
-    def optimizer_state(self) -> dict[str, torch.Tensor]:
-        """Returns the inner optimizer's tensors that have a value for each element."""
-        state = getattr(self.optimizer(), "state", {}).get(self.parameter, {})
-        return {
-            key: each
-            for key, each in state.items()
-            if isinstance(each, torch.Tensor)
-            and each.is_floating_point()
-            and each.shape == self.parameter.shape
-            and key != "step"
-        }
 
 
 class OuterOptimizer:
@@ -69,18 +52,17 @@ class OuterOptimizer:
         # one.
         self.deltas_sent = 0.0
         self.last_share = 0.0
+        self.always_averages_state = False  # the optimizer's state holds earlier weights
 
-    @property
-    def device(self) -> torch.device:
-        """Returns the device on which training began."""
-        return next(iter(self.entries.values())).anchor.device
+    def parameters(self) -> dict[str, torch.Tensor]:
+        return {each.name: each.parameter for each in self.entries.values()}
 
-    def add(self, name: str, parameter: torch.Tensor, optimizer: Optimizer) -> None:
+    def add(self, name: str, parameter: torch.Tensor) -> None:
         """Begins to follow a parameter, which must be equal on all ranks.
 
         It takes the saved state only if the parameter has the value with which that was saved.
         """
-        weights = _real(parameter)
+        weights = real(parameter)
         anchor = weights.to(torch.promote_types(weights.dtype, torch.float32), copy=True)
         momentum = torch.zeros_like(anchor) if self.rule.momentum else None
         saved = self.saved.pop(name, None)
@@ -89,78 +71,59 @@ class OuterOptimizer:
             anchor.copy_(saved["anchor"])
             if momentum is not None and saved["momentum"] is not None:
                 momentum.copy_(saved["momentum"])
-        entry = Entry(name, parameter, weakref.ref(optimizer), anchor, momentum)
-        self.entries[id(parameter)] = entry
+        self.entries[id(parameter)] = Entry(name, parameter, anchor, momentum)
 
     def state_dict(self) -> dict[str, Any]:
         """Returns the state for the current weights, which becomes `saved` in the next launch."""
-        sums = self.checksums()
+        sums = checksums(self.parameters().values())
         return {
             each.name: {"checksum": checksum, "anchor": each.anchor, "momentum": each.momentum}
             for each, checksum in zip(self.entries.values(), sums)
         }
 
-    def checksums(self) -> list[list[int]]:
-        """Returns a checksum of each parameter. It waits for a GPU."""
-        return checksums(each.parameter for each in self.entries.values())
-
-    def layout(self) -> int:
-        """Returns a hash of the tensors that the ranks would exchange."""
-        shapes = [(each.name, each.anchor.shape) for each in self.entries.values()]
-        state = list(self._optimizer_state()) if self.rule.optimizer_state == "average" else []
-        return zlib.crc32(repr((shapes, state)).encode())
-
-    def _optimizer_state(self) -> dict[str, torch.Tensor]:
-        return {
-            f"{key} of {entry.name}": each
-            for entry in self.entries.values()
-            for key, each in entry.optimizer_state().items()
-        }
-
-    def _weights(self) -> Mapping[str, torch.Tensor]:
-        return {each.name: _real(each.parameter) for each in self.entries.values()}
-
-    def is_state_due(self, compresses: bool) -> bool:
-        """Returns whether the next outer step should also average the inner optimizer's state.
+    def is_state_due(self, compresses: bool, tensors: int) -> bool:
+        """Returns whether the next outer step should average the inner optimizer's `tensors`.
 
         The state is not compressed. So with a compressor, it waits until the deltas have taken
         twice its bytes, as in trainer/sync/delta_mean.cpp.
         """
-        if self.rule.optimizer_state != "average" or not self.entries:
-            return False
-        buffers = len(self._optimizer_state()) / len(self.entries)
+        if self.always_averages_state or self.rule.optimizer_state != "average":
+            return self.always_averages_state
+        buffers = tensors / max(len(self.entries), 1)
         return not compresses or self.deltas_sent + self.last_share >= 2 * buffers
 
-    def step(self, links: Links, averages_state: bool) -> None:
-        """Collective. Makes an outer step, after which all ranks have the same weights."""
-        entries = list(self.entries.values())
-        deltas = {each.name: each.delta(self.device) for each in entries}
-        self.last_share = links.average(deltas, self.device, compresses=True)
+    def _named(self, names: list[str]) -> list[Entry]:
+        entries = {each.name: each for each in self.entries.values()}
+        return [entries[name] for name in names]
+
+    def step(self, links: Links, names: list[str]) -> None:
+        """Collective. Makes an outer step, after which these parameters are equal on all ranks."""
+        entries = self._named(names)
+        deltas = {each.name: each.delta(links.device) for each in entries}
+        self.last_share = links.average(deltas, compresses=True)
         self.deltas_sent += self.last_share
         for each in entries:
             delta = deltas.pop(each.name).to(each.anchor.device)
             if each.momentum is not None:
                 each.momentum.mul_(self.rule.momentum).add_(delta)
                 delta.add_(each.momentum, alpha=self.rule.momentum)
-            _real(each.parameter).copy_(each.anchor.sub_(delta, alpha=self.rule.rate))
-        if averages_state:
-            links.average(self._optimizer_state(), self.device)
-            self.deltas_sent = 0
-        elif self.rule.optimizer_state == "reset":
-            for state in map(Entry.optimizer_state, entries):
-                for key in state.keys() & FIRST_MOMENTS:
-                    state[key].zero_()
+            real(each.parameter).copy_(each.anchor.sub_(delta, alpha=self.rule.rate))
 
-    def average(self, links: Links) -> None:
-        """Collective. Replaces the weights by their exact mean. The next outer step is unaffected,
-        because the mean delta stays the same."""
-        links.average(self._weights(), self.device)
-
-    def restart(self, links: Links) -> None:
+    def restart(self, links: Links, names: list[str]) -> None:
         """Collective. Begins again from the mean of the weights, without momentum and residuals."""
-        self.average(links)
+        links.average({each.name: real(each.parameter) for each in self._named(names)})
         links.planned = []
         for each in self.entries.values():
-            each.anchor.copy_(_real(each.parameter))
+            each.anchor.copy_(real(each.parameter))
             if each.momentum is not None:
                 each.momentum.zero_()
+
+    def update_state(self, links: Links, state: Tensors, averages: bool) -> None:
+        """Collective. Averages, resets or keeps the inner optimizer's state after an outer step."""
+        if averages:
+            links.average(state)
+            self.deltas_sent = 0
+        elif self.rule.optimizer_state == "reset":
+            for name, each in state.items():
+                if name.partition(" ")[0] in FIRST_MOMENTS:
+                    each.zero_()

@@ -3,14 +3,12 @@ import PyTorch."""
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping
-from ctypes import byref, c_char_p
 from typing import NamedTuple, TypeVar
 
 from ..group import setting_list
-from ..library import check, library
+from ..library import ask_private
 
 T = TypeVar("T")
 
@@ -37,7 +35,12 @@ class Rule(NamedTuple):
                 f"an outer optimizer with learning rate {self.rate:g} and momentum "
                 f"{self.momentum:g} applies the mean of their deltas"
             )
-        return f"{self.name}: {who} in every step; every {self.period} step(s), {what}"
+        if self.optimizer_state == "average":
+            what += (
+                " with the optimizer's state, which for Adam is twice the model's size and which "
+                f"sync.{self.name}.momentum=keep omits"
+            )
+        return f"{who} in every step; every {self.period} step(s), {what}"
 
 
 class Resolved(NamedTuple):
@@ -69,13 +72,7 @@ def merged(*layers: Mapping[str, object]) -> dict[str, object]:
 def resolve(settings: Mapping[str, object], ranks: int) -> Resolved:
     """Checks the settings for this number of ranks, and raises LockstepError if one is invalid."""
     is_requeued = os.environ.get("SLURM_RESTART_COUNT", "0") != "0"
-    reply = c_char_p()
-    check(
-        library().lockstep_private_loop_rule(
-            setting_list(settings), ranks, is_requeued, byref(reply)
-        )
-    )
-    answer = json.loads(reply.value or b"{}")
+    answer = ask_private("loop_rule", setting_list(settings), ranks, is_requeued)
     return Resolved(
         settings=dict(each.split("=", 1) for each in answer["settings"]),
         rule=Rule(**answer["rule"]) if answer["rule"] else None,

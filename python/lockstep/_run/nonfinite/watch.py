@@ -86,7 +86,7 @@ class Watch(Observer):
             observations.check_weights()
             self._publish()
 
-    def before_save(self) -> None:
+    def before_save(self, saved: object) -> None:
         """Checks the weights, so that bad ones do not overwrite a good checkpoint.
 
         The check waits for the GPU, but the save would do that anyway.

@@ -25,7 +25,7 @@ from torch.optim import Optimizer
 
 from ..._base import validation
 from ..._base.group import Group
-from ..._base.relaxed import local_steps
+from ..._base.relaxed.registry import rules
 from ..._base.run_files import METRICS_FILE, SUMMARY_FILE
 from ..._base.torch_private import group_backend
 from ..observers import Observer
@@ -122,7 +122,7 @@ class StepLog(Observer):
         line: dict[str, object] = dict(
             event="step", step=step, rate=rate, elapsed_s=end - self.began
         )
-        if any(each.steps_in_period for each in local_steps.instances()):
+        if any(each.steps_in_period for each in rules()):
             line["agreed"] = False  # a study times whole periods of a synchronisation rule
         self.steps = step
         device = device_of(optimizer)

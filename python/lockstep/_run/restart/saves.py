@@ -98,7 +98,7 @@ class Saves:
         def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
             if torch.is_storage(obj):  # pickling a tensor calls torch.save() on its storage
                 return save(obj, *arguments, **keywords)
-            self.observers.before_save()
+            self.observers.before_save(obj)
             destination: Any = arguments[0] if arguments else keywords.get("f")
             try:
                 save(obj, *arguments, **keywords)

@@ -12,18 +12,11 @@ import contextlib
 import torch
 from torch.optim import Optimizer
 
-from ..._base.drift import is_comparable
+from ..._base.drift import elements_of, is_comparable
 from ..distributed.groups import Groups
 from ..run_directory import RunDirectory
 
 LONGEST_PERIOD = 1024  # steps; DiLoCo averages every 500
-ELEMENTS = 64  # this many elements of each parameter are sampled
-
-
-def elements_of(parameter: torch.Tensor) -> torch.Tensor:
-    """Returns a view of some elements that are evenly spaced in memory, whatever the strides."""
-    count = min(ELEMENTS, parameter.numel())
-    return parameter.data.as_strided((count,), (parameter.numel() // count,))
 
 
 class Averaging:

@@ -18,15 +18,15 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 
 from ..._base import job, torch_private
-from ..._base.drift import DRIFTING, drift, is_comparable, next_check, tolerance_of
+from ..._base.drift import DRIFTING, drift, elements_of, is_comparable, next_check, tolerance_of
 from ..._base.messages import listing
-from ..._base.relaxed import local_steps
+from ..._base.relaxed.registry import rules
 from ..distributed import ddp
 from ..distributed.groups import Groups
 from ..distributed.rendezvous import Store, peek
 from ..observers import Observer
 from ..run_directory import RunDirectory
-from .averaging import Averaging, elements_of
+from .averaging import Averaging
 
 LONGEST_INTERVAL = 512  # steps
 ALONE_AFTER = 4  # steps; a power of 2
@@ -79,11 +79,10 @@ class Drift(Observer):
         if completed < self.due or not self.enabled:
             return
         # Under a synchronisation rule, the replicas are equal only after an outer step.
-        rules = local_steps.instances()
-        if any(each.steps_in_period for each in rules):
+        if any(each.steps_in_period for each in rules()):
             return
         self.due = next_check(completed, LONGEST_INTERVAL)
-        if completed <= ALONE_AFTER and not rules:
+        if completed <= ALONE_AFTER and not any(each.steps for each in rules()):
             self._check_alone(completed)
         if self.enabled and not self.groups.own_loop:
             # DistributedOptimizer, the sign of an own loop, compares its replicas itself.

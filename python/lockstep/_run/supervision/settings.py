@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 
 from ..._base.group import setting_list
 from ..._base.library import ask_private
-from ..._base.relaxed import local_steps
+from ..._base.relaxed.registry import rules
 from ..._base.relaxed.rule import for_library
 from ..distributed import compression, nccl_algorithm
 from ..observers import Observer
@@ -52,7 +52,7 @@ class Settings(Observer):
         if self.is_reported or step < compression.EXPECTED_BY_STEP:
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
-        if all(each.outer_steps for each in local_steps.instances()):
+        if all(each.outer.last_share for each in rules()):
             self.is_reported = True
             self.report()
 

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from typing import NoReturn
 
-from ..._base.relaxed.local_steps import before_stop
+from ..._base.relaxed.registry import rules
 from ..._base.stop import SIGNALS, STOP_FILE_VARIABLE, StopFile
 from ..distributed.groups import NO_DEADLINE, Groups, sum_counts
 from ..observers import Observers
@@ -191,7 +191,7 @@ class Stop:
         last_step, last_collective = passed
         if step <= last_step or self.groups.collectives() <= last_collective:
             return
-        before_stop()
+        rules().before_stop()
         if not self._is_handled():
             self.reason = self._name()
             raise Ended

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
-from ..._base.relaxed.local_steps import LocalSteps, instances
+from ..._base.relaxed.local_steps import LocalSteps
+from ..._base.relaxed.registry import rules
 from ..distributed import sharding
 from ..distributed.compression import Context
 
@@ -30,7 +32,8 @@ def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
 def _for_rule(rule: LocalSteps, compresses: bool, is_on_gpu: bool) -> list[str]:
     """Returns the advice for a job with a rule, unless its waits are not for the outer steps."""
     # The host does not wait for an outer step on a GPU, so its time is unknown there.
-    if not rule.outer_steps or (not is_on_gpu and rule.outer_share() < WORTHWHILE_SHARE):
+    is_cheap = rule.outer_s < WORTHWHILE_SHARE * (time.monotonic() - rule.first_step_at)
+    if rule.violation or not rule.outer_steps or (is_cheap and not is_on_gpu):
         return []
     advice = [
         f"--set sync.period={4 * rule.rule.period} synchronises less often, at a cost in accuracy"
@@ -59,8 +62,8 @@ def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -
     """Returns clauses for the remedy, or an empty string. `parameters` are the optimizer's."""
     is_on_gpu = any(each.is_cuda for each in parameters)
     advice = []
-    if rules := instances():
-        advice = _for_rule(rules[0], bool(context.options.compressor), is_on_gpu)
+    if rule := next(iter(rules()), None):
+        advice = _for_rule(rule, bool(context.options.compressor), is_on_gpu)
     elif has_plain_ddp:
         advice = _for_ddp(context, is_on_gpu)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:

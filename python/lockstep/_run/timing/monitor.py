@@ -17,7 +17,7 @@ from torch.optim import Optimizer
 
 from ..._base import lines
 from ..._base.library import ask_private, call_private
-from ..._base.relaxed import local_steps
+from ..._base.relaxed.registry import rules
 from ..._base.torch_private import ddp_comm_hooks
 from ..distributed import compression, ddp
 from ..nonfinite.observations import Observations
@@ -118,7 +118,7 @@ class Monitor(Observer):
         if self.timeline.thread:
             self.phases.before_step()
 
-    def before_save(self) -> None:
+    def before_save(self, saved: object) -> None:
         self.phases.before_save()
 
     @failsafe
@@ -145,7 +145,7 @@ class Monitor(Observer):
         """Describes the device, the parameters and the gradients, for the remedy of a verdict."""
         updated = [each for group in optimizer.param_groups for each in group["params"]]
         models = ddp.alive(self.models)
-        is_changed = compression.is_applied() or bool(local_steps.instances())
+        is_changed = compression.is_applied() or any(rules())
         plain = _plain_gradients(models)
         gradients = [] if is_changed else plain
         reductions = self.waits.reductions
@@ -185,8 +185,9 @@ class Monitor(Observer):
         script, or 0 if they are unknown."""
         if not self.has_ddp:
             return 0
-        if rules := local_steps.instances():
-            return rules[0].links.bytes_sent / max(rules[0].steps, 1)
+        for rule in rules():
+            steps = self.communication.directory.step if rule.violation else rule.steps
+            return rule.links.bytes_sent / max(steps, 1)
         averages = [each for each in self.communication.averages if each.steps]
         if averages:
             return sum(each.bytes_sent() / each.steps for each in averages) * self.reductions

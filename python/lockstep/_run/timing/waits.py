@@ -39,15 +39,6 @@ SHARDING_CALLS = tuple(f"{patches.GROUP}.{name}" for name in patches.SHARDING_CO
 OLDEST_GENERATION = 2
 
 
-def _as_override(wrapper: Any) -> Any:
-    """Returns the wrapper with its code object renamed to the method that it wraps.
-
-    For a subclass in Python, pybind11 would otherwise call the wrapper again.
-    """
-    wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
-    return torch_private.uncompiled(wrapper)
-
-
 class Waits:
     """Charges these calls to WAIT or GARBAGE, in whichever phase they occur."""
 
@@ -121,7 +112,7 @@ class Waits:
             finally:
                 timeline.switch(outer)
 
-        return _as_override(timed)
+        return patches.as_override(timed)
 
     def _marked(self, collective: Callable[..., Any]) -> Any:
         """Returns a wrapper that records the GPU's position before each call of a collective."""
@@ -132,7 +123,7 @@ class Waits:
             gpu.mark(group, gpu.count(group), collective.__name__)
             return collective(group, *arguments, **keywords)
 
-        return _as_override(marked)
+        return patches.as_override(marked)
 
     def watch_backward(self, root: Any) -> Any:
         """Arranges to time DDP's wait at the end of this backward pass.

@@ -16,12 +16,12 @@ from torch import save as unpatched_save
 from torch.optim import Optimizer
 
 from ..._base.kept.code import replacing
-from ..._base.relaxed import local_steps
+from ..._base.relaxed.local_steps import LocalSteps
+from ..._base.relaxed.registry import is_script_thread, rules
 from ..._base.relaxed.rule import Rule
 from ..._base.run_files import OUTER_STATE_FILE
-from ..distributed.groups import Groups
+from ..distributed.compression import Context
 from ..observers import Observer
-from ..run_directory import RunDirectory
 
 FORMAT = 1
 # Momentum m amplifies updates up to 1 / (1 - m) times. DiLoCo's 0.9 was tuned for 50 to 500 steps.
@@ -32,23 +32,25 @@ UNREADABLE = OSError, RuntimeError, EOFError, pickle.UnpicklingError
 class RuleState(Observer):
     """Serves the rule of DDP models and those of DistributedOptimizer alike."""
 
-    def __init__(self, rule: Rule, groups: Groups, directory: RunDirectory) -> None:
+    def __init__(self, rule: Rule, context: Context) -> None:
         """Collective. Reads the state of the previous launch, if all ranks can."""
         self.rule = rule
-        self.directory = directory
+        self.directory = directory = context.directory
+        self.world = context.groups.world
+        self.setting = context.options.rule_setting
         self.path = Path(directory.path, OUTER_STATE_FILE)
         # These references keep the state of a DistributedOptimizer after the script has dropped it.
-        self.instances: list[local_steps.LocalSteps] = []
+        self.instances: list[LocalSteps] = []
         stored = self._read()
-        launches = groups.world.allgather_object(stored.get("launch"))
+        launches = self.world.allgather_object(stored.get("launch"))
         self.has_stored = launches[0] is not None
         is_common = self.has_stored and len(set(launches)) == 1
-        local_steps.stored_states[:] = stored["states"] if is_common else []
+        rules().stored_states = stored["states"] if is_common else []
         directory.note(
-            f"{rule.describe(len(groups.everyone))}. This can cost accuracy, which "
-            "`lockstep scale --choose` measures"
+            f"{self.setting}: {rule.describe(self.world.place.size)}. This can cost accuracy, "
+            "which `lockstep scale --choose` measures. A moving average follows its own group, and "
+            "has the work of the others up to the last synchronisation"
         )
-
         if rule.momentum > HIGH_MOMENTUM and rule.period < SHORT_PERIOD:
             directory.note(
                 f"warning: an outer momentum of {rule.momentum:g} is meant for long periods; if "
@@ -63,44 +65,58 @@ class RuleState(Observer):
                 return stored
         return {}
 
+    def before_save(self, saved: object) -> None:
+        for each in rules() if is_script_thread() else ():
+            each.before_save(saved)
+
     def after_step(self, step: int, optimizer: Optimizer) -> None:
         """Says after the first step whether the stored state belongs to the script's weights."""
-        self.instances = [each for each in local_steps.instances() if each.has_optimizer()]
+        self.instances = [each for each in rules() if len(each.optimizers.known)] or self.instances
         if step != 1 or not self.has_stored:
             return
-        if any(each.outer.restored for each in local_steps.instances()):
-            self.directory.note(f"{self.rule.name} continues with the outer state of the last stop")
+        if any(each.outer.restored for each in rules()):
+            self.directory.note(f"{self.setting} continues with the outer state of the last stop")
         else:
             self.directory.note(
-                f"{self.rule.name} begins without outer momentum, because the script has not "
+                f"{self.setting} begins without outer momentum, because the script has not "
                 "resumed from the weights of the last stop"
             )
 
     def finish(self, stopped: bool) -> dict[str, object]:
-        """Stores or removes the outer state on rank 0, and returns fields of summary.json."""
+        """Collective. Stores or removes the outer state, and returns fields of summary.json."""
         instances = self.instances
+        sent = self.world.allgather_object(sum(each.links.crossing_bytes for each in instances))
         if self.directory.rank != 0:
             return {}
         if not instances:
             self.directory.note(
-                f"warning: sync.name={self.rule.name} was not applied, because no optimizer of "
-                "torch.optim has updated a DistributedDataParallel model"
+                f"warning: {self.setting} was not applied, because no optimizer of torch.optim "
+                "has applied the gradients of a DistributedDataParallel model"
             )
             return {}
         first = instances[0]
-        if stopped and not first.steps_apart:
+        if stopped and not (first.steps_apart or first.violation):
             self._write([each.state_dict() for each in instances])
         elif not stopped:
             self.path.unlink(missing_ok=True)
-        if first.steps_apart and self.rule.groups > 1:
-            level = "warning" if first.steps_apart == first.steps else "note"
+        missing = max(first.steps_apart, first.steps_missed)
+        if missing and self.rule.groups > 1:
+            level = "warning" if missing == first.steps else "note"
             self.directory.note(
-                f"{level}: the groups have not synchronised their last {first.steps_apart} "
-                "step(s), so the final weights of a rank lack those of the other groups; choose a "
-                "sync.period that divides the steps, or evaluate on all ranks at the end"
+                f"{level}: the groups have not synchronised their last {missing} step(s) before "
+                "the script used its final weights, if it did; save them with state_dict() or "
+                "torch.save(), while the other ranks do the same, wait in barrier() or exit"
+            )
+        under_ddp = self.rule.groups * sum(each.links.gradient_bytes for each in instances)
+        share = sum(sent) / max(under_ddp, 1)
+        if self.rule.groups > 1:
+            self.directory.note(
+                f"between its groups, {self.setting} has sent {100 * share:.3g} % of the bytes of "
+                "DDP, including any optimizer state and the averages for evaluations and saves"
             )
         counts = {"outer_steps": first.outer_steps, "averages": first.averages}
-        return {"sync": {**self.rule._asdict(), **counts}}
+        outcome = {"share_of_ddp_bytes": share, "fallback": first.violation or None}
+        return {"sync": {**self.rule._asdict(), **counts, **outcome}}
 
     def _write(self, states: list[dict[str, Any]]) -> None:
         """Replaces the stored state. A plain average has none: its anchor does not matter."""

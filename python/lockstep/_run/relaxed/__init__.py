@@ -1,0 +1,1 @@
+"""Connects the synchronisation rules of _base/relaxed to a script under `lockstep run`."""

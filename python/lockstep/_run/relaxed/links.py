@@ -1,0 +1,80 @@
+"""The process groups within and between the groups of a rule."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from ..._base import torch_private
+from ..._base.relaxed.links import Links, Tensors
+from ..._base.relaxed.rule import Rule
+from ..distributed.compression import Average, Context, in_buckets
+
+
+class TorchLinks(Links):
+    """Process groups with the backend and the timeout of the script's default group."""
+
+    def __init__(self, context: Context, rule: Rule) -> None:
+        """Collective."""
+        super().__init__(dist.get_rank(), dist.get_world_size(), rule.groups)
+        self.world = dist.group.WORLD
+        self.timeout = torch_private.group_timeout(self.world)
+        self.timeout_s = self.timeout.total_seconds()
+        ranks = range(dist.get_world_size())
+        self.within = self._own_group(
+            [ranks[first : first + self.members] for first in ranks[:: self.members]]
+        )
+        self.across = self._own_group([ranks[each :: self.members] for each in range(self.members)])
+        self.deltas = Average(context, self.across, rule.period) if self.groups > 1 else None
+        # The models since the last synchronisation, by id(), and the buffers that DDP leaves out.
+        self.modules: dict[int, tuple[nn.Module, set[str]]] = {}
+
+    def _own_group(self, partition: list[range]) -> Any:
+        """Collective. Returns this rank's process group in a partition, or None if it is alone."""
+        if len(partition[0]) == 1:
+            return None
+        if len(partition) == 1:
+            return self.world
+        return dist.new_subgroups_by_enumeration(list(map(list, partition)), self.timeout)[0]
+
+    def contains(self, group: Any) -> bool:
+        """Returns whether a process group, or else the default one, is within this group."""
+        return set(dist.get_process_group_ranks(group or self.world)) <= set(self.ranks_within)
+
+    def plan(self, deltas: Tensors) -> None:
+        assert self.deltas is not None
+        self.deltas.plan(in_buckets(deltas))
+
+    def send_deltas(self, deltas: Tensors) -> float:
+        assert self.deltas is not None
+        before = self.deltas.bytes_sent()
+        self.deltas.send(deltas, complete=True)
+        return (self.deltas.bytes_sent() - before) / self.deltas.exact_bytes
+
+    def average_across(self, flat: torch.Tensor) -> None:
+        dist.all_reduce(flat, group=self.across)
+        flat.div_(self.groups)
+
+    def broadcast_within(self, flat: torch.Tensor, member: int) -> None:
+        dist.broadcast(flat, self.ranks_within[member], group=self.within)
+
+    def is_open(self) -> bool:
+        return dist.group.WORLD is self.world and os.getpid() == self.process
+
+    def share_buffers(self) -> None:
+        """Averages the statistics of SyncBatchNorm. Then all ranks get the buffers of rank 0, as
+        DDP arranges before each forward pass."""
+        modules, self.modules = self.modules, {}
+        for module, ignored in modules.values():
+            layers = [each for each in module.modules() if isinstance(each, nn.SyncBatchNorm)]
+            statistics = nn.ModuleList(layers).named_buffers()
+            self.average({name: each.data for name, each in statistics if each.is_floating_point()})
+            buffers = [each.data for name, each in module.named_buffers() if name not in ignored]
+            if buffers:
+                staged = [each.to(self.device) for each in buffers]
+                torch_private.broadcast_coalesced(self.world, staged)
+                torch_private.foreach_copy_(buffers, staged)
