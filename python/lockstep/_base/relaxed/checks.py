@@ -129,7 +129,7 @@ class Checks:
         violation = ""
         if self.communicating:
             violation = f"the optimizer {self.communicating} communicates with other ranks"
-        elif bool(self.has_returned):
+        elif self.has_returned:
             violation = "the optimizer undoes each synchronisation with its own copy of the weights"
         elif is_training and (names := self._changed_without_step()):
             violation = f"the script updates {listing(names)} without a step of torch.optim"
@@ -143,8 +143,8 @@ class Checks:
                     shares[name] = float((now - own).abs().gt(0).float().mean(1).min())
                     has_pruned |= bool(((now == 0) & (own != 0)).any(1).all())
                     self.hashes[name] = hash(tuple(own[-1].tolist())), hash(tuple(now.tolist()))
-        has_jumped, edits = torch.stack([self.has_jumped, self.largest_edit > 0]).tolist()
-        return Findings(violation, has_jumped, has_pruned, edits, shares)
+        edits = not follows_step and bool(self.largest_edit > 0)
+        return Findings(violation, bool(self.has_jumped), has_pruned, edits, shares)
 
 
 def copying(everyone: Sequence[Mapping[str, tuple[int, int]]]) -> str:
