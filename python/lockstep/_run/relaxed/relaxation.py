@@ -335,7 +335,7 @@ class Relaxation:
         )
         if any(hasattr(each, "device_mesh") for each in first):
             remedy = "to send less under FSDP2, set fsdp.within_nodes=true and compress.name"
-        self.reject("a model outside DistributedDataParallel", remedy)
+        self.reject("a model outside DistributedDataParallel, such as one under FSDP", remedy)
 
     def _after(self, optimizer: Optimizer, *_: object) -> None:
         if self.steps is not None and os.getpid() == self.process:
