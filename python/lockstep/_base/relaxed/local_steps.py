@@ -190,10 +190,7 @@ class LocalSteps(Meetings):
             return
         if not self.may_differ():
             self.steps_apart = 0
-        elif not self.barrier.has_timed_out and self.refused_at != (
-            self.steps,
-            self.barrier.position(),
-        ):
+        elif not (self.barrier.has_timed_out or self.refused_at == self.place()):
             self.meet(Reason.READ)
 
     def before_first_read(self, module: nn.Module, call: object) -> None:

@@ -76,7 +76,7 @@ class Meetings:
         self.steps_in_period = 0
         self.steps_apart = 0  # the steps since the script could last read equal replicas
         self.steps_missed = 0  # those that a read after the last step has had to do without
-        self.refused_at: object = None  # the step and the position to which a rank has not come
+        self.refused_at: object = None  # the place() to which a rank has not come
 
     def transition(self, event: Event) -> None:
         self.state = TRANSITIONS.get((self.state, event), self.state)
@@ -152,9 +152,13 @@ class Meetings:
             for rank, each in enumerate(offers)
         )
 
+    def place(self) -> object:
+        """Returns a value that changes with each step and each collective of this rank."""
+        return self.steps, self.barrier.position()
+
     def miss(self) -> None:
         """Notes that a rank has not come, so that this one does not wait for it again."""
-        self.refused_at = self.steps, self.barrier.position()
+        self.refused_at = self.place()
         if self.state is State.EQUAL:
             self.checks.seen = self.checks.fingerprint()  # only this rank has changed its weights
         if self.barrier.has_timed_out:

@@ -67,9 +67,8 @@ class Rules:
                     each.before_first_read(module, call_site())
             elif method.__name__ != "train":
                 # Pickling calls __getstate__() for one submodule after another.
-                self.before_read(
-                    module, MODEL_SHARE if method.__name__ == READS[1] else 0, call_site()
-                )
+                share = MODEL_SHARE if method.__name__ == "__getstate__" else 0
+                self.before_read(module, share, call_site())
             elif False in (*arguments, *keywords.values()):
                 self.before_read(module, MODEL_SHARE)
             self.is_nested = True
