@@ -161,8 +161,11 @@ def test_handler_of_the_script_gets_equal_replicas_long_before_the_period_ends(s
         signal.signal(signal.SIGTERM, save)
         for number in range(100_000):
             step()
-            if number == 5 and rank == 1:
+            if number == 600 and rank == 1:  # the ranks now meet only once in 512 steps
+                time.sleep(0.1)
                 os.kill(os.getpid(), signal.SIGTERM)
+            if number > 600 and rank == 1:
+                time.sleep(0.005)  # this rank stays behind the other one
         """,
     )
     scripts.run(*overrides(["sync.name=diloco", "sync.period=100000"]), ranks=2, status=75)

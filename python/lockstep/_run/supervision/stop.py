@@ -87,6 +87,10 @@ class Stop:
     def _name(self) -> str:
         return signal.Signals(self.requested or self._signal() or signal.SIGTERM).name
 
+    def _collectives(self) -> int:
+        """Counts the script's collectives, and the backward passes that a rule has kept local."""
+        return self.groups.collectives() + sum(each.passes for each in rules())
+
     def latest_signal(self) -> tuple[float, int]:
         """Returns the time and the number of the last stop signal or SIGINT, or zeros."""
         self.handlers.received()
@@ -113,15 +117,15 @@ class Stop:
                 # The lock keeps every rank from passing a step while they agree on the last one.
                 own = (
                     self.step,
-                    self.groups.collectives(),
+                    self._collectives(),
                     self._signal(),
                     ended or self.polled or self._is_handled(),
                 )
                 steps, collectives, numbers, are_handled = zip(*control.allgather_object(own))
                 self.requested = max(numbers)
                 self.requested_at = time.monotonic()
-                # The step counts diverge under DistributedDataParallel.join(), or if one rank has
-                # its own optimizer.
+                # The step counts diverge under a synchronisation rule or DDP's join(), or if one
+                # rank has its own optimizer.
                 self.passed = (
                     (0, max(collectives)) if max(steps) - min(steps) > 1 else (max(steps), -1)
                 )
@@ -189,7 +193,7 @@ class Stop:
         if passed is None or self.polled:
             return
         last_step, last_collective = passed
-        if step <= last_step or self.groups.collectives() <= last_collective:
+        if step <= last_step or self._collectives() <= last_collective:
             return
         rules().before_stop()
         if not self._is_handled():
