@@ -1,6 +1,7 @@
 """The private names of torch.compile; see test_torch_private.py."""
 
 import importlib
+import inspect
 import sys
 
 import pytest
@@ -38,6 +39,14 @@ def test_uncompiled_function_is_not_traced():
         lambda x: function(x), backend=lambda graph, _: graphs.append(graph) or graph
     )(torch.ones(1))
     assert not graphs
+
+
+def test_override_runs_under_the_name_that_pybind11_looks_for():
+    def wrapper():
+        return inspect.currentframe().f_code.co_name
+
+    wrapper.__name__ = "wait"
+    assert private.as_override(wrapper)() == "wait"
 
 
 def test_layer_of_torch_nn_can_break_the_graph(monkeypatch):

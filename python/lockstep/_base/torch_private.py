@@ -226,6 +226,13 @@ def uncompiled(function: F) -> F:
     return disable(function)
 
 
+def as_override(wrapper: Any) -> Any:
+    """Returns the wrapper of a method of pybind11, uncompiled, and with its code object renamed to
+    that method. For a subclass in Python, pybind11 would otherwise call the wrapper again."""
+    wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
+    return uncompiled(wrapper)
+
+
 def break_graph_if_fake(tensor: torch.Tensor) -> None:
     """Keeps the calling layer out of the graph. Before PyTorch 2.5, Dynamo calls a layer of
     torch.nn with fake tensors, even if its code is uncompiled()."""

@@ -15,7 +15,6 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from .._base.patching import replaced
-from .._base.torch_private import CONVERT_MODULE, uncompiled
 
 LOADER = "torch.utils.data.dataloader._BaseDataLoaderIter"
 WORKER_HANDLERS = "torch.utils.data._utils.signal_handling._set_worker_signal_handlers"
@@ -141,7 +140,7 @@ SUPERVISING = (
     Patch(
         (
             *(f"torch.nn.Module.{name}" for name in ("train", "state_dict", "__getstate__")),
-            *(f"torch.nn.Module.{name}" for name in ("named_parameters", CONVERT_MODULE)),
+            *(f"torch.nn.Module.{name}" for name in ("named_parameters", "_apply")),
             "torch.distributed.destroy_process_group",
             DDP_JOINED,
         ),
@@ -251,15 +250,6 @@ def install(name: str, wrap: Callable[[Any], Any], owner: object = None) -> Any:
 def assign(name: str, replacement: object) -> None:
     """Like install(), for a replacement that does not call the attribute."""
     install(name, lambda _: replacement)
-
-
-def as_override(wrapper: Any) -> Any:
-    """Returns the wrapper with its code object renamed to the method that it wraps.
-
-    For a subclass in Python, pybind11 would otherwise call the wrapper again.
-    """
-    wrapper.__code__ = wrapper.__code__.replace(co_name=wrapper.__name__)
-    return uncompiled(wrapper)
 
 
 def temporarily(name: str, replacement: object) -> AbstractContextManager[None]:

@@ -139,7 +139,7 @@ def _preceded_by(notice: Callable[..., object]) -> Callable[[Any], Any]:
             notice(*arguments, *keywords.values())
             return function(*arguments, **keywords)
 
-        return patches.as_override(notice_and_call)
+        return torch_private.as_override(notice_and_call)
 
     return wrap
 

@@ -112,7 +112,7 @@ class Waits:
             finally:
                 timeline.switch(outer)
 
-        return patches.as_override(timed)
+        return torch_private.as_override(timed)
 
     def _marked(self, collective: Callable[..., Any]) -> Any:
         """Returns a wrapper that records the GPU's position before each call of a collective."""
@@ -123,7 +123,7 @@ class Waits:
             gpu.mark(group, gpu.count(group), collective.__name__)
             return collective(group, *arguments, **keywords)
 
-        return patches.as_override(marked)
+        return torch_private.as_override(marked)
 
     def watch_backward(self, root: Any) -> Any:
         """Arranges to time DDP's wait at the end of this backward pass.
