@@ -11,7 +11,7 @@ option(LOCKSTEP_TESTS "Build the tests" ON)
 # With these off, the compiler checks that each source includes what it uses, and takes several times as long.
 option(LOCKSTEP_JOIN_LIBRARY "Unity build of the libraries, with precompiled headers" OFF)
 option(LOCKSTEP_JOIN_TESTS "Unity build of the tests, with a precompiled header" OFF)
-option(LOCKSTEP_BENCH "Build the micro-benchmarks (needs Google Benchmark)" OFF)
+option(LOCKSTEP_BENCH "Build the all-reduce benchmark beside Gloo" OFF)
 set(LOCKSTEP_CUDA OFF CACHE STRING "Build the CUDA backend: ON, OFF, or AUTO to decide and install as pip does")
 option(LOCKSTEP_EMULATED_GPU "With LOCKSTEP_CUDA: run its tests on a GPU that the host emulates" OFF)
 option(LOCKSTEP_ONEDNN "Build the CPU ops on oneDNN" ON)

@@ -84,6 +84,5 @@ prepare_tidy() {
   require_history
   use_tool clang-tidy==23.1.7
   clang-tidy --version >/dev/null
-  apt_install libbenchmark-dev
   cmake -B build/tidy/release --preset release -DLOCKSTEP_BENCH=ON >/dev/null
 }

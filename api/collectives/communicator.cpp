@@ -20,6 +20,7 @@ namespace lockstep::api {
 namespace {
 
 constexpr double kYear_s = 365.0 * 24 * 3600;
+constexpr const char* kStuck = "an earlier collective timed out or was mismatched";
 
 Config with_setting_list(const Config& base, const char* const* settings) {
   std::vector<std::string> overrides;
@@ -76,18 +77,49 @@ void Communicator::compare(const std::string& call) {
       "all ranks must make the same calls in the same order; check that they have equally many batches");
 }
 
+Communicator::Started Communicator::start_comparison(const std::string& call) {
+  if (is_stuck_) throw Error(Fault::communication, kStuck, "end the job");
+  const auto task = std::make_shared<std::packaged_task<void()>>([this, call] { compare(call); });
+  Started started{call, task->get_future()};
+  matcher_->host([task] { (*task)(); });
+  return started;
+}
+
+void Communicator::await_comparison(Started& started, Timeout timeout) {
+  const std::chrono::duration<double> deadline(deadline_s_);
+  if (timeout == Timeout::deadline && started.compared.wait_for(deadline) == std::future_status::timeout) {
+    is_stuck_ = true;
+    throw Error(Fault::communication,
+                fmt::format("not all ranks reached {} within {} s", started.call, deadline_s_),
+                "if a rank needs longer between two collectives, increase run.deadline_s");
+  }
+  started.compared.get();
+}
+
 void Communicator::match(const std::string& call, Timeout timeout) {
   if (size() == 1) return;
-  if (timed_out_) throw Error(Fault::communication, "an earlier collective timed out", "end the job");
-  const auto task = std::make_shared<std::packaged_task<void()>>([this, call] { compare(call); });
-  std::future<void> result = task->get_future();
-  matcher_->host([task] { (*task)(); });
-  timed_out_ = timeout == Timeout::deadline &&
-               result.wait_for(std::chrono::duration<double>(deadline_s_)) == std::future_status::timeout;
-  if (timed_out_)
-    throw Error(Fault::communication, fmt::format("not all ranks reached {} within {} s", call, deadline_s_),
-                "if a rank needs longer between two collectives, increase run.deadline_s");
-  result.get();
+  Started started = start_comparison(call);
+  await_comparison(started, timeout);
+}
+
+Communicator::Started Communicator::start(const std::string& call, const Work& work) {
+  Started started = start_comparison(call);
+  if (const auto unused = std::move(host_.unused_config)) config_.mark_used(*unused);
+  work(*host_.collectives, stream({}));
+  started.done = stream({}).record();
+  return started;
+}
+
+void Communicator::finish(Started& started) {
+  if (is_stuck_) throw Error(Fault::communication, kStuck, "end the job");
+  try {
+    await_comparison(started, Timeout::deadline);
+  } catch (const Error&) {
+    is_stuck_ = true;
+    throw;
+  }
+  started.done.wait();
+  if (const auto failure = started.done.state()->failure()) throw Error(*failure);
 }
 
 std::uint64_t Communicator::exclusive_or(std::uint64_t value) {
@@ -120,7 +152,10 @@ std::unique_ptr<comm::Collectives> Communicator::connect(const Config& config, D
 void Communicator::connect_host() {
   if (host_.collectives) return;
   host_.unused_config = std::make_unique<Config>(config_.untracked());
-  host_.collectives = connect(*host_.unused_config, Device{});
+  // After start(), the comparison must be the first to report a rank that does not come.
+  constexpr double kLater_s = 10;
+  const std::string deadline = fmt::format("run.deadline_s={}", deadline_s_ + kLater_s);
+  host_.collectives = connect(host_.unused_config->with({deadline}), Device{});
 }
 
 std::shared_ptr<LaunchOrder> Communicator::launch_order(Device device) {
@@ -157,7 +192,7 @@ void Communicator::complete(Device device) {
   if (const auto failure = stream(device).record().state()->failure()) throw Error(*failure);
 }
 
-void Communicator::launch(Device device, const std::function<void(comm::Collectives&, Stream&)>& work) {
+void Communicator::launch(Device device, const Work& work) {
   Stream& ordered = stream(device);
   std::unique_ptr<comm::Collectives>& collectives = channel(device).collectives;
   if (const auto unused = std::move(channel(device).unused_config)) config_.mark_used(*unused);

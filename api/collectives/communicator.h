@@ -1,7 +1,9 @@
 // The connections behind a lockstep_comm, and the check that all ranks make the same call.
 #pragma once
 
+#include <atomic>
 #include <functional>
+#include <future>
 #include <memory>
 #include <string>
 
@@ -19,6 +21,13 @@ namespace lockstep::api {
 class Communicator {
  public:
   enum class Timeout { deadline, none };
+  using Work = std::function<void(comm::Collectives&, Stream&)>;
+  /// A collective in flight.
+  struct Started {
+    std::string call;
+    std::future<void> compared;
+    Event done = {};
+  };
 
   /// Collective. `world` must outlive it.
   Communicator(comm::World& world, const char* const* settings);
@@ -59,7 +68,13 @@ class Communicator {
   /// Waits for the host stream, but not for that of a GPU. Throws the failure of either.
   void complete(Device device);
   /// Collective; only after match(). Enqueues `work` and completes it.
-  void launch(Device device, const std::function<void(comm::Collectives&, Stream&)>& work);
+  void launch(Device device, const Work& work);
+  /// Collective, after connect_host(). Like match() and launch() on the host, but it does not block, and the
+  /// data does not wait for the comparison. The transport's tags keep the data of different calls apart.
+  [[nodiscard]] Started start(const std::string& call, const Work& work);
+  /// Blocks; another thread may call start() meanwhile. After an error, the buffers of the call remain in
+  /// use, and all further calls fail.
+  void finish(Started& started);
 
  private:
   struct Channel {
@@ -69,11 +84,14 @@ class Communicator {
   };
   [[nodiscard]] Channel& channel(Device device) { return device.kind == DeviceKind::cpu ? host_ : gpu_; }
   void compare(const std::string& call);
+  [[nodiscard]] Started start_comparison(const std::string& call);
+  void await_comparison(Started& started, Timeout timeout);
 
   comm::World& world_;
   Config config_;
   double deadline_s_;
-  bool timed_out_ = false, quiet_ = false;
+  std::atomic<bool> is_stuck_ = false;  ///< a stream still waits for other ranks
+  bool quiet_ = false;
   comm::Control control_;  ///< has no timeout: one rank may still evaluate long after the others are done
   Channel host_, gpu_;
   std::shared_ptr<LaunchOrder> gpu_order_;

@@ -9,6 +9,7 @@
 
 #include "api/call.h"
 #include "api/collectives/gradient_exchange.h"
+#include "comm/compress/auto_choice.h"
 #include "comm/worlds.h"
 #include "core/device/backends.h"
 #include "core/random.h"
@@ -65,12 +66,15 @@ std::string tagged(const std::string& call, const char* tag) {
   return tag == nullptr ? call : fmt::format("{} ({})", tag, call);
 }
 
+std::string call_on(const std::string& name, FlatSpan data) {
+  return fmt::format("{} of {} {} on {}", name, data.count, name_of(data.dtype),
+                     backend_of(data.device).name);
+}
+
 void run_collective(lockstep_comm* handle, const std::string& name, FlatSpan data, const char* tag,
-                    const std::function<void(comm::Collectives&, Stream&)>& work) {
-  const std::string call =
-      fmt::format("{} of {} {} on {}", name, data.count, name_of(data.dtype), backend_of(data.device).name);
+                    const Communicator::Work& work) {
   Communicator& ranks = pointee(handle, "comm").ranks;
-  ranks.match(tagged(call, tag));
+  ranks.match(tagged(call_on(name, data), tag));
   if (data.count > 0) ranks.launch(data.device, work);
 }
 
@@ -213,6 +217,31 @@ extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks
     text = answer.dump();
     pointee(json, "json") = text.c_str();
   });
+}
+
+/// For the Python package: comm::choose_by_waits() as a JSON object. Valid until this thread's next call.
+extern "C" int lockstep_private_choose_compressor(const comm::StepTime* steps, std::int64_t count,
+                                                  const char** json) {
+  return guarded([&] {
+    const comm::CompressorChoice choice = comm::choose_by_waits({steps, static_cast<std::size_t>(count)});
+    thread_local std::string text;
+    text = nlohmann::json{{"compressor", choice.compressor}, {"why", choice.why}}.dump();
+    pointee(json, "json") = text.c_str();
+  });
+}
+
+/// For `lockstep run`: see Communicator::start(). `started` belongs to the caller until it is finished.
+extern "C" int lockstep_private_start_allreduce(lockstep_comm* comm, const lockstep_buffer* buffer,
+                                                Communicator::Started** started) {
+  return guarded([&] {
+    const FlatSpan data = buffer_span(buffer);
+    const auto sum = [&](comm::Collectives& ranks, Stream& stream) { ranks.sum(data, stream); };
+    *started = new Communicator::Started(comm->ranks.start(call_on("all-reduce", data), sum));
+  });
+}
+
+extern "C" int lockstep_private_finish(lockstep_comm* comm, Communicator::Started* started) {
+  return guarded([&] { comm->ranks.finish(*std::unique_ptr<Communicator::Started>(started)); });
 }
 
 void lockstep_comm_abort(int exit_code) { comm::abort_job(exit_code); }

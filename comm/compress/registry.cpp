@@ -11,7 +11,10 @@ std::unique_ptr<Compressor> no_compressor(const Options&, const CompressorContex
 
 constexpr CompressorRegistry::Row kNone{"none", "no gradient compression", {}, no_compressor};
 constexpr CompressorRegistry::Row kAuto{
-    "auto", "bf16 or int8 if a benchmark at start-up shows a speed-up, otherwise none", {}, no_compressor};
+    "auto",
+    "int8 or int4 if the steps wait for the exchange and get shorter, otherwise none",
+    {},
+    no_compressor};
 
 }  // namespace
 

@@ -1,32 +1,31 @@
-// Tries compressors on the link: how long an exchange of all gradients takes with each. What is timed is the
-// exchange alone, with nothing to hide behind, so a difference is the most that compression can save or cost.
+// Times exchanges of random gradients with a compressor, alone or behind a backward pass.
 #pragma once
 
+#include <functional>
 #include <string>
-#include <vector>
 
+#include "comm/compress/auto_choice.h"
 #include "comm/exchange.h"
 
 namespace lockstep::comm {
 
-struct Trial {
-  std::string compressor;
-  double seconds = 0;           ///< the slowest rank's, median of three
-  std::int64_t wire_bytes = 0;  ///< sent by the busiest rank
-};
+/// An exchange of random gradients of `layout`, with the compressor `name` from its first step on.
+class TrialExchange {
+ public:
+  /// Enqueues a forward and a backward pass, which reports how many slots are complete.
+  using Pass = std::function<void(const std::function<void(int slots)>& completed)>;
 
-/// Collective, blocking. The exact exchange first, then each of `names`, over gradients of `layout` in the
-/// buckets of `options`. The same result on every rank.
-[[nodiscard]] std::vector<Trial> try_compressors(const SlotLayout& layout, Collectives& collectives,
-                                                 Control& control, const ExchangeOptions& options,
-                                                 const std::vector<std::string>& names);
+  /// Collective. `layout` and `collectives` must outlive it.
+  TrialExchange(const std::string& name, const SlotLayout& layout, Collectives& collectives,
+                const ExchangeOptions& options);
+  /// Collective, blocks. Returns this rank's times of `pass` on `compute` and the exchange together.
+  [[nodiscard]] StepTime step(const Pass& pass, Stream& compute);
 
-/// The compressor of the trials that pays, or "none", and why in a sentence.
-struct CompressorChoice {
-  std::string compressor;
-  std::string why;
+ private:
+  int slots_;
+  FlatArray gradients_;
+  BucketExchange exchange_;
 };
-[[nodiscard]] CompressorChoice judge_trials(const std::vector<Trial>& trials);
 
 /// What a compressor at its default settings costs and saves.
 struct CompressorCost {

@@ -5,6 +5,7 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
+#include "comm/compress/auto_choice.h"
 #include "comm/compress/compressor.h"
 #include "comm/compress/patterns/pattern.h"
 #include "comm/compress/rules.h"
@@ -125,7 +126,7 @@ nlohmann::json compression_plan(const Config& config) {
   for (const std::string& rule : options.rules)
     rules.push_back(json::array({rule.substr(0, rule.find('=')), rule.substr(rule.find('=') + 1)}));
   std::set<std::string> names = comm::SlotRules(options).names();
-  if (options.name == "auto") names.insert({"bf16", "int8"});
+  if (options.name == "auto") names.insert(comm::kAutoLevels.begin(), comm::kAutoLevels.end());
   const auto settings = [&](const char* name) {
     return options.settings(name).used_if(names.contains(name), "it is not selected");
   };

@@ -1,4 +1,4 @@
-"""Less traffic for unchanged FSDP2 scripts, and compress.name=auto."""
+"""Less traffic for unchanged FSDP2 scripts."""
 
 import re
 
@@ -87,21 +87,6 @@ def test_compressed_reduce_scatter_follows_the_divide_factor(scripts):
     exact = train(scripts, [], "factor", "summed", ranks=2)  # Gloo has no PREMUL_SUM
     weights = train(scripts, ["compress.name=int8"], "factor", ranks=2)
     assert 1e-6 < distance(weights, exact) < 3e-4
-
-
-def test_replicas_use_the_all_reduce_of_fsdp_once_auto_has_selected_none(scripts):
-    scripts.write(FSDP)
-    exact = train(scripts, [], ranks=2)
-    scripts.write(
-        """
-        from lockstep._run.distributed import compression
-        compression.choose_compressor = lambda *arguments: ("none", "selects none")
-        """,
-        FSDP,
-        "print('exchanges', compression.active_context().averages[0].steps)",
-    )
-    weights = train(scripts, [*SINGLE_RANK_NODES, "compress.name=auto"], ranks=2)
-    assert distance(weights, exact) < 1e-6 and "exchanges 1\n" in scripts.log
 
 
 COPIES = """
@@ -196,28 +181,6 @@ def test_settings_that_cannot_apply_say_so(scripts):
     scripts.run("--set", "fsdp.within_nodes=true", ranks=2)
     assert "does not call torch.distributed.fsdp.fully_shard()" in scripts.warnings()[0]
     assert "fsdp_version: 2" in scripts.warnings()[0]
-
-
-OWN_LOOP = """
-import lockstep
-lockstep.init()
-optimizer = lockstep.DistributedOptimizer(optimizer, net.named_parameters())
-"""
-
-
-@pytest.mark.parametrize(
-    "script",
-    [
-        DDP_SCRIPT + "for _ in range(8): step()",
-        DDP_SCRIPT.replace("DDP(net)", "net") + OWN_LOOP + "for _ in range(3): step()",
-        FSDP.replace("else 8", "else 1"),
-    ],
-    ids=["ddp", "own_loop", "fsdp"],
-)
-def test_auto_selects_int8_on_a_slow_link(scripts, script):
-    scripts.write(script)
-    scripts.run(*overrides(["compress.name=auto", "debug.link=2Mbit,50us"]), ranks=2)
-    assert scripts.log.count("compress.name=auto selects int8") == 1 and not scripts.warnings()
 
 
 @pytest.mark.parametrize(

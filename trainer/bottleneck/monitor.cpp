@@ -20,7 +20,7 @@ constexpr double kRecent_s = 20, kRecentSteps = 20;
 constexpr double kFirstVerdict_s = 60;
 /// A new verdict is announced once it has held for this long, so that one near a threshold does not flap.
 constexpr double kHeld_s = 10;
-/// As for `compress.name: auto`: they train like uncompressed gradients without further tuning.
+/// They train like uncompressed gradients without further tuning.
 constexpr const char* kSuggestedCompressors[] = {"bf16", "int8"};
 
 Totals sum_of(const std::deque<Totals>& intervals) {

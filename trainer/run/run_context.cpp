@@ -153,15 +153,19 @@ void RunContext::connect_ranks(std::shared_ptr<const comm::Schedule> schedule) {
     store.move_gradients(std::move(shared));
 }
 
+TuneRun RunContext::tune_run(const StepOptions& step) {
+  const bool graphs =
+      step.record != StepOptions::Record::never && can_record(device) && replica.spec().capturable;
+  const auto ranks_per_node = static_cast<int>(control.maximum(network->local_size()));
+  return {config,  *network, control,  *log,   options.run_directory, options.resume,
+          replica, *loader,  *compute, graphs, ranks_per_node,        saved_ranks_};
+}
+
 void RunContext::autotune_and_connect(const StateReader& state, StepOptions& step) {
   // Autotuning times a backward pass, in which synchronised batch norm already communicates.
   if (synchronises_norm(*this))
     norm_statistics = connect(config, *network, device, comm::low_latency_schedule());
-  const bool graphs =
-      step.record != StepOptions::Record::never && can_record(device) && replica.spec().capturable;
-  const auto ranks_per_node = static_cast<int>(control.maximum(network->local_size()));
-  const TuneRun run{config,  *network, control,  *log,   options.run_directory, options.resume,
-                    replica, *loader,  *compute, graphs, ranks_per_node,        saved_ranks_};
+  const TuneRun run = tune_run(step);
   const comm::Choice choice = choose_schedule(run, state, step.exchange.first_bucket_bytes);
   step.exchange.bucket_bytes = choice.bucket_bytes;
   autotuned_ = choice_text(choice, run);
@@ -180,7 +184,8 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
     step.exchange.compression.momentum = step.sync.optimizer_momentum = optimizer->momentum();
   if (chooses_schedule(config)) autotune_and_connect(state, step);
   fit_buckets(step, layout);
-  compressor_ = choose_compressor(state, step.exchange, layout, *gradients, control);
+  compressor_ = known_compressor(state, step.exchange.compression.name);
+  if (compressor_.compressor.empty()) compressor_ = choose_compressor(tune_run(step), step, *gradients);
   note(compressor_.why);
   adopt(compressor_.compressor, state, step.exchange.compression);
   step.exchange.compression.tally = std::make_shared<comm::CompressionTally>();

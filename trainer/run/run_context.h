@@ -8,12 +8,13 @@
 #include <string>
 #include <vector>
 
-#include "comm/compress/trial.h"
+#include "comm/compress/auto_choice.h"
 #include "trainer/metric/criterion.h"
 #include "trainer/optim/rate_schedule.h"
 #include "trainer/run/resume.h"
 #include "trainer/run/step_engine.h"
 #include "trainer/run/training.h"
+#include "trainer/setup/tune.h"
 
 namespace lockstep::trainer {
 
@@ -91,6 +92,7 @@ class RunContext {
   [[nodiscard]] Replica make_replica();
   void load_weights();
   void connect_ranks(std::shared_ptr<const comm::Schedule> schedule);
+  [[nodiscard]] TuneRun tune_run(const StepOptions& step);
   void autotune_and_connect(const StateReader& state, StepOptions& step);
   void make_engine(const StateReader& state, std::int64_t first_step);
   void restore();

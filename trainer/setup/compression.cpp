@@ -105,20 +105,11 @@ comm::ExchangeOptions exchange_options(const Config& config, const SyncOptions& 
   return options;
 }
 
-comm::CompressorChoice choose_compressor(const StateReader& saved, const comm::ExchangeOptions& options,
-                                         const SlotLayout& layout, comm::Collectives& collectives,
-                                         comm::Control& control) {
-  const std::string& name = options.compression.name;
-  if (name != "auto") return {name, ""};
-  if (saved.has(kCompressor)) {
-    const std::string chosen = saved.text(kCompressor);
-    return {chosen, "compression: " + chosen + ", as selected when the run first started"};
-  }
-  // Those that need neither error feedback nor other rates to train alike.
-  comm::CompressorChoice choice =
-      comm::judge_trials(comm::try_compressors(layout, collectives, control, options, {"bf16", "int8"}));
-  choice.why = "compression: " + choice.why;
-  return choice;
+comm::CompressorChoice known_compressor(const StateReader& saved, const std::string& setting) {
+  if (setting != "auto") return {setting, ""};
+  if (!saved.has(kCompressor)) return {};
+  const std::string chosen = saved.text(kCompressor);
+  return {chosen, "compression: " + chosen + ", as selected when the run first started"};
 }
 
 void adopt(const std::string& compressor, const StateReader& saved, comm::CompressionOptions& options) {

@@ -5,9 +5,9 @@
 #include <string>
 #include <vector>
 
+#include "comm/compress/auto_choice.h"
 #include "comm/compress/compression.h"
 #include "comm/compress/options.h"
-#include "comm/compress/trial.h"
 #include "core/config/options.h"
 #include "core/tensor/parameters.h"
 #include "trainer/step/options.h"
@@ -19,14 +19,9 @@ namespace lockstep::trainer {
 /// The same on several ranks.
 [[nodiscard]] comm::ExchangeOptions exchange_options(const Config& config);
 
-/// Collective, blocking. The compressor to use. `auto` becomes what a checkpoint (`saved`, its shared part)
-/// says, else what pays on this link, bf16, int8 or none, by trying them; `why` says why, and is empty where
-/// there was nothing to choose.
-[[nodiscard]] comm::CompressorChoice choose_compressor(const StateReader& saved,
-                                                       const comm::ExchangeOptions& options,
-                                                       const SlotLayout& layout,
-                                                       comm::Collectives& collectives,
-                                                       comm::Control& control);
+/// The compressor to use, or an empty one if `auto` has yet to choose. A resumed run keeps the choice of its
+/// checkpoint (`saved`, its shared part).
+[[nodiscard]] comm::CompressorChoice known_compressor(const StateReader& saved, const std::string& setting);
 
 /// `options` take the compressor and, where they leave the exact start open, the one that the run began with,
 /// if by the same compressor: a resumed run keeps it, however many steps it has now.

@@ -1,11 +1,16 @@
 #include "trainer/setup/tune.h"
 
+#include <algorithm>
+#include <array>
 #include <cstdlib>
 #include <filesystem>
 #include <fstream>
+#include <optional>
 #include <system_error>
 #include <utility>
+#include <vector>
 
+#include "comm/compress/trial.h"
 #include "core/device/backends.h"
 #include "core/device/recording.h"
 #include "core/device/stopwatch.h"
@@ -23,24 +28,42 @@ constexpr const char* kKey = "allreduce";
 constexpr const char* kRanks = "ranks";
 constexpr const char* kRanksPerNode = "ranks_per_node";
 
+/// Training passes that leave the model's running statistics unchanged.
+class TrialPasses {
+ public:
+  explicit TrialPasses(const TuneRun& run)
+      : run_(run),
+        pass_(run.replica.pass(models::Mode::train, run.replica.store().values())),
+        statistics_(make_array(run.replica.device(), Dtype::f32, run.replica.store().state().count)) {
+    pass_.statistics = statistics_.span;
+  }
+
+  /// Of the next microbatch.
+  void forward() {
+    const Microbatch& batch = run_.loader.next();
+    pass_.first_sample = batch.first_position;
+    run_.replica.module().feed(batch, run_.compute);
+    run_.replica.module().forward(pass_, run_.compute);
+  }
+  void backward(const std::function<void(int)>& completed = [](int) {}) {
+    run_.replica.module().backward(pass_, completed, run_.compute);
+  }
+
+ private:
+  const TuneRun& run_;
+  models::Pass pass_;
+  FlatArray statistics_;
+};
+
 /// Seconds of one microbatch's backward, the second of two: the first one warms caches and plans. On a device
 /// where steps are recorded the second one is, too: its launches would not show in a step.
 double backward_seconds(const TuneRun& run) {
-  models::Pass pass = run.replica.pass(models::Mode::train, run.replica.store().values());
-  const FlatArray statistics =
-      make_array(run.replica.device(), Dtype::f32, run.replica.store().state().count);
-  pass.statistics = statistics.span;
+  TrialPasses passes(run);
   const auto stopwatch = make_stopwatch(run.replica.device());
   double seconds = 0;
   for (int turn = 0; turn < 2; ++turn) {
-    const Microbatch& batch = run.loader.next();
-    pass.first_sample = batch.first_position;
-    run.replica.module().feed(batch, run.compute);
-    run.replica.module().forward(pass, run.compute);
-    const auto backward = [&] {
-      run.replica.module().backward(
-          pass, [](int) {}, run.compute);
-    };
+    passes.forward();
+    const auto backward = [&] { passes.backward(); };
     const auto recorded = run.records && turn > 0 ? record_work(run.compute, backward) : nullptr;
     stopwatch->start(run.compute);
     recorded != nullptr ? recorded->run(run.compute) : backward();
@@ -107,6 +130,31 @@ comm::Choice choose_schedule(const TuneRun& run, const StateReader& saved, std::
   run.log.note(comm::report_of(choice));
   if (run.world.rank() == 0)
     std::ofstream(run.run_directory + "/" + kAllReduceFile) << choice_text(choice, run);
+  return choice;
+}
+
+comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& step,
+                                         comm::Collectives& collectives) {
+  TrialPasses passes(run);
+  const bool overlaps = step.overlap && step.sync.traits.payload == SyncTraits::Payload::gradients;
+  const auto pass = [&](const std::function<void(int)>& completed) {
+    passes.forward();
+    overlaps ? passes.backward(completed) : passes.backward();
+  };
+  // Only the last pass before an exchange runs.
+  const auto passes_per_exchange = static_cast<double>(step.microbatches * step.sync.period);
+  std::optional<comm::TrialExchange> trial;
+  std::vector<comm::StepTime> times;
+  comm::CompressorChoice choice = comm::choose_by_waits(times);
+  for (std::string tried; choice.why.empty(); choice = comm::choose_by_waits(times)) {
+    if (std::exchange(tried, choice.compressor) != choice.compressor)
+      trial.emplace(tried, run.replica.store().layout(), collectives, step.exchange);
+    const comm::StepTime own = trial->step(pass, run.compute);
+    std::array least{(own.step_s - own.wait_s) * passes_per_exchange + own.wait_s, own.wait_s};
+    run.control.reduce(std::span<double>(least),
+                       [](double left, double right) { return std::min(left, right); });
+    times.push_back({least[0], least[1]});
+  }
   return choice;
 }
 

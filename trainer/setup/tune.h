@@ -1,5 +1,6 @@
 // `allreduce.name: auto` in a training run: how long backward takes is measured on the replica, comm/autotune
 // chooses schedule and bucket size for it, and a resumed run takes what the run chose at first.
+// `compress.name: auto` times passes of the replica, too.
 #pragma once
 
 #include <memory>
@@ -7,10 +8,12 @@
 
 #include "comm/autotune/autotune.h"
 #include "comm/collectives.h"
+#include "comm/compress/auto_choice.h"
 #include "comm/transport.h"
 #include "core/config/options.h"
 #include "data/source.h"
 #include "trainer/report/run_log.h"
+#include "trainer/step/options.h"
 #include "trainer/step/replica.h"
 
 namespace lockstep::trainer {
@@ -39,6 +42,10 @@ struct TuneRun {
 /// run directory.
 [[nodiscard]] comm::Choice choose_schedule(const TuneRun& run, const StateReader& saved,
                                            std::int64_t first_bucket_bytes);
+
+/// Collective, blocks. Times passes over real batches together with their exchange, and updates nothing.
+[[nodiscard]] comm::CompressorChoice choose_compressor(const TuneRun& run, const StepOptions& step,
+                                                       comm::Collectives& collectives);
 
 /// The choice with the ranks that it was made for, as files and checkpoints keep it.
 [[nodiscard]] std::string choice_text(const comm::Choice& choice, const TuneRun& run);

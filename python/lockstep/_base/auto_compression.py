@@ -1,49 +1,96 @@
-"""compress.name=auto for scripts and own loops: times the candidates on the job's own link.
-
-It has the candidates and the threshold of `lockstep train`, in comm/compress/trial.cpp.
-"""
+"""compress.name=auto for scripts and own loops: times the real steps and their waits for the
+exchange. comm/compress/auto_choice.cpp decides from them."""
 
 from __future__ import annotations
 
+import contextlib
+import sys
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from array import array
+from collections.abc import Callable, Iterator, Mapping
+from ctypes import c_int64, c_void_p
+from typing import Any
 
 import torch
 
 from .group import Group
-
-CANDIDATES = "none", "bf16", "int8"  # these need neither error feedback nor other learning rates
-WORTHWHILE = 0.9  # a compressor must take at most this share of the uncompressed time
-ROUNDS = 3  # the first one allocates and connects, so it is rarely the fastest
-
-# Given a compressor's name, this provides a function that makes one exchange.
-Trial = Callable[[str], AbstractContextManager[Callable[[], object]]]
+from .library import ask_private
 
 
-def _seconds(exchange: Callable[[], object], group: Group, device: torch.device) -> float:
-    """Collective. Returns the time of one exchange on the slowest rank."""
+class Choice:
+    """The compressor of one exchange. It is constant unless the setting is `auto`.
 
-    def slowest_ns(since_ns: int) -> int:
-        if device.type == "cuda":
-            torch.cuda.synchronize(device)
-        return max(group.gather_integers(time.monotonic_ns() - since_ns, "compress.name=auto"))
+    A step lasts from one end_step() to the next. Under a synchronisation rule, that is a period.
+    """
 
-    slowest_ns(0)  # all ranks begin together
-    began_ns = time.monotonic_ns()
-    exchange()
-    return slowest_ns(began_ns) / 1e9
+    def __init__(
+        self, setting: str, group: Group, exact_steps: int, announce: Callable[[str], None]
+    ) -> None:
+        """`announce` gets a sentence for the log once the choice is final."""
+        self.is_final = setting != "auto"
+        self.name = setting if self.is_final else "none"
+        self.exact_steps = exact_steps if self.is_final else 0  # of each new exchange
+        self.group = group
+        self.announce = announce
+        self.untimed = max(exact_steps, 1)  # the first step has no beginning, and connects
+        self.times = array("d")  # of each step, and of its wait
+        self.began = 0.0
+        self.wait_s = 0.0
+        self.events: list[tuple[Any, Any]] = []  # around each wait of a GPU's stream
+
+    @contextlib.contextmanager
+    def waiting(self, device: torch.device) -> Iterator[None]:
+        """Times a block in which the host, or a GPU's current stream, waits for the exchange."""
+        if self.is_final:
+            yield
+        elif device.type == "cuda":
+            stream = torch.cuda.current_stream(device)
+            began = stream.record_event(torch.cuda.Event(enable_timing=True))
+            yield
+            self.events.append((began, stream.record_event(torch.cuda.Event(enable_timing=True))))
+        else:
+            began_s = time.monotonic()
+            yield
+            self.wait_s += time.monotonic() - began_s
+
+    def end_step(self) -> bool:
+        """Collective until the choice is final. Returns whether `name` has changed."""
+        if self.is_final:
+            return False
+        for began, ended in self.events:
+            ended.synchronize()
+            self.wait_s += began.elapsed_time(ended) / 1e3
+        own = time.monotonic() - self.began, self.wait_s
+        before = self.name
+        if self.untimed:
+            self.untimed -= 1
+        else:
+            steps, waits = zip(*self.group.allgather_object(own))
+            self.times.extend([min(steps), min(waits)])
+            address, count = self.times.buffer_info()
+            choice = ask_private("choose_compressor", c_void_p(address), c_int64(count // 2))
+            self.name, self.is_final = choice["compressor"], bool(choice["why"])
+            if self.is_final:
+                self.announce(choice["why"])
+        self.began, self.wait_s, self.events = time.monotonic(), 0, []
+        return self.name != before
+
+    def applied_to(self, settings: Mapping[str, object]) -> dict[str, object]:
+        """Returns the settings for a new exchange, with `name` in place of `auto`."""
+        if settings.get("compress.name") != "auto":
+            return dict(settings)
+        chosen = {**settings, "compress.name": self.name}
+        if self.name != "none":
+            chosen["compress.exact_steps"] = 0
+        return chosen
 
 
-def choose_compressor(trial: Trial, group: Group, device: torch.device) -> tuple[str, str]:
-    """Collective. Returns the same compressor on all ranks, or "none", and a sentence for the
-    log."""
-    seconds = {}
-    for name in CANDIDATES:
-        with trial(name) as exchange:
-            seconds[name] = min(_seconds(exchange, group, device) for _ in range(ROUNDS))
-    best = min(seconds, key=seconds.__getitem__)
-    if seconds[best] > WORTHWHILE * seconds["none"]:
-        best = "none"
-    times = ", ".join(f"{1e3 * each:.2f} ms with {name}" for name, each in seconds.items())
-    return best, f"compress.name=auto selects {best}: an exchange takes {times}"
+def choice_of_loop(settings: Mapping[str, object], group: Group) -> Choice:
+    """Returns the choice for the settings of a DistributedOptimizer, which rank 0 prints."""
+
+    def announce(reason: str) -> None:
+        if (group.parent_ranks or range(group.place.size))[group.place.rank] == 0:
+            print(f"lockstep: {reason}", file=sys.stderr, flush=True)
+
+    exact_steps = int(str(settings.get("compress.exact_steps", 0)))
+    return Choice(str(settings.get("compress.name")), group, exact_steps, announce)

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
-import functools
 import math
-import sys
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Mapping
 from ctypes import POINTER, Structure, byref, c_float, c_int32, c_int64, c_void_p
 from typing import Any
 
 import torch
 
 from . import abi
-from .auto_compression import choose_compressor
 from .buckets import Bucket
 from .collectives import Channel
 from .group import Group, setting_list
 from .library import check, library
 from .messages import with_status
-from .relaxed.rule import for_library
 
 
 class Info(Structure):
@@ -199,27 +194,3 @@ class Exchange:
             self.deferred = {
                 name: each.to(self.channel.device) for name, each in state["deferred"].items()
             }
-
-
-def with_chosen_compressor(
-    settings: Mapping[str, object], tensors: Mapping[str, torch.Tensor], group: Group
-) -> dict[str, object]:
-    """Collective. Returns the settings with the best compressor for such tensors in place of
-    `auto`, and prints that choice."""
-    if settings.get("compress.name") != "auto":
-        return dict(settings)
-    zeros = {name: torch.zeros_like(each) for name, each in tensors.items()}
-
-    @contextlib.contextmanager
-    def trial(name: str) -> Iterator[Callable[[], object]]:
-        tried = {**for_library(settings), "compress.name": name}
-        if name != "none":
-            tried["compress.exact_steps"] = 0
-        exchange = Exchange(group, zeros, tried, group)
-        yield functools.partial(exchange.average, zeros)
-        exchange.free()
-
-    name, reason = choose_compressor(trial, group, next(iter(zeros.values())).device)
-    if (group.parent_ranks or range(group.place.size))[group.place.rank] == 0:
-        print(f"lockstep: {reason}", file=sys.stderr, flush=True)
-    return {**settings, "compress.name": name}

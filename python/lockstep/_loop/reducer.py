@@ -18,8 +18,9 @@ from typing import Any
 
 import torch
 
+from .._base.auto_compression import choice_of_loop
 from .._base.collectives import reduce_sparse, reduce_with_gradient
-from .._base.exchange import Exchange, with_chosen_compressor
+from .._base.exchange import Exchange
 from .._base.group import Group, setting_list
 from .._base.library import ArgumentError, LockstepError
 from .._base.reduction import Average, ReduceOp, Reduction, Sum
@@ -27,6 +28,8 @@ from .._base.relaxed.links import nan_unless_finite
 from .._base.relaxed.rule import for_library
 from .._base.torch_private import uncompiled
 from .overlap import Overlap
+
+CPU = torch.device("cpu")
 
 
 def _hook(reference: weakref.ref[Reducer], name: str, parameter: torch.Tensor) -> None:
@@ -65,6 +68,7 @@ class Reducer:
         self.op = op
         self.reduction = Reduction(op, widens_integers=True)
         self.settings = settings
+        self.choice = choice_of_loop(settings, self.within)
         if op not in (Average, Sum):
             raise ArgumentError(
                 f"gradients cannot be reduced with {op.name}",
@@ -153,7 +157,9 @@ class Reducer:
             for name, each in self.parameters.items()
             if (gradient := each.grad) is not None
         }
-        new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
+        # On a slow link, this message arrives only after the buckets in flight.
+        with self.choice.waiting(self.exchange.channel.device if self.exchange else CPU):
+            new, stale, dense, sparse, trainable = self.survey(tag, gradients, rate)
         if not new:
             return
         self.sparse |= sparse
@@ -168,6 +174,8 @@ class Reducer:
                 )
             if self.within is not self.group and gradients:
                 self.share_nonfinite(list(gradients.values()))
+            if self.choice.end_step() and self.exchange is not None:
+                self.rebuild(layout, self.exchange.names, {})
         self.overlap.next_step()
         self.reductions += 1
         self.averaged = {name: weakref.ref(each) for name, each in gradients.items()}
@@ -275,8 +283,8 @@ class Reducer:
         self.bucketed = set()
         if order:
             parameters = {name: self.parameters[name] for name in order}
-            self.settings = with_chosen_compressor(self.settings, parameters, self.within)
-            self.exchange = Exchange(self, parameters, self.settings, self.within)
+            settings = self.choice.applied_to(self.settings)
+            self.exchange = Exchange(self, parameters, settings, self.within)
             reports = self.exchange.compresses and self.group.place.rank == 0
             detour = self.exchange.host_detour() if reports else ""
             if detour:
@@ -300,9 +308,9 @@ class Reducer:
                 self.exchange.send(
                     index, bucket.pack([gradients.get(name) for name in bucket.names]), rate
                 )
-            self.exchange.finish(
-                gradients, divisor=self.within.place.size if self.op is Average else 1, rate=rate
-            )
+            divisor = self.within.place.size if self.op is Average else 1
+            with self.choice.waiting(self.exchange.channel.device):
+                self.exchange.finish(gradients, divisor, rate)
         unbucketed = used if self.exchange is None else used.difference(self.exchange.names)
         if unbucketed:
             self._reduce_unbucketed([mine[name] for name in sorted(unbucketed)])
@@ -320,7 +328,12 @@ class Reducer:
     def state_dict(self) -> dict[str, Any]:
         self.group.call("barrier", f"compression_state_dict() of optimizer {self.number}".encode())
         self.cancel()
-        return {} if self.exchange is None else self.exchange.state_dict()
+        if self.exchange is None:
+            return {}
+        state = self.exchange.state_dict()
+        if self.settings.get("compress.name") == "auto" and self.choice.is_final:
+            state["selected"] = self.choice.name
+        return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         self.group.call(
@@ -337,4 +350,6 @@ class Reducer:
                     f"the compression state has parameter '{name}', but the optimizer does not",
                     hint,
                 )
+        if "selected" in state and self.settings.get("compress.name") == "auto":
+            self.choice.name, self.choice.is_final = state["selected"], True
         self.rebuild(layout, self.bucketable(order), state)

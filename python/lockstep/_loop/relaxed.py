@@ -9,8 +9,9 @@ from collections.abc import Mapping
 
 import torch
 
+from .._base.auto_compression import choice_of_loop
 from .._base.collectives import broadcast_from, reduce_with_gradient
-from .._base.exchange import Exchange, with_chosen_compressor
+from .._base.exchange import Exchange
 from .._base.group import NO_DEADLINE, Group
 from .._base.job import job
 from .._base.library import library
@@ -36,20 +37,24 @@ class LibraryLinks(Links):
         exact = {key: value for key, value in inherited if not key.startswith("compress.")}
         self.within = _subgroup(group, self.ranks_within, exact)
         self.across = _subgroup(group, self.ranks_across, job().settings)
+        self.choice = choice_of_loop(self.settings, self.across)
         self.exchange: Exchange | None = None
 
     def plan(self, deltas: Tensors) -> None:
         if self.exchange is not None:
             self.exchange.free()
-        self.settings = with_chosen_compressor(self.settings, deltas, self.across)
-        self.exchange = Exchange(self, deltas, for_library(self.settings), self.across)
+        settings = for_library(self.choice.applied_to(self.settings))
+        self.exchange = Exchange(self, deltas, settings, self.across)
 
     def send_deltas(self, deltas: Tensors) -> float:
         assert self.exchange is not None
         before = self.exchange.bytes_sent()
-        self.exchange.average(deltas)
-        exact = ring_share(self.groups) * sum(each.nbytes for each in deltas.values())
-        return (self.exchange.bytes_sent() - before) / exact
+        with self.choice.waiting(self.device):
+            self.exchange.average(deltas)
+        sent = self.exchange.bytes_sent() - before
+        if self.choice.end_step():
+            self.plan(deltas)
+        return sent / (ring_share(self.groups) * sum(each.nbytes for each in deltas.values()))
 
     def average_across(self, flat: torch.Tensor) -> None:
         flat.copy_(reduce_with_gradient(flat, Reduction(Average), self.across))

@@ -142,7 +142,7 @@ class Launcher:
         stop.supervisor = self.stop.poll
         patches.assign("sys.excepthook", self.except_hook)
         self.restart.install()
-        served_by = backend.install(options, self.groups)
+        served_by = backend.install(options, self.groups, self.communication.nodes())
         resolved = resolve(options.loop_settings, self.ranks)
         self.install_communication(resolved.rule)
         self.steps.install(self.observers.before_step, self.after_step)
@@ -173,13 +173,14 @@ class Launcher:
     def install_communication(self, rule: Rule | None) -> None:
         """Collective. Arranges for the script's models to get the rule or the compressor."""
         attach: Callable[[DistributedDataParallel], object] | None = None
+        compresses = rule is None and compression.active_context() is not None
         if rule is not None:
             self.relaxation = Relaxation(rule, self.communication)
             self.relaxation.install()
             attach = self.relaxation.attach
-        elif compression.active_context() is not None:
+        elif compresses:
             attach = functools.partial(ddp.compressing, self.communication)
-        ddp.install(attach, self.drift.models)
+        ddp.install(self.groups, attach, compresses, self.drift.models)
         fsdp.install(self.communication)
 
     def prepare(self) -> None:
@@ -310,7 +311,7 @@ class Launcher:
         if reason:
             self.directory.note(f"stopped by {reason} after {self.steps.count} steps")
         fields = {**self.restart.end(stopped=bool(reason)), **self.startup.summary}
-        fields.update(self.settings.finish())
+        fields.update(self.settings.finish(stopped=bool(reason)))
         if self.rule_state is not None:
             fields.update(self.rule_state.finish(stopped=bool(reason)))
         self.startup.finish(is_done=not reason)

@@ -126,8 +126,8 @@ SUPERVISING = (
     ),
     Patch(
         (f"{DDP}.register_comm_hook",),
-        "Only with a compressor or a rule: notices the script's own hook, because DDP accepts "
-        "only one.",
+        "Notices the script's own hook, because DDP accepts only one, and its collectives must "
+        "keep their order.",
     ),
     Patch(
         (DDP_BUFFERS, "torch.nn.SyncBatchNorm.forward"),

@@ -1,6 +1,8 @@
 // The mathematics of single compressors: what is kept, what is exact, what stays bounded.
 #include <gtest/gtest.h>
 
+#include <map>
+
 #include <algorithm>
 #include <array>
 #include <cmath>
@@ -296,10 +298,31 @@ TEST(TwoShot, rounding_at_every_hop_would_grow_with_ranks) {
 
 // ---- the choice by measurement
 
-TEST(Trials, the_fastest_wins_when_it_wins_enough) {
-  EXPECT_EQ(judge_trials({{"none", 1.0, 100}, {"bf16", 0.6, 50}, {"int8", 0.4, 25}}).compressor, "int8");
-  EXPECT_EQ(judge_trials({{"none", 1.0, 100}, {"bf16", 0.95, 50}, {"int8", 1.4, 25}}).compressor, "none");
-  EXPECT_NE(judge_trials({{"none", 1.0, 100}, {"int8", 0.4, 25}}).why.find("0.40"), std::string::npos);
+/// Times steps as a caller does. `levels` has the times of each level. Returns the choice and its steps.
+std::pair<CompressorChoice, std::size_t> climb(const std::map<std::string, StepTime>& levels,
+                                               std::vector<StepTime> steps = {}) {
+  while (choose_by_waits(steps).why.empty()) steps.push_back(levels.at(choose_by_waits(steps).compressor));
+  return {choose_by_waits(steps), steps.size()};
+}
+
+TEST(AutoChoice, climbs_only_while_the_steps_wait) {
+  EXPECT_EQ(climb({{"none", {1, 0.04}}}).first.compressor, "none");
+  EXPECT_EQ(climb({{"none", {1.1, 0.1}}, {"int8", {1.02, 0.02}}}).first.compressor, "int8");
+  const auto [choice, steps] = climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}});
+  EXPECT_EQ(choice.compressor, "int4");
+  EXPECT_NE(choice.why.find("4.00 times as fast"), std::string::npos) << choice.why;
+  EXPECT_EQ(steps, 7U);  // one step at each of the expensive levels
+}
+
+TEST(AutoChoice, returns_to_the_last_level_that_has_helped) {
+  EXPECT_EQ(climb({{"none", {2, 1}}, {"int8", {2, 1}}}).first.compressor, "none");           // latency
+  EXPECT_EQ(climb({{"none", {1.1, 0.1}}, {"int8", {1.2, 0.05}}}).first.compressor, "none");  // encoding
+  EXPECT_EQ(climb({{"none", {2, 1}}, {"int8", {1.3, 0.2}}, {"int4", {1.4, 0.1}}}).first.compressor, "int8");
+}
+
+TEST(AutoChoice, ignores_a_slow_first_step_of_a_level) {
+  const std::map<std::string, StepTime> levels{{"none", {2, 1}}, {"int8", {1.1, 0.01}}};
+  EXPECT_EQ(climb(levels, {{2, 1}, {9, 8}}).first.compressor, "int8");
 }
 
 TEST(Trials, the_cost_of_a_compressor_has_its_ratio_on_that_many_ranks) {

@@ -2,7 +2,8 @@
 
 It wraps the Gloo backend, which keeps what Lockstep would not make faster: sends and receives,
 other reductions, sparse and GPU tensors. Each process group has a connection, and a thread that
-runs its collectives in order.
+runs its collectives in order. Between nodes, all-reduces do not wait for that thread, or for the
+check that all ranks make the same call.
 """
 
 from __future__ import annotations
@@ -21,10 +22,12 @@ import torch.distributed as dist
 from ..._base import torch_private
 from ..._base.abi import DTYPE_CODES
 from ..._base.group import HOST, U8, Buffer
+from ..._base.library import call_private
 from ..._base.relaxed.rule import for_library
 from ..options import Options
 from .connections import Connection, Connections
 from .groups import Groups
+from .worker import Entry, Task
 
 SUMMABLE = (torch.float64, torch.float32, torch.bfloat16, torch.float16, torch.int64, torch.int32)
 # Gloo serves these methods. Those in the first list are collectives, which hang reports count.
@@ -128,13 +131,19 @@ class LockstepBackend(torch_private.Backend):
         self.timeout_s = timeout.total_seconds()
 
     def _submit(
-        self, task: Callable[[], object], outputs: list[torch.Tensor], options: Any
+        self,
+        task: Task,
+        outputs: list[torch.Tensor],
+        options: Any,
+        start: Callable[[], Task] | None = None,
     ) -> Work:
         """Runs a collective in the order of its group, and returns its handle."""
         self.count_collective()
         work = Work(max(options.timeout.total_seconds(), 0) or self.timeout_s)
         is_asynchronous = getattr(options, "asyncOp", True) or work.timeout_s > 0
-        self.connection.worker.submit(task, outputs, work.source, is_asynchronous)
+        self.connection.worker.submit(
+            Entry(task, outputs, work.source, False), is_asynchronous, start
+        )
         return work
 
     def _with_gloo(self, method: str, *arguments: Any) -> Any:
@@ -152,7 +161,21 @@ class LockstepBackend(torch_private.Backend):
             if average:
                 dense.div_(self.size())
 
-        return self._submit(lambda: _write(tensors[0], reduce), tensors, options)
+        def start() -> Task:
+            tensor, started = tensors[0], c_void_p()
+            self.group.require_active()
+            call_private("start_allreduce", self.group.comm, _numbers(tensor), byref(started))
+
+            def finish() -> None:
+                call_private("finish", self.group.comm, started)
+                if average:
+                    tensor.div_(self.size())
+
+            return finish
+
+        is_early = self.connection.starts_early() and tensors[0].is_contiguous()
+        early = start if is_early and tensors[0].numel() else None
+        return self._submit(lambda: _write(tensors[0], reduce), tensors, options, early)
 
     def broadcast(self, tensors: list[torch.Tensor], options: Any) -> Any:
         if len(tensors) != 1 or not _is_direct(*tensors):
@@ -270,7 +293,7 @@ def _delegate(method: str) -> None:
     setattr(LockstepBackend, method, delegated)
 
 
-def install(options: Options, groups: Groups) -> str:
+def install(options: Options, groups: Groups, nodes: list[str]) -> str:
     """Registers the backend if it is wanted and possible. Returns the name of what serves CPUs."""
     if options.cpu_backend == "gloo":
         return "Gloo"
@@ -284,7 +307,7 @@ def install(options: Options, groups: Groups) -> str:
         for key, value in for_library(options.settings).items()
         if not key.startswith("compress.")
     }
-    connections = Connections(groups, settings)
+    connections = Connections(groups, nodes, settings)
 
     def create(request: Any, backend_options: Any) -> Any:
         gloo = create_gloo(request, backend_options)

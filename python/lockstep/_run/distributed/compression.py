@@ -9,20 +9,24 @@ device_exchange.py if it has their compressors.
 from __future__ import annotations
 
 import contextlib
-import functools
 import itertools
+import json
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import torch
 import torch.distributed as dist
 
-from ..._base.auto_compression import choose_compressor
+from ..._base.auto_compression import Choice
 from ..._base.buckets import Bucket
 from ..._base.exchange import Exchange
+from ..._base.group import Group
+from ..._base.kept.code import write_json
 from ..._base.relaxed.rule import for_library
+from ..._base.run_files import COMPRESSORS_FILE
 from ..options import Options
 from ..run_directory import RunDirectory
 from . import device_exchange
@@ -31,7 +35,7 @@ from .groups import Groups
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
 # Small buckets let encoding overlap with sending, as under `lockstep train`.
-CPU_BUCKETS = {"exchange.bucket_mib": 4}
+CPU_BUCKET_MIB = 4
 SHARD_BUCKET_VALUES = 1 << 24  # bounds the temporary tensors of HSDP on a GPU
 # Uncompressed steps and a slow first step must not time out before the script's own collectives
 # would.
@@ -57,6 +61,40 @@ class Context:
     reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
     notes: set[str] = field(default_factory=set)  # those that note_once() has printed
     shards: bool = False  # fsdp.within_nodes has seen a call of fully_shard()
+    choices: list[Choice] = field(default_factory=list)
+    selected: dict[str, str] = field(default_factory=dict)  # by `auto`, also in earlier launches
+
+    @property
+    def selections_path(self) -> Path:
+        return Path(self.directory.path, COMPRESSORS_FILE)
+
+    def choice(self, group: Group, exact_steps: int) -> Choice:
+        """Returns the compressor of a new exchange. A resumed run keeps what `auto` has selected,
+        unless the numbers of ranks or nodes have changed."""
+        ranks, nodes = len(self.groups.everyone), len(set(self.nodes()))
+        key = f"exchange {len(self.choices)} of {ranks} ranks on {nodes} nodes"
+
+        def announce(reason: str) -> None:
+            self.note_once(reason)
+            self.note_noise(choice.name)
+            self.selected[key] = choice.name
+            with contextlib.suppress(OSError):  # the next launch would only choose again
+                if self.directory.rank == 0:
+                    write_json(self.selections_path, self.selected)
+
+        name = self.selected.get(key, self.options.compression["name"])
+        if key in self.selected:
+            self.note_once(f"compress.name=auto keeps {name}, which an earlier launch has selected")
+        choice = Choice(name, group, exact_steps, announce)
+        self.choices.append(choice)
+        return choice
+
+    def note_noise(self, name: str) -> None:
+        if name in NOISY:
+            self.note_once(
+                f"{name} can add noise to gradients that are zero. If the script masks them, as "
+                "for pruning, also mask the weights in each step, or use int8"
+            )
 
     def nodes(self) -> list[str]:
         """Returns the node of each rank, which is a simulated one under debug.link."""
@@ -86,11 +124,8 @@ class Context:
                 f"{FOR_FSDP1}. If the script all-reduces its gradients itself, leave that to "
                 "DistributedDataParallel or lockstep.DistributedOptimizer"
             )
-        if is_used and self.options.compression["name"] in NOISY:
-            self.note_once(
-                f"{self.options.compressor} can add noise to gradients that are zero. If the "
-                "script masks them, as for pruning, also mask the weights in each step, or use int8"
-            )
+        if is_used:
+            self.note_noise(self.options.compression["name"])
         if self.options.shards_within_nodes and not self.shards:
             self.warn_once(
                 "fsdp.within_nodes is not applied, because the script does not call "
@@ -177,50 +212,33 @@ class Average:
         self.members = dist.get_process_group_ranks(process_group)
         settings = {**PATIENT, **for_library(context.options.settings)}
         self.group = context.groups.connect(self.members, settings, name="compression")
-        self.name: str = context.options.compression["name"]
         self.exchange: LibraryExchange | device_exchange.DeviceExchange | None = None
         self.steps = 0
         self.exact_bytes = 0  # per step, without compression
         self.earlier_bytes = 0  # sent during the warm-up
-        self.warm_up = math.ceil(context.options.exact_steps / period)
+        self.choice = context.choice(self.group, math.ceil(context.options.exact_steps / period))
+        self.warm_up = self.choice.exact_steps
         self.reported = False
         context.averages.append(self)
 
     @property
     def compressor(self) -> str:
         """Returns the name of the compressor for messages, or "" without compression."""
-        if self.name != "none":
-            return self.name
+        if self.choice.name != "none":
+            return self.choice.name
         return "compress.rules" if self.context.options.compression["rules"] else ""
 
     def plan(self, buckets: Sequence[Mapping[str, torch.Tensor]]) -> None:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
         they complete."""
-        gradients = {name: each for bucket in buckets for name, each in bucket.items()}
         if self.exchange is not None:
             self.exchange.free()
-        if self.name == "auto":
-            trial = functools.partial(self._trial, buckets)
-            device = next(iter(gradients.values())).device
-            self.name, reason = choose_compressor(trial, self.group, device)
-            self.context.note_once(reason)
-        self.exchange = self._new_exchange(self.name, buckets, self.warm_up)
+        self.exchange = self._new_exchange(self.choice.name, buckets, self.warm_up)
         self._warn_about_route(self.exchange)
         self.steps = 0
         ranks = len(self.members)
-        self.exact_bytes = (
-            2 * (ranks - 1) * sum(each.nbytes for each in gradients.values()) // ranks
-        )
-
-    @contextlib.contextmanager
-    def _trial(
-        self, buckets: Sequence[Mapping[str, torch.Tensor]], name: str
-    ) -> Iterator[Callable[[], object]]:
-        """Provides a function that exchanges zeros of the gradients' shapes with a compressor."""
-        zeros = {key: torch.zeros_like(each) for bucket in buckets for key, each in bucket.items()}
-        exchange = self._new_exchange(name, buckets, exact_steps=0)
-        yield functools.partial(exchange.send, zeros, complete=True)
-        exchange.free()
+        size = sum(each.nbytes for bucket in buckets for each in bucket.values())
+        self.exact_bytes = 2 * (ranks - 1) * size // ranks
 
     def _new_exchange(
         self, name: str, buckets: Sequence[Mapping[str, torch.Tensor]], exact_steps: int
@@ -240,7 +258,7 @@ class Average:
         if exact_steps != options.exact_steps:
             settings["compress.exact_steps"] = exact_steps
         if not (first.is_cuda or "exchange.bucket_mib" in options.settings):
-            settings.update(CPU_BUCKETS)
+            settings["exchange.bucket_mib"] = CPU_BUCKET_MIB
         with _exclusively(first.device):
             exchange = Exchange(self, gradients, settings, self.group)
         return LibraryExchange(exchange, len(self.members))
@@ -277,8 +295,14 @@ class Average:
         self.steps += 1
         if self.steps == self.warm_up:
             self.earlier_bytes = self.exchange.bytes_sent()
-        if self.steps == self.warm_up + MEASURED_STEPS:
+        if self.choice.is_final and self.steps >= self.warm_up + MEASURED_STEPS:
             self.report()
+
+    def end_step(self) -> None:
+        """Collective. Drops the exchange if `auto` changes the compressor, so plan() it again."""
+        if self.choice.end_step() and self.exchange is not None:
+            self.exchange.free()
+            self.exchange = None
 
     def report(self) -> None:
         """Prints once which share of the uncompressed bytes the compressor has really sent."""
@@ -314,7 +338,17 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Contex
     context = Context(options, groups, directory)
     if options.compressor and len(groups.everyone) > 1:
         _context = context
+    if options.compressor == "auto":
+        context.selected = groups.world.broadcast_object(_selections(context.selections_path))
     return context
+
+
+def _selections(path: Path) -> dict[str, str]:
+    """Returns what `auto` has selected in earlier launches of this run."""
+    try:
+        return dict(json.loads(path.read_text()))
+    except (OSError, ValueError, TypeError):
+        return {}
 
 
 def active_context() -> Context | None:
@@ -332,10 +366,9 @@ def has_read(key: str) -> bool:
     exchanges = (each.exchange for each in _context.averages)
     if any(isinstance(each, device_exchange.DeviceExchange) for each in exchanges):
         return True
-    if key == "compress.exact_steps":  # the library may have got it in units of periods
+    if key in ("compress.name", "compress.exact_steps"):  # the library gets their results
         return is_applied()
-    is_of_format = key == "compress.name" or key.endswith((".rotate", ".rounding"))
-    return is_of_format and bool(_context.reduce_scatters)
+    return key.endswith((".rotate", ".rounding")) and bool(_context.reduce_scatters)
 
 
 def has_warned_about(key: str) -> bool:

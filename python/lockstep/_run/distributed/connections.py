@@ -30,9 +30,15 @@ class Connection:
 
     group: Group
     worker: Worker
+    spans_nodes: bool
     name: str = ""  # the process group's name
     collectives: int = 0  # the number that this rank has begun in the group
     is_idle: bool = False
+
+    def starts_early(self) -> bool:
+        """Returns whether an all-reduce may begin before the earlier ones have ended. A hook such
+        as PowerSGD's starts further ones from callbacks, whose order would then vary by rank."""
+        return self.spans_nodes and not self.worker.groups.has_own_hook
 
     def release(self) -> None:
         self.is_idle = True
@@ -49,8 +55,9 @@ class Connections:
     """The pool of connections. All members create those of one kind in the same order, so that an
     index identifies a connection on all of them."""
 
-    def __init__(self, groups: Groups, settings: Mapping[str, object]) -> None:
+    def __init__(self, groups: Groups, nodes: list[str], settings: Mapping[str, object]) -> None:
         self.groups = groups
+        self.nodes = nodes  # of each rank
         self.settings = settings
         self.by_kind: dict[tuple[float, tuple[int, ...]], list[Connection]] = (
             collections.defaultdict(list)
@@ -65,7 +72,8 @@ class Connections:
         if connection is None:
             group = self.groups.connect(members, {**self.settings, "run.deadline_s": timeout_s})
             group.prepare_for_thread()
-            connection = Connection(group, Worker(self.groups))
+            nodes = {self.nodes[each] for each in members}
+            connection = Connection(group, Worker(self.groups), len(nodes) > 1)
             alike.append(connection)
         elif self.groups.served.get(connection.name, (None, None))[1] is connection:
             del self.groups.served[connection.name]

@@ -4,6 +4,7 @@ a compressor."""
 from __future__ import annotations
 
 import functools
+import inspect
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -14,8 +15,10 @@ from torch.nn.parallel import DistributedDataParallel
 
 from ..._base import torch_private
 from .. import patches
-from .compression import COMPRESSIBLE, Average, Context
+from .compression import COMPRESSIBLE, CPU_BUCKET_MIB, Average, Context
 from .groups import Groups
+
+DEFAULT_BUCKET = None, 25  # Accelerate passes the default of DDP, in MiB
 
 
 class Hook:
@@ -32,6 +35,7 @@ class Hook:
         # By the index of a bucket: its buffer, and the views of its gradients.
         self.views: dict[int, tuple[torch.Tensor, dict[str, torch.Tensor]]] = {}
         self.waiting: list[tuple[torch.futures.Future[torch.Tensor], torch.Tensor]] = []
+        self.exact: list[Any] = []  # the uncompressed all-reduces of this step
         self.steps = 0
         self.replacement: Any = None  # the script's own hook
 
@@ -39,7 +43,7 @@ class Hook:
         if self.replacement is not None:
             return self.replacement(bucket)  # type: ignore[no-any-return]
         buffer = bucket.buffer()
-        planned = self.average.exchange is not None and bool(self.average.compressor)
+        planned = self.average.exchange is not None
         compressible = (
             not buffer.is_sparse and buffer.dtype in COMPRESSIBLE and buffer.device == self.device
         )
@@ -55,10 +59,11 @@ class Hook:
                 buffer.div_(len(self.average.members)), group=self.process_group, async_op=True
             )
             result = work.get_future().then(lambda done: done.value()[0])
-        if planned:
-            self.average.send(self.gradients, complete=bucket.is_last())
+            self.exact.append(work)
         if bucket.is_last():
             self._end_step()
+        elif planned:
+            self.average.send(self.gradients, complete=False)
         return result
 
     def give_way(self, hook: Callable[[Any], Any]) -> None:
@@ -77,13 +82,20 @@ class Hook:
         return views
 
     def _end_step(self) -> None:
-        """Hands the averaged buckets back to DDP. After step 2, it also plans the exchange."""
+        """Hands the averaged buckets back to DDP. From step 2 on, it also plans the exchange."""
+        average = self.average
+        with average.choice.waiting(self.device):
+            if average.exchange is not None:
+                average.send(self.gradients, complete=True)
+            for work in () if average.choice.is_final else self.exact:
+                work.wait()
+        average.end_step()
         self.steps += 1
-        if self.steps == 2 and self.gradients:
-            # DDP has now ordered its buckets as the backward pass completes them.
-            self.average.plan(self.buckets)
-        elif self.steps == 2:
-            self.average.context.warn_not_applied(
+        # After step 2, DDP has ordered its buckets as the backward pass completes them.
+        if self.steps >= 2 and self.gradients and average.compressor and average.exchange is None:
+            average.plan(self.buckets)
+        elif self.steps == 2 and not self.gradients:
+            average.context.warn_not_applied(
                 " to a model without dense fp32, bf16 or fp16 gradients"
             )
         for result, buffer in self.waiting:
@@ -91,6 +103,7 @@ class Hook:
         self.gradients = {}
         self.buckets = []
         self.waiting = []
+        self.exact = []
 
 
 def _call_hook(state: Callable[[Any], Any], bucket: Any) -> Any:
@@ -133,8 +146,23 @@ def parameter_shapes(models: list[weakref.ref[DistributedDataParallel]]) -> list
     return [list(each.shape) for each in parameters if each.requires_grad and each.numel()]
 
 
+def _with_small_buckets(
+    construct: Callable[..., None], arguments: tuple[Any, ...], keywords: dict[str, Any]
+) -> dict[str, Any]:
+    """Returns DDP's keywords with the buckets of the exchange on CPUs, unless the script has chosen
+    a size. With DDP's large ones, most gradients would arrive too late to overlap."""
+    given = inspect.signature(construct).bind(*arguments, **keywords).arguments
+    sizes = {name: value for name, value in given.items() if name.startswith("bucket_cap_mb")}
+    is_default = all(name in keywords and value in DEFAULT_BUCKET for name, value in sizes.items())
+    if is_default and all(each.is_cpu for each in given["module"].parameters()):
+        return {**keywords, "bucket_cap_mb": CPU_BUCKET_MIB}
+    return keywords
+
+
 def install(
+    groups: Groups,
     attach: Callable[[DistributedDataParallel], Any] | None,
+    compresses: bool,
     models: list[weakref.ref[DistributedDataParallel]],
 ) -> None:
     """Appends each new model to `models`, and registers the hook that `attach` returns for it.
@@ -149,6 +177,8 @@ def install(
     def construct_and_attach(
         model: DistributedDataParallel, *arguments: Any, **keywords: Any
     ) -> None:
+        if compresses:
+            keywords = _with_small_buckets(construct, (model, *arguments), keywords)
         construct(model, *arguments, **keywords)
         models.append(weakref.ref(model))
         hook = None if attach is None else attach(model)
@@ -162,11 +192,11 @@ def install(
     @functools.wraps(register)
     def register_or_replace(model: DistributedDataParallel, state: object, hook: Any) -> None:
         """Lets the script's hook replace ours, because DDP accepts only one."""
+        groups.has_own_hook = True
         if (ours := hooks.pop(model, None)) is None:
             return register(model, state, hook)
         ours.give_way(functools.partial(hook, state))
         torch_private.ddp_comm_hooks(model).append((hook, state))
 
     patches.assign(f"{patches.DDP}.__init__", construct_and_attach)
-    if attach is not None:
-        patches.assign(f"{patches.DDP}.register_comm_hook", register_or_replace)
+    patches.assign(f"{patches.DDP}.register_comm_hook", register_or_replace)

@@ -17,7 +17,6 @@ import torch.distributed as dist
 
 from ..._base import torch_private
 from ..._base import torch_private_fsdp as private
-from ..._base.auto_compression import choose_compressor
 from .. import patches
 from . import compression, sharding
 from .compression import COMPRESSIBLE, Average, Context, in_buckets
@@ -44,11 +43,17 @@ class Replicas:
 
     def allreduce(self, tensors: list[torch.Tensor], options: Any) -> Any:
         """Defers the all-reduce of a layer. torch.distributed.all_reduce() calls this method."""
-        if not self.average.compressor:  # `auto` has selected none, so the transfer can overlap
-            return self.average.process_group.allreduce(tensors, options)
-        if options.reduceOp != dist.ReduceOp.AVG:
-            tensors[0].mul_(self.size())  # so that the later average is the sum
         self.pending = True
+        if self.average.compressor:
+            if options.reduceOp != dist.ReduceOp.AVG:
+                tensors[0].mul_(self.size())  # so that the later average is the sum
+            return None
+        # Without a compressor from `auto`, the transfer overlaps the pass, on FSDP's own stream.
+        with self.average.choice.waiting(tensors[0].device):
+            work = self.average.process_group.allreduce(tensors, options)
+            if work is not None:
+                work.wait()
+        return work
 
     @torch.no_grad()
     def after_backward(self) -> None:
@@ -56,6 +61,11 @@ class Replicas:
         if not self.pending:
             return
         self.pending = False
+        if self.average.compressor:
+            self._send()
+        self.average.end_step()
+
+    def _send(self) -> None:
         gradients = {
             name: private.fsdp_parameter(each).grad for name, each in self.parameters.items()
         }
@@ -66,7 +76,9 @@ class Replicas:
         # A parameter may have been unfrozen since the exchange was planned.
         if self.average.exchange is None or shards.keys() - set(self.average.exchange.names):
             self.average.plan(in_buckets(shards))
-        self.average.send(shards, complete=True)
+        first = private.fsdp_parameter(next(iter(self.parameters.values())))
+        with self.average.choice.waiting(first.device):
+            self.average.send(shards, complete=True)
 
 
 class ReduceScatter:
@@ -80,7 +92,11 @@ class ReduceScatter:
         self.members = dist.get_process_group_ranks(group)
         nodes = context.nodes()
         self.ranks = Ranks.of(group, [nodes[each] for each in self.members])
-        self.name: str = context.options.compression["name"]
+        connection = context.groups.world  # only `auto` communicates
+        if context.options.compressor == "auto":
+            connection = context.groups.connect(self.members, compression.PATIENT)
+        self.choice = context.choice(connection, context.options.exact_steps)
+        self.step = context.directory.step  # of the last call
         self.encodings: dict[str, Encoding] = {}
         self.is_reported = False
         context.reduce_scatters.append(self)
@@ -97,12 +113,13 @@ class ReduceScatter:
         op: Any,
         async_op: bool = False,
     ) -> None:
-        if self.name == "auto":
-            self._choose(output_tensor, input_tensor)
-        is_warming_up = self.context.directory.step < self.context.options.exact_steps
-        name = "none" if is_warming_up else self.name
-        share = self._reduce(name, output_tensor, input_tensor, op)
-        if name != "none" and not self.is_reported:
+        if self.step != self.context.directory.step:
+            self.step = self.context.directory.step
+            self.choice.end_step()
+        name = "none" if self.step < self.choice.exact_steps else self.choice.name
+        with self.choice.waiting(input_tensor.device):
+            share = self._reduce(name, output_tensor, input_tensor, op)
+        if name != "none" and self.choice.is_final and not self.is_reported:
             self.is_reported = True
             self.context.note_once(
                 f"{name} sends {100 * share:.0f} % of the bytes of FSDP's reduce-scatter; the "
@@ -127,17 +144,6 @@ class ReduceScatter:
             output.copy_(reduce_scatter(self.encodings[name], self.ranks, whole).mul_(factor))
         return self.encodings[name].bytes_per_value / whole.itemsize
 
-    def _choose(self, output: torch.Tensor, whole: torch.Tensor) -> None:
-        """Collective. Selects the compressor for compress.name=auto, on the first layer."""
-
-        @contextlib.contextmanager
-        def trial(name: str) -> Iterator[Callable[[], object]]:
-            yield functools.partial(self._reduce, name, output, whole, dist.ReduceOp.SUM)
-
-        connection = self.context.groups.connect(self.members, compression.PATIENT)
-        self.name, reason = choose_compressor(trial, connection, whole.device)
-        self.context.note_once(reason)
-
 
 def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> str:
     """Returns why the gradients of a layer cannot be compressed, or an empty string."""
@@ -153,7 +159,8 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return f"in PyTorch {torch.__version__}; that needs 2.9 or later"
     if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
-    is_dense = plan["name"] in plan["on_device"].keys() - {"powersgd"} | {"auto"}
+    names = {"int8", "int4"} if plan["name"] == "auto" else {plan["name"]}
+    is_dense = names <= plan["on_device"].keys() - {"powersgd"}
     if not first.replicas and (plan["rules"] or not is_dense):
         return (
             "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "

@@ -5,7 +5,7 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch.futures import Future
@@ -16,36 +16,48 @@ from .groups import Groups
 Task = Callable[[], object]
 
 
+class Entry(NamedTuple):
+    task: Task
+    outputs: list[torch.Tensor]
+    result: Future[Any]  # gets `outputs` after the task
+    is_started: bool  # the task only waits for a collective in flight
+
+
 class Worker:
     """Runs tasks in order. ctypes releases the GIL, so they overlap with the backward pass."""
 
     def __init__(self, groups: Groups) -> None:
         self.groups = groups
-        self.tasks: queue.SimpleQueue[tuple[Task, list[torch.Tensor], Future[Any]] | None] = (
-            queue.SimpleQueue()
-        )
+        self.tasks: queue.SimpleQueue[Entry | None] = queue.SimpleQueue()
         self.pending = 0
-        self.counting = threading.Lock()  # guards `pending`
+        self.unstarted = 0  # the pending tasks that have yet to begin their collective
+        self.counting = threading.Lock()  # guards both counts
         self.running = threading.Lock()
+        self.abandoned: list[Task] = []  # they keep tensors alive that MPI may still write to
         self.thread = threading.Thread(target=self._serve, name="lockstep backend", daemon=True)
         self.thread.start()
         groups.workers.append(self)
 
-    def submit(
-        self, task: Task, outputs: list[torch.Tensor], result: Future[Any], asynchronous: bool
-    ) -> None:
-        """Runs or queues a task, which then completes `result` with `outputs`."""
+    def submit(self, entry: Entry, asynchronous: bool, start: Callable[[], Task] | None) -> None:
+        """Runs or queues a task.
+
+        `start` begins the same collective without blocking, and returns a task that finishes it.
+        It replaces the entry's task if all earlier collectives are in flight.
+        """
         with self.counting:
+            if start is not None and not self.unstarted:
+                entry = entry._replace(task=start(), is_started=True)
+            else:
+                self.unstarted += 1
             self.pending += 1
             # A callback of a future runs on the worker, and may wait for the collective that it
             # starts.
-            at_once = (
-                self.pending == 1 and not asynchronous
-            ) or threading.current_thread() is self.thread
+            is_callback = threading.current_thread() is self.thread
+            at_once = is_callback or (self.pending == 1 and not asynchronous)
         if at_once:
-            self._run(task, outputs, result)
+            self._run(*entry)
         else:
-            self.tasks.put((task, outputs, result))
+            self.tasks.put(entry)
 
     def end(self, timeout_s: float) -> bool:
         """Ends the thread, and returns whether it has completed its tasks in time.
@@ -63,7 +75,9 @@ class Worker:
             # The finished task would keep the process group's backend alive.
             del entry
 
-    def _run(self, task: Task, outputs: list[torch.Tensor], result: Future[Any]) -> None:
+    def _run(
+        self, task: Task, outputs: list[torch.Tensor], result: Future[Any], is_started: bool
+    ) -> None:
         failure = None
         try:
             with (
@@ -74,10 +88,13 @@ class Worker:
                 task()
         except Exception as error:
             failure = error
-            if isinstance(error, LockstepError) and error.status == COMMUNICATION:
+            if is_started:
+                self.abandoned.append(task)
+            if isinstance(error, LockstepError) and (is_started or error.status == COMMUNICATION):
                 self.groups.failure = self.groups.failure or error
         with self.counting:
             self.pending -= 1
+            self.unstarted -= 0 if is_started else 1
         if failure is None:
             result.set_result(outputs)
         else:

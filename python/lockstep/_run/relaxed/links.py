@@ -52,8 +52,13 @@ class TorchLinks(Links):
     def send_deltas(self, deltas: Tensors) -> float:
         assert self.deltas is not None
         before = self.deltas.bytes_sent()
-        self.deltas.send(deltas, complete=True)
-        return (self.deltas.bytes_sent() - before) / self.deltas.exact_bytes
+        with self.deltas.choice.waiting(self.device):
+            self.deltas.send(deltas, complete=True)
+        share = (self.deltas.bytes_sent() - before) / self.deltas.exact_bytes
+        self.deltas.end_step()
+        if self.deltas.exchange is None:
+            self.plan(deltas)
+        return share
 
     def average_across(self, flat: torch.Tensor) -> None:
         dist.all_reduce(flat, group=self.across)

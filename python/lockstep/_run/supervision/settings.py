@@ -52,7 +52,8 @@ class Settings(Observer):
         if self.is_reported or step < compression.EXPECTED_BY_STEP:
             return
         # A synchronisation rule reads the settings of its exchange at its first outer step.
-        if all(each.outer.last_share for each in rules()):
+        has_exchanged = all(each.outer.last_share for each in rules())
+        if has_exchanged and all(each.is_final for each in self.context.choices):
             self.is_reported = True
             self.report()
 
@@ -72,8 +73,15 @@ class Settings(Observer):
                 self.directory.note(notes[key])
         return unused
 
-    def finish(self) -> dict[str, object]:
+    def finish(self, stopped: bool) -> dict[str, object]:
         """Returns fields of summary.json."""
+        for each in self.context.choices:
+            if not each.is_final:
+                self.context.note_once(
+                    f"compress.name=auto was still trying {each.name} when the script ended"
+                )
+        if self.context.selected and not stopped and self.directory.rank == 0:
+            self.context.selections_path.unlink(missing_ok=True)
         for average in self.context.averages:
             average.report()
         unused = self.report() + self.unused_by_rule

@@ -1,0 +1,65 @@
+"""observed.py METHOD SCRIPT ARGS: runs an unedited DDP script with one of PyTorch's ways to send
+less, and writes the seconds of each step to steps.json.
+
+METHOD is none, bf16, fp16, powersgd:RANK, post_local_sgd:PERIOD, or alone, which sends nothing.
+"""
+
+from __future__ import annotations
+
+import json
+import runpy
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import torch.distributed as dist
+from torch.distributed.algorithms.ddp_comm_hooks import (
+    debugging_hooks,
+    default_hooks,
+    post_localSGD_hook,
+    powerSGD_hook,
+)
+from torch.distributed.algorithms.model_averaging.averagers import PeriodicModelAverager
+from torch.nn.parallel import DistributedDataParallel
+from torch.optim.optimizer import register_optimizer_step_post_hook
+
+EXACT_STEPS = 2  # the fewest that PowerSGD's hook accepts; Lockstep has as many
+name, _, level = sys.argv[1].partition(":")
+construct = DistributedDataParallel.__init__
+marks: list[float] = []
+
+
+def after_step(*_: object) -> None:
+    marks.append(time.monotonic())
+    if dist.get_rank() == 0:
+        Path("steps.json").write_text(json.dumps([b - a for a, b in zip(marks, marks[1:])]))
+
+
+def construct_with_method(model: DistributedDataParallel, *arguments: Any, **options: Any) -> None:
+    if name == "powersgd":  # with several buckets, its collectives reach Gloo in varying orders
+        options["bucket_cap_mb"] = 1 << 20
+    construct(model, *arguments, **options)
+    if name == "powersgd":
+        state = powerSGD_hook.PowerSGDState(None, int(level), start_powerSGD_iter=EXACT_STEPS)
+        model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    elif name == "post_local_sgd":
+        own = dist.new_subgroups(1)[0]
+        local = post_localSGD_hook.PostLocalSGDState(None, own, EXACT_STEPS, False)
+        model.register_comm_hook(local, post_localSGD_hook.post_localSGD_hook)
+        # The averages follow the steps whose number is a multiple of the period.
+        averager = PeriodicModelAverager(int(level), warmup_steps=int(level) - 1)
+        register_optimizer_step_post_hook(
+            lambda *_: averager.average_parameters(model.parameters())
+        )
+    elif name == "alone":
+        model.register_comm_hook(None, debugging_hooks.noop_hook)
+    elif name != "none":
+        model.register_comm_hook(None, getattr(default_hooks, f"{name}_compress_hook"))
+    register_optimizer_step_post_hook(after_step)
+    marks.append(time.monotonic())
+
+
+setattr(DistributedDataParallel, "__init__", construct_with_method)  # noqa: B010
+sys.argv = sys.argv[2:]
+runpy.run_path(sys.argv[0], run_name="__main__")
