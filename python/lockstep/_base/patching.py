@@ -1,11 +1,23 @@
-"""Temporarily replaces an attribute of a module, a class or an object."""
+"""Wraps functions, and temporarily replaces attributes of a module, a class or an object."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import functools
+from collections.abc import Callable, Iterator
+from typing import Any
 
 _MISSING = object()
+
+
+def wrapped(function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns a stand-in for `function`, which passes the function and each call to `around`."""
+
+    @functools.wraps(function)
+    def wrapper(*arguments: Any, **keywords: Any) -> Any:
+        return around(function, *arguments, **keywords)
+
+    return wrapper
 
 
 @contextlib.contextmanager

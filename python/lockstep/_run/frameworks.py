@@ -18,7 +18,7 @@ TRANSFORMERS = ("transformers.trainer",)
 LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
 LOOKS_AHEAD = "accelerate.data_loader"
 CREATES_STATE = "torch.distributed.checkpoint.state_dict"
-NEAR_FRAMES = 13  # enough for the wrappers around a DataLoader's __next__()
+NEAR_FRAMES = 15  # enough for the wrappers around a DataLoader's __next__()
 
 AT_A_STOP = "when lockstep.should_stop() returns True"
 # The first match counts, so a framework precedes the libraries that it uses for its steps.

@@ -14,7 +14,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from .._base.patching import replaced
+from .._base.patching import replaced, wrapped
 
 LOADER = "torch.utils.data.dataloader._BaseDataLoaderIter"
 WORKER_HANDLERS = "torch.utils.data._utils.signal_handling._set_worker_signal_handlers"
@@ -218,10 +218,19 @@ MEASURING = (
 TABLE = SUPERVISING + MEASURING
 DECLARED = frozenset(name for patch in TABLE for name in patch.names)
 UNKNOWN = object()  # see BuiltIn
+# pickle finds a function by its own module, so the name there must refer to the same object.
+ALIASES = {
+    "torch.save": "torch.serialization.save",
+    f"{CHECKPOINT}.async_save": f"{CHECKPOINT}.state_dict_saver.async_save",
+    "torch.multiprocessing.start_processes": "torch.multiprocessing.spawn.start_processes",
+}
+Decorator = Callable[[Any], Any]
 
 
 def _owner_of(name: str) -> Any:
     """Returns the module or class that has this attribute. Raises KeyError instead of importing."""
+    if "GradScaler" in name and not hasattr(sys.modules["torch.amp"], "GradScaler"):
+        name = name.replace("torch.amp", "torch.cuda.amp")  # before PyTorch 2.3
     parts = name.split(".")[:-1]
     known = max(
         count
@@ -236,15 +245,27 @@ def attribute(name: str) -> Any:
     return getattr(_owner_of(name), name.rpartition(".")[2])
 
 
-def install(name: str, wrap: Callable[[Any], Any], owner: object = None) -> Any:
-    """Replaces the attribute by `wrap(attribute)`, and returns that. Pass `owner` if a release has
-    it elsewhere."""
+def install(name: str, decorate: Decorator) -> None:
+    """Replaces the attribute, and its alias, by `decorate(attribute)`."""
     assert name in DECLARED, f"{name} is not declared in patches.TABLE"
-    owner = owner or _owner_of(name)
-    short_name = name.rpartition(".")[2]
-    replacement = wrap(getattr(owner, short_name))
-    setattr(owner, short_name, replacement)
-    return replacement
+    setattr(_owner_of(name), name.rpartition(".")[2], decorate(attribute(name)))
+    if name in ALIASES:
+        assign(ALIASES[name], attribute(name))
+
+
+def wrap(name: str, around: Callable[..., Any], decorate: Decorator = lambda each: each) -> None:
+    """Passes the function and each of its calls to `around`. `decorate` applies to the wrapper."""
+    install(name, lambda function: decorate(wrapped(function, around)))
+
+
+def precede(name: str, notice: Callable[..., Any], decorate: Decorator = lambda each: each) -> None:
+    """Like wrap(), but `notice` only gets the arguments of each call, before the function does."""
+
+    def notice_and_call(function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        notice(*arguments, **keywords)
+        return function(*arguments, **keywords)
+
+    wrap(name, notice_and_call, decorate)
 
 
 def assign(name: str, replacement: object) -> None:

@@ -30,6 +30,7 @@ from torch.optim import Optimizer
 
 from ..._base import job
 from ..._base.nested import tensors_in
+from ..._base.patching import wrapped
 from ..._base.swallowed import swallowed
 from ..._base.torch_private import uncompiled, watch_cudnn_benchmark
 from ..frameworks import how_to_save
@@ -98,8 +99,9 @@ class Probe(Observer):
         # With cudnn.benchmark on, each launch could choose other kernels, which round differently.
         watch_cudnn_benchmark(lambda _: None)
         self._watch_forward_passes()
-        self._watch_backward_passes()
-        self._watch_loads()
+        backward = wrapped(torch.autograd.backward, self._backward)
+        vars(torch.autograd)["backward"] = uncompiled(backward)
+        vars(torch)["load"] = vars(torch.serialization)["load"] = wrapped(torch.load, self._load)
         setters = [(torch, "set_rng_state"), (torch.random, "set_rng_state"), (random, "setstate")]
         setters += [(torch.cuda, "set_rng_state"), (torch.cuda, "set_rng_state_all")]
         if "numpy" in sys.modules:
@@ -138,22 +140,16 @@ class Probe(Observer):
 
         setattr(owner, name, restore)
 
-    def _watch_loads(self) -> None:
-        """Wraps torch.load() to journal whether a failed call has passed weights_only=True.
+    def _load(self, load: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Calls torch.load(), and journals whether a failed call has passed weights_only=True.
 
         The hint depends on that, because no environment variable overrides the explicit argument.
         """
-        load = torch.load
-
-        @functools.wraps(load)
-        def load_and_record(*arguments: Any, **options: Any) -> Any:
-            try:
-                return load(*arguments, **options)
-            except pickle.UnpicklingError:
-                self._event(passes_weights_only=options.get("weights_only") is True)
-                raise
-
-        vars(torch)["load"] = vars(torch.serialization)["load"] = load_and_record
+        try:
+            return load(*arguments, **options)
+        except pickle.UnpicklingError:
+            self._event(passes_weights_only=options.get("weights_only") is True)
+            raise
 
     def _watch_forward_passes(self) -> None:
         """Wraps Module.__call__() to record each outermost forward pass.
@@ -178,29 +174,23 @@ class Probe(Observer):
 
         nn.Module.__call__ = record_and_call  # type: ignore[method-assign]
 
-    def _watch_backward_passes(self) -> None:
-        """Wraps backward() to end a script that trains without a torch.optim optimizer.
+    def _backward(self, backward: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        """Calls backward(), or ends a script that trains without a torch.optim optimizer.
 
         Such a script makes no step that the probe sees, so it would never get the stop signal.
         """
-        backward = torch.autograd.backward
-
-        @functools.wraps(backward)
-        def count_and_call(*arguments: Any, **options: Any) -> None:
-            # Activation checkpointing nests backward passes, and only the outermost one counts.
-            if self.began or self.in_backward or os.getpid() != self.process:
-                return backward(*arguments, **options)
-            if self.backward_passes == MOST_BACKWARD_PASSES:
-                self._event(passes_without_step=self.backward_passes)
-                raise Ended
-            self.backward_passes += 1
-            self.in_backward = True
-            try:
-                backward(*arguments, **options)
-            finally:
-                self.in_backward = False
-
-        vars(torch.autograd)["backward"] = uncompiled(count_and_call)
+        # Activation checkpointing nests backward passes, and only the outermost one counts.
+        if self.began or self.in_backward or os.getpid() != self.process:
+            return backward(*arguments, **options)
+        if self.backward_passes == MOST_BACKWARD_PASSES:
+            self._event(passes_without_step=self.backward_passes)
+            raise Ended
+        self.backward_passes += 1
+        self.in_backward = True
+        try:
+            backward(*arguments, **options)
+        finally:
+            self.in_backward = False
 
     def _record_pass(self, module: nn.Module, inputs: object) -> bool:
         """Records the batch, the random state and the buffers at the start of a forward pass.

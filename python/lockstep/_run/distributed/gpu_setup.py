@@ -6,7 +6,6 @@ import contextlib
 import ctypes
 import os
 import re
-from collections.abc import Callable
 
 import torch
 
@@ -46,24 +45,20 @@ def install(groups: Groups, directory: RunDirectory) -> None:
         _network_reporter = directory
         library().lockstep_private_watch_nccl()
 
-    def watch(putenv: Callable[[bytes, bytes], None]) -> Callable[[bytes, bytes], None]:
-        def watched_putenv(key: bytes, value: bytes, /) -> None:
-            name, text = os.fsdecode(key), os.fsdecode(value)
-            if _network_reporter is not None and name.startswith(NCCL_LOG_SETTINGS):
-                library().lockstep_private_release_nccl_log()
-            putenv(key, value)
-            if fixed.get(name, text) != text:
-                del fixed[name]
-                directory.note(
-                    f"warning: the script sets {name}={text}, but that has no effect, because the "
-                    "MPI library has already started CUDA; set it before `lockstep run`, or call "
-                    "torch.cuda.set_device()"
-                )
-
-        return watched_putenv
+    def before_putenv(key: bytes, value: bytes, /) -> None:
+        name, text = os.fsdecode(key), os.fsdecode(value)
+        if _network_reporter is not None and name.startswith(NCCL_LOG_SETTINGS):
+            library().lockstep_private_release_nccl_log()
+        if fixed.get(name, text) != text:
+            del fixed[name]
+            directory.note(
+                f"warning: the script sets {name}={text}, but that has no effect, because the "
+                "MPI library has already started CUDA; set it before `lockstep run`, or call "
+                "torch.cuda.set_device()"
+            )
 
     if fixed or _network_reporter is not None:
-        patches.install("os.putenv", watch)
+        patches.precede("os.putenv", before_putenv)
 
 
 def explain(error: LockstepError, place: Place) -> LockstepError:

@@ -43,6 +43,20 @@ def sum_counts(group: Group, values: list[int], tag: str) -> list[int]:
     return counts.tolist()
 
 
+def precede_collective(name: str, notice: Callable[[Any, str], None]) -> None:
+    """Passes the process group and the short name of each call to `notice`, if this release of
+    PyTorch has the collective. pybind11 requires that its wrapper calls it directly."""
+    with contextlib.suppress(AttributeError):
+        collective = patches.attribute(name)
+
+        @functools.wraps(collective)
+        def notice_and_call(group: Any, /, *arguments: Any, **keywords: Any) -> Any:
+            notice(group, collective.__name__)
+            return collective(group, *arguments, **keywords)
+
+        patches.assign(name, torch_private.as_override(notice_and_call))
+
+
 class Groups:
     """Owns MPI and every connection that `lockstep run` opens."""
 
@@ -119,16 +133,11 @@ class Groups:
         """Sets `has_messages` at the first send or receive, because most backends do not count
         those."""
 
-        def notice(method: Callable[..., Any]) -> Callable[..., Any]:
-            @functools.wraps(method)
-            def noticed(*arguments: Any, **keywords: Any) -> Any:
-                self.has_messages = True
-                return method(*arguments, **keywords)
-
-            return noticed
+        def notice(*_: object, **__: object) -> None:
+            self.has_messages = True
 
         for name in "send", "recv", "recv_anysource":
-            patches.install(f"{patches.GROUP}.{name}", notice)
+            patches.precede(f"{patches.GROUP}.{name}", notice)
 
     def counts_all(self) -> bool:
         """Returns whether collectives() sees all communication. It never sees that of mpi4py."""

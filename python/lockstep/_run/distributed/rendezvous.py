@@ -219,15 +219,11 @@ def _serve(world: Group, hosts: list[str]) -> Rendezvous:
 
 def _allow_own_port(port: int) -> None:
     """Lets a script that chooses a port other than the job's serve a store of its own."""
-    name = f"torch.distributed.rendezvous.{STORE_FACTORY}"
-    create_store = patches.attribute(name)
 
-    @functools.wraps(create_store)
-    def create_own_store(hostname: str, wanted: int, *arguments: Any, **options: Any) -> Any:
+    def choose_store(hostname: str, wanted: int, *_: object, **__: object) -> None:
         os.environ[AGENT_STORE] = str(int(wanted) == port)
-        return create_store(hostname, wanted, *arguments, **options)
 
-    patches.assign(name, create_own_store)
+    patches.precede(f"torch.distributed.rendezvous.{STORE_FACTORY}", choose_store)
 
 
 def _run_worker(port: int, function: Callable[..., object], *arguments: object) -> None:
@@ -237,20 +233,17 @@ def _run_worker(port: int, function: Callable[..., object], *arguments: object) 
 
 def _allow_own_workers(port: int, directory: RunDirectory, ranks: int) -> None:
     """Lets the workers of torch.multiprocessing choose a store too, and warns of them."""
-    start_processes = vars(torch.multiprocessing)["start_processes"]
 
-    @functools.wraps(start_processes)
-    def start_own_processes(fn: Callable[..., object], *arguments: Any, **options: Any) -> Any:
+    def start_own_processes(start: Any, fn: Any, *arguments: Any, **options: Any) -> Any:
         copies = f", and each of the {ranks} ranks starts its own" if ranks > 1 else ""
         directory.note(
             "warning: the script starts processes with torch.multiprocessing. They are not "
             f"supervised{copies}; to train with them as ranks, call the worker function directly "
             "with the variables RANK and WORLD_SIZE"
         )
-        return start_processes(functools.partial(_run_worker, port, fn), *arguments, **options)
+        return start(functools.partial(_run_worker, port, fn), *arguments, **options)
 
-    for module in "torch.multiprocessing", "torch.multiprocessing.spawn":
-        patches.assign(f"{module}.start_processes", start_own_processes)
+    patches.wrap("torch.multiprocessing.start_processes", start_own_processes)
 
 
 def _prepare_devices(options: Options) -> None:

@@ -108,8 +108,8 @@ class Frozen:
             vars(accessor).update(rename=os.rename, replace=os.replace, unlink=os.unlink)
             if accessor.open is not os.open:
                 accessor.open = builtins.open
-        patches.install("importlib.machinery.SourceFileLoader.get_data", self._reading_data)
-        patches.install("multiprocessing.spawn.get_preparation_data", self._preparing)
+        patches.wrap("importlib.machinery.SourceFileLoader.get_data", self._get_data)
+        patches.wrap("multiprocessing.spawn.get_preparation_data", self._prepare_child)
 
     def _open(self, file: Any, mode: str = "r", *others: Any, **keywords: Any) -> Any:
         """Answers open() with the submitted version of a changed file, and notes any write."""
@@ -139,19 +139,15 @@ class Frozen:
             show_in_tracebacks(path, source.content)  # the user may edit the file later
         return self._open(path, "rb")
 
-    def _reading_data(self, get_data: Callable[[Any, str], bytes]) -> Callable[[Any, str], bytes]:
-        """Returns a get_data() for loaders with which pkgutil.get_data() reads submitted files.
+    def _get_data(self, get_data: Callable[[Any, str], bytes], loader: Any, path: str) -> bytes:
+        """Replaces get_data() of loaders, so that pkgutil.get_data() reads submitted files.
 
         It leaves modules alone, because Python would cache the bytecode of the submitted version as
         that of the current one.
         """
-
-        def get_frozen_data(loader: Any, path: str) -> bytes:
-            key = "" if os.fspath(path).endswith((".py", ".pyc")) else self._path_of(path)
-            content = self._replacement(key) if key else None
-            return get_data(loader, path) if content is None else content
-
-        return get_frozen_data
+        key = "" if os.fspath(path).endswith((".py", ".pyc")) else self._path_of(path)
+        content = self._replacement(key) if key else None
+        return get_data(loader, path) if content is None else content
 
     def _rename(self, src: Any, dst: Any, **keywords: Any) -> object:
         """Releases the source and the destination of a rename, and the files below them."""
@@ -168,15 +164,13 @@ class Frozen:
         self._release(self._path_of(path, dir_fd))
         return UNKNOWN
 
-    def _preparing(
-        self, prepare: Callable[[str], dict[str, Any]]
-    ) -> Callable[[str], dict[str, Any]]:
-        """Returns a wrapper that adds this object to what multiprocessing sends to a new process.
+    def _prepare_child(self, prepare: Callable[[str], dict[str, Any]], name: str) -> dict[str, Any]:
+        """Returns what multiprocessing sends to a new process, together with this object.
 
         The process unpickles these data, and so calls install_in_child(), before it imports the
         script.
         """
-        return lambda name: {**prepare(name), "lockstep": self}
+        return {**prepare(name), "lockstep": self}
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles this object as code that installs the submitted files in a spawned process.

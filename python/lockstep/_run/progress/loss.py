@@ -8,7 +8,6 @@ after the step.
 from __future__ import annotations
 
 import collections
-import functools
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -97,7 +96,13 @@ class Loss(Isolated):
         self.copies: dict[int, bool] = {}
 
     def install(self) -> None:
-        self._watch_scaler(getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler)
+        """Watches GradScaler to learn the loss scale.
+
+        The scale is read in unscale_() or step(), because scale() may be inside a compiled graph.
+        """
+        patches.precede("torch.amp.GradScaler.unscale_", self._read_scale, uncompiled)
+        patches.precede("torch.amp.GradScaler.step", self._read_scale, uncompiled)
+        patches.precede("torch.amp.GradScaler.update", self._before_scale_update, uncompiled)
 
     @isolated
     def before_backward(self, tensors: Any, gradients: Any) -> None:
@@ -174,33 +179,11 @@ class Loss(Isolated):
             # The gradients were either zeroed or only clipped, which cannot be told apart.
             self.terms = [unknown]
 
-    def _watch_scaler(self, scaler_class: Any) -> None:
-        """Wraps GradScaler to learn the loss scale.
+    def _read_scale(self, scaler: Any, /, *_: object, **__: object) -> None:
+        if scaler.is_enabled() and self.scale is None:
+            self.scale = _scalar(grad_scale(scaler))
 
-        The scale is read in unscale_() or step(), because scale() may be inside a compiled graph.
-        """
-
-        def reading_scale(method: Callable[..., Any]) -> Callable[..., Any]:
-            @functools.wraps(method)
-            def read_and_call(scaler: Any, optimizer: Any, *arguments: Any, **keywords: Any) -> Any:
-                if scaler.is_enabled() and self.scale is None:
-                    self.scale = _scalar(grad_scale(scaler))
-                return method(scaler, optimizer, *arguments, **keywords)
-
-            return uncompiled(read_and_call)
-
-        update = scaler_class.update
-
-        @functools.wraps(update)
-        def forget_and_update(*arguments: Any, **keywords: Any) -> Any:
-            if self.scale is not None:
-                # A scale that is still set belongs to a skipped step or to another optimizer's
-                # step.
-                self._forget()
-            return update(*arguments, **keywords)
-
-        patches.install("torch.amp.GradScaler.unscale_", reading_scale, scaler_class)
-        patches.install("torch.amp.GradScaler.step", reading_scale, scaler_class)
-        patches.install(
-            "torch.amp.GradScaler.update", lambda _: uncompiled(forget_and_update), scaler_class
-        )
+    def _before_scale_update(self, /, *_: object, **__: object) -> None:
+        if self.scale is not None:
+            # A scale that is still set belongs to a skipped step or to another optimizer's step.
+            self._forget()

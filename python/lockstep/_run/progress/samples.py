@@ -8,7 +8,6 @@ never used, because its first dimension need not count samples.
 from __future__ import annotations
 
 import collections
-import functools
 import operator
 import time
 import weakref
@@ -114,16 +113,12 @@ class Samples(Isolated):
         self.first = self.tally = Tally()
 
     def install(self) -> None:
-        patches.install(f"{patches.LOADER}.{NEXT_INDICES}", self._counting)
+        patches.wrap(f"{patches.LOADER}.{NEXT_INDICES}", self._count_indices)
 
-    def _counting(self, next_indices: Callable[[Any], Any]) -> Callable[[Any], Any]:
-        @functools.wraps(next_indices)
-        def count_indices(iterator: Any) -> Any:
-            indices = next_indices(iterator)
-            self._request(iterator, indices)
-            return indices
-
-        return count_indices
+    def _count_indices(self, next_indices: Callable[[Any], Any], iterator: Any) -> Any:
+        indices = next_indices(iterator)
+        self._request(iterator, indices)
+        return indices
 
     @isolated
     def _request(self, iterator: Any, indices: Any) -> None:

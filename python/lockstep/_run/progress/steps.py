@@ -8,7 +8,6 @@ The replay of a CUDA graph calls no hooks. It counts as the steps that the graph
 
 from __future__ import annotations
 
-import functools
 import os
 import weakref
 from collections.abc import Callable
@@ -81,15 +80,11 @@ class Steps:
         self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]
     ) -> None:
         """Makes the replay of a CUDA graph count as the optimizer steps that it has captured."""
-        end_capture, replay = torch.cuda.CUDAGraph.capture_end, torch.cuda.CUDAGraph.replay
 
-        @functools.wraps(end_capture)
-        def end_and_keep_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
+        def keep_steps(graph: Any, *_: object, **__: object) -> None:
             self.graphs[graph], self.captured, self.in_captured_step = self.captured, [], False
-            end_capture(graph, *arguments, **keywords)
 
-        @functools.wraps(replay)
-        def replay_as_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
+        def replay_as_steps(replay: Any, graph: Any, *arguments: Any, **keywords: Any) -> None:
             optimizers = [
                 each
                 for reference in self.graphs.get(graph, ())
@@ -103,8 +98,8 @@ class Steps:
             if not optimizers:
                 replay(graph, *arguments, **keywords)
 
-        patches.assign("torch.cuda.CUDAGraph.capture_end", end_and_keep_steps)
-        patches.assign("torch.cuda.CUDAGraph.replay", replay_as_steps)
+        patches.precede("torch.cuda.CUDAGraph.capture_end", keep_steps)
+        patches.wrap("torch.cuda.CUDAGraph.replay", replay_as_steps)
 
     def _leads(self, optimizer: Optimizer) -> bool:
         """Returns whether an optimizer that is about to step is the leader, or becomes it."""

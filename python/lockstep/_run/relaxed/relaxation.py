@@ -11,7 +11,6 @@ import math
 import os
 import sys
 import weakref
-from collections.abc import Callable
 from time import monotonic, sleep  # the original, which install() replaces for the script
 from typing import Any, NoReturn
 
@@ -34,10 +33,11 @@ from ..._base.relaxed.links import nan_unless_finite, ring_share
 from ..._base.relaxed.local_steps import LocalSteps
 from ..._base.relaxed.registry import call_site, is_script_thread, rules
 from ..._base.relaxed.rule import Rule
+from ..._base.torch_private import uncompiled
 from .. import patches
 from ..distributed import ddp
 from ..distributed.compression import Context
-from ..distributed.groups import NO_DEADLINE
+from ..distributed.groups import NO_DEADLINE, precede_collective
 from ..frameworks import is_creating_state
 from ..progress.steps import is_capturing
 from .links import TorchLinks
@@ -130,20 +130,6 @@ class GroupHook:
         self.owner.reject("the script's own DDP communication hook", "remove the hook")
 
 
-def _preceded_by(notice: Callable[..., object]) -> Callable[[Any], Any]:
-    """Returns a decorator that first passes the positional arguments of a call to `notice`."""
-
-    def wrap(function: Callable[..., Any]) -> Any:
-        @functools.wraps(function)
-        def notice_and_call(*arguments: Any, **keywords: Any) -> Any:
-            notice(*arguments, *keywords.values())
-            return function(*arguments, **keywords)
-
-        return torch_private.as_override(notice_and_call)
-
-    return wrap
-
-
 class Relaxation:
     """The rule of a job under `lockstep run`. A DistributedOptimizer applies it by itself."""
 
@@ -183,40 +169,34 @@ class Relaxation:
 
     def install(self) -> None:
         """Installs the patches. Its step hooks must precede those that count and time the steps."""
-        register_optimizer_step_pre_hook(torch_private.uncompiled(functools.partial(self._before)))
-        register_optimizer_step_post_hook(torch_private.uncompiled(functools.partial(self._after)))
-        scaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
-        patches.install("torch.amp.GradScaler.__init__", self._noticing_creation, scaler)
-        patches.install("torch.optim.Optimizer.__init__", self._noticing_creation)
+        register_optimizer_step_pre_hook(uncompiled(functools.partial(self._before)))
+        register_optimizer_step_post_hook(uncompiled(functools.partial(self._after)))
+        patches.wrap("torch.amp.GradScaler.__init__", self._create)
+        patches.wrap("torch.optim.Optimizer.__init__", self._create)
         for name in f"{patches.DDP}.__init__", patches.DDP_JOINED:  # they copy one rank's weights
-            patches.install(name, _preceded_by(self._before_copy))
-        patches.install("torch.distributed.destroy_process_group", _preceded_by(self._before_end))
+            patches.precede(name, self._before_copy, uncompiled)
+        patches.precede("torch.distributed.destroy_process_group", self._before_end, uncompiled)
         for name in *patches.COLLECTIVES, *patches.SHARDING_COLLECTIVES:
-            notice = functools.partial(self._before_collective, name.endswith("barrier"))
-            if hasattr(dist.ProcessGroup, name):
-                patches.install(f"{patches.GROUP}.{name}", _preceded_by(notice))
+            precede_collective(f"{patches.GROUP}.{name}", self._before_collective)
         patches.assign("time.sleep", patches.BuiltIn("time.sleep", self._sleep))
-        patches.install(patches.DDP_BUFFERS, self._within_group)
-        patches.install("torch.nn.SyncBatchNorm.forward", self._normalising_within_group)
+        patches.wrap(patches.DDP_BUFFERS, self._broadcast_within, uncompiled)
+        patches.wrap("torch.nn.SyncBatchNorm.forward", self._normalise_within, uncompiled)
 
-    def _noticing_creation(self, construct: Callable[..., None]) -> Callable[..., None]:
-        @functools.wraps(construct)
-        def construct_and_notice(created: Any, *arguments: Any, **keywords: Any) -> None:
-            construct(created, *arguments, **keywords)
-            if isinstance(created, Optimizer):
-                self.optimizers[created] = 0 if self.steps is None else self.steps.passes
-                self.created += 1
-            else:
-                self.has_scaler |= created.is_enabled()
-
-        return construct_and_notice
+    def _create(self, construct: Any, created: Any, /, *arguments: Any, **keywords: Any) -> None:
+        """Constructs an optimizer or a GradScaler, and takes note of it."""
+        construct(created, *arguments, **keywords)
+        if isinstance(created, Optimizer):
+            self.optimizers[created] = 0 if self.steps is None else self.steps.passes
+            self.created += 1
+        else:
+            self.has_scaler |= created.is_enabled()
 
     def _links(self) -> TorchLinks | None:
         """Returns the links if this process can use them, and the rule still applies."""
         links = None if self.steps is None or not self.steps.is_local else self.steps.links
         return links if isinstance(links, TorchLinks) and links.is_open() else None
 
-    def _before_copy(self, *_: object) -> None:
+    def _before_copy(self, *_: object, **__: object) -> None:
         if self.steps is not None:
             self.steps.before_read()
 
@@ -230,10 +210,11 @@ class Relaxation:
             self.steps.steps_apart = unseen  # the script has not read the average yet
         self.destroyed_groups += 1  # NCCL may wait for the other ranks in this call
 
-    def _before_collective(self, is_barrier: bool, group: Any, *_: object) -> None:
+    def _before_collective(self, group: Any, name: str) -> None:
         links = self._links() if is_script_thread() else None
         if links is None or self.steps is None or group.size() < len(self.groups.everyone):
             return
+        is_barrier = name.endswith("barrier")
         # Another rank may have to receive a message of this one before it can come.
         if is_barrier or not (self.groups.has_messages or self.steps.is_routine(call_site())):
             rules().serve(self.barrier, links.timeout_s)
@@ -253,34 +234,26 @@ class Relaxation:
         rules().serve(self.barrier, timeout_s=math.inf)
         self.barrier.close()
 
-    def _within_group(self, broadcast: Callable[..., None]) -> Callable[..., None]:
-        """Returns a wrapper of DDP's broadcast of its buffers that keeps it within the group."""
+    def _broadcast_within(
+        self, broadcast: Any, model: nn.Module, buffers: Any, size: int, root: int = 0
+    ) -> None:
+        """Keeps DDP's broadcast of its buffers within the group."""
+        hook = self.hooks.get(model)
+        # Under join(), the root may be in another group.
+        if hook is None or root != 0 or not hook.steps.is_local:
+            broadcast(model, buffers, size, root)
+        elif hook.links.within is not None:
+            torch_private.broadcast_coalesced(hook.links.within, buffers)
 
-        @functools.wraps(broadcast)
-        def broadcast_within(model: nn.Module, buffers: Any, size: int, root: int = 0) -> None:
-            hook = self.hooks.get(model)
-            # Under join(), the root may be in another group.
-            if hook is None or root != 0 or not hook.steps.is_local:
-                broadcast(model, buffers, size, root)
-            elif hook.links.within is not None:
-                torch_private.broadcast_coalesced(hook.links.within, buffers)
-
-        return broadcast_within
-
-    def _normalising_within_group(self, forward: Callable[..., Any]) -> Callable[..., Any]:
-        """Returns a wrapper of SyncBatchNorm. A layer with a process group could not be copied."""
-
-        @functools.wraps(forward)
-        def forward_within(layer: nn.SyncBatchNorm, *arguments: Any, **keywords: Any) -> Any:
-            links = self._links() if self.created else None
-            if links is None or links.contains(layer.process_group):
-                return forward(layer, *arguments, **keywords)
-            if links.within is None:
-                return torch_private.BatchNorm.forward(layer, *arguments, **keywords)
-            with replaced(layer, "process_group", links.within):
-                return forward(layer, *arguments, **keywords)
-
-        return torch_private.uncompiled(forward_within)
+    def _normalise_within(self, forward: Any, layer: Any, *arguments: Any, **keywords: Any) -> Any:
+        """Runs SyncBatchNorm within the group. A layer with a process group could not be copied."""
+        links = self._links() if self.created else None
+        if links is None or links.contains(layer.process_group):
+            return forward(layer, *arguments, **keywords)
+        if links.within is None:
+            return torch_private.BatchNorm.forward(layer, *arguments, **keywords)
+        with replaced(layer, "process_group", links.within):
+            return forward(layer, *arguments, **keywords)
 
     def attach(self, model: DistributedDataParallel) -> GroupHook | None:
         """Collective. Returns the hook for a new model, or None if the model is not distributed."""

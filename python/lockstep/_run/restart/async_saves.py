@@ -43,29 +43,23 @@ class AsyncSaves:
 
     def _patch(self) -> None:
         if hasattr(sys.modules[PACKAGE], "async_save"):  # from PyTorch 2.3 on
-            replacement = patches.install(f"{PACKAGE}.async_save", self._noticing)
-            patches.assign(f"{PACKAGE}.state_dict_saver.async_save", replacement)
+            patches.wrap(f"{PACKAGE}.async_save", self._save)
 
-    def _noticing(self, async_save: Callable[..., Any]) -> Callable[..., Any]:
-        """Returns a wrapper of async_save() that records each call and its completion."""
-
-        @functools.wraps(async_save)
-        def note_and_save(*arguments: Any, **options: Any) -> Any:
-            of_writer = getattr(options.get("storage_writer"), "path", "")
-            directory = os.path.abspath(str(options.get("checkpoint_id") or of_writer or "?"))
-            call = Call(Path(directory), *self.moment())
-            self.calls.append(call)
-            self.unfinished.append(call)
-            try:
-                result = async_save(*arguments, **options)
-            except BaseException:
-                self.unfinished.remove(call)
-                raise
-            future = getattr(result, "upload_completion", result)
-            future.add_done_callback(functools.partial(self._finish, call))
-            return result
-
-        return note_and_save
+    def _save(self, async_save: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Calls async_save(), and records the call and its completion."""
+        of_writer = getattr(options.get("storage_writer"), "path", "")
+        directory = os.path.abspath(str(options.get("checkpoint_id") or of_writer or "?"))
+        call = Call(Path(directory), *self.moment())
+        self.calls.append(call)
+        self.unfinished.append(call)
+        try:
+            result = async_save(*arguments, **options)
+        except BaseException:
+            self.unfinished.remove(call)
+            raise
+        future = getattr(result, "upload_completion", result)
+        future.add_done_callback(functools.partial(self._finish, call))
+        return result
 
     def _finish(self, call: Call, future: Any) -> None:
         self.unfinished.remove(call)

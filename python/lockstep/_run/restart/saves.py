@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import bisect
 import contextlib
-import functools
 import math
 import os
 import threading
@@ -79,9 +78,7 @@ class Saves:
 
     def install(self) -> None:
         """Patches torch.save() and async_save(), so that their calls are noted."""
-        replacement = patches.install("torch.save", self._noticing)
-        # pickle finds a function by its module, so both names must refer to the same object.
-        patches.assign("torch.serialization.save", replacement)
+        patches.wrap("torch.save", self._save)
         self.asynchronous.install()
 
     def _after_async_save(self, call: Call) -> None:
@@ -90,36 +87,30 @@ class Saves:
             self.step, self.time_s, self.path = call.step, time.time(), str(call.directory)
         self.observers.after_save("")
 
-    def _noticing(self, save: Callable[..., None]) -> Callable[..., None]:
-        """Returns a wrapper of torch.save() that notes the step, the time and the path of a
-        call."""
-
-        @functools.wraps(save)
-        def save_and_record(obj: object, *arguments: Any, **keywords: Any) -> None:
-            if torch.is_storage(obj):  # pickling a tensor calls torch.save() on its storage
-                return save(obj, *arguments, **keywords)
-            self.observers.before_save(obj)
-            destination: Any = arguments[0] if arguments else keywords.get("f")
-            try:
-                save(obj, *arguments, **keywords)
-            except Exception as error:
-                if disk := exhaustion.note_failed_save(error, destination):
-                    # The script may catch the error, and the user would then not learn of it.
-                    self.warn(f"warning: torch.save() has failed: {disk}")
-                raise
-            is_background = threading.current_thread() is not threading.main_thread()
-            if is_background and self.asynchronous.unfinished:
-                # async_save() calls torch.save() for each tensor, and is recorded on its own.
-                return
-            self.step = self.steps
-            self.time_s = time.time()
-            is_path = isinstance(destination, (str, os.PathLike))
-            self.path = os.fsdecode(destination) if is_path else ""
-            with contextlib.suppress(OSError):
-                self.unreported_bytes += os.path.getsize(self.path)
-            self.observers.after_save(self.path)
-
-        return save_and_record
+    def _save(self, save: Callable[..., None], obj: Any, *arguments: Any, **keywords: Any) -> None:
+        """Calls torch.save(), and notes the step, the time and the path."""
+        if torch.is_storage(obj):  # pickling a tensor calls torch.save() on its storage
+            return save(obj, *arguments, **keywords)
+        self.observers.before_save(obj)
+        destination: Any = arguments[0] if arguments else keywords.get("f")
+        try:
+            save(obj, *arguments, **keywords)
+        except Exception as error:
+            if disk := exhaustion.note_failed_save(error, destination):
+                # The script may catch the error, and the user would then not learn of it.
+                self.warn(f"warning: torch.save() has failed: {disk}")
+            raise
+        is_background = threading.current_thread() is not threading.main_thread()
+        if is_background and self.asynchronous.unfinished:
+            # async_save() calls torch.save() for each tensor, and is recorded on its own.
+            return
+        self.step = self.steps
+        self.time_s = time.time()
+        is_path = isinstance(destination, (str, os.PathLike))
+        self.path = os.fsdecode(destination) if is_path else ""
+        with contextlib.suppress(OSError):
+            self.unreported_bytes += os.path.getsize(self.path)
+        self.observers.after_save(self.path)
 
     def after_step(self) -> None:
         """Counts a step, and stores the time at which it ended."""

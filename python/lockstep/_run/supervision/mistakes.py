@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import functools
 import hashlib
 import os
 import traceback
@@ -160,19 +159,11 @@ class Mistakes(Isolated, Observer):
         os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
 
     def install(self) -> None:
-        replacement = patches.install("torch.save", self.watching_saves)
-        # Pickle requires both names to refer to the same function.
-        patches.assign("torch.serialization.save", replacement)
+        patches.precede("torch.save", self.before_write)
 
-    def watching_saves(self, save: Callable[..., Any]) -> Callable[..., Any]:
-        """Wraps a function whose second argument is a path or a file."""
-
-        @functools.wraps(save)
-        def watched(*arguments: Any, **keywords: Any) -> Any:
-            self._before_save(arguments[1] if len(arguments) > 1 else keywords.get("f"))
-            return save(*arguments, **keywords)
-
-        return watched
+    def before_write(self, *arguments: Any, **keywords: Any) -> None:
+        """Notices a call of a function whose second argument is a path or a file."""
+        self._before_save(arguments[1] if len(arguments) > 1 else keywords.get("f"))
 
     @isolated
     def _before_save(self, destination: object) -> None:

@@ -8,7 +8,6 @@ can still terminate its workers, and they end by themselves when it is gone.
 from __future__ import annotations
 
 import contextlib
-import functools
 import multiprocessing
 import os
 import signal
@@ -35,7 +34,7 @@ def install(preloads_script: bool = True) -> None:
     """
     global _loop
     _loop = patches.attribute(patches.WORKER_LOOP)
-    patches.install(patches.WORKER_HANDLERS, _shielding)
+    patches.wrap(patches.WORKER_HANDLERS, _shield)
     patches.assign(patches.WORKER_LOOP, _run_worker)
     # The workers of a fork server end when it does. "__main__" is the default.
     multiprocessing.set_forkserver_preload(
@@ -88,20 +87,15 @@ def _raise_if_killed(workers: set[BaseProcess], error: Exception) -> None:
                 ) from error
 
 
-def _shielding(set_handlers: Callable[[], None]) -> Callable[[], None]:
-    """Returns a wrapper of a worker's signal setup that ignores SIGTERM from outside the rank."""
-
-    @functools.wraps(set_handlers)
-    def set_handlers_and_shield() -> None:
-        set_handlers()
-        owner = multiprocessing.parent_process()
-        with contextlib.suppress(LockstepError):
-            library().lockstep_private_shield_worker(owner.pid if owner else os.getppid())
-        threading.Thread(
-            target=_end_with, args=(os.getppid(),), name="lockstep orphan", daemon=True
-        ).start()
-
-    return set_handlers_and_shield
+def _shield(set_handlers: Callable[[], None]) -> None:
+    """Runs a worker's signal setup, and then ignores SIGTERM from outside the rank."""
+    set_handlers()
+    owner = multiprocessing.parent_process()
+    with contextlib.suppress(LockstepError):
+        library().lockstep_private_shield_worker(owner.pid if owner else os.getppid())
+    threading.Thread(
+        target=_end_with, args=(os.getppid(),), name="lockstep orphan", daemon=True
+    ).start()
 
 
 def _end_with(parent: int) -> None:

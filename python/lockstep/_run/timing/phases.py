@@ -25,7 +25,7 @@ from torch.nn.modules.module import register_module_forward_pre_hook
 
 from ..._base import torch_private
 from ..._base.costly_settings import costly_settings
-from ..._base.torch_private import LoaderIterator, is_compiling, uncompiled
+from ..._base.torch_private import is_compiling, uncompiled
 from .. import patches
 from ..nonfinite.observations import Observations
 from ..progress.progress import Progress
@@ -93,10 +93,9 @@ class Phases:
 
     def install(self) -> None:
         """Wraps PyTorch's functions. It precedes the script, which may import them by name."""
-        patches.install("torch.autograd.backward", self._timed_backward)
-        counted = functools.partial(self.progress.samples.next_batch, LoaderIterator.__next__)
-        functools.update_wrapper(counted, LoaderIterator.__next__)
-        patches.assign(f"{patches.LOADER}.__next__", self._timed_loading(counted))
+        patches.wrap("torch.autograd.backward", self._backward, uncompiled)
+        patches.wrap(f"{patches.LOADER}.__next__", self.progress.samples.next_batch)
+        patches.wrap(f"{patches.LOADER}.__next__", self._load, uncompiled)
         self.waits.watch_comm_hooks()
         train = nn.Module.train
 
@@ -114,8 +113,8 @@ class Phases:
         """Starts the timeline after the first step, and installs the remaining wrappers."""
         self.timeline.start(device)
         self.waits.install()
-        patches.install("torch.utils.data.DataLoader.__iter__", self._timed_loading)
-        patches.install("torch.optim.Optimizer.state_dict", self._saving)
+        patches.wrap("torch.utils.data.DataLoader.__iter__", self._load, uncompiled)
+        patches.precede("torch.optim.Optimizer.state_dict", self.before_save, uncompiled)
         if torch_private.dynamo_wrapper_class() is not None:
             # Compiled code also calls this wrapper, for a module under torch.compiler.disable().
             patches.install(patches.COMPILED_CALL, self._watched_call)
@@ -136,26 +135,19 @@ class Phases:
         safetensors = None if self.watches_safetensors else sys.modules.get("safetensors.torch")
         if hasattr(safetensors, "serialize_file"):
             self.watches_safetensors = True
-            patches.install("safetensors.torch.serialize_file", self._saving)
-            patches.install("safetensors.torch.serialize_file", self.mistakes.watching_saves)
+            patches.precede("safetensors.torch.serialize_file", self.before_save, uncompiled)
+            patches.precede("safetensors.torch.serialize_file", self.mistakes.before_write)
+
+    def before_save(self, /, *_: object, **__: object) -> None:
+        self._begin_checkpoint()
 
     @failsafe
-    def before_save(self) -> None:
+    def _begin_checkpoint(self) -> None:
         """Begins the checkpoint phase, unless the save is part of a pass or of the update."""
         can_begin = self.timeline.activity in (OTHER, FORWARD, EVALUATION)
         if can_begin and get_ident() == self.timeline.thread:
             self.timeline.switch(CHECKPOINT)
             self._expect_forward()
-
-    def _saving(self, function: Callable[..., Any]) -> Any:
-        """Returns a wrapper of `function` that begins the checkpoint phase."""
-
-        @functools.wraps(function)
-        def save(*arguments: Any, **keywords: Any) -> Any:
-            self.before_save()
-            return function(*arguments, **keywords)
-
-        return uncompiled(save)
 
     @uncompiled
     @failsafe
@@ -171,22 +163,17 @@ class Phases:
         elif not training and timeline.activity in (OTHER, CHECKPOINT):
             timeline.switch(EVALUATION)
 
-    def _timed_loading(self, method: Callable[..., Any]) -> Any:
-        """Returns a wrapper that charges a method of a DataLoader or its iterator to DATA."""
+    def _load(self, method: Callable[[Any], Any], source: Any) -> Any:
+        """Calls a method of a DataLoader or its iterator, and charges its time to DATA."""
         timeline = self.timeline
-
-        @functools.wraps(method)
-        def load(source: Any) -> Any:
-            is_outermost = get_ident() == timeline.thread and timeline.activity != DATA
-            if not (is_outermost and self._begin_loading(source)):
-                return method(source)
-            try:
-                return method(source)
-            finally:
-                timeline.switch(self.between)
-                self._expect_forward()
-
-        return uncompiled(load)
+        is_outermost = get_ident() == timeline.thread and timeline.activity != DATA
+        if not (is_outermost and self._begin_loading(source)):
+            return method(source)
+        try:
+            return method(source)
+        finally:
+            timeline.switch(self.between)
+            self._expect_forward()
 
     @failsafe
     def _begin_loading(self, source: Any) -> bool:
@@ -261,31 +248,29 @@ class Phases:
         if hook is not None:
             hook.remove()
 
-    def _timed_backward(self, backward: Callable[..., None]) -> Any:
-        """Returns a wrapper of torch.autograd.backward() that times it and observes the loss."""
+    def _backward(
+        self, backward: Any, tensors: Any, grad_tensors: Any = None, *others: Any, **keywords: Any
+    ) -> None:
+        """Calls torch.autograd.backward(), times it and observes the loss."""
         losses, nonfinite = self.progress.losses, self.nonfinite
-
-        @functools.wraps(backward)
-        def timed(tensors: Any, grad_tensors: Any = None, *arguments: Any, **keywords: Any) -> None:
-            if self.in_backward:
-                # Reentrant activation checkpointing nests backward passes.
-                return backward(tensors, grad_tensors, *arguments, **keywords)
+        if self.in_backward:
+            # Reentrant activation checkpointing nests backward passes.
+            backward(tensors, grad_tensors, *others, **keywords)
+            return
+        if losses is not None:
+            losses.before_backward(tensors, grad_tensors)
+        root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
+        nonfinite.before_backward(root)
+        hook = self._begin_backward(root)
+        self.in_backward = True
+        try:
+            backward(tensors, grad_tensors, *others, **keywords)
+        finally:
+            self.in_backward = False
+            self._end_backward(hook)
+            nonfinite.after_backward()
             if losses is not None:
-                losses.before_backward(tensors, grad_tensors)
-            root = tensors[0] if isinstance(tensors, (list, tuple)) and tensors else tensors
-            nonfinite.before_backward(root)
-            hook = self._begin_backward(root)
-            self.in_backward = True
-            try:
-                backward(tensors, grad_tensors, *arguments, **keywords)
-            finally:
-                self.in_backward = False
-                self._end_backward(hook)
-                nonfinite.after_backward()
-                if losses is not None:
-                    losses.after_backward()
-
-        return uncompiled(timed)
+                losses.after_backward()
 
     @failsafe
     def _begin_backward(self, root: object) -> Any:

@@ -7,7 +7,6 @@ was queued before it marks the start of that wait.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import gc
 import weakref
@@ -25,6 +24,7 @@ from ..._base.group import Group
 from ..._base.relaxed.barrier import OptionalBarrier
 from .. import patches
 from ..distributed import backend, ddp
+from ..distributed.groups import precede_collective
 from ..supervision.gpu_position import GpuPosition
 from .timeline import BACKWARD, FORWARD, GARBAGE, OPTIMIZER, OWN_WAIT, WAIT, Timeline, failsafe
 
@@ -83,9 +83,7 @@ class Waits:
         for name in WAITING_CALLS:
             patches.install(name, self._timed)
         for name in (*WAITING_CALLS[1:], *SHARDING_CALLS) if self.gpu.stream is not None else ():
-            with contextlib.suppress(AttributeError):
-                # The names of these methods differ between releases of PyTorch.
-                patches.install(name, self._marked)
+            precede_collective(name, self._mark_collective)
         backend.Work.wait = self._timed(backend.Work.wait)  # type: ignore[method-assign]
         Group.attempt = self._timed(Group.attempt)  # type: ignore[method-assign]
         OptionalBarrier.wait = self._timed(OptionalBarrier.wait)  # type: ignore[method-assign]
@@ -114,16 +112,9 @@ class Waits:
 
         return torch_private.as_override(timed)
 
-    def _marked(self, collective: Callable[..., Any]) -> Any:
-        """Returns a wrapper that records the GPU's position before each call of a collective."""
-        gpu = self.gpu
-
-        @functools.wraps(collective)
-        def marked(group: Any, /, *arguments: Any, **keywords: Any) -> Any:
-            gpu.mark(group, gpu.count(group), collective.__name__)
-            return collective(group, *arguments, **keywords)
-
-        return torch_private.as_override(marked)
+    def _mark_collective(self, group: Any, name: str) -> None:
+        """Records the GPU's position before a call of a collective."""
+        self.gpu.mark(group, self.gpu.count(group), name)
 
     def watch_backward(self, root: Any) -> Any:
         """Arranges to time DDP's wait at the end of this backward pass.
