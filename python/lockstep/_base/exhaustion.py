@@ -23,6 +23,7 @@ from typing import Any
 import torch
 
 from .library import DEVICE, LockstepError, call_private
+from .stepping import parameters_of
 
 KILLED = 128 + signal.SIGKILL  # the exit code of a killed rank, after which a job relaunches
 KILLED_WORKER = re.compile(r"DataLoader worker \(pid (\d+)\) is killed by signal: Killed")
@@ -221,9 +222,7 @@ def _model_state(device: torch.device) -> list[int]:
             parameters += each.parameters(recurse=False)
             buffers += each.buffers(recurse=False)
         elif issubclass(type(each), torch.optim.Optimizer) and "state" in vars(each):
-            parameters += [
-                parameter for group in each.param_groups for parameter in group["params"]
-            ]
+            parameters += parameters_of(each)
             states += [
                 value
                 for state in each.state.values()

@@ -17,6 +17,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from ..drift import next_check
+from ..stepping import Cycle
 from .meetings import Meetings, without_autograd
 from .optimizers import Held, copies_in, is_from_torch
 from .states import Event, Reason, State
@@ -26,29 +27,6 @@ from .states import Event, Reason, State
 MODEL_SHARE = 0.1
 LONGEST_AUDIT_INTERVAL = 512  # backward passes
 MANY_PASSES = 4  # without a step; they are gradient accumulation only if no weight changes
-
-
-class Cycle:
-    """Finds the iterations of a script that may have several optimizers.
-
-    An iteration ends when an optimizer steps again. The groups synchronise after the optimizer that
-    has ended the previous iteration.
-    """
-
-    def __init__(self) -> None:
-        self.stepped: list[int] = []  # the id() of each optimizer of this iteration
-        self.last = 0
-
-    def begins_with(self, optimizer: Optimizer) -> bool:
-        """Records a step, and returns whether it is the first of an iteration."""
-        if id(optimizer) in self.stepped:
-            self.last = self.stepped[-1]
-            self.stepped = []
-        self.stepped.append(id(optimizer))
-        return len(self.stepped) == 1
-
-    def ends_with(self, optimizer: Optimizer) -> bool:
-        return self.last in (0, id(optimizer))
 
 
 class LocalSteps(Meetings):

@@ -21,6 +21,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from ..drift import is_comparable
 from ..search import Search
+from ..stepping import parameters_of
 
 FIRST_MOMENTS = ("momentum_buffer", "exp_avg")  # their keys in the optimizers of torch.optim
 MOMENTS = (*FIRST_MOMENTS, "exp_avg_sq")
@@ -64,10 +65,6 @@ def is_from_torch(optimizer: Optimizer) -> bool:
     """Returns whether step() is PyTorch's, which starts from the parameter and is local."""
     modules = (each.__module__ for each in type(optimizer).__mro__ if "step" in vars(each))
     return all(each.startswith(("torch.optim.", "lockstep.")) for each in modules)
-
-
-def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
-    return [each for group in optimizer.param_groups for each in group["params"]]
 
 
 def _masters_among(tensors: Iterable[Any], parameters: list[torch.Tensor]) -> list[Held]:
@@ -114,7 +111,7 @@ class Optimizers:
     def held(self, optimizer: Optimizer) -> list[Held]:
         """Returns the models' parameters that the optimizer updates, itself or through a master."""
         found = []
-        for each in _parameters_of(optimizer):
+        for each in parameters_of(optimizer):
             pairs = [(each, 0)] if each in self.names else self.in_groups.get(each, ())
             found += [Held(parameter, each, start) for parameter, start in pairs]
         return [each for each in found if each.parameter.numel()]
@@ -131,7 +128,7 @@ class Optimizers:
 
     def adopt(self, optimizer: Optimizer, parameters: list[torch.Tensor]) -> None:
         """Looks for masters of these parameters in the optimizer's groups."""
-        foreign = [each for each in _parameters_of(optimizer) if each not in self.names]
+        foreign = [each for each in parameters_of(optimizer) if each not in self.names]
         foreign = [each for each in foreign if each not in self.in_groups]
         masters = _masters_among(foreign, parameters)
         # The zero bias of another model would match too, but not all of that model.

@@ -21,6 +21,7 @@ from torch import nn
 from torch.optim import Optimizer, lr_scheduler
 
 from ..._base import torch_private
+from ..._base.stepping import parameters_of
 from ..._base.swallowed import swallowed
 
 Part = dict[str, Any]
@@ -97,10 +98,6 @@ def _instances(*kinds: type) -> list[list[Any]]:
     return [[each for each in found if issubclass(type(each), kind)] for kind in kinds]
 
 
-def _parameters(optimizer: Optimizer) -> list[torch.Tensor]:
-    return [each for group in optimizer.param_groups for each in group["params"]]
-
-
 def _merged(entries: Iterable[tuple[str, object]]) -> Part:
     """Returns the entries as a dictionary, in which a repeated name maps to a list of its values.
 
@@ -156,7 +153,7 @@ class State:
         """Returns the name and the tensor of each parameter of an optimizer, by the tensor's
         id()."""
         numbered = (
-            each for optimizer in self.optimizers for each in enumerate(_parameters(optimizer))
+            each for optimizer in self.optimizers for each in enumerate(parameters_of(optimizer))
         )
         return {
             id(each): (self.names.get(id(each), f"parameter {index}"), each)

@@ -164,7 +164,7 @@ class Watch(Observer):
     def _report(self, found: origin.Origin) -> None:
         self.origin, self.reported_at = found, time.monotonic()
         # Another optimizer may have spoilt its weights after the previous step, and before a save.
-        self.unsafe_step = max(found.unsafe_step - (1 if self.steps.has_several else 0), 1)
+        self.unsafe_step = max(found.unsafe_step - (1 if self.steps.cycle.has_several else 0), 1)
         self.observers.on_nonfinite_weights(self.unsafe_step)
         if self.mode != "stop":
             self.directory.note(

@@ -15,6 +15,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
+from ..._base.stepping import parameters_of
 from ..._base.swallowed import raise_if_own_bug
 from ..._base.torch_private import grad_scale, uncompiled, version_of
 from .. import patches
@@ -109,7 +110,7 @@ class Loss(Isolated):
         """Adds the arguments of torch.autograd.backward() to the terms of the step's loss."""
         if self.terms:
             self._drop_unused_terms()
-        self.other_optimizers = len(self.steps.others)
+        self.other_optimizers = len(self.steps.cycle.others)
         several = isinstance(tensors, (list, tuple))
         if gradients is not None or len(self.terms) + len(self.cleared) >= MOST_TERMS:
             # A pass with given gradients, as in a pipeline stage, does not start from a loss.
@@ -156,8 +157,9 @@ class Loss(Isolated):
         """Returns whether the optimizer updates copies of the model's parameters."""
         witness = self.witness()
         if witness is not None and id(optimizer) not in self.copies:
-            updated = (each for group in optimizer.param_groups for each in group["params"])
-            self.copies = {id(optimizer): not any(each is witness for each in updated)}
+            self.copies = {
+                id(optimizer): not any(each is witness for each in parameters_of(optimizer))
+            }
         return self.copies.get(id(optimizer), False)
 
     def _gradient_version(self) -> int | None:
@@ -169,7 +171,7 @@ class Loss(Isolated):
     def _drop_unused_terms(self) -> None:
         """Removes the terms of earlier passes whose gradients will not be part of this step."""
         before, now = self.gradient_version, self._gradient_version()
-        if len(self.steps.others) != self.other_optimizers:
+        if len(self.steps.cycle.others) != self.other_optimizers:
             self.terms = []
             self.cleared = []
         elif before is not None and now is None:

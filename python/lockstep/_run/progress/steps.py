@@ -1,9 +1,7 @@
 """Counts the training steps of a script, through the global hooks of torch.optim.
 
-A script may have several optimizers, and they may wrap each other. The steps are those of one of
-them, the leader: the first to step, until another one steps twice in a row without it.
-
-The replay of a CUDA graph calls no hooks. It counts as the steps that the graph has captured.
+The steps are those of the leader, which _base/stepping.py defines. The replay of a CUDA graph calls
+no hooks. It counts as the steps that the graph has captured.
 """
 
 from __future__ import annotations
@@ -20,6 +18,7 @@ from torch.optim.optimizer import (
     register_optimizer_step_pre_hook,
 )
 
+from ..._base.stepping import Cycle
 from ..._base.torch_private import keep_step_hooks_when_compiling, uncompiled
 from .. import patches
 from ..frameworks import is_creating_state
@@ -36,11 +35,8 @@ class Steps:
     def __init__(self) -> None:
         self.count = 0
         self.process = os.getpid()
-        # Optimizers are identified by id(), because a reference would keep their state alive.
-        self.leader = 0
-        self.others: set[int] = set()  # those that have stepped since the leader's last step
-        self.stepping = False
-        self.has_several = False  # the script has more than one optimizer
+        self.cycle = Cycle()
+        self.stepping = 0  # the id() of the leader, during its step
         self.in_captured_step = False
         self.captured: list[weakref.ref[Optimizer]] = []  # the steps of the capture in progress
         self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = (
@@ -59,15 +55,15 @@ class Steps:
                 if not (self.in_captured_step and self.captured[-1]() is optimizer):
                     self.captured.append(weakref.ref(optimizer))
                 self.in_captured_step = True
-            elif self._leads(optimizer) and not self.stepping:
-                self.stepping = True
+            elif self.cycle.begins_with(optimizer) and self.stepping != id(optimizer):
+                self.stepping = id(optimizer)
                 before(self.count, optimizer)
 
         def after_step(optimizer: Optimizer, *_: object) -> None:
             self.in_captured_step = False
             # A subclass that calls super().step() runs the hooks twice.
-            if self.stepping and id(optimizer) == self.leader:
-                self.stepping = False
+            if self.stepping == id(optimizer):
+                self.stepping = 0
                 self.count += 1
                 after(self.count, optimizer)
 
@@ -100,15 +96,3 @@ class Steps:
 
         patches.precede("torch.cuda.CUDAGraph.capture_end", keep_steps)
         patches.wrap("torch.cuda.CUDAGraph.replay", replay_as_steps)
-
-    def _leads(self, optimizer: Optimizer) -> bool:
-        """Returns whether an optimizer that is about to step is the leader, or becomes it."""
-        key = id(optimizer)
-        if self.leader in (0, key) or key in self.others:
-            self.stepping = self.stepping and key == self.leader
-            self.leader = key
-            self.others.clear()
-            return True
-        self.others.add(key)
-        self.has_several = True
-        return False

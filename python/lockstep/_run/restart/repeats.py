@@ -26,6 +26,7 @@ from ..._base.drift import is_comparable
 from ..._base.kept.access import OWNER, own_user_ids, require_own_file
 from ..._base.kept.code import write_file
 from ..._base.run_files import REPEATED_FILE, SCRIPT_FILE, START_FILE
+from ..._base.stepping import parameters_of
 from ..progress.step_log import learning_rate
 from .contents import File
 from .layout import Candidate, without_numbers
@@ -108,9 +109,7 @@ class Reads:
 
 def _sample(optimizer: Optimizer) -> Sample:
     """Returns a few evenly spaced elements of each of some parameters that the optimizer trains."""
-    parameters = [
-        each for group in optimizer.param_groups for each in group["params"] if each.requires_grad
-    ]
+    parameters = [each for each in parameters_of(optimizer) if each.requires_grad]
     sample = []
     with torch.no_grad():
         for parameter in parameters[:: len(parameters) // TENSORS + 1]:
