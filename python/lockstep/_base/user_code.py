@@ -12,6 +12,7 @@ import importlib.util
 import inspect
 import os
 import sysconfig
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -23,6 +24,10 @@ LIBRARIES = (
     os.path.dirname(os.path.dirname(__file__)),
 )
 SITE_DIRECTORIES = ("site-packages", "dist-packages")
+
+
+def is_script_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
 
 def is_below(path: str, directory: str) -> bool:

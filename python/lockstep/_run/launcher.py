@@ -22,6 +22,7 @@ from .._base import job, stop
 from .._base.library import COMMUNICATION, CONFIG, STOPPED, LockstepError
 from .._base.messages import as_error
 from .._base.relaxed.rule import Rule, resolve
+from .._base.user_code import is_script_thread
 from . import exits, patches, script
 from .check.probe import Probe
 from .distributed import backend, compression, ddp, fsdp, gpu_setup, rendezvous
@@ -243,10 +244,7 @@ class Launcher:
     def exit_at_once(self, status: int) -> NoReturn:
         """Replaces os._exit(). It finalises MPI first, or the other ranks would report a loss."""
         self.directory.flush()
-        is_rank = (
-            os.getpid() == self.groups.world.process
-            and threading.current_thread() is threading.main_thread()
-        )
+        is_rank = os.getpid() == self.groups.world.process and is_script_thread()
         if is_rank and not self.ended.is_set() and self.accept(status):
             status = self.end()
         elif is_rank:
@@ -338,7 +336,7 @@ class Launcher:
         try:
             return work()
         except BaseException as raised:
-            if threading.current_thread() is threading.main_thread():
+            if is_script_thread():
                 self.hangs.leave_script(raised)
             self.fail(script.describe(raised, self.groups.failure), raised)
 
@@ -350,7 +348,5 @@ class Launcher:
         error = gpu_setup.explain(error, self.groups.world.place)
         if error.status == COMMUNICATION and not isinstance(raised, SystemExit):
             error = self.hangs.explain(error)
-        on_main = threading.current_thread() is threading.main_thread()
-        self.directory.abort(
-            error, (lambda: self.except_hook.clean_up(raised)) if on_main else None
-        )
+        clean_up = functools.partial(self.except_hook.clean_up, raised)
+        self.directory.abort(error, clean_up if is_script_thread() else None)

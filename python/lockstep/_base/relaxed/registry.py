@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import sys
-import threading
 import traceback
 import weakref
 from collections.abc import Callable, Iterator, Mapping
@@ -15,16 +14,13 @@ from torch import nn
 from torch.nn.modules.module import register_module_forward_pre_hook
 
 from .. import torch_private
+from ..user_code import is_script_thread
 from .barrier import IDLE, OptionalBarrier
 from .local_steps import MODEL_SHARE, LocalSteps
 from .states import Event, Reason
 
 # These methods of nn.Module save, copy or convert the weights.
 READS = "state_dict", "__getstate__", "named_parameters", torch_private.CONVERT_MODULE
-
-
-def is_script_thread() -> bool:
-    return threading.current_thread() is threading.main_thread()
 
 
 def call_site() -> int:

@@ -17,7 +17,6 @@ import pickle
 import random
 import signal
 import sys
-import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -33,6 +32,7 @@ from ..._base.nested import tensors_in
 from ..._base.patching import wrapped
 from ..._base.swallowed import swallowed
 from ..._base.torch_private import uncompiled, watch_cudnn_benchmark
+from ..._base.user_code import is_script_thread
 from ..frameworks import how_to_save
 from ..observers import Observer
 from ..restart import record
@@ -198,9 +198,7 @@ class Probe(Observer):
         Returns False, and records nothing, for a call of a transform, of a loss or in an
         evaluation.
         """
-        if os.getpid() != self.process or threading.current_thread() is not threading.main_thread():
-            return False
-        if not torch.is_grad_enabled():
+        if os.getpid() != self.process or not is_script_thread() or not torch.is_grad_enabled():
             return False
         if not any(each.requires_grad for each in module.parameters()):
             return False

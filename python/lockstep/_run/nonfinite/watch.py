@@ -4,7 +4,6 @@ selects when."""
 from __future__ import annotations
 
 import dataclasses
-import threading
 import time
 
 import torch
@@ -12,6 +11,7 @@ from torch.optim import Optimizer
 
 from ..._base.group import Group
 from ..._base.library import DIVERGED, LockstepError
+from ..._base.user_code import is_script_thread
 from ..distributed.groups import Groups, sum_counts
 from ..observers import Observer, Observers
 from ..options import Options
@@ -79,10 +79,7 @@ class Watch(Observer):
     def before_batch(self) -> None:
         """Checks the weights if that is overdue, because a script may skip all further steps."""
         observations = self.observations
-        if (
-            time.monotonic() > observations.next_check + 1
-            and threading.current_thread() is threading.main_thread()
-        ):
+        if time.monotonic() > observations.next_check + 1 and is_script_thread():
             observations.check_weights()
             self._publish()
 
@@ -93,11 +90,7 @@ class Watch(Observer):
         """
         # A sharded save calls torch.save() for each tensor, but one check is enough.
         state = self.observations.step, self.observations.passes
-        if (
-            self.mode == "stop"
-            and state != self.saved_at
-            and threading.current_thread() is threading.main_thread()
-        ):
+        if self.mode == "stop" and state != self.saved_at and is_script_thread():
             self.saved_at = state
             self._check_now()
             self._publish()

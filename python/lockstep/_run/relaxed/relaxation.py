@@ -31,9 +31,10 @@ from ..._base.patching import replaced
 from ..._base.relaxed.barrier import PARTIAL, OptionalBarrier
 from ..._base.relaxed.links import nan_unless_finite, ring_share
 from ..._base.relaxed.local_steps import LocalSteps
-from ..._base.relaxed.registry import call_site, is_script_thread, rules
+from ..._base.relaxed.registry import call_site, rules
 from ..._base.relaxed.rule import Rule
 from ..._base.torch_private import uncompiled
+from ..._base.user_code import is_script_thread
 from .. import patches
 from ..distributed import ddp
 from ..distributed.compression import Context

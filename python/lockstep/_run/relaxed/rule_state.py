@@ -17,9 +17,10 @@ from torch.optim import Optimizer
 
 from ..._base.kept.code import replacing
 from ..._base.relaxed.local_steps import LocalSteps
-from ..._base.relaxed.registry import is_script_thread, rules
+from ..._base.relaxed.registry import rules
 from ..._base.relaxed.rule import Rule
 from ..._base.run_files import OUTER_STATE_FILE
+from ..._base.user_code import is_script_thread
 from ..distributed.compression import Context
 from ..observers import Observer
 

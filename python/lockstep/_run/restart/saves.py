@@ -11,7 +11,6 @@ import bisect
 import contextlib
 import math
 import os
-import threading
 import time
 from array import array
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ from typing import Any
 import torch
 
 from ..._base import exhaustion
+from ..._base.user_code import is_script_thread
 from .. import patches
 from ..frameworks import how_to_save
 from ..observers import Observers
@@ -100,8 +100,7 @@ class Saves:
                 # The script may catch the error, and the user would then not learn of it.
                 self.warn(f"warning: torch.save() has failed: {disk}")
             raise
-        is_background = threading.current_thread() is not threading.main_thread()
-        if is_background and self.asynchronous.unfinished:
+        if not is_script_thread() and self.asynchronous.unfinished:
             # async_save() calls torch.save() for each tensor, and is recorded on its own.
             return
         self.step = self.steps
