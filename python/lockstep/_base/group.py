@@ -8,6 +8,7 @@ import ctypes
 import json
 import os
 import pickle
+import warnings
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from ctypes import byref, c_char, c_char_p, c_int, c_int32, c_int64, c_void_p
@@ -171,6 +172,11 @@ class Group:
                 return False
             raise
         return True
+
+    def warn(self, text: str) -> None:
+        """Issues a warning that all ranks have, on the first one only."""
+        if self.place.rank == 0:
+            warnings.warn(text, stacklevel=1)
 
     def index_of(self, root_rank: int) -> int:
         """Converts the root of a broadcast from a rank of the job, as in Horovod, to a rank of this

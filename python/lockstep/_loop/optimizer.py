@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NoReturn, cast
 
@@ -20,7 +19,7 @@ from .._base.relaxed.local_steps import LocalSteps
 from .._base.relaxed.registry import rules
 from .._base.relaxed.rule import for_library, merged, resolve
 from .reducer import Reducer
-from .relaxed import LibraryLinks, apply_rule
+from .relaxed import apply_rule
 from .replicas import Replicas
 
 
@@ -90,7 +89,6 @@ class DistributedOptimizer(torch.optim.Optimizer):
     _reducer: Reducer
     _replicas: Replicas
     _rule: LocalSteps | None
-    _links: LibraryLinks | None
     _skips_synchronize = False
 
     def __new__(
@@ -147,15 +145,14 @@ class DistributedOptimizer(torch.optim.Optimizer):
         if "betas" in optimizer.defaults:
             _adapt_to_adam(resolved.settings)
         of_gradients = _own_settings(resolved.settings)
-        self._rule = self._links = None
+        self._rule = within = None
         if resolved.rule is not None:
-            self._rule, self._links = apply_rule(resolved.rule, group, resolved.settings)
+            self._rule, within = apply_rule(resolved.rule, group, resolved.settings)
             of_gradients = {
                 key: value for key, value in of_gradients.items() if not key.startswith("compress.")
             }
-        for note in resolved.unused.values() if group.place.rank == 0 else ():
-            warnings.warn(note, stacklevel=1)
-        within = None if self._links is None else self._links.within
+        for note in resolved.unused.values():
+            group.warn(note)
         self._reducer = Reducer(optimizer, names, op, of_gradients, group, sparse_as_dense, within)
         self._replicas = Replicas(self._reducer, dict(pairs), enabled=check_replicas)
         self.process_set = process_set or global_process_set
@@ -265,7 +262,7 @@ class DistributedOptimizer(torch.optim.Optimizer):
         self._reducer.group.require_active()
         exchange = self._reducer.exchange
         sent = self._reducer.earlier_bytes + (0 if exchange is None else exchange.bytes_sent())
-        return sent + (0 if self._links is None else round(self._links.bytes_sent))
+        return sent + (0 if self._rule is None else round(self._rule.links.bytes_sent))
 
     def compression_state_dict(self) -> dict[str, Any]:
         """Collective. Returns the bucket order and the error-feedback residuals of all ranks.

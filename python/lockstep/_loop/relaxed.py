@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import math
-import warnings
 from collections.abc import Mapping
 
 import torch
@@ -91,15 +90,12 @@ def _barrier_of(group: Group) -> OptionalBarrier:
 
 def apply_rule(
     rule: Rule, group: Group, settings: Mapping[str, object]
-) -> tuple[LocalSteps, LibraryLinks]:
-    """Collective. Returns the rule for a new optimizer of this group, and its connections."""
-
-    def warn(text: str) -> None:
-        if group.place.rank == 0:
-            warnings.warn(text, stacklevel=1)
-
+) -> tuple[LocalSteps, Group]:
+    """Collective. Returns the rule for a new optimizer, and the subgroup for its gradients."""
     barrier = _barrier_of(group)
     links = LibraryLinks(group, rule, settings)
     compresses = settings.get("compress.name", "none") != "none" or "compress.rules" in settings
-    steps = LocalSteps(rule, links, barrier, f"optimizer {len(group.helpers)}", compresses, warn)
-    return rules().add(steps), links
+    label = f"optimizer {len(group.helpers)}"
+    return rules().add(
+        LocalSteps(rule, links, barrier, label, compresses, group.warn)
+    ), links.within

@@ -7,7 +7,6 @@ find its likely cause.
 
 from __future__ import annotations
 
-import warnings
 import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -26,6 +25,10 @@ from .reducer import Reducer
 
 LONGEST_INTERVAL = 128  # all-reduces between two checks, each of which reads the weights about once
 OPT_OUT = "If the replicas differ on purpose, pass check_replicas=False to DistributedOptimizer."
+RATE = "the learning rate"
+SAME_INPUT = (
+    "give the LR scheduler the same input on all ranks, such as lockstep.allreduce(validation_loss)"
+)
 
 
 def _all_equal(group: Group, value: object, tag: str) -> bool:
@@ -131,13 +134,9 @@ class Replicas:
         job().overwritten += self.overwritten
 
     def _warn(self, text: str) -> None:
-        if self.group.place.rank == 0:
-            within = (
-                f" (ranks count within the process set {ranks})"
-                if (ranks := self.group.parent_ranks)
-                else ""
-            )
-            warnings.warn(f"{text}{within}. {OPT_OUT}", stacklevel=1)
+        ranks = self.group.parent_ranks
+        within = f" (ranks count within the process set {ranks})" if ranks else ""
+        self.group.warn(f"{text}{within}. {OPT_OUT}")
 
     def record_step(self, local: bool) -> None:
         """Counts a step and hashes its learning rates. It runs at every step, so it must not wait
@@ -154,42 +153,37 @@ class Replicas:
         """Collective, before an update. Compares the replicas if that is due, and warns if they
         differ."""
         parameters = self.reducer.parameters
-        if not self.enabled or (
-            self.reducer.reductions < self.due and parameters.keys() <= self.known
-        ):
+        is_due = self.reducer.reductions >= self.due or not parameters.keys() <= self.known
+        if not (self.enabled and is_due):
             return
         first = self.due == 0
         self.due = next_check(self.reducer.reductions, LONGEST_INTERVAL)
-        if not first and self.reducer.within is not self.group:
-            self._check_new(parameters)
-            return
+        with torch.inference_mode(False), torch.no_grad():
+            if first or self.reducer.within is self.group:
+                self._compare(first)
+            else:  # under a synchronisation rule, only new parameters must be equal
+                new = {name: each for name, each in parameters.items() if name not in self.known}
+                self._adopt_new(list(_differing_weights(self.group, new)))
+        self.known = set(parameters)
+
+    def _compare(self, first: bool) -> None:
+        """Collective. Makes new parameters and the first state equal, and warns of any drift."""
         if first:
             self._report_overwritten()
         if any(self.group.gather_integers(self.local, "the comparison of the replicas")):
             # Local steps under skip_synchronize() separate the replicas on purpose.
             self.enabled = False
             return
-        with torch.inference_mode(False), torch.no_grad():
-            distances = _distances(self.group, _differing_weights(self.group, parameters))
-            self._adopt_new([name for name in distances if name not in self.known])
-            if first and self._state_differs():
-                self._adopt_state()
-            if cause := self._cause(
-                {name: each for name, each in distances.items() if name in self.known}
-            ):
-                self.enabled = False
-                self._warn(f"{DRIFTING} at step {self.steps + 1}: {cause}")
-        self.known = set(parameters)
+        distances = _distances(self.group, _differing_weights(self.group, self.reducer.parameters))
+        self._adopt_new([name for name in distances if name not in self.known])
+        if first and self._state_differs():
+            self._adopt_state()
+        drifted = {name: each for name, each in distances.items() if name in self.known}
+        if cause := self._cause(drifted):
+            self.enabled = False
+            self._warn(f"{DRIFTING} at step {self.steps + 1}: {cause}")
         self.checked_steps = self.steps
         self.rates = 0
-
-    def _check_new(self, parameters: Mapping[str, torch.Tensor]) -> None:
-        """Collective. Makes new parameters equal. Under a synchronisation rule, the others
-        differ."""
-        new = {name: each for name, each in parameters.items() if name not in self.known}
-        with torch.inference_mode(False), torch.no_grad():
-            self._adopt_new(list(_differing_weights(self.group, new)))
-        self.known = set(parameters)
 
     def _report_overwritten(self) -> None:
         pending = job().overwritten
@@ -238,26 +232,14 @@ class Replicas:
         """Collective. Returns the likely cause of a drift, or an empty string if the replicas are
         equal and will stay so."""
         optimizer = self.reducer.optimizer
-        settings: dict[str, object] = {
-            (
-                f"{'the learning rate' if key == 'lr' else repr(key)} of parameter group {index}"
-            ): _as_numbers(group[key])
-            for index, group in enumerate(optimizer.param_groups)
+        settings = {
+            f"{RATE if key == 'lr' else repr(key)} of parameter group {i}": _as_numbers(group[key])
+            for i, group in enumerate(optimizer.param_groups)
             for key in sorted(optimizer.defaults.keys() & group.keys())
         }
-        schedule = (
-            "give the LR scheduler the same input on all ranks, such as "
-            "lockstep.allreduce(validation_loss)"
-        )
         for what, values in _differing(self.group, settings).items():
-            other = next(
-                index for index, each in enumerate(values) if repr(each) != repr(values[0])
-            )
-            remedy = (
-                schedule
-                if what.startswith("the learning rate")
-                else "use the same value on all ranks"
-            )
+            other = next(rank for rank, each in enumerate(values) if repr(each) != repr(values[0]))
+            remedy = SAME_INPUT if what.startswith(RATE) else "use the same value on all ranks"
             return f"{what} is {values[0]} on rank 0, but {values[other]} on rank {other}; {remedy}"
         if not distances:
             return ""
@@ -268,12 +250,8 @@ class Replicas:
         if not _all_equal(self.group, self.rates, "the comparison of learning rates"):
             return (
                 f"{effect}, because the learning rates differed after step {self.checked_steps}; "
-                f"{schedule}"
+                f"{SAME_INPUT}"
             )
-        outside = (
-            "changed outside the optimizer, such as by load_state_dict() on one rank or by "
-            "Embedding(max_norm=)"
-        )
         if self._state_differs():
             return (
                 f"{effect}, and the optimizer state differs too; after loading a checkpoint, call "
@@ -281,6 +259,7 @@ class Replicas:
                 "gradients only in the same way on all ranks"
             )
         return (
-            f"{effect}; probably they were {outside}; call lockstep.broadcast_parameters() after "
-            "such a change"
+            f"{effect}; probably they were changed outside the optimizer, such as by "
+            "load_state_dict() on one rank or by Embedding(max_norm=); call "
+            "lockstep.broadcast_parameters() after such a change"
         )

@@ -13,6 +13,7 @@ import torch
 from torch.optim import Optimizer
 
 from ..._base.drift import elements_of, is_comparable
+from ..._base.stepping import parameters_of
 from ..distributed.groups import Groups
 from ..run_directory import RunDirectory
 
@@ -35,8 +36,7 @@ class Averaging:
 
     def watch(self, optimizer: Optimizer) -> None:
         """Copies some elements of one parameter after a step, for the next update()."""
-        parameters = (each for group in optimizer.param_groups for each in group["params"])
-        first = next((each for each in parameters if each.requires_grad), None)
+        first = next((each for each in parameters_of(optimizer) if each.requires_grad), None)
         if first is not None and is_comparable(first):
             with contextlib.suppress(RuntimeError):  # a wrapper may have released its storage
                 self.watched = first, elements_of(first).clone(), self.groups.collectives()
@@ -47,14 +47,12 @@ class Averaging:
         Unless `may_wait` is set, it waits for the GPU only while there is a suspicion.
         """
         watched, self.watched = self.watched, None
-        if (
-            watched is not None
-            and watched[2] != self.groups.collectives()
-            and is_comparable(watched[0])
-        ):
-            with contextlib.suppress(RuntimeError):
-                # The storage may have been released, or the parameter moved to another device.
-                self.changed = (elements_of(watched[0]) != watched[1]).any() | self.changed
+        if watched is not None:
+            parameter, elements, collectives = watched
+            if collectives != self.groups.collectives() and is_comparable(parameter):
+                with contextlib.suppress(RuntimeError):
+                    # The storage may have been released, or the parameter moved to another device.
+                    self.changed = (elements_of(parameter) != elements).any() | self.changed
         if may_wait or self.suspicions:
             self.seen = bool(self.changed)
         if self.suspicions and self.seen:
@@ -65,10 +63,12 @@ class Averaging:
         elif self.suspicions and self.directory.step - self.suspicions[0][0] >= LONGEST_PERIOD:
             self.warn()
 
-    def suspect(self, problem: str) -> None:
-        """Prints a note that becomes a warning unless an average follows. Any thread may call
-        it."""
-        if not self.seen:
+    def report(self, problem: str, may_average: bool) -> None:
+        """Prints a warning, or a note that becomes one unless an average follows. Any thread may
+        call it."""
+        if not may_average:
+            self.directory.print(f"warning: {problem}")
+        elif not self.seen:
             self.directory.print(f"note: unless the script uses local SGD, {problem}")
             self.suspicions.append((self.directory.step, problem))
 

@@ -21,8 +21,9 @@ from ..._base import job, torch_private
 from ..._base.drift import DRIFTING, drift, elements_of, is_comparable, next_check, tolerance_of
 from ..._base.messages import listing
 from ..._base.relaxed.registry import rules
+from ..._base.stepping import parameters_of
 from ..distributed import ddp
-from ..distributed.groups import Groups
+from ..distributed.groups import Count, Groups
 from ..distributed.rendezvous import Store, peek
 from ..observers import Observer
 from ..run_directory import RunDirectory
@@ -30,6 +31,14 @@ from .averaging import Averaging
 
 LONGEST_INTERVAL = 512  # steps
 ALONE_AFTER = 4  # steps; a power of 2
+ALONE = "each of the {ranks} ranks trains alone: they made no collective call in steps 3 and 4"
+ADD_WRAPPER = (
+    "wrap the model in DistributedDataParallel, or choose a distributed strategy in your framework"
+)
+CALL_WRAPPER = (
+    "call the DistributedDataParallel wrapper instead of its .module, and not always under "
+    "no_sync()"
+)
 
 
 class Sample(NamedTuple):
@@ -39,8 +48,7 @@ class Sample(NamedTuple):
     key: str
     wrapped: bool  # the parameters are those of DistributedDataParallel, so all must be equal
     layout: object  # samples are comparable if this is equal
-    sizes: dict[str, int]  # the number of values of each parameter
-    values: list[float]
+    values: dict[str, torch.Tensor]  # on the host, by parameter
     tolerance: float
     may_average: bool  # the script may use local SGD
 
@@ -101,73 +109,43 @@ class Drift(Observer):
         if not stopped:
             self.averaging.warn()
 
-    def _report(self, problem: str, may_average: bool) -> None:
-        if may_average:
-            self.averaging.suspect(problem)
-        else:
-            self.directory.print(f"warning: {problem}")
-
     def _check_alone(self, completed: int) -> None:
         """Warns if this rank has made no collective call between its first steps."""
         if completed == 1:
             self.first_count = self.groups.collectives()
         if completed < ALONE_AFTER or self.groups.collectives() != self.first_count:
             return
-        if self.groups.counts_all() and not self.groups.has_messages:
-            self.enabled = False
-            cause = (
-                "call the DistributedDataParallel wrapper instead of its .module, and not always "
-                "under no_sync()"
-                if self.models
-                else (
-                    "wrap the model in DistributedDataParallel, or choose a distributed strategy "
-                    "in your framework"
-                )
-            )
-            problem = (
-                f"each of the {len(self.groups.everyone)} ranks trains alone: they made no "
-                "collective call"
-            )
-            if self.rank == 0:
-                self._report(f"{problem} in steps 3 and 4; {cause}", self._may_average())
+        if not self.groups.counts_all() or self.groups.has_messages:
+            return
+        self.enabled = False
+        if self.rank == 0:
+            problem = ALONE.format(ranks=len(self.groups.everyone))
+            remedy = CALL_WRAPPER if self.models else ADD_WRAPPER
+            self.averaging.report(f"{problem}; {remedy}", self._may_average())
 
     def _sample(self, completed: int, optimizer: Optimizer) -> None:
         """Samples the weights of each DDP model, or else those of the optimizer."""
         counts = self.groups.counts()
         models = ddp.alive(self.models)
         for index, model in enumerate(models):
-            ignored = model.parameters_to_ignore
-            named = {
-                name: each for name, each in model.module.named_parameters() if name not in ignored
-            }
             # Under join(), ranks count different steps. Their counts of collectives then differ
             # too, so the samples are not compared.
-            count = counts.get(
-                f"process group {torch_private.group_names().get(model.process_group)}"
-            )
+            group = torch_private.group_names().get(model.process_group)
+            count = counts.get(f"process group {group}")
             if count is not None and self.groups.has_torch_ranks():
-                self._keep(
-                    named,
-                    f"{completed}/{index}",
-                    count.collectives,
-                    min(count.members),
-                    wrapped=True,
-                )
-        parameters = [each for group in optimizer.param_groups for each in group["params"]]
+                ignored, everything = model.parameters_to_ignore, model.module.named_parameters()
+                named = {name: each for name, each in everything if name not in ignored}
+                self._keep(named, f"{completed}/{index}", count, wrapped=True)
+        parameters = parameters_of(optimizer)
         # The shards of FSDP1 and DeepSpeed are flat, and differ between ranks by design.
         has_shapes = any(each.ndim > 1 for each in parameters)
         if not models and has_shapes and not self.groups.has_messages:
-            named = {
-                str(index): each for index, each in enumerate(parameters) if each.requires_grad
-            }
-            self._keep(
-                named, str(completed), self.groups.collectives(), first_rank=0, wrapped=False
-            )
+            named = {str(i): each for i, each in enumerate(parameters) if each.requires_grad}
+            count = Count(self.groups.everyone, self.groups.collectives())
+            self._keep(named, str(completed), count, wrapped=False)
 
-    def _keep(
-        self, parameters: dict[str, Any], key: str, collectives: int, first_rank: int, wrapped: bool
-    ) -> None:
-        """Queues a sample of these parameters for the comparison with those of `first_rank`."""
+    def _keep(self, parameters: dict[str, Any], key: str, count: Count, wrapped: bool) -> None:
+        """Queues a sample for the comparison with the first of the ranks that share `count`."""
         plain = {
             name: each
             for name, each in parameters.items()
@@ -175,15 +153,13 @@ class Drift(Observer):
         }
         if plain and (wrapped or len(plain) == len(parameters)):
             parts = list(map(elements_of, plain.values()))
+            flat = torch.cat([each.to(parts[0].device, torch.float32) for each in parts])
             sample = Sample(
-                first_rank=first_rank,
+                first_rank=min(count.members),
                 key=key,
                 wrapped=wrapped,
-                layout=[collectives, [list(each.shape) for each in plain.values()]],
-                sizes=dict(zip(plain, map(len, parts))),
-                values=torch.cat(
-                    [each.to(parts[0].device, torch.float32) for each in parts]
-                ).tolist(),
+                layout=[count.collectives, [list(each.shape) for each in plain.values()]],
+                values=dict(zip(plain, flat.cpu().split(list(map(len, parts))))),
                 tolerance=max(map(tolerance_of, parts)),
                 may_average=self._may_average(),
             )
@@ -199,7 +175,8 @@ class Drift(Observer):
         found = {key: peek(store, key) for key in reversed(others)}
         for key, sample in zip(keys, samples):
             if sample.first_rank == self.rank:
-                store.set(key, json.dumps([sample.layout, sample.values]))
+                values = [each.tolist() for each in sample.values.values()]
+                store.set(key, json.dumps([sample.layout, values]))
                 self.published.append(key)
                 if len(self.published) > 64:
                     store.delete_key(self.published.popleft())
@@ -208,21 +185,17 @@ class Drift(Observer):
             elif self.enabled:
                 problem = self._compare(sample, *theirs)
                 if problem and store.add("drift reported", 1) == 1:
-                    self._report(problem, sample.may_average)
+                    self.averaging.report(problem, sample.may_average)
 
-    def _compare(self, mine: Sample, layout: object, values: list[float]) -> str:
+    def _compare(self, mine: Sample, layout: object, values: list[list[float]]) -> str:
         """Returns the warning if this sample differs from the values of the first rank, or else
         ""."""
         if layout != mine.layout:
             return ""
-        sizes = list(mine.sizes.values())
-        own, other = (
-            torch.tensor(each, device="cpu").split(sizes) for each in (mine.values, values)
-        )
         differing = [
             name
-            for index, name in enumerate(mine.sizes)
-            if drift(own[index], other[index], mine.tolerance)
+            for (name, own), other in zip(mine.values.items(), values)
+            if drift(own, own.new_tensor(other), mine.tolerance)
         ]
         ranks = f"ranks {mine.first_rank} and {self.rank} after step {mine.key.partition('/')[0]}"
         if mine.wrapped and differing:
@@ -232,7 +205,7 @@ class Drift(Observer):
                 "only some ranks get"
             )
         # Under tensor or expert parallelism, some parameters are still replicated.
-        if not mine.wrapped and len(differing) == len(sizes):
+        if not mine.wrapped and len(differing) == len(values):
             return (
                 f"{DRIFTING}: all parameters differ between {ranks}; unless the ranks hold "
                 "different parts of a model, wrap it in DistributedDataParallel"
