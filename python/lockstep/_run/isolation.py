@@ -44,11 +44,11 @@ def isolated(method: F) -> F:
     """Decorates a method of an Isolated. The method must call no code of the script."""
 
     @functools.wraps(method)
-    def guarded(self: Isolated, *arguments: Any) -> Any:
+    def guarded(self: Isolated, /, *arguments: Any, **keywords: Any) -> Any:
         if self.failure:
             return None
         try:
-            return method(self, *arguments)
+            return method(self, *arguments, **keywords)
         except FAULTS as error:
             return self.give_up(error)
 

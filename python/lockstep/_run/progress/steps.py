@@ -6,6 +6,7 @@ no hooks. It counts as the steps that the graph has captured.
 
 from __future__ import annotations
 
+import functools
 import os
 import weakref
 from collections.abc import Callable
@@ -47,52 +48,43 @@ class Steps:
         self, before: Callable[[int, Optimizer], None], after: Callable[[int, Optimizer], None]
     ) -> None:
         """Calls `before` and `after` around each step, with the number of completed steps."""
-
-        def before_step(optimizer: Optimizer, *_: object) -> None:
-            if os.getpid() != self.process or is_creating_state():
-                return
-            if is_capturing():
-                if not (self.in_captured_step and self.captured[-1]() is optimizer):
-                    self.captured.append(weakref.ref(optimizer))
-                self.in_captured_step = True
-            elif self.cycle.begins_with(optimizer) and self.stepping != id(optimizer):
-                self.stepping = id(optimizer)
-                before(self.count, optimizer)
-
-        def after_step(optimizer: Optimizer, *_: object) -> None:
-            self.in_captured_step = False
-            # A subclass that calls super().step() runs the hooks twice.
-            if self.stepping == id(optimizer):
-                self.stepping = 0
-                self.count += 1
-                after(self.count, optimizer)
-
+        self.before, self.after = before, after
         keep_step_hooks_when_compiling()
-        register_optimizer_step_pre_hook(uncompiled(before_step))
-        register_optimizer_step_post_hook(uncompiled(after_step))
-        self._watch_graphs(before_step, after_step)
+        register_optimizer_step_pre_hook(uncompiled(functools.partial(self._before_step)))
+        register_optimizer_step_post_hook(uncompiled(functools.partial(self._after_step)))
+        patches.precede("torch.cuda.CUDAGraph.capture_end", self._end_capture)
+        patches.wrap("torch.cuda.CUDAGraph.replay", self._replay)
 
-    def _watch_graphs(
-        self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]
-    ) -> None:
-        """Makes the replay of a CUDA graph count as the optimizer steps that it has captured."""
+    def _before_step(self, optimizer: Optimizer, *_: object) -> None:
+        if os.getpid() != self.process or is_creating_state():
+            return
+        if is_capturing():
+            if not (self.in_captured_step and self.captured[-1]() is optimizer):
+                self.captured.append(weakref.ref(optimizer))
+            self.in_captured_step = True
+        elif self.cycle.begins_with(optimizer) and self.stepping != id(optimizer):
+            self.stepping = id(optimizer)
+            self.before(self.count, optimizer)
 
-        def keep_steps(graph: Any, *_: object, **__: object) -> None:
-            self.graphs[graph], self.captured, self.in_captured_step = self.captured, [], False
+    def _after_step(self, optimizer: Optimizer, *_: object) -> None:
+        self.in_captured_step = False
+        # A subclass that calls super().step() runs the hooks twice.
+        if self.stepping == id(optimizer):
+            self.stepping = 0
+            self.count += 1
+            self.after(self.count, optimizer)
 
-        def replay_as_steps(replay: Any, graph: Any, *arguments: Any, **keywords: Any) -> None:
-            optimizers = [
-                each
-                for reference in self.graphs.get(graph, ())
-                if (each := reference()) is not None
-            ]
-            for index, optimizer in enumerate(optimizers):
-                before_step(optimizer)
-                if index == 0:
-                    replay(graph, *arguments, **keywords)
-                after_step(optimizer)
-            if not optimizers:
+    def _end_capture(self, graph: Any, /, *_: object, **__: object) -> None:
+        self.graphs[graph], self.captured, self.in_captured_step = self.captured, [], False
+
+    def _replay(self, replay: Any, graph: Any, /, *arguments: Any, **keywords: Any) -> None:
+        """Replays a CUDA graph, which counts as the optimizer steps that it has captured."""
+        captured = (reference() for reference in self.graphs.get(graph, ()))
+        optimizers = [each for each in captured if each is not None]
+        for index, optimizer in enumerate(optimizers):
+            self._before_step(optimizer)
+            if index == 0:
                 replay(graph, *arguments, **keywords)
-
-        patches.precede("torch.cuda.CUDAGraph.capture_end", keep_steps)
-        patches.wrap("torch.cuda.CUDAGraph.replay", replay_as_steps)
+            self._after_step(optimizer)
+        if not optimizers:
+            replay(graph, *arguments, **keywords)

@@ -161,14 +161,11 @@ class Mistakes(Isolated, Observer):
     def install(self) -> None:
         patches.precede("torch.save", self.before_write)
 
-    def before_write(self, *arguments: Any, **keywords: Any) -> None:
-        """Notices a call of a function whose second argument is a path or a file."""
-        self._before_save(arguments[1] if len(arguments) > 1 else keywords.get("f"))
-
     @isolated
-    def _before_save(self, destination: object) -> None:
-        """Claims the file. Writes of several ranks may overlap unless a collective separates
-        them."""
+    def before_write(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Claims the file in the second argument of a save. Writes of several ranks may overlap
+        unless a collective separates them."""
+        destination = arguments[1] if len(arguments) > 1 else keywords.get("f")
         is_path = isinstance(destination, (str, os.PathLike))
         name: Any = destination if is_path else getattr(destination, "name", None)
         if not isinstance(name, (str, os.PathLike)) or len(self.saves) >= MOST_SAVES:

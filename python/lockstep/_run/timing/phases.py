@@ -138,11 +138,8 @@ class Phases:
             patches.precede("safetensors.torch.serialize_file", self.before_save, uncompiled)
             patches.precede("safetensors.torch.serialize_file", self.mistakes.before_write)
 
-    def before_save(self, /, *_: object, **__: object) -> None:
-        self._begin_checkpoint()
-
     @failsafe
-    def _begin_checkpoint(self) -> None:
+    def before_save(self, /, *_: object, **__: object) -> None:
         """Begins the checkpoint phase, unless the save is part of a pass or of the update."""
         can_begin = self.timeline.activity in (OTHER, FORWARD, EVALUATION)
         if can_begin and get_ident() == self.timeline.thread:

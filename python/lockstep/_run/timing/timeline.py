@@ -45,9 +45,9 @@ def failsafe(method: F) -> F:
     """
 
     @functools.wraps(method)
-    def guarded(self: Any, *arguments: Any) -> Any:
+    def guarded(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
         try:
-            return method(self, *arguments)
+            return method(self, *arguments, **keywords)
         except FAULTS as error:
             self.timeline.give_up(error)
 
