@@ -14,6 +14,11 @@ ELEMENTS = 64  # this many elements of each parameter are sampled
 INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # by size in bytes
 
 
+def real(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a real view of the tensor, whose changes autograd does not notice."""
+    return torch.view_as_real(tensor.data) if tensor.is_complex() else tensor.data
+
+
 def elements_of(parameter: torch.Tensor) -> torch.Tensor:
     """Returns a view of some elements that are evenly spaced in memory, whatever the strides."""
     count = min(ELEMENTS, parameter.numel())
@@ -27,15 +32,10 @@ def checksums(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
     """
     sums = []
     for tensor in tensors:
-        real = (
-            torch.view_as_real(tensor.data.resolve_conj()) if tensor.is_complex() else tensor.data
-        )
-        chunks = real.reshape(-1).view(INTEGERS[real.itemsize]).split(CHUNK)
-        sums.append(
-            torch.stack([part.sum() for each in chunks for part in (each, each[::7])])
-            .view(-1, 2)
-            .sum(0)
-        )
+        values = real(tensor.data.resolve_conj())
+        chunks = values.reshape(-1).view(INTEGERS[values.itemsize]).split(CHUNK)
+        parts = [part.sum() for each in chunks for part in (each, each[::7])]
+        sums.append(torch.stack(parts).view(-1, 2).sum(0))
     return torch.stack([each.to(sums[0].device) for each in sums]).tolist() if sums else []
 
 

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 import torch
 
 from .. import torch_private
-from ..drift import checksums, elements_of
+from ..drift import checksums, elements_of, real
 from .barrier import IDLE, OptionalBarrier
 from .checks import REPLACED, Checks, Findings, copying, would_spoil_edits
 from .links import Links
 from .optimizers import Optimizers, Survey
-from .outer import OuterOptimizer, real
+from .outer import OuterOptimizer
 from .rule import Rule
 from .states import TRANSITIONS, Event, Reason, State
 

@@ -12,15 +12,10 @@ from typing import Any
 
 import torch
 
-from ..drift import checksums
+from ..drift import checksums, real
 from .links import Links, Tensors
 from .optimizers import FIRST_MOMENTS
 from .rule import Rule
-
-
-def real(tensor: torch.Tensor) -> torch.Tensor:
-    """Returns a real view of the tensor, whose changes autograd does not notice."""
-    return torch.view_as_real(tensor.data) if tensor.is_complex() else tensor.data
 
 
 @dataclass
