@@ -12,9 +12,9 @@ import json
 import re
 import socket
 import subprocess
-from pathlib import Path
 
 from ..._base.library import LockstepError
+from ..restart.layout import shown
 from ..script import OWN_EXIT
 from .comparison import Difference
 from .journal import REFUSED
@@ -31,11 +31,6 @@ PASS_TMP = (
     "if the check could not redirect this output, pass its path to the script below {tmp}, as in "
     "--out {tmp}/out"
 )
-
-
-def shown(path: Path) -> str:
-    """Returns the path for a message, relative to the working directory if it is inside that."""
-    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
 def _last_lines(details: list[str], summary: str) -> list[str]:

@@ -9,10 +9,11 @@ import shlex
 
 from ..._base.library import CONFIG, LockstepError
 from ..._base.messages import listing
+from ..restart.layout import shown
 from . import existing
 from .comparison import Difference
 from .probe import Plan
-from .report import Report, shown
+from .report import Report
 from .trial import Launch, Trials
 
 AWAIT_SAVE_S = 15.0  # how long the script may train before its first periodic checkpoint

@@ -66,10 +66,10 @@ def content_digest(samples: list[Any]) -> str:
     return digest(arrays_in(samples) or samples)
 
 
-def label_of(sample: Any) -> Any:
-    """Returns the label of a sample, or None if it has none."""
+def label_of(sample: Any, keys: tuple[str, ...] = LABEL_KEYS) -> Any:
+    """Returns the label of a sample or a batch, or None if it has none."""
     if isinstance(sample, Mapping):
-        return next((sample[key] for key in LABEL_KEYS if key in sample), None)
+        return next((sample[key] for key in keys if key in sample), None)
     return (
         sample[1]
         if isinstance(sample, (tuple, list)) and len(sample) > 1

@@ -11,6 +11,7 @@ import torch.nn.functional as F
 
 from ..._base.library import DATA, LockstepError
 from ..._base.torch_private import node_name
+from ..data.samples import label_of
 from ..objective import Loss, Objective, apply, is_pair, scalar
 from .values import Sums
 
@@ -19,14 +20,7 @@ OWN_METRIC = "remove metric.name, and return the metric from metrics(model, batc
 
 
 def target_of(batch: Any) -> torch.Tensor | None:
-    if isinstance(batch, Mapping):
-        target = next((batch[key] for key in TARGET_KEYS if key in batch), None)
-    else:
-        target = (
-            batch[1]
-            if isinstance(batch, (tuple, list)) and len(batch) > 1
-            else getattr(batch, "y", None)
-        )
+    target = label_of(batch, TARGET_KEYS)
     return target if isinstance(target, torch.Tensor) else None
 
 

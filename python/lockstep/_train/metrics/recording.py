@@ -22,7 +22,7 @@ import torch
 from torch import nn
 from torch.overrides import TorchFunctionMode
 
-from ..._base.nested import map_leaves, moved, tensors_in
+from ..._base.nested import moved, tensors_in
 from ..._base.patching import replaced
 from .objects import is_metric_object
 
@@ -102,12 +102,6 @@ def map_paths(
     return function(path, value)
 
 
-def without_data(value: Any) -> Any:
-    return map_leaves(
-        lambda leaf: leaf.detach().to("meta") if isinstance(leaf, torch.Tensor) else leaf, value
-    )
-
-
 def unusable(leaf: Any) -> Any:
     """Returns a stand-in without data for a value that is not a column.
 
@@ -118,7 +112,7 @@ def unusable(leaf: Any) -> Any:
         return (
             torch.tensor(math.nan)
             if leaf.ndim == 0 and leaf.is_floating_point()
-            else without_data(leaf)
+            else moved(leaf, "meta")
         )
     return leaf if isinstance(leaf, (str, bool)) else None
 
@@ -228,7 +222,7 @@ class Recording:
                 return unusable(value)
             if isinstance(value, torch.Tensor):
                 return torch.empty((rows, *value.shape[1:]), dtype=value.dtype, device="meta")
-            return [without_data(value[0])] * rows
+            return [moved(value[0], "meta")] * rows
 
         return map_paths(replace, self.tree, lambda path, _: path in paths)
 
