@@ -8,7 +8,6 @@ after the step.
 from __future__ import annotations
 
 import collections
-import functools
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -16,6 +15,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
+from ..._base.stepping import parameters_of
 from ..._base.swallowed import raise_if_own_bug
 from ..._base.torch_private import grad_scale, uncompiled, version_of
 from .. import patches
@@ -97,14 +97,20 @@ class Loss(Isolated):
         self.copies: dict[int, bool] = {}
 
     def install(self) -> None:
-        self._watch_scaler(getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler)
+        """Watches GradScaler to learn the loss scale.
+
+        The scale is read in unscale_() or step(), because scale() may be inside a compiled graph.
+        """
+        patches.precede("torch.amp.GradScaler.unscale_", self._read_scale, uncompiled)
+        patches.precede("torch.amp.GradScaler.step", self._read_scale, uncompiled)
+        patches.precede("torch.amp.GradScaler.update", self._before_scale_update, uncompiled)
 
     @isolated
     def before_backward(self, tensors: Any, gradients: Any) -> None:
         """Adds the arguments of torch.autograd.backward() to the terms of the step's loss."""
         if self.terms:
             self._drop_unused_terms()
-        self.other_optimizers = len(self.steps.others)
+        self.other_optimizers = len(self.steps.cycle.others)
         several = isinstance(tensors, (list, tuple))
         if gradients is not None or len(self.terms) + len(self.cleared) >= MOST_TERMS:
             # A pass with given gradients, as in a pipeline stage, does not start from a loss.
@@ -151,8 +157,9 @@ class Loss(Isolated):
         """Returns whether the optimizer updates copies of the model's parameters."""
         witness = self.witness()
         if witness is not None and id(optimizer) not in self.copies:
-            updated = (each for group in optimizer.param_groups for each in group["params"])
-            self.copies = {id(optimizer): not any(each is witness for each in updated)}
+            self.copies = {
+                id(optimizer): not any(each is witness for each in parameters_of(optimizer))
+            }
         return self.copies.get(id(optimizer), False)
 
     def _gradient_version(self) -> int | None:
@@ -164,7 +171,7 @@ class Loss(Isolated):
     def _drop_unused_terms(self) -> None:
         """Removes the terms of earlier passes whose gradients will not be part of this step."""
         before, now = self.gradient_version, self._gradient_version()
-        if len(self.steps.others) != self.other_optimizers:
+        if len(self.steps.cycle.others) != self.other_optimizers:
             self.terms = []
             self.cleared = []
         elif before is not None and now is None:
@@ -174,33 +181,11 @@ class Loss(Isolated):
             # The gradients were either zeroed or only clipped, which cannot be told apart.
             self.terms = [unknown]
 
-    def _watch_scaler(self, scaler_class: Any) -> None:
-        """Wraps GradScaler to learn the loss scale.
+    def _read_scale(self, scaler: Any, /, *_: object, **__: object) -> None:
+        if scaler.is_enabled() and self.scale is None:
+            self.scale = _scalar(grad_scale(scaler))
 
-        The scale is read in unscale_() or step(), because scale() may be inside a compiled graph.
-        """
-
-        def reading_scale(method: Callable[..., Any]) -> Callable[..., Any]:
-            @functools.wraps(method)
-            def read_and_call(scaler: Any, optimizer: Any, *arguments: Any, **keywords: Any) -> Any:
-                if scaler.is_enabled() and self.scale is None:
-                    self.scale = _scalar(grad_scale(scaler))
-                return method(scaler, optimizer, *arguments, **keywords)
-
-            return uncompiled(read_and_call)
-
-        update = scaler_class.update
-
-        @functools.wraps(update)
-        def forget_and_update(*arguments: Any, **keywords: Any) -> Any:
-            if self.scale is not None:
-                # A scale that is still set belongs to a skipped step or to another optimizer's
-                # step.
-                self._forget()
-            return update(*arguments, **keywords)
-
-        patches.install("torch.amp.GradScaler.unscale_", reading_scale, scaler_class)
-        patches.install("torch.amp.GradScaler.step", reading_scale, scaler_class)
-        patches.install(
-            "torch.amp.GradScaler.update", lambda _: uncompiled(forget_and_update), scaler_class
-        )
+    def _before_scale_update(self, /, *_: object, **__: object) -> None:
+        if self.scale is not None:
+            # A scale that is still set belongs to a skipped step or to another optimizer's step.
+            self._forget()

@@ -1,9 +1,7 @@
 """Counts the training steps of a script, through the global hooks of torch.optim.
 
-A script may have several optimizers, and they may wrap each other. The steps are those of one of
-them, the leader: the first to step, until another one steps twice in a row without it.
-
-The replay of a CUDA graph calls no hooks. It counts as the steps that the graph has captured.
+The steps are those of the leader, which _base/stepping.py defines. The replay of a CUDA graph calls
+no hooks. It counts as the steps that the graph has captured.
 """
 
 from __future__ import annotations
@@ -21,6 +19,7 @@ from torch.optim.optimizer import (
     register_optimizer_step_pre_hook,
 )
 
+from ..._base.stepping import Cycle
 from ..._base.torch_private import keep_step_hooks_when_compiling, uncompiled
 from .. import patches
 from ..frameworks import is_creating_state
@@ -37,11 +36,8 @@ class Steps:
     def __init__(self) -> None:
         self.count = 0
         self.process = os.getpid()
-        # Optimizers are identified by id(), because a reference would keep their state alive.
-        self.leader = 0
-        self.others: set[int] = set()  # those that have stepped since the leader's last step
-        self.stepping = False
-        self.has_several = False  # the script has more than one optimizer
+        self.cycle = Cycle()
+        self.stepping = 0  # the id() of the leader, during its step
         self.in_captured_step = False
         self.captured: list[weakref.ref[Optimizer]] = []  # the steps of the capture in progress
         self.graphs: weakref.WeakKeyDictionary[Any, list[weakref.ref[Optimizer]]] = (
@@ -52,68 +48,43 @@ class Steps:
         self, before: Callable[[int, Optimizer], None], after: Callable[[int, Optimizer], None]
     ) -> None:
         """Calls `before` and `after` around each step, with the number of completed steps."""
-
-        def before_step(optimizer: Optimizer, *_: object) -> None:
-            if os.getpid() != self.process or is_creating_state():
-                return
-            if is_capturing():
-                if not (self.in_captured_step and self.captured[-1]() is optimizer):
-                    self.captured.append(weakref.ref(optimizer))
-                self.in_captured_step = True
-            elif self._leads(optimizer) and not self.stepping:
-                self.stepping = True
-                before(self.count, optimizer)
-
-        def after_step(optimizer: Optimizer, *_: object) -> None:
-            self.in_captured_step = False
-            # A subclass that calls super().step() runs the hooks twice.
-            if self.stepping and id(optimizer) == self.leader:
-                self.stepping = False
-                self.count += 1
-                after(self.count, optimizer)
-
+        self.before, self.after = before, after
         keep_step_hooks_when_compiling()
-        register_optimizer_step_pre_hook(uncompiled(before_step))
-        register_optimizer_step_post_hook(uncompiled(after_step))
-        self._watch_graphs(before_step, after_step)
+        register_optimizer_step_pre_hook(uncompiled(functools.partial(self._before_step)))
+        register_optimizer_step_post_hook(uncompiled(functools.partial(self._after_step)))
+        patches.precede("torch.cuda.CUDAGraph.capture_end", self._end_capture)
+        patches.wrap("torch.cuda.CUDAGraph.replay", self._replay)
 
-    def _watch_graphs(
-        self, before_step: Callable[[Optimizer], None], after_step: Callable[[Optimizer], None]
-    ) -> None:
-        """Makes the replay of a CUDA graph count as the optimizer steps that it has captured."""
-        end_capture, replay = torch.cuda.CUDAGraph.capture_end, torch.cuda.CUDAGraph.replay
+    def _before_step(self, optimizer: Optimizer, *_: object) -> None:
+        if os.getpid() != self.process or is_creating_state():
+            return
+        if is_capturing():
+            if not (self.in_captured_step and self.captured[-1]() is optimizer):
+                self.captured.append(weakref.ref(optimizer))
+            self.in_captured_step = True
+        elif self.cycle.begins_with(optimizer) and self.stepping != id(optimizer):
+            self.stepping = id(optimizer)
+            self.before(self.count, optimizer)
 
-        @functools.wraps(end_capture)
-        def end_and_keep_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
-            self.graphs[graph], self.captured, self.in_captured_step = self.captured, [], False
-            end_capture(graph, *arguments, **keywords)
+    def _after_step(self, optimizer: Optimizer, *_: object) -> None:
+        self.in_captured_step = False
+        # A subclass that calls super().step() runs the hooks twice.
+        if self.stepping == id(optimizer):
+            self.stepping = 0
+            self.count += 1
+            self.after(self.count, optimizer)
 
-        @functools.wraps(replay)
-        def replay_as_steps(graph: Any, *arguments: Any, **keywords: Any) -> None:
-            optimizers = [
-                each
-                for reference in self.graphs.get(graph, ())
-                if (each := reference()) is not None
-            ]
-            for index, optimizer in enumerate(optimizers):
-                before_step(optimizer)
-                if index == 0:
-                    replay(graph, *arguments, **keywords)
-                after_step(optimizer)
-            if not optimizers:
+    def _end_capture(self, graph: Any, /, *_: object, **__: object) -> None:
+        self.graphs[graph], self.captured, self.in_captured_step = self.captured, [], False
+
+    def _replay(self, replay: Any, graph: Any, /, *arguments: Any, **keywords: Any) -> None:
+        """Replays a CUDA graph, which counts as the optimizer steps that it has captured."""
+        captured = (reference() for reference in self.graphs.get(graph, ()))
+        optimizers = [each for each in captured if each is not None]
+        for index, optimizer in enumerate(optimizers):
+            self._before_step(optimizer)
+            if index == 0:
                 replay(graph, *arguments, **keywords)
-
-        patches.assign("torch.cuda.CUDAGraph.capture_end", end_and_keep_steps)
-        patches.assign("torch.cuda.CUDAGraph.replay", replay_as_steps)
-
-    def _leads(self, optimizer: Optimizer) -> bool:
-        """Returns whether an optimizer that is about to step is the leader, or becomes it."""
-        key = id(optimizer)
-        if self.leader in (0, key) or key in self.others:
-            self.stepping = self.stepping and key == self.leader
-            self.leader = key
-            self.others.clear()
-            return True
-        self.others.add(key)
-        self.has_several = True
-        return False
+            self._after_step(optimizer)
+        if not optimizers:
+            replay(graph, *arguments, **keywords)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import functools
 import hashlib
 import os
 import traceback
@@ -160,24 +159,13 @@ class Mistakes(Isolated, Observer):
         os.register_at_fork(after_in_child=lambda: setattr(self, "failure", "forked"))
 
     def install(self) -> None:
-        replacement = patches.install("torch.save", self.watching_saves)
-        # Pickle requires both names to refer to the same function.
-        patches.assign("torch.serialization.save", replacement)
-
-    def watching_saves(self, save: Callable[..., Any]) -> Callable[..., Any]:
-        """Wraps a function whose second argument is a path or a file."""
-
-        @functools.wraps(save)
-        def watched(*arguments: Any, **keywords: Any) -> Any:
-            self._before_save(arguments[1] if len(arguments) > 1 else keywords.get("f"))
-            return save(*arguments, **keywords)
-
-        return watched
+        patches.precede("torch.save", self.before_write)
 
     @isolated
-    def _before_save(self, destination: object) -> None:
-        """Claims the file. Writes of several ranks may overlap unless a collective separates
-        them."""
+    def before_write(self, /, *arguments: Any, **keywords: Any) -> None:
+        """Claims the file in the second argument of a save. Writes of several ranks may overlap
+        unless a collective separates them."""
+        destination = arguments[1] if len(arguments) > 1 else keywords.get("f")
         is_path = isinstance(destination, (str, os.PathLike))
         name: Any = destination if is_path else getattr(destination, "name", None)
         if not isinstance(name, (str, os.PathLike)) or len(self.saves) >= MOST_SAVES:
