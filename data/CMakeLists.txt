@@ -99,7 +99,6 @@ lockstep_library(
           schema/cf/cf_calendar.cpp
           schema/cf/cf_time.cpp
           table/json_rows.cpp
-          table/leaks.cpp
           table/plan.cpp
           table/schema.cpp
           text/tokenizer_json.cpp

@@ -11,7 +11,6 @@
 #include "core/system/path_text.h"
 #include "data/import/tools.h"
 #include "data/table/encoder.h"
-#include "data/table/leaks.h"
 
 namespace lockstep::data {
 namespace {
@@ -78,7 +77,6 @@ class TableWriter {
     TableEncoder encoder(schema_, survey);
     if (!encoder.has_target()) (void)survey.column_index(schema_.target.name);  // says that it is missing
     TableRows rows(survey.path, survey.form, survey.layout);
-    LeakFinder leaks(schema_);
     std::int64_t untold = 0, first_untold = 0;
     for (std::vector<std::string> cells; rows.next(cells);) {
       if (std::ranges::count(survey.summary_rows, rows.row()) > 0 || !takes(rows.row())) continue;
@@ -87,14 +85,12 @@ class TableWriter {
       if (!target) continue;
       inputs_.resize(inputs_.size() + width_);
       encoder.encode(cells, rows.row(), std::span(inputs_).last(width_));
-      if (name == "train") leaks.add(std::span(inputs_).last(width_), *target);
       labels_.push_back(static_cast<std::int32_t>(schema_.classifies() ? *target : 0));
       numbers_.push_back(static_cast<float>(*target));
       if (inputs_.size() + width_ > kBlockNumbers) flush();
     }
     flush();
     for (const std::string& note : encoder.notes()) writer_.note(note);
-    if (const std::string note = leaks.note(); !note.empty()) writer_.note(note);
     if (untold > 0)
       writer_.note(fmt::format("split '{}': skipped {} rows with no value for '{}' (first: row {})", name,
                                untold, schema_.target.name, first_untold));

@@ -363,18 +363,14 @@ def test_the_hint_for_a_file_of_pandas_converts_it(lockstep, form):
     assert_model_gets(lockstep, standardised(x))
 
 
-@pytest.mark.parametrize("task", ["classes", "numbers"])
-@pytest.mark.parametrize("leaks", [False, True])
-def test_a_column_that_determines_the_target_gets_a_note(lockstep, task, leaks):
-    rng = np.random.default_rng(0)
-    y = np.sort(labels(3000)) if task == "classes" else rng.normal(size=3000)
-    truth = 50 * y + rng.random(3000) * (0.1 if leaks else 60)
-    rows = np.c_[y + rng.normal(size=3000), truth, np.zeros((3000, 30)), y]
-    names = ["signal", "truth", *(f"pad{i}" for i in range(30)), "y"]
+def test_notes_on_many_dropped_columns_are_summarised(lockstep):
+    y = labels(3000)
+    rows = np.c_[
+        y[:, None] + np.random.default_rng(0).normal(size=(3000, 2)), np.zeros((3000, 30)), y
+    ]
+    names = ["a", "b", *(f"pad{i}" for i in range(30)), "y"]
     np.savetxt("t.csv", rows, delimiter=",", header=",".join(names), comments="")
     output = lockstep(*"data import table --input t.csv --target y --output t.h5".split())
-    assert ("alone determines 'y' in 2000 training rows: truth. " in output) == leaks
-    assert ("alone determines" in output) == leaks
     assert output.count("is dropped") == 10 and "30 of the 33 columns are dropped" in output
 
 
