@@ -7,7 +7,6 @@ stays exact. Without replicas, it applies to the reduce-scatter.
 from __future__ import annotations
 
 import contextlib
-import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
@@ -227,23 +226,19 @@ def install(context: Context) -> None:
     within_nodes = sharding.WithinNodes(context) if context.options.shards_within_nodes else None
     compresses = compression.active_context() is not None
 
-    def preparing(initialise: Callable[[Any], None]) -> Callable[[Any], None]:
-        @functools.wraps(initialise)
-        def initialise_and_prepare(state: Any) -> None:
-            root = private.uninitialised_fsdp_root(state)
-            initialise(state)
-            if root is not None and within_nodes is not None:
-                within_nodes.before_first_pass(root)
-            if root is not None and compresses:
-                _compress(context, root)
-
-        return initialise_and_prepare
+    def initialise_and_prepare(initialise: Callable[[Any], None], state: Any) -> None:
+        root = private.uninitialised_fsdp_root(state)
+        initialise(state)
+        if root is not None and within_nodes is not None:
+            within_nodes.before_first_pass(root)
+        if root is not None and compresses:
+            _compress(context, root)
 
     def patch() -> None:
         with contextlib.suppress(KeyError, AttributeError):  # FSDP2 is there from PyTorch 2.6 on
-            patches.install(patches.FSDP_START, preparing)
+            patches.wrap(patches.FSDP_START, initialise_and_prepare)
             if within_nodes is not None:
-                patches.install(f"{patches.FSDP}.fully_shard", within_nodes.with_node_mesh)
+                patches.wrap(f"{patches.FSDP}.fully_shard", within_nodes.shard)
 
     if compresses or within_nodes is not None:
         patches.after_import(patches.FSDP, patch)

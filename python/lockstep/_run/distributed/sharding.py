@@ -6,7 +6,6 @@ The result is the same up to rounding, but a node must hold the whole model and 
 
 from __future__ import annotations
 
-import functools
 import itertools
 import socket
 from collections.abc import Callable, Iterable
@@ -63,26 +62,21 @@ class WithinNodes:
         self.meshes: dict[tuple[Any, str], Any] = {}  # by default process group and device type
         self.new_layers: list[nn.Module] = []  # those sharded since the last first pass of a model
 
-    def with_node_mesh(self, fully_shard: Callable[..., Any]) -> Callable[..., Any]:
-        """Returns a wrapper of fully_shard() that replaces a mesh of all ranks."""
-
-        @functools.wraps(fully_shard)
-        def shard_within_nodes(module: Any, **options: Any) -> Any:
-            if not dist.is_initialized():
-                dist.init_process_group()  # as fully_shard() does
-            per_node = ranks_per_node(self._nodes())
-            self.context.shards = True
-            if obstacle := self._obstacle(module, options, per_node):
-                self.context.warn_once(f"{SETTING} is not applied, because {obstacle}")
-                return fully_shard(module, **options)
-            options["mesh"] = self._mesh(options.get("mesh"), per_node)
-            reshards = options.get("reshard_after_forward")
-            if type(reshards) is int and per_node % reshards != 0:
-                options["reshard_after_forward"] = True  # a number must divide the shards
-            self.new_layers += module if isinstance(module, list) else [module]
+    def shard(self, fully_shard: Callable[..., Any], module: Any, **options: Any) -> Any:
+        """Calls fully_shard() with the mesh of the nodes in place of one of all ranks."""
+        if not dist.is_initialized():
+            dist.init_process_group()  # as fully_shard() does
+        per_node = ranks_per_node(self._nodes())
+        self.context.shards = True
+        if obstacle := self._obstacle(module, options, per_node):
+            self.context.warn_once(f"{SETTING} is not applied, because {obstacle}")
             return fully_shard(module, **options)
-
-        return shard_within_nodes
+        options["mesh"] = self._mesh(options.get("mesh"), per_node)
+        reshards = options.get("reshard_after_forward")
+        if type(reshards) is int and per_node % reshards != 0:
+            options["reshard_after_forward"] = True  # a number must divide the shards
+        self.new_layers += module if isinstance(module, list) else [module]
+        return fully_shard(module, **options)
 
     def _nodes(self) -> list[str]:
         """Returns the node of each rank of torch.distributed."""
