@@ -131,3 +131,14 @@ def test_trial_passes_of_the_trainer_do_not_change_the_training(tmp_path):
     names, automatic = hashes(*SLOW)
     assert names == ["int4"] and automatic
     assert hashes("compress.name=int4", SLOW[1]) == ([], automatic)
+
+
+def test_compressed_ddp_gets_small_buckets_unless_the_script_chooses(scripts):
+    scripts.write(
+        DDP_SCRIPT,
+        """
+        sizes = {}, {"bucket_cap_mb": 25}, {"bucket_cap_mb": 50}
+        print("MiB", [DDP(module=net, **each).bucket_bytes_cap >> 20 for each in sizes])
+        """,
+    )
+    assert "MiB [4, 4, 50]" in scripts.run(*overrides([AUTO]), ranks=2)
