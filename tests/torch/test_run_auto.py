@@ -127,10 +127,11 @@ def test_trial_passes_of_the_trainer_do_not_change_the_training(tmp_path):
         log = launch([PROGRAM, "train", "net.py", *options], tmp_path, ranks=2)
         return selected(log), re.findall(r"\b[0-9a-f]{16}\b", log)
 
+    link = "debug.link=1Mbit,50us"
     (tmp_path / "net.py").write_text(NET)
-    names, automatic = hashes(*SLOW)
+    names, automatic = hashes(AUTO, link)
     assert names == ["int4"] and automatic
-    assert hashes("compress.name=int4", SLOW[1]) == ([], automatic)
+    assert hashes("compress.name=int4", link) == ([], automatic)
 
 
 def test_compressed_ddp_gets_small_buckets_unless_the_script_chooses(scripts):
