@@ -3,7 +3,6 @@
 find_package(CUDAToolkit 12.0 REQUIRED) # its headers
 list(APPEND CMAKE_PREFIX_PATH "${PROJECT_SOURCE_DIR}/build/cuda-libraries") # from cmake/cuda.sh
 find_package(NCCL 2.27 REQUIRED)
-find_package(Boost REQUIRED COMPONENTS context)
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 
 set(emulated_gpu "${PROJECT_SOURCE_DIR}/tests/emulated_gpu")
@@ -36,7 +35,7 @@ add_library(cuda_headers INTERFACE)
 target_include_directories(cuda_headers SYSTEM INTERFACE ${CUDAToolkit_INCLUDE_DIRS})
 add_subdirectory(tests/simulated_gpu/runtime)
 add_library(lockstep_emulated_gpu STATIC ${emulated_gpu}/block.cpp ${emulated_gpu}/libraries.cpp)
-target_link_libraries(lockstep_emulated_gpu PUBLIC simulated_cuda lockstep_kernel_compile lockstep_compile Boost::context)
+target_link_libraries(lockstep_emulated_gpu PUBLIC simulated_cuda lockstep_kernel_compile lockstep_compile)
 add_dependencies(lockstep_emulated_gpu lockstep_translated_headers)
 # What programs link in place of CUDA's runtime.
 add_library(lockstep_cuda_runtime INTERFACE)

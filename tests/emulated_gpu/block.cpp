@@ -1,12 +1,12 @@
 #include "block.h"
 
 #include <algorithm>
-#include <boost/context/fiber.hpp>
 #include <cstdio>
 #include <cstdlib>
 #include <memory>
-#include <utility>
 #include <vector>
+
+#include "fiber.h"
 
 namespace emulated_gpu {
 
@@ -22,11 +22,11 @@ struct Lane {
   State state = State::done;
   unsigned mask = 0;  ///< whom it waits for
   std::uint64_t brought = 0;
-  boost::context::fiber inside, outside;
+  std::unique_ptr<Fiber> fiber;
 
   void wait(State as) {
     state = as;
-    outside = std::move(outside).resume();
+    fiber->suspend();
   }
 };
 
@@ -69,13 +69,11 @@ class Block {
  private:
   std::unique_ptr<Lane> make_lane() {
     auto lane = std::make_unique<Lane>();
-    lane->inside = boost::context::fiber([this, me = lane.get()](boost::context::fiber&& outside) {
-      me->outside = std::move(outside);
+    lane->fiber = std::make_unique<Fiber>([this, me = lane.get()] {
       while (true) {
         (*body_)();
         me->wait(State::done);
       }
-      return std::move(me->outside);
     });
     return lane;
   }
@@ -86,7 +84,7 @@ class Block {
   void resume(Lane& lane) {
     now_ = &lane;
     position = &lane.where;
-    lane.inside = std::move(lane.inside).resume();
+    lane.fiber->resume();
   }
 
   [[nodiscard]] bool all_done() const {
