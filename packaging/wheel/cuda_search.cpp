@@ -49,6 +49,7 @@ constexpr NvidiaLibrary kLibraries[] = {
     {"NCCL", "libnccl.so.2", "nccl/lib", "nvidia-nccl-cu13~=2.27", 22700, nccl_version},
     {"cuDNN", "libcudnn.so.9", "cudnn/lib", "nvidia-cudnn-cu13~=9.19", 91900, cudnn_version}};
 constexpr const NvidiaLibrary& kRuntime = kLibraries[0];
+constexpr const NvidiaLibrary& kNvrtc = kLibraries[2];
 constexpr int kOldestDriver = 13000;  // 1000 * major + 10 * minor of the newest CUDA that it runs
 
 constexpr const char* kForCuda12 =
@@ -89,6 +90,15 @@ fs::path packages_with(const fs::path& file, const fs::path& prefix) {
   return {};
 }
 
+/// NVRTC opens its built-ins by name, and NVRTC 13.0 has no RUNPATH to find them in its own directory.
+void load_nvrtc_builtins() {
+  Dl_info nvrtc{};
+  if (dladdr(dlsym(loaded(kNvrtc.soname), "nvrtcVersion"), &nvrtc) == 0) return;
+  std::error_code unreadable;
+  for (const fs::path file : fs::directory_iterator(fs::path(nvrtc.dli_fname).parent_path(), unreadable))
+    if (file.filename().string().starts_with("libnvrtc-builtins.so.13.")) dlopen(file.c_str(), RTLD_LAZY);
+}
+
 /// Prefers the copy that the process has, then the one in `packages`, and then that of the dynamic linker.
 void load(const NvidiaLibrary& library, const fs::path& packages, const std::string& hint) {
   const fs::path packaged = packages / library.directory / library.soname;
@@ -120,6 +130,7 @@ void load_all(const fs::path& prefix, const Caller& caller) {
   hint += std::string("`, or ") + kNewerPyTorch;
   if (caller.in_python) hint = kNewerPyTorch;  // it pins the versions of its libraries
   for (const NvidiaLibrary& library : kLibraries) load(library, packages, has_cuda_12 ? other_cuda : hint);
+  load_nvrtc_builtins();
 }
 
 /// Adds the state of the libraries to a failure of the driver, because a login node needs only them.
