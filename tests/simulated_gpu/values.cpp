@@ -106,16 +106,34 @@ void resize_results(const c10::OperatorHandle& op, const Stack& arguments, const
   each_tensor(results, [&](const at::Tensor& result) { result.resize_((next++)->sizes()); });
 }
 
-void enqueue_on_cpu(const c10::OperatorHandle& op, const Stack& arguments, const Stack& results) {
+c10::Device device_of(const Stack& arguments, const Stack& results) {
   std::optional<c10::Device> device;
   const auto find_device = [&](const at::Tensor& each) {
     if (!device && each.defined() && each.is_cuda()) device = each.device();
   };
   each_tensor(results, find_device);
   each_tensor(arguments, find_device);
-  cudaStream_t stream = c10::cuda::getCurrentCUDAStream(device.value().index()).stream();
+  return device.value();
+}
+
+/// Returns an operator's traffic if it reads each argument and writes each result once. An argument that is
+/// only overwritten, as by copy_(), counts as read too.
+std::int64_t traffic_of(const Stack& arguments, const Stack& results) {
+  std::int64_t bytes = 0;
+  const auto add = [&](const at::Tensor& each) {
+    if (each.defined() && each.is_cuda())  // a broadcast tensor is smaller than its shape
+      bytes += static_cast<std::int64_t>(std::min(each.nbytes(), each.storage().nbytes()));
+  };
+  each_tensor(arguments, add);
+  each_tensor(results, add);
+  return bytes;
+}
+
+void enqueue_on_cpu(const c10::OperatorHandle& op, const Stack& arguments, const Stack& results) {
+  const c10::Device device = device_of(arguments, results);
+  cudaStream_t stream = c10::cuda::getCurrentCUDAStream(device.index()).stream();
   const bool is_random = op.hasTag(at::Tag::nondeterministic_seeded) && !resolve(stream).captured();
-  const std::uint64_t seed = is_random ? seed_of(arguments, *device) : 0;
+  const std::uint64_t seed = is_random ? seed_of(arguments, device) : 0;
   enqueue(stream, [op, seed, inputs = on_cpu(arguments), outputs = on_cpu(results)] {
     const std::shared_lock lock(exit_mutex);
     if (has_exited) return;
@@ -154,12 +172,15 @@ void intercept(const c10::OperatorHandle& op, c10::DispatchKeySet keys, Stack* s
   Scope scope;
   op.redispatchBoxed(below, stack);
   if (!scope.own.launched) return;
-  if (!op.hasComputedKernelForDispatchKey(DispatchKey::CPU)) {
+  if (hardware.values != 0 && !op.hasComputedKernelForDispatchKey(DispatchKey::CPU)) {
     if (scope.outer == nullptr) unsupported(c10::toString(op.operator_name()) + ", which has no CPU kernel");
     *scope.outer = scope.own;
     return;
   }
   const Stack results(stack->begin() + first, stack->end());
+  charge_traffic(c10::cuda::getCurrentCUDAStream(device_of(arguments, results).index()).stream(),
+                 traffic_of(arguments, results));
+  if (hardware.values == 0) return;
   // An operator that returns a bool, such as equal(), has already waited for the stream.
   if (results.size() == 1 && results[0].isBool()) {
     const DeviceAccess access;
@@ -186,6 +207,7 @@ bool install() {
       continue;
     library.impl(c10::toString(name).c_str(), torch::CppFunction::makeFromBoxedFunction<&intercept>());
   }
+  if (hardware.values == 0) return true;
   // These features are disabled because they call operators that have no CPU kernel.
   at::globalContext().setUserEnabledCuDNN(false);
   at::globalContext().setSDPUseFlash(false);

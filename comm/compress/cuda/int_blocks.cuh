@@ -4,12 +4,13 @@
 #pragma once
 
 #include "comm/compress/cuda/cuda_kernels.h"
+#include "comm/compress/cuda/device.cuh"
 #include "comm/compress/cuda/rotation.cuh"
 
 namespace lockstep::comm::gpu {
 
 inline constexpr int kBlock = kInt8Shape.block;
-inline constexpr int kColumns = kBlock / kRows;
+static_assert(kBlock == kRows * kColumns);
 inline constexpr int kTeams = kBlockThreads / kColumns;
 
 /// Codes on their way between the columns and 16 bytes a thread. One row a team.
@@ -42,16 +43,6 @@ __device__ __forceinline__ void each_seat(std::int64_t count, Visit visit) {
     const Seat seat(pair, stage);
     visit(seat, seat.block < blocks);
   }
-}
-
-__device__ __forceinline__ float largest(const float (&x)[kRows]) {
-  std::uint32_t most = 0;
-#pragma unroll
-  for (int row = 0; row < kRows; ++row) most = max(most, magnitude_bits(x[row]));
-#pragma unroll
-  for (int width = kColumns / 2; width > 0; width /= 2)
-    most = max(most, __shfl_xor_sync(kWholeWarp, most, width, kColumns));
-  return std::bit_cast<float>(most);
 }
 
 /// The host adds lanes l and l + 8, then l + 4, ...; here all threads do, which changes no sum.

@@ -1,12 +1,14 @@
 // The rotation of comm/compress/cpu/hadamard.h by 16 threads: thread t holds column t of the 16 x 16 square,
 // so the transforms of columns need no other thread, and a turn of a row is one shuffle.
+// NVRTC also compiles this file and its includes, with only nvrtc_prelude.h as the standard library.
 #pragma once
 
-#include "comm/compress/cuda/device.cuh"
+#include "comm/compress/codes.h"
 
 namespace lockstep::comm::gpu {
 
 inline constexpr int kRows = 16;
+inline constexpr int kColumns = 16;
 inline constexpr unsigned kWholeWarp = 0xffffffffu;
 
 __device__ __forceinline__ void transform_column(float (&x)[kRows]) {
@@ -47,6 +49,17 @@ __device__ __forceinline__ void rotate_back(float (&x)[kRows], int column) {
   turn_rows(x, column, -1);
   transform_column(x);
   flip_and_shrink(x, column);
+}
+
+/// The largest magnitude of a block, which is NaN if a value is.
+__device__ __forceinline__ float largest(const float (&x)[kRows]) {
+  std::uint32_t most = 0;
+#pragma unroll
+  for (int row = 0; row < kRows; ++row) most = max(most, magnitude_bits(x[row]));
+#pragma unroll
+  for (int width = kColumns / 2; width > 0; width /= 2)
+    most = max(most, __shfl_xor_sync(kWholeWarp, most, width, kColumns));
+  return std::bit_cast<float>(most);
 }
 
 }  // namespace lockstep::comm::gpu

@@ -54,9 +54,11 @@ cudaError_t launch(const void* kernel, void** arguments, cudaStream_t stream) {
   return cudaSuccess;
 }
 
-/// Loads the library that computes PyTorch's values (values.cpp), if this process has loaded PyTorch.
+/// Loads the library that computes PyTorch's values and traffic (values.cpp), if this process has loaded
+/// PyTorch.
 void load_values() {
-  if (hardware.values == 0 || dlopen("libtorch_cuda.so", RTLD_NOLOAD | RTLD_LAZY) == nullptr) return;
+  const bool is_needed = hardware.values != 0 || hardware.memory_gb_s != 0;
+  if (!is_needed || dlopen("libtorch_cuda.so", RTLD_NOLOAD | RTLD_LAZY) == nullptr) return;
   Dl_info own{};
   dladdr(reinterpret_cast<void*>(&load_values), &own);
   const auto path = std::filesystem::path(own.dli_fname).replace_filename("libsimulated_values.so");
@@ -176,16 +178,22 @@ CUresult cuDevicePrimaryCtxRetain(CUcontext* context, CUdevice device) {
   return CUDA_SUCCESS;
 }
 
-// PyTorch compiles a few kernels at run time.
+// PyTorch and Lockstep's Python package compile a few kernels at run time.
 LOCKSTEP_SUCCEEDS(cuModuleLoadData)
-CUresult cuModuleGetFunction(CUfunction* function, CUmodule /*module*/, const char* /*name*/) {
-  *function = reinterpret_cast<CUfunction>(&counters);
+CUresult cuModuleGetFunction(CUfunction* function, CUmodule /*module*/, const char* name) {
+  void* const ours = script_kernel(name);
+  *function = static_cast<CUfunction>(ours != nullptr ? ours : &counters);
   return CUDA_SUCCESS;
 }
-CUresult cuLaunchKernel(CUfunction /*function*/, unsigned /*grid_x*/, unsigned /*grid_y*/,
-                        unsigned /*grid_z*/, unsigned /*block_x*/, unsigned /*block_y*/, unsigned /*block_z*/,
-                        unsigned /*shared_bytes*/, CUstream stream, void** /*arguments*/, void** /*extra*/) {
-  skip_kernel(stream, "a kernel of the driver API");
+CUresult cuLaunchKernel(CUfunction function, unsigned grid_x, unsigned grid_y, unsigned grid_z,
+                        unsigned block_x, unsigned block_y, unsigned block_z, unsigned /*shared_bytes*/,
+                        CUstream stream, void** arguments, void** /*extra*/) {
+  if (static_cast<void*>(function) == &counters) {
+    skip_kernel(stream, "a kernel of the driver API");
+  } else {
+    launch_script_kernel(function, {grid_x, grid_y, grid_z}, {block_x, block_y, block_z}, stream,
+                         arguments[0]);
+  }
   return CUDA_SUCCESS;
 }
 

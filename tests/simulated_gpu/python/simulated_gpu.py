@@ -14,6 +14,7 @@ COUNTERS = (
     "bytes_to_host",
     "bytes_to_device",
     "bytes_sent",
+    "bytes_moved",
     "kernels",
     "events",
 )

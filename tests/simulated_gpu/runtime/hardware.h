@@ -24,6 +24,7 @@ struct Hardware {
   std::int64_t shared_bytes = 227 << 10;  ///< per block
   std::int64_t multiprocessors = 2;
   std::int64_t memory_mib = 8192;
+  std::int64_t memory_gb_s = 0;  ///< the bandwidth at which kernels read and write; 0 is unlimited
   std::int64_t order = kImmediate;
   std::int64_t values = 1;      ///< 0 skips the kernels of libraries, and all large transfers
   std::int64_t link_mb_s = 0;   ///< the bandwidth of a rank in NCCL; 0 is unlimited, and -1 a link that hangs
@@ -42,7 +43,8 @@ struct Counters {
   std::atomic<std::int64_t> host_waits;
   std::atomic<std::int64_t> pacing_waits;  ///< waits for an event that has later work after it
   std::atomic<std::int64_t> bytes_to_host, bytes_to_device, bytes_sent, kernels, events;
-  std::atomic<std::int64_t> contexts;  ///< one bit per physical device
+  std::atomic<std::int64_t> bytes_moved;  ///< read and written by kernels
+  std::atomic<std::int64_t> contexts;     ///< one bit per physical device
 };
 extern Counters counters;
 

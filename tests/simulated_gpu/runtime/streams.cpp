@@ -6,6 +6,7 @@
 #include <atomic>
 #include <chrono>
 #include <mutex>
+#include <thread>
 #include <utility>
 
 #include "devices.h"
@@ -117,6 +118,19 @@ void enqueue(cudaStream_t stream, Work work) {
   ++own.queue->launches;
   if (!own.captured()) return queue_of(stream).push(std::move(work));
   own.capture->nodes.push_back({own.lane, work ? std::move(work) : [] {}, std::nullopt});
+}
+
+void charge_traffic(cudaStream_t stream, std::int64_t bytes) {
+  counters.bytes_moved += bytes;
+  if (hardware.memory_gb_s == 0) return;
+  enqueue(stream, [cost = std::chrono::nanoseconds(bytes / hardware.memory_gb_s)] {
+    // A sleep takes longer than most kernels, so the next ones are credited with the excess.
+    thread_local std::chrono::nanoseconds owed{};
+    owed += cost;
+    const Clock::time_point began = Clock::now();
+    std::this_thread::sleep_for(owed);
+    owed -= Clock::now() - began;
+  });
 }
 
 cudaError_t wait_for_device() {

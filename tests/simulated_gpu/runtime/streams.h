@@ -46,6 +46,8 @@ namespace simulated_gpu {
 [[nodiscard]] CUstream_st& resolve(cudaStream_t stream);
 /// Adds work to the stream, or to the graph that it is being captured into.
 void enqueue(cudaStream_t stream, Work work);
+/// Counts the bytes that a kernel reads and writes, and occupies the stream for as long as that takes.
+void charge_traffic(cudaStream_t stream, std::int64_t bytes);
 
 /// Returns an error if a capture forbids the current call, and then invalidates that capture.
 [[nodiscard]] cudaError_t unless_capturing();

@@ -248,6 +248,8 @@ class Average:
     def _warn_about_route(self, exchange: LibraryExchange | device_exchange.DeviceExchange) -> None:
         """Warns if the data takes another way than the settings suggest."""
         context = self.context
+        for text in () if isinstance(exchange, LibraryExchange) else exchange.notes:
+            context.note_once(text)
         if isinstance(exchange, LibraryExchange):
             if detour := exchange.exchange.host_detour():
                 context.warn_once(

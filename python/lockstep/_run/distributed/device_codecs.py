@@ -1,8 +1,7 @@
-"""The compressors that run as PyTorch operations on a process group. comm/compress/ has their
-equations and papers.
+"""The compressors that run on the device of the gradients, with the collectives of a process group.
+comm/compress/ has their equations and papers.
 
-Each averages one flat tensor. None reads a value on the host, so on a GPU they only enqueue work on
-the current stream.
+None reads a value on the host, so on a GPU they only enqueue work on the current stream.
 """
 
 from __future__ import annotations
@@ -16,11 +15,10 @@ from typing import Any, NamedTuple
 import torch
 import torch.distributed as dist
 
+from . import device_kernels
+from .device_encoding import BLOCK, HALVES, Padded, Residual
+
 Tensors = Mapping[str, torch.Tensor]
-HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
-BLOCK = 256  # values that share a scale
-LEVELS = {"int8": 127, "int4": 7}
-ROTATION_NORM = 16  # the square root of BLOCK
 ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
@@ -67,10 +65,20 @@ class Ranks(NamedTuple):
         """Sends an equal share of the rows to each peer, and returns the rows that it has
         received."""
         received = torch.empty_like(rows)
-        splits = None
-        if len(peers) < self.size:
-            splits = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
-        self._run(dist.all_to_all_single, received, rows, splits, splits)
+        if len(peers) == self.size:
+            self._run(dist.all_to_all_single, received, rows)
+            return received
+        # With splits of zero, NCCL would still connect to all other ranks, and wait for them.
+        transfers = []
+        for peer, share, place in zip(peers, rows.chunk(len(peers)), received.chunk(len(peers))):
+            if peer == self.rank:
+                place.copy_(share)
+                continue
+            address = dist.get_global_rank(self.group, peer), self.group
+            transfers.append(dist.P2POp(dist.isend, share, *address))
+            transfers.append(dist.P2POp(dist.irecv, place, *address))
+        for work in dist.batch_isend_irecv(transfers):
+            work.wait()
         return received
 
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
@@ -99,99 +107,57 @@ class Codec:
         # The bytes that this rank sends per step.
         self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
-        self.pending: list[torch.Tensor] = []  # the values of `state` after this step
 
-    def average(self, values: torch.Tensor) -> torch.Tensor:
-        """Collective. Returns the mean of `values` over the ranks, and may overwrite `values`."""
+    def average(self, values: Padded) -> torch.Tensor:
+        """Collective. Replaces the values by their mean over the ranks. Returns a tensor that is
+        finite only if that mean is."""
+        mean = self._mean(values.flat())
+        values.assign(mean)
+        return mean
+
+    def _mean(self, values: torch.Tensor) -> torch.Tensor:
         sent = values if values.dtype == self.dtype else torch.empty_like(values, dtype=self.dtype)
         return self.ranks.all_reduce(torch.mul(values, 1 / self.ranks.size, out=sent))
 
-    def commit(self, is_finite: torch.Tensor) -> None:
+    def end_step(self, is_finite: torch.Tensor) -> None:
         """Keeps the new residuals and factors of a step, unless the step had NaN or Inf."""
-        for new, old in zip(self.pending, self.state):
-            torch.where(is_finite, new, old, out=old)
-        self.pending = []
-
-
-def _rotation(device: torch.device) -> torch.Tensor:
-    """Returns a Hadamard matrix with fixed random signs. Its entries are 1 and -1."""
-    matrix = torch.ones(1, 1, device="cpu", dtype=torch.float32)
-    while len(matrix) < BLOCK:
-        matrix = torch.cat([torch.cat([matrix, matrix], 1), torch.cat([matrix, -matrix], 1)])
-    generator = torch.Generator("cpu").manual_seed(0)
-    signs = torch.randint(2, (BLOCK, 1), generator=generator, device="cpu") * 2 - 1
-    return (matrix * signs).to(device)
 
 
 class Encoding:
-    """Encodes blocks, the rows of an fp32 matrix, as bf16, fp16, int8 or int4.
-
-    A rotation spreads the outliers of a block over all its values, so that one scale fits them. It
-    is linear, so it is applied once before all sums, and undone once after them.
-    """
+    """The fastest implementation of bf16, fp16, int8 or int4 on a device."""
 
     def __init__(self, name: str, settings: Mapping[str, Any], device: torch.device) -> None:
-        self.half = HALVES.get(name)
-        self.levels = LEVELS.get(name, 0)
-        self.code_bytes = BLOCK // 2 if name == "int4" else BLOCK
-        self.bytes_per_value = 2 if self.half else (self.code_bytes + 2) / BLOCK
-        self.rotation = _rotation(device) if settings.get("rotate") else None
-        self.one = torch.ones(1, device=device, dtype=torch.float32)
+        rotates = bool(settings.get("rotate"))
+        self.operations, self.notes = device_kernels.fastest(name, rotates, device)
+        self.bytes_per_value = self.operations.row_bytes / BLOCK
+        self.is_connected = False  # reduce_scatter() has run
 
-    def rotate(self, blocks: torch.Tensor) -> torch.Tensor:
-        return blocks if self.rotation is None else (blocks @ self.rotation).div_(ROTATION_NORM)
 
-    def rotate_back(self, blocks: torch.Tensor) -> torch.Tensor:
-        return blocks if self.rotation is None else (blocks @ self.rotation.T).div_(ROTATION_NORM)
+def make_room_for_nccl() -> None:
+    """Releases PyTorch's cached GPU memory before the first all-to-all.
 
-    def encode(self, blocks: torch.Tensor) -> torch.Tensor:
-        """Returns the payload of the blocks.
-
-        For integers, a row is the codes and a bfloat16 scale. The scale is rounded up, and is
-        infinite if a value is not finite. A byte of int4 is one code plus 16 times another.
-        """
-        if self.half:
-            return blocks.to(self.half)
-        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(self.levels)
-        scales.nan_to_num_(math.inf, math.inf).view(torch.int32).add_(0xFFFF)
-        upper_halves = scales.view(torch.bfloat16)[:, 1:]
-        payload = blocks.new_empty(len(blocks), self.code_bytes + 2, dtype=torch.int8)
-        payload.view(torch.bfloat16)[:, -1:].copy_(upper_halves)
-        codes = blocks.mul(self.one / upper_halves).round_()
-        if self.code_bytes < BLOCK:
-            codes = codes[:, : self.code_bytes].add(codes[:, self.code_bytes :], alpha=16)
-        payload[:, : self.code_bytes].copy_(codes)
-        return payload
-
-    def decode(self, payload: torch.Tensor, rotates_back: bool = False) -> torch.Tensor:
-        """Returns the blocks of a payload, with the same bits on every device.
-
-        It rotates the integer codes, whose sums are exact in any order and also with TF32.
-        """
-        if self.half:
-            return payload.float()
-        codes = payload[:, : self.code_bytes].float()
-        if self.code_bytes < BLOCK:
-            upper = codes.div(16).round_()
-            codes = torch.cat([codes.sub_(upper, alpha=16), upper], 1)
-        if rotates_back:
-            codes = self.rotate_back(codes)
-        return codes.mul_(payload.view(torch.bfloat16)[:, -1:].float())
+    NCCL then allocates buffers for each peer, and cannot take memory from that cache.
+    """
+    torch.cuda.empty_cache()
 
 
 def reduce_scatter(encoding: Encoding, ranks: Ranks, whole: torch.Tensor) -> torch.Tensor:
     """Collective. Returns the fp32 sum of this rank's part of a flat tensor, sent in this
     encoding."""
+    if not encoding.is_connected:
+        make_room_for_nccl()
+        encoding.is_connected = True
+    parts, operations = whole.view(ranks.size, -1).unbind(), encoding.operations
+    total = torch.empty_like(parts[0], dtype=torch.float32)
+    size = len(total) + -len(total) % BLOCK
     # The stages deliver the parts by local rank, and then by node.
-    parts = whole.view(-1, ranks.per_node, len(whole) // ranks.size).transpose(0, 1)
-    size = parts.shape[2]
-    padded = whole.new_zeros(*parts.shape[:2], size + -size % BLOCK, dtype=torch.float32)
-    padded[..., :size] = parts
-    blocks = encoding.rotate(padded.view(-1, BLOCK))
-    for peers in ranks.stages():
-        received = ranks.all_to_all(encoding.encode(blocks), peers)
-        blocks = encoding.decode(received).view(len(peers), -1, BLOCK).sum(0)
-    return encoding.rotate_back(blocks).view(-1)[:size]
+    ordered = [part for first in range(ranks.per_node) for part in parts[first :: ranks.per_node]]
+    payload = operations.encode(Padded(ordered, [size] * ranks.size))
+    *earlier, last = ranks.stages()
+    for peers in earlier:
+        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1)
+    operations.decode(ranks.all_to_all(payload, last), len(last), Padded([total], [size]))
+    return total
 
 
 class TwoShot(Codec):
@@ -199,6 +165,9 @@ class TwoShot(Codec):
 
     Ranks that share a node add up their values first. Otherwise each would send all of its own over
     the node's link, which together is more than an uncompressed all-reduce sends.
+
+    All stages share one residual. A stage adds the error that this rank has just made in its chunk
+    to the sum, and stores its own error in that place.
     """
 
     def __init__(self, ranks: Ranks, tensors: Tensors, encoding: Encoding, feedback: bool) -> None:
@@ -207,30 +176,39 @@ class TwoShot(Codec):
         self.stages = ranks.stages()
         self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
         self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
-        # The number of blocks that each stage encodes, and finally the owner of a chunk.
-        blocks = [sum(self.sizes.values()) // BLOCK]
-        for peers in self.stages:
-            blocks.append(blocks[-1] // len(peers))
-        self.bytes = round(2 * (blocks[0] - blocks[-1]) * BLOCK * encoding.bytes_per_value)
+        blocks = sum(self.sizes.values()) // BLOCK
+        self.bytes = 2 * (blocks - blocks // ranks.size) * encoding.operations.row_bytes
+        # The residual of the first encoding, and that after each stage.
+        self.residuals: Sequence[Residual | None] = [None] * (1 + len(self.stages))
         if feedback:
-            self.state = [encoding.one.new_zeros(count, BLOCK) for count in blocks]
+            self.residuals = self._new_residuals(blocks, next(iter(tensors.values())).device)
 
-    def average(self, values: torch.Tensor) -> torch.Tensor:
-        self.pending = []
-        blocks = self.encoding.rotate(values.float().view(-1, BLOCK))
+    def _new_residuals(self, blocks: int, device: torch.device) -> list[Residual]:
+        row_bytes = self.encoding.operations.of_residual().row_bytes
+        rows = torch.zeros(blocks, 2, row_bytes, dtype=torch.int8, device=device)
+        self.roles = torch.arange(2, device=device)
+        self.state = [rows, self.roles]
+        kept, new = self.roles.split(1)
+        residuals = [Residual(rows, kept, new)]
         for peers in self.stages:
-            received = self.ranks.all_to_all(self._with_feedback(blocks), peers)
-            blocks = self.encoding.decode(received).view(len(peers), -1, BLOCK).sum(0)
-        mean = self._with_feedback(blocks.mul_(1 / self.ranks.size))
-        return self.encoding.decode(self.ranks.all_gather(mean), rotates_back=True).view(-1)
+            rows = rows.chunk(len(peers))[peers.index(self.ranks.rank)]
+            residuals.append(Residual(rows, new, new))
+        return residuals
 
-    def _with_feedback(self, blocks: torch.Tensor) -> torch.Tensor:
-        """Returns the payload of the blocks plus their residual, and computes the new residual."""
-        if not self.state:
-            return self.encoding.encode(blocks)
-        payload = self.encoding.encode(blocks.add_(self.state[len(self.pending)]))
-        self.pending.append(blocks.sub_(self.encoding.decode(payload)))
-        return payload
+    def average(self, values: Padded) -> torch.Tensor:
+        operations = self.encoding.operations
+        payload = operations.encode(values, self.residuals[0])
+        for peers, residual in zip(self.stages, self.residuals[1:]):
+            divisor = self.ranks.size if peers is self.stages[-1] else 1
+            received = self.ranks.all_to_all(payload, peers)
+            payload = operations.encode_sum(received, len(peers), divisor, residual)
+        payload = self.ranks.all_gather(payload)
+        operations.decode(payload, 1, values)
+        return operations.extents(payload)
+
+    def end_step(self, is_finite: torch.Tensor) -> None:
+        if self.state:
+            self.roles.bitwise_xor_(is_finite)
 
 
 def matrix_shape(tensor: torch.Tensor) -> tuple[int, int]:
@@ -273,9 +251,10 @@ class PowerSgd(Codec):
         self.spare = _batches(start.clone(), self.q_shapes)  # for rows of Q that become zero
         self.identity = torch.eye(rank, dtype=torch.float64, device=start.device)
         self.state = [start, start.new_zeros(sum(self.sizes.values()))] if feedback else [start]
+        self.pending: list[torch.Tensor] = []  # the values of `state` after this step
         self.bytes = ranks.all_reduce_bytes((self.p_size + len(start)) * start.itemsize)
 
-    def average(self, values: torch.Tensor) -> torch.Tensor:
+    def _mean(self, values: torch.Tensor) -> torch.Tensor:
         old_q, *residual = self.state
         values = values.float().add_(*residual) if residual else values.float()
         matrices = _batches(values, self.m_shapes)
@@ -298,6 +277,11 @@ class PowerSgd(Codec):
             torch.where(q.any(2, keepdim=True), q, spare, out=q)
         self.pending = [all_q, values] if residual else [all_q]
         return mean
+
+    def end_step(self, is_finite: torch.Tensor) -> None:
+        for new, old in zip(self.pending, self.state):
+            torch.where(is_finite, new, old, out=old)
+        self.pending = []
 
     def _orthonormalise(self, all_p: torch.Tensor) -> None:
         """Orthonormalises the rows of each P in place.

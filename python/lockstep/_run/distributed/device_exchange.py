@@ -17,7 +17,16 @@ import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
-from .device_codecs import Codec, Ranks, Tensors, TwoShot, make_codec, matrix_shape
+from .device_codecs import (
+    Codec,
+    Ranks,
+    Tensors,
+    TwoShot,
+    make_codec,
+    make_room_for_nccl,
+    matrix_shape,
+)
+from .device_encoding import Padded
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
 # Uncompressed tensors wait for later buckets until they have this many values, and share an
@@ -73,35 +82,21 @@ def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tup
 
 
 class Part:
-    """Copies gradients into the flat tensor of a codec, and the averages back. Each direction is
-    one kernel."""
+    """The gradients that one codec sends together."""
 
     def __init__(self, codec: Codec, tensors: Tensors) -> None:
         self.codec = codec
         self.names = codec.sizes.keys()
         self.shapes = {name: tensors[name].shape for name in self.names}
-        gaps = {name: size - tensors[name].numel() for name, size in codec.sizes.items()}
-        self.zeros = next(iter(tensors.values())).new_zeros(max(gaps.values()) + 1)
-        # Each item of the layout is the name of a gradient, or a tensor of padding.
-        self.layout: list[Any] = []
-        for name, gap in gaps.items():
-            self.layout += [name, self.zeros[:gap]] if gap else [name]
+        self.empty = next(iter(tensors.values())).new_empty(0)
 
     def average(self, gradients: Tensors) -> torch.Tensor:
-        """Collective. A missing gradient counts as zeros. Returns the flat result."""
-        if not self.names <= gradients.keys():
-            gradients = {
-                **{name: self.zeros.new_zeros(self.shapes[name]) for name in self.names},
-                **gradients,
-            }
-        sources = [gradients[each] if isinstance(each, str) else each for each in self.layout]
-        flat = torch_private.flatten_dense_tensors(sources)
-        # Flattening does not copy a single tensor, but the codec may overwrite its input.
-        mean = self.codec.average(flat.clone() if len(sources) == 1 else flat)
-        results = torch_private.unflatten_dense_tensors(mean.to(flat.dtype), sources)
-        places = [at for at, each in enumerate(self.layout) if isinstance(each, str)]
-        torch_private.foreach_copy_([sources[at] for at in places], [results[at] for at in places])
-        return mean
+        """Collective. Calls Codec.average(). A missing gradient counts as zeros."""
+        tensors = [
+            gradients[name] if name in gradients else self.empty.new_zeros(shape)
+            for name, shape in self.shapes.items()
+        ]
+        return self.codec.average(Padded(tensors, list(self.codec.sizes.values())))
 
 
 class DeviceExchange:
@@ -135,6 +130,10 @@ class DeviceExchange:
             self.compressed = parts(plan)
             self.exact = parts({**plan, "name": "none", "rules": []}) if exact_steps else []
         self.has_state = any(part.codec.state for part in self.compressed)
+        codecs = (part.codec for part in self.compressed)
+        encodings = [each.encoding for each in codecs if isinstance(each, TwoShot)]
+        self.notes = {note for each in encodings for note in each.notes}  # for the log
+        self.needs_room = bool(encodings)
 
     @contextlib.contextmanager
     def _on_own_stream(self) -> Iterator[None]:
@@ -153,13 +152,18 @@ class DeviceExchange:
         stream waits."""
         if not (complete or self.overlap):
             return
+        if self.needs_room and not self.exact_steps:
+            make_room_for_nccl()
+            self.needs_room = False
         with self._on_own_stream():
             for part in (self.exact if self.exact_steps else self.compressed)[self.sent :]:
                 if not (complete or part.names <= gradients.keys()):
                     return
-                mean = part.average(gradients)
+                extents = part.average(gradients)
                 if self.has_state:
-                    self.norms.append(torch.linalg.vector_norm(mean, math.inf, dtype=torch.float32))
+                    self.norms.append(
+                        torch.linalg.vector_norm(extents, math.inf, dtype=torch.float32)
+                    )
                 self.sent += 1
                 self.total_bytes += part.codec.bytes
             if complete:
@@ -172,7 +176,7 @@ class DeviceExchange:
         if self.has_state:
             is_finite = torch.stack(self.norms).max() < math.inf
             for part in self.compressed:
-                part.codec.commit(is_finite)
+                part.codec.end_step(is_finite)
         self.sent = 0
         self.norms = []
         self.exact_steps = max(self.exact_steps - 1, 0)

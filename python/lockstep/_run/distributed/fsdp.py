@@ -118,6 +118,8 @@ class ReduceScatter:
         if name not in self.encodings:
             settings = self.context.options.compression["on_device"][name]
             self.encodings[name] = Encoding(name, settings, whole.device)
+            for text in self.encodings[name].notes:
+                self.context.note_once(text)
         factor = 1.0
         if op == dist.ReduceOp.AVG:
             factor = 1 / self.ranks.size

@@ -1,0 +1,172 @@
+"""The payloads of bf16, fp16, int8 and int4, computed by PyTorch operations.
+
+A block is 256 values that share a scale, and a row of a payload encodes one block. For int8 and
+int4, the kernels of device_kernels.py compute the same bits with far less memory traffic.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import torch
+
+from ..._base import torch_private
+
+HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
+LEVELS = {"int8": 127, "int4": 7}
+SIDE = 16  # the rotation treats a block as a square
+BLOCK = SIDE * SIDE
+SMALLEST_SCALE = 1e-35  # as in comm/compress/codes.h
+
+
+class Padded(NamedTuple):
+    """Tensors of one data type as flat values, in which zeros fill each up to its size."""
+
+    tensors: Sequence[torch.Tensor]
+    sizes: Sequence[int]
+
+    def _with_gaps(self, filler: torch.Tensor) -> list[torch.Tensor]:
+        pieces = []
+        for tensor, size in zip(self.tensors, self.sizes):
+            gap = size - tensor.numel()
+            pieces += [tensor, filler[:gap]] if gap else [tensor]
+        return pieces
+
+    def flat(self) -> torch.Tensor:
+        """Returns a copy of the values."""
+        widest_gap = max(size - each.numel() for each, size in zip(self.tensors, self.sizes))
+        pieces = self._with_gaps(self.tensors[0].new_zeros(widest_gap))
+        flat = torch_private.flatten_dense_tensors(pieces)
+        return flat.clone() if len(pieces) == 1 else flat  # flattening has not copied it
+
+    def assign(self, flat: torch.Tensor) -> None:
+        """Copies flat values into the tensors."""
+        pieces = self._with_gaps(flat)
+        results = torch_private.unflatten_dense_tensors(flat.to(pieces[0].dtype), pieces)
+        by_piece = dict(zip(map(id, pieces), results))
+        torch_private.foreach_copy_(self.tensors, [by_piece[id(each)] for each in self.tensors])
+
+
+class Residual(NamedTuple):
+    """The rounding errors of some blocks, twice: after the last finite step, and after this one.
+
+    A rounding error is at most half a level, so for int8 and int4 it needs only 8 bits. The device
+    knows which row is which, because the host does not learn whether a step was finite.
+    """
+
+    rows: torch.Tensor  # [blocks, 2, row]
+    source: torch.Tensor  # [1]: the row that an encoding adds to its values
+    target: torch.Tensor  # [1]: the row that it overwrites with its error
+
+
+@functools.lru_cache(maxsize=None)
+def _rotation(device: torch.device) -> torch.Tensor:
+    """Returns SIDE times the matrix of comm/compress/cpu/hadamard.h. Its entries are 1 and -1."""
+    signs = []
+    for place in range(BLOCK):  # with_random_sign() of comm/compress/codes.h
+        bits = (place * 0x9E3779B9 ^ 0x5BD1E995) % 2**32
+        bits = (bits ^ bits >> 16) * 0x7FEB352D % 2**32
+        bits = (bits ^ bits >> 15) * 0x846CA68B % 2**32
+        signs.append(-1 if bits >> 31 else 1)
+    signed = [[(-1) ** bin(row & col).count("1") for col in range(SIDE)] for row in range(SIDE)]
+    hadamard = torch.tensor(signed, device="cpu")
+    squares = hadamard @ torch.tensor(signs, device="cpu").diag().view(BLOCK, SIDE, SIDE)
+    turned = torch.stack([squares[:, row].roll(-row, 1) for row in range(SIDE)], 1)
+    return (hadamard @ turned).reshape(BLOCK, BLOCK).to(device, torch.float32)
+
+
+class Operations:
+    """Encodes and decodes one format.
+
+    A rotation spreads the outliers of a block over all its values, so that one scale fits them. It
+    is linear, so it is applied once before all sums, and undone once after them.
+    """
+
+    def __init__(self, name: str, rotates: bool = False) -> None:
+        self.rotates = rotates
+        self.half = HALVES.get(name)
+        self.levels = LEVELS.get(name, 0)
+        self.code_bytes = BLOCK // 2 if name == "int4" else BLOCK
+        self.row_bytes = 2 * BLOCK if self.half else self.code_bytes + 2
+
+    def of_residual(self) -> Operations:
+        """Returns the format in which this format's rounding errors are stored."""
+        return Operations("bf16" if self.half else "int8")
+
+    def encode(self, values: Padded, residual: Residual | None = None) -> torch.Tensor:
+        """Returns the payload of the rotated values, and updates the residual."""
+        blocks = values.flat().float().view(-1, BLOCK)
+        if self.rotates:
+            blocks = (blocks @ _rotation(blocks.device)).div_(SIDE)
+        return self._with_feedback(blocks, 1, residual)
+
+    def encode_sum(
+        self, received: torch.Tensor, copies: int, divisor: int, residual: Residual | None = None
+    ) -> torch.Tensor:
+        """Returns the payload of the sum of `copies` payloads divided by `divisor`, and updates the
+        residual."""
+        return self._with_feedback(self._sum(received, copies), divisor, residual)
+
+    def decode(self, received: torch.Tensor, copies: int, values: Padded) -> None:
+        """Writes the sum of `copies` payloads, rotated back, into `values`. One payload gives the
+        same bits on every device."""
+        # Adding zero turns -0 into +0, so that no implementation differs in that bit.
+        values.assign(self._sum(received, copies, self.rotates).add_(0.0).view(-1))
+
+    def extents(self, payload: torch.Tensor) -> torch.Tensor:
+        """Returns a view of a payload that is finite only if the payload's values are."""
+        return payload.view(self.half) if self.half else payload.view(torch.bfloat16)[:, -1:]
+
+    def _with_feedback(
+        self, blocks: torch.Tensor, divisor: int, residual: Residual | None
+    ) -> torch.Tensor:
+        stored = self.of_residual()
+        if residual is not None:
+            blocks.add_(stored._blocks(residual.rows.index_select(1, residual.source)[:, 0]))
+        payload = self._payload(blocks if divisor == 1 else blocks * (1 / divisor))
+        if residual is not None:
+            errors = stored._payload(blocks.sub_(self._blocks(payload), alpha=divisor))
+            residual.rows.index_copy_(1, residual.target, errors[:, None])
+        return payload
+
+    def _sum(self, received: torch.Tensor, copies: int, rotates: bool = False) -> torch.Tensor:
+        blocks = self._blocks(received, rotates)
+        return blocks if copies == 1 else blocks.view(copies, -1, BLOCK).sum(0)
+
+    def _payload(self, blocks: torch.Tensor) -> torch.Tensor:
+        """Returns the rows of bytes that encode the blocks.
+
+        For integers, a row is the codes and a bfloat16 scale. The scale is rounded up, and is
+        infinite if a value is not finite. A byte of int4 is one code plus 16 times another.
+        """
+        if self.half:
+            return blocks.to(self.half).view(torch.int8)
+        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(self.levels)
+        scales.nan_to_num_(math.inf, math.inf).masked_fill_(scales < SMALLEST_SCALE, 0)
+        scales.view(torch.int32).add_(0xFFFF)
+        upper_halves = scales.view(torch.bfloat16)[:, 1:]
+        payload = blocks.new_empty(len(blocks), self.row_bytes, dtype=torch.int8)
+        self.extents(payload).copy_(upper_halves)
+        codes = blocks.mul(upper_halves.float().reciprocal_().nan_to_num_(0, 0)).round_()
+        if self.code_bytes < BLOCK:
+            codes = codes[:, : self.code_bytes].add(codes[:, self.code_bytes :], alpha=16)
+        payload[:, : self.code_bytes].copy_(codes)
+        return payload
+
+    def _blocks(self, payload: torch.Tensor, rotates: bool = False) -> torch.Tensor:
+        """Returns the fp32 blocks of a payload.
+
+        It rotates the integer codes, whose sums are exact in any order and also with TF32.
+        """
+        if self.half:
+            return payload.view(self.half).float()
+        codes = payload[:, : self.code_bytes].float()
+        if self.code_bytes < BLOCK:
+            upper = codes.div(16).round_()
+            codes = torch.cat([codes.sub_(upper, alpha=16), upper], 1)
+        if rotates:
+            codes = (codes @ _rotation(codes.device).T).div_(SIDE)
+        return codes.mul_(self.extents(payload).float())

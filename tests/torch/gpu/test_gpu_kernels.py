@@ -1,0 +1,123 @@
+"""The fused kernels of a script's int8 and int4. NVRTC compiles them, and the emulated GPU runs
+their source."""
+
+import re
+
+import pytest
+from scripted import SCRIPTS
+
+# Gradients are small integers, so that all sums are exact and devices must give the same bits.
+START = """
+import math, sys, torch, torch.distributed as dist, simulated_gpu as gpu
+from unittest import mock
+from lockstep._run.distributed import device_kernels
+from lockstep._run.distributed.device_codecs import Encoding, Ranks, reduce_scatter
+from lockstep._run.distributed.device_exchange import DeviceExchange
+dist.init_process_group("nccl")
+rank, size = dist.get_rank(), dist.get_world_size()
+torch.cuda.set_device(rank)
+GPU, CPU = torch.device("cuda", rank), torch.device("cpu")
+hosts = [str(each // 2) for each in range(size)]
+RANKS = {GPU: Ranks.of(dist.group.WORLD, hosts), CPU: Ranks.of(dist.new_group(backend="gloo"), hosts)}
+INT4 = {"rotate": True, "feedback": True}
+PLAN = {"name": "int4", "rules": [], "min_elements": 0, "overlap": True, "on_device": {"int4": INT4}}
+
+def gradients(step, device):
+    torch.manual_seed(size * step + rank)
+    made = {name: torch.randint(-99, 99, (23, 29)).float() for name in "abc"}
+    if step == 99 and rank == 1:  # the first bucket is huge, and only the second is not finite
+        made["a"] *= 1e30
+        made["c"][3, 4] = math.nan
+    return {name: each.to(device) for name, each in made.items()}
+
+def means(device, steps):
+    a, b, c = gradients(0, device).items()
+    exchange = DeviceExchange(PLAN, RANKS[device], [dict([a, b]), dict([c])], 0)
+    results = [gradients(step, device) for step in steps]
+    for made in results:
+        exchange.send({name: made[name] for name in "ab"}, complete=False)
+        exchange.send(made, complete=True)
+    return torch.stack([torch.cat([*made.values()]) for made in results]).cpu().view(torch.int32)
+"""
+AGREES = """
+expected = means(CPU, [0, 1, 2])
+everyone = [torch.empty_like(expected) for _ in range(size)]
+dist.all_gather(everyone, expected, RANKS[CPU].group)
+assert all(each.equal(expected) for each in everyone)
+for order in gpu.CONCURRENT, gpu.DEFERRED:
+    torch.cuda.synchronize()
+    gpu.configure(order=order)
+    actual = means(GPU, [0, 99, 1, 2])
+    assert actual[1].view(torch.float32)[-20, 4].isnan()
+    assert actual[[0, 2, 3]].equal(expected), "the step with NaN must leave no trace"
+assert not means(CPU, [2])[0].equal(expected[2]), "the residual must matter"
+
+whole = gradients(0, CPU)["a"].view(-1)[:660].bfloat16()
+sums = [reduce_scatter(Encoding("int4", INT4, each), RANKS[each], whole.to(each)).cpu() for each in RANKS]
+torch.testing.assert_close(*sums)
+"""
+COSTS = """
+torch.cuda.synchronize()
+gpu.configure(values=0)
+buckets = [{f"{i}.{j}": torch.empty(500, 500, device=GPU) for j in range(4)} for i in range(8)]
+everything = {name: each for bucket in buckets for name, each in bucket.items()}
+parameters = sum(map(torch.numel, everything.values()))
+allocated = torch.cuda.memory_allocated()
+torch.cuda.reset_peak_memory_stats()
+exchange = DeviceExchange(PLAN, RANKS[GPU], buckets, 0)
+with mock.patch("torch.cuda.empty_cache", wraps=torch.cuda.empty_cache) as empty_cache:
+    for _ in range(2):
+        before = gpu.counters()
+        exchange.send(everything, complete=True)
+        assert empty_cache.call_count == 1, "NCCL needs room, once"
+counted = gpu.counters(before)
+held = (torch.cuda.max_memory_allocated() - allocated) / parameters
+print(f"costs: {held:.2f} {counted['kernels'] / len(buckets):.2f} {counted['bytes_moved'] / parameters:.2f}")
+"""
+# This would hang if a stage waited for the ranks of the other node.
+ONE_NODE_ALONE = """
+torch.cuda.synchronize()
+if rank < 2:
+    received = RANKS[GPU].all_to_all(torch.full((2, 3), rank, device=GPU), range(2))
+    assert received.tolist() == [[0] * 3, [1] * 3]
+dist.barrier(RANKS[CPU].group)
+"""
+# The second rank's kernels compute wrong results.
+BROKEN = """
+if rank == 1:
+    device_kernels.Kernels.decode = lambda *arguments: None
+assert means(GPU, [0, 1]).equal(means(CPU, [0, 1]))
+operations, notes = device_kernels.fastest("int4", True, GPU)
+assert isinstance(operations, device_kernels.Kernels) == (rank == 0) == (not notes)
+"""
+WITHOUT_NVRTC = """
+device_kernels.load_nvrtc = mock.Mock(side_effect=OSError("no NVRTC"))
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(99, 99, device=GPU))
+for _ in range(3):
+    model(torch.ones(99, device=GPU)).sum().backward()
+"""
+
+
+def test_kernels_agree_with_the_operations_for_all_formats_and_layouts(scripts):
+    assert "the kernels agree" in scripts.run(SCRIPTS / "fused_kernels.py")
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_int4_gives_the_bits_of_the_operations_at_a_low_cost(scripts, nodes):
+    scripts.write(START, AGREES, ONE_NODE_ALONE, COSTS)
+    costs = re.search(r"costs: ([\d.]+) ([\d.]+) ([\d.]+)", scripts.run(ranks=2 * nodes))
+    held, kernels, moved = map(float, costs.groups())
+    print(costs[0])
+    # The lower bounds are the residual, the three fused kernels, and fp32 in and out.
+    assert 2 < held <= 3 and 3 <= kernels <= 8 and 8 < moved <= 40
+
+
+def test_a_rank_with_wrong_kernels_falls_back_alone(scripts):
+    scripts.write(START, BROKEN)
+    scripts.run(ranks=2)
+
+
+def test_a_job_without_nvrtc_falls_back_with_a_note(scripts):
+    scripts.write(START, WITHOUT_NVRTC)
+    log = scripts.run("--set", "compress.name=int4", ranks=2)
+    assert len(re.findall("int4 runs as PyTorch operations.*: no NVRTC", log)) == 1
