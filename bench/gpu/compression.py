@@ -5,7 +5,7 @@ compressors and PyTorch's fp16 hook.
     tests/simulated_gpu/run bench/gpu/compression.py build/release/lockstep
 
 The figures are simulated. The link is so slow that the all-reduce takes twice as long as forward
-and backward together. Other kernels take no time, so encoding costs only its launches.
+and backward together. Other kernels take the time of their memory traffic on an A100.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WARM_UP_STEPS = 4
 VARIANTS = {
     "DDP": ("", "none"),
     "DDP with fp16_compress_hook": ("", "fp16"),
-    **{f"lockstep run, {name}": (name, "none") for name in ("fp16", "int8", "powersgd")},
+    **{f"lockstep run, {name}": (name, "none") for name in ("fp16", "int8", "int4", "powersgd")},
 }
 
 
@@ -78,6 +78,9 @@ def compare(options: argparse.Namespace) -> None:
         "| | step, ms (least to most) | relative | MB sent | kernels | host waits | bytes to the "
         "host |\n" + "|---" * 7 + "|"
     )
+    os.environ.update(
+        SIMULATED_GPU_VALUES="0", SIMULATED_GPU_MEMORY_GB_S="1555", OMP_NUM_THREADS="1"
+    )
     reference = 0.0
     for name, (compressor, hook) in VARIANTS.items():
         with tempfile.TemporaryDirectory() as directory:
@@ -105,10 +108,7 @@ def compare(options: argparse.Namespace) -> None:
                 "--hook",
                 hook,
             ]
-            variables = {**os.environ, "SIMULATED_GPU_VALUES": "0", "OMP_NUM_THREADS": "1"}
-            ran = subprocess.run(
-                command, env=variables, capture_output=True, text=True, check=False
-            )
+            ran = subprocess.run(command, capture_output=True, text=True, check=False)
         if ran.returncode != 0:
             sys.exit(ran.stdout + ran.stderr)
         result = json.loads(ran.stdout.partition("result ")[2].splitlines()[0])

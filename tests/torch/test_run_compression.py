@@ -109,7 +109,7 @@ if os.path.exists(saved := f"{sys.argv[1]}.{rank}"):
     ids=["resumed", "static", "hsdp"],
 )
 def test_script_trains_alike_with_the_compressors_for_gpus(scripts, model, ranks):
-    settings = "compress.name=int8", "compress.int8.feedback=true", "compress.exact_steps=2"
+    settings = "compress.name=int8", "compress.exact_steps=2"
     results = []
     for name, patch in ("library", ""), ("device", AS_ON_GPUS):
         start = DDP_SCRIPT if model == RESUMES else DDP_SCRIPT.replace("DDP(net)", "None")

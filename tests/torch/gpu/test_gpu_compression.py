@@ -83,8 +83,10 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     scripts.write(START, model, TRAIN)
     expected = train(scripts, settings, "cpu", ranks)
     results = train(scripts, settings, "cuda", ranks)
+    # The kernels rotate in another order, so some values round to the next level of int4.
+    tolerance = 2e-3 if settings == INT4 else 1e-4
     torch.testing.assert_close(
-        [each[0] for each in results], [each[0] for each in expected], rtol=0, atol=1e-4
+        [each[0] for each in results], [each[0] for each in expected], rtol=0, atol=tolerance
     )
     assert not scripts.warnings()
     for _, counted in results:

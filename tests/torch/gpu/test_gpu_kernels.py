@@ -44,7 +44,7 @@ expected = means(CPU, [0, 1, 2])
 everyone = [torch.empty_like(expected) for _ in range(size)]
 dist.all_gather(everyone, expected, RANKS[CPU].group)
 assert all(each.equal(expected) for each in everyone)
-for order in gpu.CONCURRENT, gpu.DEFERRED:
+for order in gpu.IMMEDIATE, gpu.DEFERRED:
     torch.cuda.synchronize()
     gpu.configure(order=order)
     actual = means(GPU, [0, 99, 1, 2])

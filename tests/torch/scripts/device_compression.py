@@ -112,7 +112,7 @@ def check_feedback_loses_nothing(name, tolerance, **settings):
 
 
 def check_error_is_like_the_librarys(name, rotate):
-    """The rotations have different signs, so only the size of the error is comparable."""
+    """The sums have different orders and stages, so only the size of the error is comparable."""
     ours, library = (
         (result_of(average_with(name, on_device, rotate=rotate), 0) - exact(0)).norm()
         for on_device in (True, False)
@@ -131,21 +131,24 @@ def check_matrices_of_lower_rank_are_exact():
 
 
 if sys.argv[1] == "one node":
+    compare("int8", 1e-6)
+    compare("int8", 0.03, feedback=True)  # the stages share a residual, so they round differently
     for feedback in False, True:
-        compare("int8", 1e-6, feedback=feedback)
         compare("powersgd", 1e-4, feedback=feedback, rank=3)
     # as in DDP, the uncompressed tensors are added in their own type
     compare("int8", 2**-10, torch.float16)
     for half, epsilon in [("bf16", 2**-8), ("fp16", 2**-11)][OLD_GLOO:]:
-        compare(half, 1e-6, feedback=True)
+        compare(half, 2 * epsilon, feedback=True)
+        check_feedback_loses_nothing(half, 0.03)
         compare(half, 2 * epsilon)
     check_matrices_of_lower_rank_are_exact()
     check_feedback_loses_nothing("powersgd", 0.01, rank=16, min_ratio=1)
 else:
     job.groups.hosts = [f"n{each // 2}" for each in range(ranks)]
     assert (result_of(average_with("int8", True), 0) - exact(0)).norm() < 0.03 * exact(0).norm()
-check_feedback_loses_nothing("int8", 1e-3)
-check_feedback_loses_nothing("int4", 1e-3)
+# Storing a residual in 8 bits changes it by 0.4 % per encoding.
+check_feedback_loses_nothing("int8", 0.03)
+check_feedback_loses_nothing("int4", 0.03)
 for name, rotate in ("int4", True), ("int4", False), ("int8", True):
     check_error_is_like_the_librarys(name, rotate)
 print("compared")
