@@ -16,32 +16,22 @@ constexpr To bit_cast(From from) {
   memcpy(&to, &from, sizeof to);
   return to;
 }
-template <class T>
-constexpr T min(T a, T b) {
-  return b < a ? b : a;
-}
-template <class T>
-constexpr T max(T a, T b) {
-  return a < b ? b : a;
-}
-template <class T>
-constexpr T clamp(T x, T least, T most) {
-  return std::min(std::max(x, least), most);
-}
+// Only formulas that the kernels do not call need these.
+constexpr int min(int a, int b) { return b < a ? b : a; }
+constexpr int max(int a, int b) { return a < b ? b : a; }
+constexpr int clamp(int x, int least, int most) { return min(max(x, least), most); }
 
 }  // namespace std
 
-struct __half {
-  unsigned short bits;
-};
+enum class __half : unsigned short {};
 
 inline float __half2float(__half x) {
   float result;
-  asm("cvt.f32.f16 %0, %1;" : "=f"(result) : "h"(x.bits));
+  asm("cvt.f32.f16 %0, %1;" : "=f"(result) : "h"(static_cast<unsigned short>(x)));
   return result;
 }
 inline __half __float2half_rn(float x) {
-  __half result;
-  asm("cvt.rn.f16.f32 %0, %1;" : "=h"(result.bits) : "f"(x));
-  return result;
+  unsigned short bits;
+  asm("cvt.rn.f16.f32 %0, %1;" : "=h"(bits) : "f"(x));
+  return __half{bits};
 }

@@ -27,12 +27,12 @@ struct Piece {
 /// The argument of both kernels. Each field has 8 bytes, so that Python packs it without padding.
 struct Job {
   std::int64_t blocks, levels, rotates;
-  const std::int8_t* received;  ///< `copies` payloads to add up; without them, encode reads the pieces
-  std::int64_t copies;
   std::int8_t* payload;  ///< the result of encode, which is that of the values / `divisor`
   std::int64_t divisor;
   std::int8_t* residual;                ///< null without error feedback
   const std::int64_t *source, *target;  ///< the rows of a block's residual to read and to write: 0 or 1
+  const std::int8_t* received;  ///< `copies` payloads to add up; without them, encode reads the pieces
+  std::int64_t copies;
   Element element;
   std::int64_t piece_count;
   Piece pieces[kMostPieces];

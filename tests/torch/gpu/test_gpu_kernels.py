@@ -40,6 +40,9 @@ def means(device, steps):
     return torch.stack([torch.cat([*made.values()]) for made in results]).cpu().view(torch.int32)
 """
 AGREES = """
+with mock.patch("torch.cuda.empty_cache") as empty_cache:
+    means(GPU, [0, 1])
+assert empty_cache.call_count == len(RANKS[GPU].stages()), "NCCL needs room for new peers, once"
 expected = means(CPU, [0, 1, 2])
 everyone = [torch.empty_like(expected) for _ in range(size)]
 dist.all_gather(everyone, expected, RANKS[CPU].group)
@@ -65,11 +68,8 @@ parameters = sum(map(torch.numel, everything.values()))
 allocated = torch.cuda.memory_allocated()
 torch.cuda.reset_peak_memory_stats()
 exchange = DeviceExchange(PLAN, RANKS[GPU], buckets, 0)
-with mock.patch("torch.cuda.empty_cache", wraps=torch.cuda.empty_cache) as empty_cache:
-    for _ in range(2):
-        before = gpu.counters()
-        exchange.send(everything, complete=True)
-        assert empty_cache.call_count == 1, "NCCL needs room, once"
+before = gpu.counters()
+exchange.send(everything, complete=True)
 counted = gpu.counters(before)
 held = (torch.cuda.max_memory_allocated() - allocated) / parameters
 print(f"costs: {held:.2f} {counted['kernels'] / len(buckets):.2f} {counted['bytes_moved'] / parameters:.2f}")

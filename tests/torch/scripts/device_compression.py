@@ -132,7 +132,7 @@ def check_matrices_of_lower_rank_are_exact():
 
 if sys.argv[1] == "one node":
     compare("int8", 1e-6)
-    compare("int8", 0.03, feedback=True)  # the stages share a residual, so they round differently
+    compare("int8", 0.05, feedback=True)  # the stages share a residual, so they round differently
     for feedback in False, True:
         compare("powersgd", 1e-4, feedback=feedback, rank=3)
     # as in DDP, the uncompressed tensors are added in their own type

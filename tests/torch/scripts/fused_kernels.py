@@ -63,7 +63,7 @@ def check_any_values_decode_to_the_same_bits(kernels, operations):
     decoded = []
     for encoder, decoder in itertools.product((kernels, operations), repeat=2):
         values = Padded([blocks.to(GPU)], [blocks.numel()])
-        payload = encoder.encode(values)
+        payload = encoder.encode(values, None)
         decoder.decode(payload, 1, values)
         assert kernels.extents(payload).isfinite().view(-1).tolist() == [True] * 6 + [False] * 3
         assert not values.tensors[0][6:].isfinite().any()

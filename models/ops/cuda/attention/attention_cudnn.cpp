@@ -2,11 +2,9 @@
 // few samples at a time: their masks are drawn before each of the two passes and take as much memory as their
 // probabilities would.
 #include <algorithm>
-#include <atomic>
 #include <variant>
 
 #include "core/cuda/cuda.h"
-#include "core/system/log.h"
 #include "models/ops/cuda/attention/attention.h"
 #include "models/ops/cuda/attention/attention_mask.h"
 #include "models/ops/cuda/attention/attention_plan.h"
@@ -26,19 +24,6 @@ std::int64_t samples_at_once(const AttentionShape& shape, std::size_t element) {
       std::clamp<std::int64_t>(kMostMask / sample, 1, std::min(shape.samples, kMostMaskSamples));
   while (shape.samples % many != 0) --many;
   return many;
-}
-
-/// Returns cuDNN's plan for a shape that it should support, or null after a warning.
-std::shared_ptr<AttentionPlan> expected_plan(const AttentionPlanSpec& spec) {
-  static std::atomic_flag has_warned;
-  auto plan = attention_plan(spec);
-  if (plan == nullptr && !has_warned.test_and_set()) {
-    log::warn(
-        "cuDNN provides no fused attention for {} positions and heads of size {}, so attention is slower and "
-        "needs more memory; CUDNN_LOGLEVEL_DBG=2 CUDNN_LOGDEST_DBG=stderr prints the reason",
-        spec.shape.time, spec.shape.depth);
-  }
-  return plan;
 }
 
 class CudnnAttention final : public CudaKernel {
@@ -148,7 +133,7 @@ std::unique_ptr<Kernel> make_attention_cudnn(const Site& site) {
                          .dropout = 0,
                          .device = site.options.device};
   if (spec.shape.depth % 8 != 0 || spec.shape.depth > kMostDepth) return nullptr;
-  auto plain = expected_plan(spec);
+  auto plain = attention_plan(spec);
   if (plain == nullptr) return nullptr;
   const float dropout = std::get<CausalAttention>(site.request.node->spec).dropout;
   if (!spec.training || dropout == 0)
@@ -156,7 +141,7 @@ std::unique_ptr<Kernel> make_attention_cudnn(const Site& site) {
   if (spec.shape.heads * spec.shape.time * spec.shape.time > kMostMaskElements) return nullptr;
   spec.dropout = dropout;
   spec.shape.samples = samples_at_once(spec.shape, size_of(spec.dtype));
-  auto dropped = expected_plan(spec);
+  auto dropped = attention_plan(spec);
   if (dropped == nullptr) return nullptr;
   return std::make_unique<CudnnAttention>(site, std::move(plain), std::move(dropped), spec.shape.samples);
 }

@@ -7,12 +7,14 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <atomic>
 #include <cmath>
 #include <map>
 #include <tuple>
 
 #include "core/cuda/cuda.h"
 #include "core/error.h"
+#include "core/system/log.h"
 #include "models/ops/cuda/cudnn_handle.h"
 
 namespace lockstep::models::cuda {
@@ -163,7 +165,12 @@ std::shared_ptr<AttentionPlan> attention_plan(const AttentionPlanSpec& spec) {
   auto& place = known[key(spec)];
   if (auto plan = place.lock()) return plan;
   auto plan = std::make_shared<Plan>(spec);
-  if (!plan->build()) return nullptr;
+  if (!plan->build()) {
+    static std::atomic_flag has_warned;
+    if (!has_warned.test_and_set())
+      log::warn("cuDNN's fused attention is unavailable, so attention is slower and needs more memory");
+    return nullptr;
+  }
   place = plan;
   return plan;
 }

@@ -6,6 +6,7 @@ None reads a value on the host, so on a GPU they only enqueue work on the curren
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 import zlib
@@ -16,12 +17,18 @@ import torch
 import torch.distributed as dist
 
 from . import device_kernels
-from .device_encoding import BLOCK, HALVES, Padded, Residual
+from .device_encoding import BLOCK, HALVES, Feedback, Padded, Residual
 
 Tensors = Mapping[str, torch.Tensor]
 ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
+
+
+@functools.lru_cache(maxsize=None)
+def _make_room_once(group_id: int, peers: range) -> None:
+    """Releases PyTorch's cached GPU memory, because NCCL allocates buffers for new peers."""
+    torch.cuda.empty_cache()
 
 
 class Ranks(NamedTuple):
@@ -64,6 +71,7 @@ class Ranks(NamedTuple):
     def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
         """Sends an equal share of the rows to each peer, and returns the rows that it has
         received."""
+        _make_room_once(id(self.group), peers)
         received = torch.empty_like(rows)
         if len(peers) == self.size:
             self._run(dist.all_to_all_single, received, rows)
@@ -104,13 +112,23 @@ class Codec:
         self.dtype = dtype
         # Each tensor's number of values in the flat tensor, with its padding.
         self.sizes = {name: each.numel() for name, each in tensors.items()}
+        self.shapes = {name: each.shape for name, each in tensors.items()}
+        self.empty = next(iter(tensors.values())).new_empty(0)
         # The bytes that this rank sends per step.
         self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
+        self.notes: list[str] = []  # for the log
 
-    def average(self, values: Padded) -> torch.Tensor:
-        """Collective. Replaces the values by their mean over the ranks. Returns a tensor that is
-        finite only if that mean is."""
+    def average(self, gradients: Tensors) -> torch.Tensor:
+        """Collective. Replaces its gradients by their mean, and returns a tensor that is finite
+        only if that mean is. A missing gradient counts as zeros."""
+        tensors = [
+            gradients[name] if name in gradients else self.empty.new_zeros(shape)
+            for name, shape in self.shapes.items()
+        ]
+        return self._average(Padded(tensors, list(self.sizes.values())))
+
+    def _average(self, values: Padded) -> torch.Tensor:
         mean = self._mean(values.flat())
         values.assign(mean)
         return mean
@@ -130,32 +148,20 @@ class Encoding:
         rotates = bool(settings.get("rotate"))
         self.operations, self.notes = device_kernels.fastest(name, rotates, device)
         self.bytes_per_value = self.operations.row_bytes / BLOCK
-        self.is_connected = False  # reduce_scatter() has run
-
-
-def make_room_for_nccl() -> None:
-    """Releases PyTorch's cached GPU memory before the first all-to-all.
-
-    NCCL then allocates buffers for each peer, and cannot take memory from that cache.
-    """
-    torch.cuda.empty_cache()
 
 
 def reduce_scatter(encoding: Encoding, ranks: Ranks, whole: torch.Tensor) -> torch.Tensor:
     """Collective. Returns the fp32 sum of this rank's part of a flat tensor, sent in this
     encoding."""
-    if not encoding.is_connected:
-        make_room_for_nccl()
-        encoding.is_connected = True
     parts, operations = whole.view(ranks.size, -1).unbind(), encoding.operations
     total = torch.empty_like(parts[0], dtype=torch.float32)
     size = len(total) + -len(total) % BLOCK
     # The stages deliver the parts by local rank, and then by node.
     ordered = [part for first in range(ranks.per_node) for part in parts[first :: ranks.per_node]]
-    payload = operations.encode(Padded(ordered, [size] * ranks.size))
+    payload = operations.encode(Padded(ordered, [size] * ranks.size), None)
     *earlier, last = ranks.stages()
     for peers in earlier:
-        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1)
+        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1, None)
     operations.decode(ranks.all_to_all(payload, last), len(last), Padded([total], [size]))
     return total
 
@@ -172,39 +178,34 @@ class TwoShot(Codec):
 
     def __init__(self, ranks: Ranks, tensors: Tensors, encoding: Encoding, feedback: bool) -> None:
         super().__init__(ranks, tensors)
-        self.encoding = encoding
+        self.operations, self.notes = encoding.operations, encoding.notes
         self.stages = ranks.stages()
         self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
         self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
         blocks = sum(self.sizes.values()) // BLOCK
-        self.bytes = 2 * (blocks - blocks // ranks.size) * encoding.operations.row_bytes
-        # The residual of the first encoding, and that after each stage.
-        self.residuals: Sequence[Residual | None] = [None] * (1 + len(self.stages))
-        if feedback:
-            self.residuals = self._new_residuals(blocks, next(iter(tensors.values())).device)
-
-    def _new_residuals(self, blocks: int, device: torch.device) -> list[Residual]:
-        row_bytes = self.encoding.operations.of_residual().row_bytes
-        rows = torch.zeros(blocks, 2, row_bytes, dtype=torch.int8, device=device)
-        self.roles = torch.arange(2, device=device)
+        self.bytes = 2 * (blocks - blocks // ranks.size) * self.operations.row_bytes
+        self.residuals: list[Feedback] = [None] * (1 + len(self.stages))  # per encoding
+        if not feedback:
+            return
+        self.roles = torch.arange(2, device=self.empty.device)
+        row_bytes = self.operations.of_residual().row_bytes
+        rows = self.roles.new_zeros(blocks, 2, row_bytes, dtype=torch.int8)
         self.state = [rows, self.roles]
         kept, new = self.roles.split(1)
-        residuals = [Residual(rows, kept, new)]
+        self.residuals = [Residual(rows, kept, new)]
         for peers in self.stages:
-            rows = rows.chunk(len(peers))[peers.index(self.ranks.rank)]
-            residuals.append(Residual(rows, new, new))
-        return residuals
+            rows = rows.chunk(len(peers))[peers.index(ranks.rank)]
+            self.residuals.append(Residual(rows, new, new))
 
-    def average(self, values: Padded) -> torch.Tensor:
-        operations = self.encoding.operations
-        payload = operations.encode(values, self.residuals[0])
+    def _average(self, values: Padded) -> torch.Tensor:
+        payload = self.operations.encode(values, self.residuals[0])
         for peers, residual in zip(self.stages, self.residuals[1:]):
             divisor = self.ranks.size if peers is self.stages[-1] else 1
             received = self.ranks.all_to_all(payload, peers)
-            payload = operations.encode_sum(received, len(peers), divisor, residual)
+            payload = self.operations.encode_sum(received, len(peers), divisor, residual)
         payload = self.ranks.all_gather(payload)
-        operations.decode(payload, 1, values)
-        return operations.extents(payload)
+        self.operations.decode(payload, 1, values)
+        return self.operations.extents(payload)
 
     def end_step(self, is_finite: torch.Tensor) -> None:
         if self.state:
@@ -247,7 +248,7 @@ class PowerSgd(Codec):
             random_factor(name, rank, matrix_shape(each)[1]).view(-1)
             for name, each in tensors.items()
         ]
-        start = torch.cat(factors).to(next(iter(tensors.values())).device)
+        start = torch.cat(factors).to(self.empty.device)
         self.spare = _batches(start.clone(), self.q_shapes)  # for rows of Q that become zero
         self.identity = torch.eye(rank, dtype=torch.float64, device=start.device)
         self.state = [start, start.new_zeros(sum(self.sizes.values()))] if feedback else [start]

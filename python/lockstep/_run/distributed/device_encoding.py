@@ -9,9 +9,10 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 import torch
+from torch import Tensor
 
 from ..._base import torch_private
 
@@ -25,24 +26,24 @@ SMALLEST_SCALE = 1e-35  # as in comm/compress/codes.h
 class Padded(NamedTuple):
     """Tensors of one data type as flat values, in which zeros fill each up to its size."""
 
-    tensors: Sequence[torch.Tensor]
+    tensors: Sequence[Tensor]
     sizes: Sequence[int]
 
-    def _with_gaps(self, filler: torch.Tensor) -> list[torch.Tensor]:
+    def _with_gaps(self, filler: Tensor) -> list[Tensor]:
         pieces = []
         for tensor, size in zip(self.tensors, self.sizes):
             gap = size - tensor.numel()
             pieces += [tensor, filler[:gap]] if gap else [tensor]
         return pieces
 
-    def flat(self) -> torch.Tensor:
+    def flat(self) -> Tensor:
         """Returns a copy of the values."""
         widest_gap = max(size - each.numel() for each, size in zip(self.tensors, self.sizes))
         pieces = self._with_gaps(self.tensors[0].new_zeros(widest_gap))
         flat = torch_private.flatten_dense_tensors(pieces)
         return flat.clone() if len(pieces) == 1 else flat  # flattening has not copied it
 
-    def assign(self, flat: torch.Tensor) -> None:
+    def assign(self, flat: Tensor) -> None:
         """Copies flat values into the tensors."""
         pieces = self._with_gaps(flat)
         results = torch_private.unflatten_dense_tensors(flat.to(pieces[0].dtype), pieces)
@@ -57,13 +58,16 @@ class Residual(NamedTuple):
     knows which row is which, because the host does not learn whether a step was finite.
     """
 
-    rows: torch.Tensor  # [blocks, 2, row]
-    source: torch.Tensor  # [1]: the row that an encoding adds to its values
-    target: torch.Tensor  # [1]: the row that it overwrites with its error
+    rows: Tensor  # [blocks, 2, row]
+    source: Tensor  # [1]: the row that an encoding adds to its values
+    target: Tensor  # [1]: the row that it overwrites with its error
+
+
+Feedback = Optional[Residual]
 
 
 @functools.lru_cache(maxsize=None)
-def _rotation(device: torch.device) -> torch.Tensor:
+def _rotation(device: torch.device) -> Tensor:
     """Returns SIDE times the matrix of comm/compress/cpu/hadamard.h. Its entries are 1 and -1."""
     signs = []
     for place in range(BLOCK):  # with_random_sign() of comm/compress/codes.h
@@ -96,33 +100,28 @@ class Operations:
         """Returns the format in which this format's rounding errors are stored."""
         return Operations("bf16" if self.half else "int8")
 
-    def encode(self, values: Padded, residual: Residual | None = None) -> torch.Tensor:
+    def encode(self, values: Padded, residual: Feedback) -> Tensor:
         """Returns the payload of the rotated values, and updates the residual."""
         blocks = values.flat().float().view(-1, BLOCK)
         if self.rotates:
             blocks = (blocks @ _rotation(blocks.device)).div_(SIDE)
-        return self._with_feedback(blocks, 1, residual)
+        return self._feed_back(blocks, 1, residual)
 
-    def encode_sum(
-        self, received: torch.Tensor, copies: int, divisor: int, residual: Residual | None = None
-    ) -> torch.Tensor:
-        """Returns the payload of the sum of `copies` payloads divided by `divisor`, and updates the
-        residual."""
-        return self._with_feedback(self._sum(received, copies), divisor, residual)
+    def encode_sum(self, rows: Tensor, copies: int, divisor: int, residual: Feedback) -> Tensor:
+        """Returns the payload of the sum of `copies` payloads / `divisor`; updates the residual."""
+        return self._feed_back(self._blocks(rows, copies), divisor, residual)
 
-    def decode(self, received: torch.Tensor, copies: int, values: Padded) -> None:
+    def decode(self, received: Tensor, copies: int, values: Padded) -> None:
         """Writes the sum of `copies` payloads, rotated back, into `values`. One payload gives the
         same bits on every device."""
         # Adding zero turns -0 into +0, so that no implementation differs in that bit.
-        values.assign(self._sum(received, copies, self.rotates).add_(0.0).view(-1))
+        values.assign(self._blocks(received, copies, self.rotates).add_(0.0).view(-1))
 
-    def extents(self, payload: torch.Tensor) -> torch.Tensor:
+    def extents(self, payload: Tensor) -> Tensor:
         """Returns a view of a payload that is finite only if the payload's values are."""
         return payload.view(self.half) if self.half else payload.view(torch.bfloat16)[:, -1:]
 
-    def _with_feedback(
-        self, blocks: torch.Tensor, divisor: int, residual: Residual | None
-    ) -> torch.Tensor:
+    def _feed_back(self, blocks: Tensor, divisor: int, residual: Feedback) -> Tensor:
         stored = self.of_residual()
         if residual is not None:
             blocks.add_(stored._blocks(residual.rows.index_select(1, residual.source)[:, 0]))
@@ -132,11 +131,7 @@ class Operations:
             residual.rows.index_copy_(1, residual.target, errors[:, None])
         return payload
 
-    def _sum(self, received: torch.Tensor, copies: int, rotates: bool = False) -> torch.Tensor:
-        blocks = self._blocks(received, rotates)
-        return blocks if copies == 1 else blocks.view(copies, -1, BLOCK).sum(0)
-
-    def _payload(self, blocks: torch.Tensor) -> torch.Tensor:
+    def _payload(self, blocks: Tensor) -> Tensor:
         """Returns the rows of bytes that encode the blocks.
 
         For integers, a row is the codes and a bfloat16 scale. The scale is rounded up, and is
@@ -156,11 +151,14 @@ class Operations:
         payload[:, : self.code_bytes].copy_(codes)
         return payload
 
-    def _blocks(self, payload: torch.Tensor, rotates: bool = False) -> torch.Tensor:
-        """Returns the fp32 blocks of a payload.
+    def _blocks(self, payload: Tensor, copies: int = 1, rotates: bool = False) -> Tensor:
+        """Returns the fp32 blocks of the sum of `copies` payloads.
 
-        It rotates the integer codes, whose sums are exact in any order and also with TF32.
+        Of one payload it rotates the codes, whose sums are exact in any order and also with TF32.
         """
+        if copies > 1:
+            total = self._blocks(payload).view(copies, -1, BLOCK).sum(0)
+            return (total @ _rotation(total.device).T).div_(SIDE) if rotates else total
         if self.half:
             return payload.view(self.half).float()
         codes = payload[:, : self.code_bytes].float()

@@ -17,16 +17,7 @@ import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
-from .device_codecs import (
-    Codec,
-    Ranks,
-    Tensors,
-    TwoShot,
-    make_codec,
-    make_room_for_nccl,
-    matrix_shape,
-)
-from .device_encoding import Padded
+from .device_codecs import Codec, Ranks, Tensors, TwoShot, make_codec, matrix_shape
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
 # Uncompressed tensors wait for later buckets until they have this many values, and share an
@@ -81,24 +72,6 @@ def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tup
                 yield compressor, groups.pop((compressor, dtype))
 
 
-class Part:
-    """The gradients that one codec sends together."""
-
-    def __init__(self, codec: Codec, tensors: Tensors) -> None:
-        self.codec = codec
-        self.names = codec.sizes.keys()
-        self.shapes = {name: tensors[name].shape for name in self.names}
-        self.empty = next(iter(tensors.values())).new_empty(0)
-
-    def average(self, gradients: Tensors) -> torch.Tensor:
-        """Collective. Calls Codec.average(). A missing gradient counts as zeros."""
-        tensors = [
-            gradients[name] if name in gradients else self.empty.new_zeros(shape)
-            for name, shape in self.shapes.items()
-        ]
-        return self.codec.average(Padded(tensors, list(self.codec.sizes.values())))
-
-
 class DeviceExchange:
     """Averages the gradients of a model in compressed parts, on their own device.
 
@@ -119,21 +92,15 @@ class DeviceExchange:
         # The norms of the parts' results, which are equal on all ranks.
         self.norms: list[torch.Tensor] = []
 
-        def parts(plan: Mapping[str, Any]) -> list[Part]:
+        def parts(plan: Mapping[str, Any]) -> list[Codec]:
             groups = _divide(plan, buckets)
-            return [
-                Part(make_codec(name, plan["on_device"][name], ranks, each), each)
-                for name, each in groups
-            ]
+            return [make_codec(name, plan["on_device"][name], ranks, each) for name, each in groups]
 
         with torch.inference_mode(False), self._on_own_stream():
             self.compressed = parts(plan)
             self.exact = parts({**plan, "name": "none", "rules": []}) if exact_steps else []
-        self.has_state = any(part.codec.state for part in self.compressed)
-        codecs = (part.codec for part in self.compressed)
-        encodings = [each.encoding for each in codecs if isinstance(each, TwoShot)]
-        self.notes = {note for each in encodings for note in each.notes}  # for the log
-        self.needs_room = bool(encodings)
+        self.has_state = any(part.state for part in self.compressed)
+        self.notes = {note for part in self.compressed for note in part.notes}
 
     @contextlib.contextmanager
     def _on_own_stream(self) -> Iterator[None]:
@@ -152,20 +119,16 @@ class DeviceExchange:
         stream waits."""
         if not (complete or self.overlap):
             return
-        if self.needs_room and not self.exact_steps:
-            make_room_for_nccl()
-            self.needs_room = False
         with self._on_own_stream():
             for part in (self.exact if self.exact_steps else self.compressed)[self.sent :]:
-                if not (complete or part.names <= gradients.keys()):
+                if not (complete or part.sizes.keys() <= gradients.keys()):
                     return
                 extents = part.average(gradients)
                 if self.has_state:
-                    self.norms.append(
-                        torch.linalg.vector_norm(extents, math.inf, dtype=torch.float32)
-                    )
+                    norm = torch.linalg.vector_norm(extents, math.inf, dtype=torch.float32)
+                    self.norms.append(norm)
                 self.sent += 1
-                self.total_bytes += part.codec.bytes
+                self.total_bytes += part.bytes
             if complete:
                 self._end_step()
         if complete and self.stream is not None:
@@ -176,14 +139,14 @@ class DeviceExchange:
         if self.has_state:
             is_finite = torch.stack(self.norms).max() < math.inf
             for part in self.compressed:
-                part.codec.end_step(is_finite)
+                part.end_step(is_finite)
         self.sent = 0
         self.norms = []
         self.exact_steps = max(self.exact_steps - 1, 0)
 
     def has_two_shot(self) -> bool:
         """Returns whether a part is sent by other collectives than all-reduces."""
-        return any(isinstance(part.codec, TwoShot) for part in self.compressed)
+        return any(isinstance(part, TwoShot) for part in self.compressed)
 
     def bytes_sent(self) -> int:
         return self.total_bytes
