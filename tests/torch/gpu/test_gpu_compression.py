@@ -88,7 +88,7 @@ def test_gradients_stay_on_the_gpu_and_give_the_weights_of_a_cpu_run(
     torch.testing.assert_close(
         [each[0] for each in results], [each[0] for each in expected], rtol=0, atol=tolerance
     )
-    assert not scripts.warnings()
+    assert not scripts.warnings() and "runs as PyTorch operations" not in scripts.log
     for _, counted in results:
         assert counted["host_waits"] == 0 and counted["bytes_to_host"] < 100  # the recorded loss
     if model == BUCKETS:

@@ -61,20 +61,21 @@ class Ranks(NamedTuple):
         return 2 * (self.size - 1) * size // self.size
 
     def stages(self) -> list[range]:
-        """Returns the peers of each stage: those on this node, then those with the same local
-        rank."""
+        """Returns the peers of each stage: those on this node, then those of this local rank."""
         local_rank = self.rank % self.per_node
         first = self.rank - local_rank
         stages = range(first, first + self.per_node), range(local_rank, self.size, self.per_node)
         return [peers for peers in stages if len(peers) > 1]
 
     def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
-        """Sends an equal share of the rows to each peer, and returns the rows that it has
-        received."""
+        """Sends an equal share of the rows to each peer, and returns the received rows."""
         _make_room_once(id(self.group), peers)
         received = torch.empty_like(rows)
-        if len(peers) == self.size:
-            self._run(dist.all_to_all_single, received, rows)
+        is_everyone = len(peers) == self.size
+        if is_everyone or not rows.is_cuda:
+            shares = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
+            splits = None if is_everyone else shares
+            self._run(dist.all_to_all_single, received, rows, splits, splits)
             return received
         # With splits of zero, NCCL would still connect to all other ranks, and wait for them.
         transfers = []
@@ -90,8 +91,7 @@ class Ranks(NamedTuple):
         return received
 
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
-        """Returns the rows of all ranks in the order of stages(): by local rank, and then by
-        node."""
+        """Returns the rows of all ranks in the order of stages(): by local rank, then by node."""
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
         self._run(
             getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows
