@@ -95,8 +95,10 @@ void load_nvrtc_builtins() {
   Dl_info nvrtc{};
   if (dladdr(dlsym(loaded(kNvrtc.soname), "nvrtcVersion"), &nvrtc) == 0) return;
   std::error_code unreadable;
-  for (const fs::path file : fs::directory_iterator(fs::path(nvrtc.dli_fname).parent_path(), unreadable))
-    if (file.filename().string().starts_with("libnvrtc-builtins.so.13.")) dlopen(file.c_str(), RTLD_LAZY);
+  for (const auto& file : fs::directory_iterator(fs::path(nvrtc.dli_fname).parent_path(), unreadable)) {
+    if (file.path().filename().string().starts_with("libnvrtc-builtins.so.13."))
+      dlopen(file.path().c_str(), RTLD_LAZY);
+  }
 }
 
 /// Prefers the copy that the process has, then the one in `packages`, and then that of the dynamic linker.

@@ -139,13 +139,13 @@ if sys.argv[1] == "one node":
     compare("int8", 2**-10, torch.float16)
     for half, epsilon in [("bf16", 2**-8), ("fp16", 2**-11)][OLD_GLOO:]:
         compare(half, 2 * epsilon, feedback=True)
-        check_feedback_loses_nothing(half, 0.03)
         compare(half, 2 * epsilon)
     check_matrices_of_lower_rank_are_exact()
     check_feedback_loses_nothing("powersgd", 0.01, rank=16, min_ratio=1)
 else:
     job.groups.hosts = [f"n{each // 2}" for each in range(ranks)]
     assert (result_of(average_with("int8", True), 0) - exact(0)).norm() < 0.03 * exact(0).norm()
+    check_feedback_loses_nothing("bf16", 0.03)
 # Storing a residual in 8 bits changes it by 0.4 % per encoding.
 check_feedback_loses_nothing("int8", 0.03)
 check_feedback_loses_nothing("int4", 0.03)

@@ -26,7 +26,7 @@ SMALLEST_SCALE = 1e-35  # as in comm/compress/codes.h
 class Padded(NamedTuple):
     """Tensors of one data type as flat values, in which zeros fill each up to its size."""
 
-    tensors: Sequence[Tensor]
+    tensors: list[Tensor]
     sizes: Sequence[int]
 
     def _with_gaps(self, filler: Tensor) -> list[Tensor]:

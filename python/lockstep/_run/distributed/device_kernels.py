@@ -150,7 +150,7 @@ def _sample_results(operations: Operations, device: torch.device) -> Tensor:
     results = []
     for dtype in ELEMENTS:
         sample = (torch.arange(1400, device="cpu") ** 2 % 199 - 99).to(device, dtype)
-        values = Padded(sample.split([300, 1100]), [320, 6 * BLOCK - 320])
+        values = Padded([sample[:300], sample[300:]], [320, 6 * BLOCK - 320])
         rows = torch.zeros(6, 2, BLOCK + 2, dtype=torch.int8, device=device)
         first, second = torch.arange(2, device=device).split(1)
         payload = operations.encode(values, Residual(rows, first, second))
