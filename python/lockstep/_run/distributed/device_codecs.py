@@ -1,12 +1,12 @@
-"""The compressors that run as PyTorch operations on a process group. comm/compress/ has their
-equations and papers.
+"""The compressors that run on the device of the gradients, with the collectives of a process group.
+comm/compress/ has their equations and papers.
 
-Each averages one flat tensor. None reads a value on the host, so on a GPU they only enqueue work on
-the current stream.
+None reads a value on the host, so on a GPU they only enqueue work on the current stream.
 """
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 import zlib
@@ -16,14 +16,19 @@ from typing import Any, NamedTuple
 import torch
 import torch.distributed as dist
 
+from . import device_kernels
+from .device_encoding import BLOCK, HALVES, Feedback, Padded, Residual
+
 Tensors = Mapping[str, torch.Tensor]
-HALVES = {"bf16": torch.bfloat16, "fp16": torch.float16}
-BLOCK = 256  # values that share a scale
-LEVELS = {"int8": 127, "int4": 7}
-ROTATION_NORM = 16  # the square root of BLOCK
 ALIGNMENT = 64  # tensors start at multiples of this, as in comm/compress/compressor.h
 # Below this fraction of its length, an orthogonalised vector is only rounding error.
 VANISHED = 1e-6
+
+
+@functools.lru_cache(maxsize=None)
+def _make_room_once(group_id: int, peers: range) -> None:
+    """Releases PyTorch's cached GPU memory, because NCCL allocates buffers for new peers."""
+    torch.cuda.empty_cache()
 
 
 class Ranks(NamedTuple):
@@ -56,26 +61,37 @@ class Ranks(NamedTuple):
         return 2 * (self.size - 1) * size // self.size
 
     def stages(self) -> list[range]:
-        """Returns the peers of each stage: those on this node, then those with the same local
-        rank."""
+        """Returns the peers of each stage: those on this node, then those of this local rank."""
         local_rank = self.rank % self.per_node
         first = self.rank - local_rank
         stages = range(first, first + self.per_node), range(local_rank, self.size, self.per_node)
         return [peers for peers in stages if len(peers) > 1]
 
     def all_to_all(self, rows: torch.Tensor, peers: range) -> torch.Tensor:
-        """Sends an equal share of the rows to each peer, and returns the rows that it has
-        received."""
+        """Sends an equal share of the rows to each peer, and returns the received rows."""
+        _make_room_once(id(self.group), peers)
         received = torch.empty_like(rows)
-        splits = None
-        if len(peers) < self.size:
-            splits = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
-        self._run(dist.all_to_all_single, received, rows, splits, splits)
+        is_everyone = len(peers) == self.size
+        if is_everyone or not rows.is_cuda:
+            shares = [len(rows) // len(peers) * (rank in peers) for rank in range(self.size)]
+            splits = None if is_everyone else shares
+            self._run(dist.all_to_all_single, received, rows, splits, splits)
+            return received
+        # With splits of zero, NCCL would still connect to all other ranks, and wait for them.
+        transfers = []
+        for peer, share, place in zip(peers, rows.chunk(len(peers)), received.chunk(len(peers))):
+            if peer == self.rank:
+                place.copy_(share)
+                continue
+            address = dist.get_global_rank(self.group, peer), self.group
+            transfers.append(dist.P2POp(dist.isend, share, *address))
+            transfers.append(dist.P2POp(dist.irecv, place, *address))
+        for work in dist.batch_isend_irecv(transfers):
+            work.wait()
         return received
 
     def all_gather(self, rows: torch.Tensor) -> torch.Tensor:
-        """Returns the rows of all ranks in the order of stages(): by local rank, and then by
-        node."""
+        """Returns the rows of all ranks in the order of stages(): by local rank, then by node."""
         gathered = rows.new_empty(self.size * len(rows), rows.shape[1])
         self._run(
             getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor, gathered, rows
@@ -96,102 +112,58 @@ class Codec:
         self.dtype = dtype
         # Each tensor's number of values in the flat tensor, with its padding.
         self.sizes = {name: each.numel() for name, each in tensors.items()}
+        self.shapes = {name: each.shape for name, each in tensors.items()}
+        self.empty = next(iter(tensors.values())).new_empty(0)
         # The bytes that this rank sends per step.
         self.bytes = ranks.all_reduce_bytes(sum(self.sizes.values()) * dtype.itemsize)
         self.state: list[torch.Tensor] = []  # residuals and factors
-        self.pending: list[torch.Tensor] = []  # the values of `state` after this step
+        self.notes: list[str] = []  # for the log
 
-    def average(self, values: torch.Tensor) -> torch.Tensor:
-        """Collective. Returns the mean of `values` over the ranks, and may overwrite `values`."""
+    def average(self, gradients: Tensors) -> torch.Tensor:
+        """Collective. Replaces its gradients by their mean, and returns a tensor that is finite
+        only if that mean is. A missing gradient counts as zeros."""
+        tensors = [
+            gradients[name] if name in gradients else self.empty.new_zeros(shape)
+            for name, shape in self.shapes.items()
+        ]
+        return self._average(Padded(tensors, list(self.sizes.values())))
+
+    def _average(self, values: Padded) -> torch.Tensor:
+        mean = self._mean(values.flat())
+        values.assign(mean)
+        return mean
+
+    def _mean(self, values: torch.Tensor) -> torch.Tensor:
         sent = values if values.dtype == self.dtype else torch.empty_like(values, dtype=self.dtype)
         return self.ranks.all_reduce(torch.mul(values, 1 / self.ranks.size, out=sent))
 
-    def commit(self, is_finite: torch.Tensor) -> None:
+    def end_step(self, is_finite: torch.Tensor) -> None:
         """Keeps the new residuals and factors of a step, unless the step had NaN or Inf."""
-        for new, old in zip(self.pending, self.state):
-            torch.where(is_finite, new, old, out=old)
-        self.pending = []
-
-
-def _rotation(device: torch.device) -> torch.Tensor:
-    """Returns a Hadamard matrix with fixed random signs. Its entries are 1 and -1."""
-    matrix = torch.ones(1, 1, device="cpu", dtype=torch.float32)
-    while len(matrix) < BLOCK:
-        matrix = torch.cat([torch.cat([matrix, matrix], 1), torch.cat([matrix, -matrix], 1)])
-    generator = torch.Generator("cpu").manual_seed(0)
-    signs = torch.randint(2, (BLOCK, 1), generator=generator, device="cpu") * 2 - 1
-    return (matrix * signs).to(device)
 
 
 class Encoding:
-    """Encodes blocks, the rows of an fp32 matrix, as bf16, fp16, int8 or int4.
-
-    A rotation spreads the outliers of a block over all its values, so that one scale fits them. It
-    is linear, so it is applied once before all sums, and undone once after them.
-    """
+    """The fastest implementation of bf16, fp16, int8 or int4 on a device."""
 
     def __init__(self, name: str, settings: Mapping[str, Any], device: torch.device) -> None:
-        self.half = HALVES.get(name)
-        self.levels = LEVELS.get(name, 0)
-        self.code_bytes = BLOCK // 2 if name == "int4" else BLOCK
-        self.bytes_per_value = 2 if self.half else (self.code_bytes + 2) / BLOCK
-        self.rotation = _rotation(device) if settings.get("rotate") else None
-        self.one = torch.ones(1, device=device, dtype=torch.float32)
-
-    def rotate(self, blocks: torch.Tensor) -> torch.Tensor:
-        return blocks if self.rotation is None else (blocks @ self.rotation).div_(ROTATION_NORM)
-
-    def rotate_back(self, blocks: torch.Tensor) -> torch.Tensor:
-        return blocks if self.rotation is None else (blocks @ self.rotation.T).div_(ROTATION_NORM)
-
-    def encode(self, blocks: torch.Tensor) -> torch.Tensor:
-        """Returns the payload of the blocks.
-
-        For integers, a row is the codes and a bfloat16 scale. The scale is rounded up, and is
-        infinite if a value is not finite. A byte of int4 is one code plus 16 times another.
-        """
-        if self.half:
-            return blocks.to(self.half)
-        scales = torch.linalg.vector_norm(blocks, math.inf, dim=1, keepdim=True).div_(self.levels)
-        scales.nan_to_num_(math.inf, math.inf).view(torch.int32).add_(0xFFFF)
-        upper_halves = scales.view(torch.bfloat16)[:, 1:]
-        payload = blocks.new_empty(len(blocks), self.code_bytes + 2, dtype=torch.int8)
-        payload.view(torch.bfloat16)[:, -1:].copy_(upper_halves)
-        codes = blocks.mul(self.one / upper_halves).round_()
-        if self.code_bytes < BLOCK:
-            codes = codes[:, : self.code_bytes].add(codes[:, self.code_bytes :], alpha=16)
-        payload[:, : self.code_bytes].copy_(codes)
-        return payload
-
-    def decode(self, payload: torch.Tensor, rotates_back: bool = False) -> torch.Tensor:
-        """Returns the blocks of a payload, with the same bits on every device.
-
-        It rotates the integer codes, whose sums are exact in any order and also with TF32.
-        """
-        if self.half:
-            return payload.float()
-        codes = payload[:, : self.code_bytes].float()
-        if self.code_bytes < BLOCK:
-            upper = codes.div(16).round_()
-            codes = torch.cat([codes.sub_(upper, alpha=16), upper], 1)
-        if rotates_back:
-            codes = self.rotate_back(codes)
-        return codes.mul_(payload.view(torch.bfloat16)[:, -1:].float())
+        rotates = bool(settings.get("rotate"))
+        self.operations, self.notes = device_kernels.fastest(name, rotates, device)
+        self.bytes_per_value = self.operations.row_bytes / BLOCK
 
 
 def reduce_scatter(encoding: Encoding, ranks: Ranks, whole: torch.Tensor) -> torch.Tensor:
     """Collective. Returns the fp32 sum of this rank's part of a flat tensor, sent in this
     encoding."""
+    parts, operations = whole.view(ranks.size, -1).unbind(), encoding.operations
+    total = torch.empty_like(parts[0], dtype=torch.float32)
+    size = len(total) + -len(total) % BLOCK
     # The stages deliver the parts by local rank, and then by node.
-    parts = whole.view(-1, ranks.per_node, len(whole) // ranks.size).transpose(0, 1)
-    size = parts.shape[2]
-    padded = whole.new_zeros(*parts.shape[:2], size + -size % BLOCK, dtype=torch.float32)
-    padded[..., :size] = parts
-    blocks = encoding.rotate(padded.view(-1, BLOCK))
-    for peers in ranks.stages():
-        received = ranks.all_to_all(encoding.encode(blocks), peers)
-        blocks = encoding.decode(received).view(len(peers), -1, BLOCK).sum(0)
-    return encoding.rotate_back(blocks).view(-1)[:size]
+    ordered = [part for first in range(ranks.per_node) for part in parts[first :: ranks.per_node]]
+    payload = operations.encode(Padded(ordered, [size] * ranks.size), None)
+    *earlier, last = ranks.stages()
+    for peers in earlier:
+        payload = operations.encode_sum(ranks.all_to_all(payload, peers), len(peers), 1, None)
+    operations.decode(ranks.all_to_all(payload, last), len(last), Padded([total], [size]))
+    return total
 
 
 class TwoShot(Codec):
@@ -199,38 +171,45 @@ class TwoShot(Codec):
 
     Ranks that share a node add up their values first. Otherwise each would send all of its own over
     the node's link, which together is more than an uncompressed all-reduce sends.
+
+    All stages share one residual. A stage adds the error that this rank has just made in its chunk
+    to the sum, and stores its own error in that place.
     """
 
     def __init__(self, ranks: Ranks, tensors: Tensors, encoding: Encoding, feedback: bool) -> None:
         super().__init__(ranks, tensors)
-        self.encoding = encoding
+        self.operations, self.notes = encoding.operations, encoding.notes
         self.stages = ranks.stages()
         self.sizes = {name: size + -size % ALIGNMENT for name, size in self.sizes.items()}
         self.sizes[next(reversed(self.sizes))] += -sum(self.sizes.values()) % (BLOCK * ranks.size)
-        # The number of blocks that each stage encodes, and finally the owner of a chunk.
-        blocks = [sum(self.sizes.values()) // BLOCK]
+        blocks = sum(self.sizes.values()) // BLOCK
+        self.bytes = 2 * (blocks - blocks // ranks.size) * self.operations.row_bytes
+        self.residuals: list[Feedback] = [None] * (1 + len(self.stages))  # per encoding
+        if not feedback:
+            return
+        self.roles = torch.arange(2, device=self.empty.device)
+        row_bytes = self.operations.of_residual().row_bytes
+        rows = self.roles.new_zeros(blocks, 2, row_bytes, dtype=torch.int8)
+        self.state = [rows, self.roles]
+        kept, new = self.roles.split(1)
+        self.residuals = [Residual(rows, kept, new)]
         for peers in self.stages:
-            blocks.append(blocks[-1] // len(peers))
-        self.bytes = round(2 * (blocks[0] - blocks[-1]) * BLOCK * encoding.bytes_per_value)
-        if feedback:
-            self.state = [encoding.one.new_zeros(count, BLOCK) for count in blocks]
+            rows = rows.chunk(len(peers))[peers.index(ranks.rank)]
+            self.residuals.append(Residual(rows, new, new))
 
-    def average(self, values: torch.Tensor) -> torch.Tensor:
-        self.pending = []
-        blocks = self.encoding.rotate(values.float().view(-1, BLOCK))
-        for peers in self.stages:
-            received = self.ranks.all_to_all(self._with_feedback(blocks), peers)
-            blocks = self.encoding.decode(received).view(len(peers), -1, BLOCK).sum(0)
-        mean = self._with_feedback(blocks.mul_(1 / self.ranks.size))
-        return self.encoding.decode(self.ranks.all_gather(mean), rotates_back=True).view(-1)
+    def _average(self, values: Padded) -> torch.Tensor:
+        payload = self.operations.encode(values, self.residuals[0])
+        for peers, residual in zip(self.stages, self.residuals[1:]):
+            divisor = self.ranks.size if peers is self.stages[-1] else 1
+            received = self.ranks.all_to_all(payload, peers)
+            payload = self.operations.encode_sum(received, len(peers), divisor, residual)
+        payload = self.ranks.all_gather(payload)
+        self.operations.decode(payload, 1, values)
+        return self.operations.extents(payload)
 
-    def _with_feedback(self, blocks: torch.Tensor) -> torch.Tensor:
-        """Returns the payload of the blocks plus their residual, and computes the new residual."""
-        if not self.state:
-            return self.encoding.encode(blocks)
-        payload = self.encoding.encode(blocks.add_(self.state[len(self.pending)]))
-        self.pending.append(blocks.sub_(self.encoding.decode(payload)))
-        return payload
+    def end_step(self, is_finite: torch.Tensor) -> None:
+        if self.state:
+            self.roles.bitwise_xor_(is_finite)
 
 
 def matrix_shape(tensor: torch.Tensor) -> tuple[int, int]:
@@ -269,13 +248,14 @@ class PowerSgd(Codec):
             random_factor(name, rank, matrix_shape(each)[1]).view(-1)
             for name, each in tensors.items()
         ]
-        start = torch.cat(factors).to(next(iter(tensors.values())).device)
+        start = torch.cat(factors).to(self.empty.device)
         self.spare = _batches(start.clone(), self.q_shapes)  # for rows of Q that become zero
         self.identity = torch.eye(rank, dtype=torch.float64, device=start.device)
         self.state = [start, start.new_zeros(sum(self.sizes.values()))] if feedback else [start]
+        self.pending: list[torch.Tensor] = []  # the values of `state` after this step
         self.bytes = ranks.all_reduce_bytes((self.p_size + len(start)) * start.itemsize)
 
-    def average(self, values: torch.Tensor) -> torch.Tensor:
+    def _mean(self, values: torch.Tensor) -> torch.Tensor:
         old_q, *residual = self.state
         values = values.float().add_(*residual) if residual else values.float()
         matrices = _batches(values, self.m_shapes)
@@ -298,6 +278,11 @@ class PowerSgd(Codec):
             torch.where(q.any(2, keepdim=True), q, spare, out=q)
         self.pending = [all_q, values] if residual else [all_q]
         return mean
+
+    def end_step(self, is_finite: torch.Tensor) -> None:
+        for new, old in zip(self.pending, self.state):
+            torch.where(is_finite, new, old, out=old)
+        self.pending = []
 
     def _orthonormalise(self, all_p: torch.Tensor) -> None:
         """Orthonormalises the rows of each P in place.

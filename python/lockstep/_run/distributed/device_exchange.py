@@ -72,38 +72,6 @@ def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tup
                 yield compressor, groups.pop((compressor, dtype))
 
 
-class Part:
-    """Copies gradients into the flat tensor of a codec, and the averages back. Each direction is
-    one kernel."""
-
-    def __init__(self, codec: Codec, tensors: Tensors) -> None:
-        self.codec = codec
-        self.names = codec.sizes.keys()
-        self.shapes = {name: tensors[name].shape for name in self.names}
-        gaps = {name: size - tensors[name].numel() for name, size in codec.sizes.items()}
-        self.zeros = next(iter(tensors.values())).new_zeros(max(gaps.values()) + 1)
-        # Each item of the layout is the name of a gradient, or a tensor of padding.
-        self.layout: list[Any] = []
-        for name, gap in gaps.items():
-            self.layout += [name, self.zeros[:gap]] if gap else [name]
-
-    def average(self, gradients: Tensors) -> torch.Tensor:
-        """Collective. A missing gradient counts as zeros. Returns the flat result."""
-        if not self.names <= gradients.keys():
-            gradients = {
-                **{name: self.zeros.new_zeros(self.shapes[name]) for name in self.names},
-                **gradients,
-            }
-        sources = [gradients[each] if isinstance(each, str) else each for each in self.layout]
-        flat = torch_private.flatten_dense_tensors(sources)
-        # Flattening does not copy a single tensor, but the codec may overwrite its input.
-        mean = self.codec.average(flat.clone() if len(sources) == 1 else flat)
-        results = torch_private.unflatten_dense_tensors(mean.to(flat.dtype), sources)
-        places = [at for at, each in enumerate(self.layout) if isinstance(each, str)]
-        torch_private.foreach_copy_([sources[at] for at in places], [results[at] for at in places])
-        return mean
-
-
 class DeviceExchange:
     """Averages the gradients of a model in compressed parts, on their own device.
 
@@ -124,17 +92,15 @@ class DeviceExchange:
         # The norms of the parts' results, which are equal on all ranks.
         self.norms: list[torch.Tensor] = []
 
-        def parts(plan: Mapping[str, Any]) -> list[Part]:
+        def parts(plan: Mapping[str, Any]) -> list[Codec]:
             groups = _divide(plan, buckets)
-            return [
-                Part(make_codec(name, plan["on_device"][name], ranks, each), each)
-                for name, each in groups
-            ]
+            return [make_codec(name, plan["on_device"][name], ranks, each) for name, each in groups]
 
         with torch.inference_mode(False), self._on_own_stream():
             self.compressed = parts(plan)
             self.exact = parts({**plan, "name": "none", "rules": []}) if exact_steps else []
-        self.has_state = any(part.codec.state for part in self.compressed)
+        self.has_state = any(part.state for part in self.compressed)
+        self.notes = {note for part in self.compressed for note in part.notes}
 
     @contextlib.contextmanager
     def _on_own_stream(self) -> Iterator[None]:
@@ -155,13 +121,14 @@ class DeviceExchange:
             return
         with self._on_own_stream():
             for part in (self.exact if self.exact_steps else self.compressed)[self.sent :]:
-                if not (complete or part.names <= gradients.keys()):
+                if not (complete or part.sizes.keys() <= gradients.keys()):
                     return
-                mean = part.average(gradients)
+                extents = part.average(gradients)
                 if self.has_state:
-                    self.norms.append(torch.linalg.vector_norm(mean, math.inf, dtype=torch.float32))
+                    norm = torch.linalg.vector_norm(extents, math.inf, dtype=torch.float32)
+                    self.norms.append(norm)
                 self.sent += 1
-                self.total_bytes += part.codec.bytes
+                self.total_bytes += part.bytes
             if complete:
                 self._end_step()
         if complete and self.stream is not None:
@@ -172,14 +139,14 @@ class DeviceExchange:
         if self.has_state:
             is_finite = torch.stack(self.norms).max() < math.inf
             for part in self.compressed:
-                part.codec.commit(is_finite)
+                part.end_step(is_finite)
         self.sent = 0
         self.norms = []
         self.exact_steps = max(self.exact_steps - 1, 0)
 
     def has_two_shot(self) -> bool:
         """Returns whether a part is sent by other collectives than all-reduces."""
-        return any(isinstance(part.codec, TwoShot) for part in self.compressed)
+        return any(isinstance(part, TwoShot) for part in self.compressed)
 
     def bytes_sent(self) -> int:
         return self.total_bytes
