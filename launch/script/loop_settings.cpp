@@ -126,7 +126,9 @@ nlohmann::json compression_plan(const Config& config) {
   for (const std::string& rule : options.rules)
     rules.push_back(json::array({rule.substr(0, rule.find('=')), rule.substr(rule.find('=') + 1)}));
   std::set<std::string> names = comm::SlotRules(options).names();
-  if (options.name == "auto") names.insert(comm::kAutoLevels.begin(), comm::kAutoLevels.end());
+  std::vector<std::string> levels;
+  if (options.name == "auto") levels.assign(comm::kAutoLevels.begin(), comm::kAutoLevels.end());
+  names.insert(levels.begin(), levels.end());
   const auto settings = [&](const char* name) {
     return options.settings(name).used_if(names.contains(name), "it is not selected");
   };
@@ -142,9 +144,15 @@ nlohmann::json compression_plan(const Config& config) {
   const bool overlap = own.section("exchange").boolean("overlap");
   json unread = json::array();
   for (const UnusedSetting& each : own.unused()) unread.push_back(each.key);
-  return {{"name", options.name},  {"rules", rules},   {"min_elements", options.min_elements},
-          {"overlap", overlap},    {"unread", unread}, {"pattern_notes", comm::other_pattern_notes(options)},
-          {"on_device", on_device}};
+  return {{"name", options.name},
+          {"rules", rules},
+          {"min_elements", options.min_elements},
+          {"overlap", overlap},
+          {"unread", unread},
+          {"pattern_notes", comm::other_pattern_notes(options)},
+          {"on_device", on_device},
+          {"levels", levels},
+          {"exact_steps", std::max<std::int64_t>(options.exact_steps, 0)}};
 }
 
 }  // namespace lockstep::launch

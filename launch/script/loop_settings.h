@@ -22,9 +22,7 @@ namespace lockstep::launch {
 /// Returns checked `overrides` with the settings of each preset in its place.
 [[nodiscard]] std::vector<std::string> without_presets(const std::vector<std::string>& overrides);
 
-/// Returns the compression settings for python/lockstep/_run/distributed/device_exchange.py. The key
-/// "on_device" has the settings of each compressor that this module implements, "unread" the given keys
-/// that it ignores, and "pattern_notes" those of comm::other_pattern_notes().
+/// Returns the fields of CompressionPlan in python/lockstep/_run/compression_plan.py.
 [[nodiscard]] nlohmann::json compression_plan(const Config& config);
 
 }  // namespace lockstep::launch

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from typing import Any
+
+from .compression_plan import CompressionPlan
 
 SELECTING_A_RULE = "preset", "sync.name=", "sync="
 
@@ -17,7 +18,7 @@ class Options:
     run_directory: str  # empty: create a new directory
     settings: dict[str, str]  # the values of --set, with those of a preset in its place
     shards_within_nodes: bool
-    compression: dict[str, Any]  # compress.* with the defaults; see launch/script/loop_settings.h
+    compression: CompressionPlan
     simulated_link: str  # describes debug.link; empty: none
     ranks_per_link: int
     deadline_s: float
@@ -49,6 +50,7 @@ class Options:
         typed = [each for each in fields.pop("typed") if each.startswith(SELECTING_A_RULE)]
         fields["rule_setting"] = typed[-1] if typed else ""
         fields["settings"] = dict(each.split("=", 1) for each in fields["settings"])
+        fields["compression"] = CompressionPlan(**fields["compression"])
         fields["sets_memory_stop"] = "run.memory_stop" in fields["settings"]
         # These settings have their own fields. The remaining ones configure the collectives.
         for own in "run.sinks", "run.on_nonfinite", "run.memory_gib", "run.memory_stop":
@@ -61,18 +63,6 @@ class Options:
         return self.trial_seed >= 0
 
     @property
-    def exact_steps(self) -> int:
-        """Returns the number of steps before compression begins."""
-        return max(int(self.settings.get("compress.exact_steps", 0)), 0)
-
-    @property
     def loop_settings(self) -> dict[str, str]:
         """Returns the settings that also apply to a DistributedOptimizer."""
         return {key: value for key, value in self.settings.items() if not key.startswith("fsdp.")}
-
-    @property
-    def compressor(self) -> str:
-        """Returns the name of the compressor for messages, or "" without compression."""
-        if (name := self.settings.get("compress.name", "none")) != "none":
-            return name
-        return "compress.rules" if "compress.rules" in self.settings else ""

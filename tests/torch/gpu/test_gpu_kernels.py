@@ -10,6 +10,7 @@ from scripted import SCRIPTS
 START = """
 import math, sys, torch, torch.distributed as dist, simulated_gpu as gpu
 from unittest import mock
+from lockstep._run.compression_plan import CompressionPlan
 from lockstep._run.distributed import device_kernels
 from lockstep._run.distributed.device_codecs import Encoding, Ranks, reduce_scatter
 from lockstep._run.distributed.device_exchange import DeviceExchange
@@ -20,7 +21,7 @@ GPU, CPU = torch.device("cuda", rank), torch.device("cpu")
 hosts = [str(each // 2) for each in range(size)]
 RANKS = {GPU: Ranks.of(dist.group.WORLD, hosts), CPU: Ranks.of(dist.new_group(backend="gloo"), hosts)}
 INT4 = {"rotate": True, "feedback": True}
-PLAN = {"name": "int4", "rules": [], "min_elements": 0, "overlap": True, "on_device": {"int4": INT4}}
+PLAN = CompressionPlan("int4", {"int4": INT4})
 
 def gradients(step, device):
     torch.manual_seed(size * step + rank)

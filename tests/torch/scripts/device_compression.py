@@ -43,8 +43,8 @@ def gradients(step, dtype=torch.float32, of=rank):
 
 def average_with(name, on_device, dtype=torch.float32, **settings):
     """The job's own settings apply too."""
-    plan = {**copy.deepcopy(job.options.compression), "name": name}
-    plan["on_device"][name].update(settings)
+    plan = copy.deepcopy(job.options.compression)._replace(name=name)
+    plan.on_device[name].update(settings)
     given = {f"compress.{name}.{key}": str(value).lower() for key, value in settings.items()}
     given = {**job.options.settings, "compress.name": name, **given}
     options = dataclasses.replace(job.options, compression=plan, settings=given)

@@ -14,6 +14,7 @@ from unittest import mock
 
 import torch
 
+from lockstep._run.compression_plan import CompressionPlan
 from lockstep._run.distributed import device_kernels
 from lockstep._run.distributed.device_codecs import Ranks
 from lockstep._run.distributed.device_encoding import BLOCK, Operations, Padded, Residual
@@ -93,12 +94,10 @@ def time_exchange(name, label):
     ]
     gradients = {key: each for bucket in buckets for key, each in bucket.items()}
     settings = {"rotate": name == "int4", "feedback": name == "int4"}
-    plan = {"name": name, "rules": [], "min_elements": 0, "overlap": True}
+    plan = CompressionPlan(name, {name: settings})
     before = torch.cuda.memory_allocated()
     torch.cuda.reset_peak_memory_stats()
-    exchange = DeviceExchange(
-        {**plan, "on_device": {name: settings}}, Alone(None, 0, 4, 4), buckets, 0
-    )
+    exchange = DeviceExchange(plan, Alone(None, 0, 4, 4), buckets, 0)
     gpu_ms, host_ms = [], []
     for _ in range(12):
         for each in gradients.values():

@@ -82,7 +82,7 @@ class Context:
                 if self.directory.rank == 0:
                     write_json(self.selections_path, self.selected)
 
-        name = self.selected.get(key, self.options.compression["name"])
+        name = self.selected.get(key, self.options.compression.name)
         if key in self.selected:
             self.note_once(f"compress.name=auto keeps {name}, which an earlier launch has selected")
         choice = Choice(name, group, exact_steps, announce)
@@ -112,7 +112,7 @@ class Context:
 
     def warn_not_applied(self, reason: str) -> None:
         self.reasons.add(reason)
-        self.warn_once(f"{self.options.compressor} is not applied{reason}")
+        self.warn_once(f"{self.options.compression.label} is not applied{reason}")
 
     def warn_if_unused(self) -> None:
         """Warns if no model has taken the compressor, or fsdp.within_nodes, and notes noise."""
@@ -125,7 +125,7 @@ class Context:
                 "DistributedDataParallel or lockstep.DistributedOptimizer"
             )
         if is_used:
-            self.note_noise(self.options.compression["name"])
+            self.note_noise(self.options.compression.name)
         if self.options.shards_within_nodes and not self.shards:
             self.warn_once(
                 "fsdp.within_nodes is not applied, because the script does not call "
@@ -216,7 +216,9 @@ class Average:
         self.steps = 0
         self.exact_bytes = 0  # per step, without compression
         self.earlier_bytes = 0  # sent during the warm-up
-        self.choice = context.choice(self.group, math.ceil(context.options.exact_steps / period))
+        self.choice = context.choice(
+            self.group, math.ceil(context.options.compression.exact_steps / period)
+        )
         self.warm_up = self.choice.exact_steps
         self.reported = False
         context.averages.append(self)
@@ -224,9 +226,7 @@ class Average:
     @property
     def compressor(self) -> str:
         """Returns the name of the compressor for messages, or "" without compression."""
-        if self.choice.name != "none":
-            return self.choice.name
-        return "compress.rules" if self.context.options.compression["rules"] else ""
+        return self.context.options.compression._replace(name=self.choice.name).label
 
     def plan(self, buckets: Sequence[Mapping[str, torch.Tensor]]) -> None:
         """Collective. Creates or replaces the exchange. The gradients are in the order in which
@@ -245,7 +245,7 @@ class Average:
     ) -> LibraryExchange | device_exchange.DeviceExchange:
         """Collective. Returns an exchange with this compressor, on the device if it can."""
         options = self.context.options
-        plan = {**options.compression, "name": name}
+        plan = options.compression._replace(name=name)
         gradients = {key: each for bucket in buckets for key, each in bucket.items()}
         first = next(iter(gradients.values()))
         if device_exchange.is_supported(plan, first.device, self.process_group):
@@ -253,9 +253,9 @@ class Average:
             ranks = Ranks.of(self.process_group, [nodes[each] for each in self.members])
             return device_exchange.DeviceExchange(plan, ranks, buckets, exact_steps)
         settings: dict[str, object] = {}
-        if name != options.compression["name"]:
+        if name != options.compression.name:
             settings["compress.name"] = name
-        if exact_steps != options.exact_steps:
+        if exact_steps != options.compression.exact_steps:
             settings["compress.exact_steps"] = exact_steps
         if not (first.is_cuda or "exchange.bucket_mib" in options.settings):
             settings["exchange.bucket_mib"] = CPU_BUCKET_MIB
@@ -275,7 +275,7 @@ class Average:
                     "bf16, fp16, powersgd, and int8 and int4 without stochastic rounding, stay on "
                     "the GPU"
                 )
-            for text in context.options.compression["pattern_notes"]:
+            for text in context.options.compression.pattern_notes:
                 context.warn_once(text)
         elif "allreduce.name" in context.options.settings and exchange.has_two_shot():
             context.warn_once(
@@ -338,9 +338,9 @@ def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Contex
     """Returns the job's context. It is the active one if the job compresses."""
     global _context
     context = Context(options, groups, directory)
-    if options.compressor and len(groups.everyone) > 1:
+    if options.compression.label and len(groups.everyone) > 1:
         _context = context
-    if options.compressor == "auto":
+    if options.compression.name == "auto":
         context.selected = groups.world.broadcast_object(_selections(context.selections_path))
     return context
 
@@ -363,7 +363,7 @@ def is_applied() -> bool:
 
 def has_read(key: str) -> bool:
     """Returns whether code that bypasses the library has used this setting."""
-    if _context is None or key in _context.options.compression["unread"]:
+    if _context is None or key in _context.options.compression.unread:
         return False
     exchanges = (each.exchange for each in _context.averages)
     if any(isinstance(each, device_exchange.DeviceExchange) for each in exchanges):

@@ -10,13 +10,14 @@ from __future__ import annotations
 import contextlib
 import fnmatch
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
 import torch.distributed as dist
 
 from ..._base import torch_private
+from ..compression_plan import CompressionPlan
 from .device_codecs import Codec, Ranks, Tensors, TwoShot, make_codec, matrix_shape
 
 DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
@@ -25,39 +26,39 @@ DEVICE_TYPES = {"cuda"}  # on CPUs, the compressors of the library are faster
 EXACT_VALUES = 1 << 18
 
 
-def is_supported(plan: Mapping[str, Any], device: torch.device, group: Any) -> bool:
-    """Returns whether all compressors of `plan`, which is Options.compression, can run here.
+def is_supported(plan: CompressionPlan, device: torch.device, group: Any) -> bool:
+    """Returns whether all compressors of `plan` can run here.
 
     Gloo has no all-to-all for GPU tensors.
     """
-    names = {plan["name"], *(name for _, name in plan["rules"])}
+    names = {plan.name, *(name for _, name in plan.rules)}
     uses_gloo = device.type == "cuda" and "cuda:gloo" in dist.get_backend_config(group)
-    return device.type in DEVICE_TYPES and names <= plan["on_device"].keys() and not uses_gloo
+    return device.type in DEVICE_TYPES and names <= plan.on_device.keys() and not uses_gloo
 
 
-def _compressor_of(plan: Mapping[str, Any], name: str, gradient: torch.Tensor) -> str:
+def _compressor_of(plan: CompressionPlan, name: str, gradient: torch.Tensor) -> str:
     """Returns the compressor of a gradient, as comm/compress/rules.cpp chooses it.
 
     The only wildcards of a rule are * and ?.
     """
-    if gradient.ndim < 2 or gradient.numel() < plan["min_elements"]:
+    if gradient.ndim < 2 or gradient.numel() < plan.min_elements:
         return "none"
     matching = (
         each
-        for pattern, each in plan["rules"]
+        for pattern, each in plan.rules
         if fnmatch.fnmatchcase(name, pattern.replace("[", "[[]"))
     )
-    chosen: str = next(matching, plan["name"])
+    chosen: str = next(matching, plan.name)
     if chosen != "powersgd":
         return chosen
-    settings = plan["on_device"][chosen]
+    settings = plan.on_device[chosen]
     shrinks = gradient.numel() >= settings["min_ratio"] * settings["rank"] * sum(
         matrix_shape(gradient)
     )
     return chosen if shrinks else "none"
 
 
-def _divide(plan: Mapping[str, Any], buckets: Sequence[Tensors]) -> Iterator[tuple[str, Tensors]]:
+def _divide(plan: CompressionPlan, buckets: Sequence[Tensors]) -> Iterator[tuple[str, Tensors]]:
     """Yields each compressor with the gradients of one data type that it sends together."""
     groups: dict[tuple[str, torch.dtype], dict[str, torch.Tensor]] = {}
     for bucket in buckets:
@@ -80,10 +81,10 @@ class DeviceExchange:
     """
 
     def __init__(
-        self, plan: Mapping[str, Any], ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int
+        self, plan: CompressionPlan, ranks: Ranks, buckets: Sequence[Tensors], exact_steps: int
     ) -> None:
         self.names = [name for bucket in buckets for name in bucket]
-        self.overlap = plan["overlap"]
+        self.overlap = plan.overlap
         self.exact_steps = exact_steps
         device = buckets[0][self.names[0]].device
         self.stream = torch.cuda.Stream(device, priority=-1) if device.type == "cuda" else None
@@ -92,13 +93,13 @@ class DeviceExchange:
         # The norms of the parts' results, which are equal on all ranks.
         self.norms: list[torch.Tensor] = []
 
-        def parts(plan: Mapping[str, Any]) -> list[Codec]:
+        def parts(plan: CompressionPlan) -> list[Codec]:
             groups = _divide(plan, buckets)
-            return [make_codec(name, plan["on_device"][name], ranks, each) for name, each in groups]
+            return [make_codec(name, plan.on_device[name], ranks, each) for name, each in groups]
 
         with torch.inference_mode(False), self._on_own_stream():
             self.compressed = parts(plan)
-            self.exact = parts({**plan, "name": "none", "rules": []}) if exact_steps else []
+            self.exact = parts(plan._replace(name="none", rules=())) if exact_steps else []
         self.has_state = any(part.state for part in self.compressed)
         self.notes = {note for part in self.compressed for note in part.notes}
 

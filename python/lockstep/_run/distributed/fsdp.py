@@ -92,9 +92,9 @@ class ReduceScatter:
         nodes = context.nodes()
         self.ranks = Ranks.of(group, [nodes[each] for each in self.members])
         connection = context.groups.world  # only `auto` communicates
-        if context.options.compressor == "auto":
+        if context.options.compression.name == "auto":
             connection = context.groups.connect(self.members, compression.PATIENT)
-        self.choice = context.choice(connection, context.options.exact_steps)
+        self.choice = context.choice(connection, context.options.compression.exact_steps)
         self.step = context.directory.step  # of the last call
         self.encodings: dict[str, Encoding] = {}
         self.is_reported = False
@@ -132,7 +132,7 @@ class ReduceScatter:
             exact(output, whole, op, self.ranks.group)
             return 1
         if name not in self.encodings:
-            settings = self.context.options.compression["on_device"][name]
+            settings = self.context.options.compression.on_device[name]
             self.encodings[name] = Encoding(name, settings, whole.device)
             for text in self.encodings[name].notes:
                 self.context.note_once(text)
@@ -160,9 +160,8 @@ def _obstacle(context: Context, layer: Any, groups: list[private.FsdpGroup]) -> 
         return f"in PyTorch {torch.__version__}; that needs 2.9 or later"
     if first.replicas and any(map(torch_private.gradient_hooks, parameters)):
         return "with an optimizer in the backward pass"
-    names = {"int8", "int4"} if plan["name"] == "auto" else {plan["name"]}
-    is_dense = names <= plan["on_device"].keys() - {"powersgd"}
-    if not first.replicas and (plan["rules"] or not is_dense):
+    is_dense = set(plan.levels or [plan.name]) <= plan.on_device.keys() - {"powersgd"}
+    if not first.replicas and (plan.rules or not is_dense):
         return (
             "without replicas, whose reduce-scatter takes only bf16, fp16, int8 or int4, without "
             "compress.rules or stochastic rounding; fsdp.within_nodes=true creates replicas"

@@ -266,7 +266,7 @@ class Relaxation:
             self.reject(obstacle, "use plain DDP")
         if self.steps is None:
             links = TorchLinks(self.context, self.rule)
-            compresses = bool(self.context.options.compressor)
+            compresses = bool(self.context.options.compression.label)
             steps = LocalSteps(self.rule, links, self.barrier, "DDP", compresses, self._warn)
             self.steps = rules().add(steps)
         elif not self.steps.links.is_open():

@@ -24,7 +24,7 @@ def _for_fsdp(context: Context, parameters: list[Any]) -> list[str]:
             f"--set {sharding.SETTING}=true keeps the weights off the network, if they fit: "
             f"{sharding.memory_text(parameters, per_node, len(nodes))}"
         )
-    if not context.options.compressor:
+    if not context.options.compression.label:
         advice.append("--set compress.name=int8 sends smaller gradients")
     return advice
 
@@ -46,7 +46,7 @@ def _for_rule(rule: LocalSteps, compresses: bool, is_on_gpu: bool) -> list[str]:
 def _for_ddp(context: Context, is_on_gpu: bool) -> list[str]:
     """Returns the advice for DDP. On CPUs, the verdict adds a compressor that it has measured."""
     advice = []
-    if is_on_gpu and not context.options.compressor:
+    if is_on_gpu and not context.options.compression.label:
         advice.append("--set compress.name=auto compresses if that is faster")
     nodes = len(set(context.nodes()))
     if nodes > 1 and sharding.ranks_per_node(context.nodes()):
@@ -63,7 +63,7 @@ def sending_less(context: Context, parameters: list[Any], has_plain_ddp: bool) -
     is_on_gpu = any(each.is_cuda for each in parameters)
     advice = []
     if rule := next(iter(rules()), None):
-        advice = _for_rule(rule, bool(context.options.compressor), is_on_gpu)
+        advice = _for_rule(rule, bool(context.options.compression.label), is_on_gpu)
     elif has_plain_ddp:
         advice = _for_ddp(context, is_on_gpu)
     elif sharded := [each for each in parameters if hasattr(each, "device_mesh")]:
