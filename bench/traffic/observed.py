@@ -34,13 +34,23 @@ def after_step(*_: object) -> None:
         Path("steps.json").write_text(json.dumps([b - a for a, b in zip(marks, marks[1:])]))
 
 
+def blocking_powersgd(state: Any, bucket: Any) -> Any:
+    """Completes the hook's collectives, which would reach Gloo in another order than DDP's own."""
+    result = powerSGD_hook.powerSGD_hook(state, bucket)
+    result.wait()
+    return result
+
+
+blocking_powersgd.__annotations__ = {}  # DDP would reject these strings
+
+
 def construct_with_method(model: DistributedDataParallel, *arguments: Any, **options: Any) -> None:
     if name == "powersgd":  # with several buckets, its collectives reach Gloo in varying orders
         options["bucket_cap_mb"] = 1 << 20
     construct(model, *arguments, **options)
     if name == "powersgd":
         state = powerSGD_hook.PowerSGDState(None, int(level), start_powerSGD_iter=EXACT_STEPS)
-        model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+        model.register_comm_hook(state, blocking_powersgd)
     elif name == "alone":
         model.register_comm_hook(None, debugging_hooks.noop_hook)
     elif name != "none":

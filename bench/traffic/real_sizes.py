@@ -80,7 +80,7 @@ def main() -> None:
         for method in METHODS:
             # Few steps suffice if the link takes most of their time.
             is_slow = ratio > 1 and method in ("none", "bf16")
-            steps = (4, 2) if is_slow else (12, 6) if ratio > 1 else (28, 12)
+            steps = (4, 2) if is_slow else (14, 6) if ratio > 1 else (28, 12)
             step_s, selected = benchmark.step_s(method, mbit, parts, *steps)
             cells.append(f"{step_s / compute_s:.2f}")
         print("|", " | ".join(cells), f"| `{selected}` |", flush=True)

@@ -10,8 +10,9 @@ namespace {
 
 /// A level with a longer wait, as a share of the step, is worth improving.
 constexpr double kTolerableWait = 0.05;
-/// A wait of this share is no noise, and further steps at its level would be expensive.
+/// A wait of this share in two steps is no noise, and further steps at its level would be expensive.
 constexpr double kClearWait = 0.25;
+constexpr std::size_t kFewestSteps = 2;
 /// Their median ignores a level's first step, which allocates, and a step with an evaluation.
 constexpr std::size_t kStepsPerLevel = 5;
 
@@ -20,7 +21,7 @@ StepTime median_times(std::span<const StepTime> steps) {
     std::vector<double> values;
     for (const StepTime& each : steps) values.push_back(each.*field);
     std::ranges::sort(values);
-    return values[values.size() / 2];
+    return values[(values.size() - 1) / 2];
   };
   return {median_of(&StepTime::step_s), median_of(&StepTime::wait_s)};
 }
@@ -42,6 +43,7 @@ CompressorChoice choose_by_waits(std::span<const StepTime> steps) {
   std::vector<StepTime> levels(1);  // the last one is the current level
   std::size_t first = 0;            // its first step
   for (std::size_t end = 1; end <= steps.size(); ++end) {
+    if (end - first < kFewestSteps) continue;
     const std::size_t level = levels.size() - 1;
     const StepTime now = levels[level] = median_times(steps.subspan(first, end - first));
     // Without a spare core, encoding lengthens the backward pass, so a shorter wait alone is no gain.

@@ -311,7 +311,7 @@ TEST(AutoChoice, climbs_only_while_the_steps_wait) {
   const auto [choice, steps] = climb({{"none", {7, 6}}, {"int8", {2.5, 1.5}}, {"int4", {1.75, 0.75}}});
   EXPECT_EQ(choice.compressor, "int4");
   EXPECT_NE(choice.why.find("4.00 times as fast"), std::string::npos) << choice.why;
-  EXPECT_EQ(steps, 7U);  // one step at each of the expensive levels
+  EXPECT_EQ(steps, 9U);  // two steps at each of the expensive levels
 }
 
 TEST(AutoChoice, returns_to_the_last_level_that_has_helped) {
@@ -322,7 +322,9 @@ TEST(AutoChoice, returns_to_the_last_level_that_has_helped) {
 
 TEST(AutoChoice, ignores_a_slow_first_step_of_a_level) {
   const std::map<std::string, StepTime> levels{{"none", {2, 1}}, {"int8", {1.1, 0.01}}};
-  EXPECT_EQ(climb(levels, {{2, 1}, {9, 8}}).first.compressor, "int8");
+  const CompressorChoice choice = climb(levels, {{4, 2}, {2, 1}, {9, 8}}).first;
+  EXPECT_EQ(choice.compressor, "int8");
+  EXPECT_NE(choice.why.find("1.82 times as fast"), std::string::npos) << choice.why;
 }
 
 TEST(Trials, the_cost_of_a_compressor_has_its_ratio_on_that_many_ranks) {

@@ -38,6 +38,25 @@ def test_ranks_neither_hang_nor_part_ways_nor_wait_for_the_gpu(scripts):
     assert "to the host" not in scripts.log and "drifting" not in scripts.log
 
 
+def test_fallback_to_ddp_and_auto_run_on_the_gpu(scripts):
+    communicates = """
+    class Divided(torch.optim.SGD):
+        def step(self):
+            super().step()
+            dist.broadcast(model.module.weight.data, 0)
+    optimizer = Divided(model.parameters(), lr=0.1)
+    for _ in range(20):
+        step()
+    torch.save(model.module.bias.cpu(), f"bias.{rank}")
+    """
+    scripts.write(SCRIPT, communicates)
+    scripts.run(*overrides(["sync.name=diloco"]), ranks=2)
+    assert "continues as synchronous DDP" in scripts.log
+    assert torch.equal(*scripts.saved("bias", 2))
+    assert "compress.name=auto selects" in scripts.run("--set=compress.name=auto", ranks=2)
+    assert torch.equal(*scripts.saved("bias", 2))
+
+
 def test_stop_in_mid_period_gives_equal_replicas(scripts):
     stops = """
     def save(*_):

@@ -112,14 +112,14 @@ class Meetings:
         offers = self.barrier.wait(own, timeout_s)
         if offers is not None and IDLE in offers:  # those ranks now know that they are needed
             offers = self.barrier.wait(own, timeout_s)
-        before = self.checks.fingerprint()
+        checks, before = self.checks, self.checks.fingerprint()  # a fallback replaces the checks
         if offers is None or not self._are_in_step(offers):
             self.miss()
             if reason is Reason.READ:
                 self.steps_missed = self.steps_apart
         elif self._decide(offers, survey):
             self.links.share_buffers()
-            self.checks.after_synchronisation(before)
+            checks.after_synchronisation(before)
             self.transition(Event.SYNCHRONISED)
             self.pending = set()
             # The script may discard the average of replaced weights, and restore its own.

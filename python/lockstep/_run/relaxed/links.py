@@ -30,6 +30,7 @@ class TorchLinks(Links):
         )
         self.across = self._own_group([ranks[each :: self.members] for each in range(self.members)])
         self.deltas = Average(context, self.across, rule.period) if self.groups > 1 else None
+        self.has_averaged = False
         # The models since the last synchronisation, by id(), and the buffers that DDP leaves out.
         self.modules: dict[int, tuple[nn.Module, set[str]]] = {}
 
@@ -44,6 +45,12 @@ class TorchLinks(Links):
     def contains(self, group: Any) -> bool:
         """Returns whether a process group, or else the default one, is within this group."""
         return set(dist.get_process_group_ranks(group or self.world)) <= set(self.ranks_within)
+
+    def average(self, tensors: Tensors, compresses: bool = False) -> float:
+        if not self.has_averaged:  # NCCL allocates its buffers outside PyTorch's cache
+            torch.cuda.empty_cache()
+            self.has_averaged = True
+        return super().average(tensors, compresses)
 
     def plan(self, deltas: Tensors) -> None:
         assert self.deltas is not None
