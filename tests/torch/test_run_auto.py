@@ -143,3 +143,12 @@ def test_compressed_ddp_gets_small_buckets_unless_the_script_chooses(scripts):
         """,
     )
     assert "MiB [4, 4, 50]" in scripts.run(*overrides([AUTO]), ranks=2)
+
+
+def test_rules_wait_for_the_exact_steps(scripts):
+    scripts.write(DDP_SCRIPT, TRAIN)
+    scripts.run("train.py", 6, ranks=2)
+    exact = scripts.saved("weights", 2)
+    settings = AUTO, "compress.rules=[0.weight=int4]", "compress.exact_steps=6"
+    scripts.run(*overrides(settings), "train.py", 6, ranks=2)
+    torch.testing.assert_close(scripts.saved("weights", 2), exact)

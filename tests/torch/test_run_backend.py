@@ -1,5 +1,6 @@
 """The CPU backend between nodes, where all-reduces start before the earlier ones have ended."""
 
+import torch
 from scripted import DDP_SCRIPT
 
 NODES = "--set=debug.link=10Gbit,200us"  # each rank is a node
@@ -10,22 +11,40 @@ rank, ranks = dist.get_rank(), dist.get_world_size()
 """
 
 
-def test_all_reduces_in_flight_keep_their_order_with_other_collectives(scripts):
+def test_buckets_of_ddp_are_in_flight_together_and_give_the_sums_of_gloo(scripts):
+    scripts.write(
+        DDP_SCRIPT.replace("DDP(net)", "DDP(net, bucket_cap_mb=0.01)"),
+        """
+        from lockstep._run.distributed import backend
+        calls, call = [], backend.call_private
+        backend.call_private = lambda name, *rest: calls.append(name[0]) or call(name, *rest)
+        for _ in range(5):
+            time.sleep(0.2 * rank)  # rank 0 cannot finish a bucket meanwhile
+            step()
+        print("calls", "".join(calls))
+        torch.save(net.state_dict(), f"weights.{rank}")
+        """,
+    )
+    scripts.run("--cpu-backend=gloo", ranks=2)
+    expected = scripts.saved("weights", 2)
+    assert "ssff" in scripts.run(NODES, ranks=2)
+    torch.testing.assert_close(scripts.saved("weights", 2), expected, rtol=0, atol=0)
+
+
+def test_asynchronous_calls_and_their_callbacks_keep_their_order(scripts):
     scripts.write(
         GROUP.format(1800),
         """
         for turn in range(6):
             time.sleep(0.02 * ((rank + turn) % ranks))
-            tensors = [torch.full((size,), rank + 1.0) for size in (0, 1, 100_003, 7, 7)]
-            tensors.append(torch.full((4, 6), rank + 1.0).t() if rank else torch.ones(6, 4))
-            works = [dist.all_reduce(each, async_op=True) for each in tensors]
-            works.append(dist.all_reduce(tensors[2], dist.ReduceOp.AVG, async_op=True))
-            own = torch.tensor([float(rank)])
-            works.append(dist.broadcast(own, 2, async_op=True))
-            works.append(dist.all_reduce(own, async_op=True))
-            for each in works:
-                each.wait()
-            assert all((each == 6).all() for each in [*tensors, own]), (tensors, own)
+            a, b, c = (torch.full((100_003,), each * (rank + 1.0)) for each in (1, 10, 100))
+            dist.all_reduce(a, dist.ReduceOp.AVG, async_op=True)
+            first = dist.all_reduce(a, async_op=True).get_future()
+            nested = first.then(lambda _: dist.all_reduce(c))
+            time.sleep(0.02 * rank)
+            dist.all_reduce(b)
+            nested.wait()
+            assert [each.unique().item() for each in (a, b, c)] == [6, 60, 600]
         """,
     )
     scripts.run(NODES, ranks=3)

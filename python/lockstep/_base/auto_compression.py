@@ -29,7 +29,7 @@ class Choice:
         """`announce` gets a sentence for the log once the choice is final."""
         self.is_final = setting != "auto"
         self.name = setting if self.is_final else "none"
-        self.exact_steps = exact_steps if self.is_final else 0  # of each new exchange
+        self.exact_steps = max(exact_steps, 0)  # of a new exchange; `auto` counts them down
         self.group = group
         self.announce = announce
         self.untimed = max(exact_steps, 1)  # the first step has no beginning, and connects
@@ -64,6 +64,7 @@ class Choice:
         before = self.name
         if self.untimed:
             self.untimed -= 1
+            self.exact_steps = max(self.exact_steps - 1, 0)
         else:
             steps, waits = zip(*self.group.allgather_object(own))
             self.times.extend([min(steps), min(waits)])
@@ -80,8 +81,8 @@ class Choice:
         if settings.get("compress.name") != "auto":
             return dict(settings)
         chosen = {**settings, "compress.name": self.name}
-        if self.name != "none":
-            chosen["compress.exact_steps"] = 0
+        if self.name != "none" or "compress.exact_steps" in settings:
+            chosen["compress.exact_steps"] = self.exact_steps
         return chosen
 
 

@@ -352,4 +352,5 @@ class Reducer:
                 )
         if "selected" in state and self.settings.get("compress.name") == "auto":
             self.choice.name, self.choice.is_final = state["selected"], True
+            self.choice.exact_steps = 0
         self.rebuild(layout, self.bucketable(order), state)

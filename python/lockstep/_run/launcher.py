@@ -181,7 +181,7 @@ class Launcher:
             attach = self.relaxation.attach
         elif compresses:
             attach = functools.partial(ddp.compressing, self.communication)
-        ddp.install(self.groups, attach, compresses, self.drift.models)
+        ddp.install(attach, compresses, self.drift.models)
         fsdp.install(self.communication)
 
     def prepare(self) -> None:

@@ -126,8 +126,8 @@ SUPERVISING = (
     ),
     Patch(
         (f"{DDP}.register_comm_hook",),
-        "Notices the script's own hook, because DDP accepts only one, and its collectives must "
-        "keep their order.",
+        "Only with a compressor or a rule: notices the script's own hook, because DDP accepts "
+        "only one.",
     ),
     Patch(
         (DDP_BUFFERS, "torch.nn.SyncBatchNorm.forward"),

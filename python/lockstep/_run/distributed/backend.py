@@ -2,13 +2,15 @@
 
 It wraps the Gloo backend, which keeps what Lockstep would not make faster: sends and receives,
 other reductions, sparse and GPU tensors. Each process group has a connection, and a thread that
-runs its collectives in order. Between nodes, all-reduces do not wait for that thread, or for the
-check that all ranks make the same call.
+runs its collectives in order. Between nodes, DDP's all-reduces do not wait for that thread, or for
+the check that all ranks make the same call.
 """
 
 from __future__ import annotations
 
+import functools
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Sequence
@@ -161,21 +163,21 @@ class LockstepBackend(torch_private.Backend):
             if average:
                 dense.div_(self.size())
 
+        tensor = tensors[0]
+
         def start() -> Task:
-            tensor, started = tensors[0], c_void_p()
+            started = c_void_p()
             self.group.require_active()
             call_private("start_allreduce", self.group.comm, _numbers(tensor), byref(started))
+            return functools.partial(call_private, "finish", self.group.comm, started)
 
-            def finish() -> None:
-                call_private("finish", self.group.comm, started)
-                if average:
-                    tensor.div_(self.size())
-
-            return finish
-
-        is_early = self.connection.starts_early() and tensors[0].is_contiguous()
-        early = start if is_early and tensors[0].numel() else None
-        return self._submit(lambda: _write(tensors[0], reduce), tensors, options, early)
+        # The script's own asynchronous calls wait their turn, because their callbacks may start
+        # further collectives. Autograd is the caller for DDP's reducer, which has no such callback.
+        is_reducer = sys._getframe(1).f_globals["__name__"].startswith("torch.autograd")
+        is_plain = tensor.is_contiguous() and tensor.numel() > 0 and not average
+        is_early = self.connection.starts_early and is_plain and (is_reducer or not options.asyncOp)
+        early = start if is_early else None
+        return self._submit(lambda: _write(tensor, reduce), tensors, options, early)
 
     def broadcast(self, tensors: list[torch.Tensor], options: Any) -> Any:
         if len(tensors) != 1 or not _is_direct(*tensors):

@@ -70,9 +70,9 @@ class Context:
 
     def choice(self, group: Group, exact_steps: int) -> Choice:
         """Returns the compressor of a new exchange. A resumed run keeps what `auto` has selected,
-        unless the numbers of ranks or nodes have changed."""
-        ranks, nodes = len(self.groups.everyone), len(set(self.nodes()))
-        key = f"exchange {len(self.choices)} of {ranks} ranks on {nodes} nodes"
+        if rank 0 is a member, and the members and the number of nodes are the same."""
+        earlier = sum(each.group.parent_ranks == group.parent_ranks for each in self.choices)
+        key = f"exchange {earlier} of ranks {group.parent_ranks} on {len(set(self.nodes()))} nodes"
 
         def announce(reason: str) -> None:
             self.note_once(reason)
@@ -219,7 +219,7 @@ class Average:
         self.choice = context.choice(
             self.group, math.ceil(context.options.compression.exact_steps / period)
         )
-        self.warm_up = self.choice.exact_steps
+        self.warm_up = 0  # of the current exchange
         self.reported = False
         context.averages.append(self)
 
@@ -233,6 +233,7 @@ class Average:
         they complete."""
         if self.exchange is not None:
             self.exchange.free()
+        self.warm_up = self.choice.exact_steps
         self.exchange = self._new_exchange(self.choice.name, buckets, self.warm_up)
         self._warn_about_route(self.exchange)
         self.steps = 0

@@ -30,15 +30,10 @@ class Connection:
 
     group: Group
     worker: Worker
-    spans_nodes: bool
+    starts_early: bool  # an all-reduce may begin before its check, and before earlier ones end
     name: str = ""  # the process group's name
     collectives: int = 0  # the number that this rank has begun in the group
     is_idle: bool = False
-
-    def starts_early(self) -> bool:
-        """Returns whether an all-reduce may begin before the earlier ones have ended. A hook such
-        as PowerSGD's starts further ones from callbacks, whose order would then vary by rank."""
-        return self.spans_nodes and not self.worker.groups.has_own_hook
 
     def release(self) -> None:
         self.is_idle = True
@@ -73,7 +68,9 @@ class Connections:
             group = self.groups.connect(members, {**self.settings, "run.deadline_s": timeout_s})
             group.prepare_for_thread()
             nodes = {self.nodes[each] for each in members}
-            connection = Connection(group, Worker(self.groups), len(nodes) > 1)
+            # MPI's own all-reduce has no tags that keep mismatched calls apart.
+            is_early = len(nodes) > 1 and self.settings.get("allreduce.name") != "library"
+            connection = Connection(group, Worker(self.groups), is_early)
             alike.append(connection)
         elif self.groups.served.get(connection.name, (None, None))[1] is connection:
             del self.groups.served[connection.name]

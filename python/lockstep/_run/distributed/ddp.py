@@ -160,7 +160,6 @@ def _with_small_buckets(
 
 
 def install(
-    groups: Groups,
     attach: Callable[[DistributedDataParallel], Any] | None,
     compresses: bool,
     models: list[weakref.ref[DistributedDataParallel]],
@@ -192,11 +191,11 @@ def install(
     @functools.wraps(register)
     def register_or_replace(model: DistributedDataParallel, state: object, hook: Any) -> None:
         """Lets the script's hook replace ours, because DDP accepts only one."""
-        groups.has_own_hook = True
         if (ours := hooks.pop(model, None)) is None:
             return register(model, state, hook)
         ours.give_way(functools.partial(hook, state))
         torch_private.ddp_comm_hooks(model).append((hook, state))
 
     patches.assign(f"{patches.DDP}.__init__", construct_and_attach)
-    patches.assign(f"{patches.DDP}.register_comm_hook", register_or_replace)
+    if attach is not None:
+        patches.assign(f"{patches.DDP}.register_comm_hook", register_or_replace)

@@ -74,7 +74,6 @@ class Groups:
         self.served: dict[str, tuple[Sequence[int], Any]] = {}
         self.workers: list[Any] = []  # the Worker of each connection of backend.py
         self.has_messages = False  # the script has used send() or recv()
-        self.has_own_hook = False  # the script has registered a communication hook with DDP
         self.own_loop = False  # the script has had a DistributedOptimizer
         self.failure: LockstepError | None = None  # the first communication error of that backend
 

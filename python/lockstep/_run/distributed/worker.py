@@ -30,10 +30,10 @@ class Worker:
         self.groups = groups
         self.tasks: queue.SimpleQueue[Entry | None] = queue.SimpleQueue()
         self.pending = 0
-        self.unstarted = 0  # the pending tasks that have yet to begin their collective
+        self.unstarted = 0  # the pending tasks that `start` has not begun
         self.counting = threading.Lock()  # guards both counts
         self.running = threading.Lock()
-        self.abandoned: list[Task] = []  # they keep tensors alive that MPI may still write to
+        self.abandoned: list[torch.Tensor] = []  # MPI may still write to them
         self.thread = threading.Thread(target=self._serve, name="lockstep backend", daemon=True)
         self.thread.start()
         groups.workers.append(self)
@@ -89,13 +89,15 @@ class Worker:
         except Exception as error:
             failure = error
             if is_started:
-                self.abandoned.append(task)
+                self.abandoned += outputs
             if isinstance(error, LockstepError) and (is_started or error.status == COMMUNICATION):
                 self.groups.failure = self.groups.failure or error
-        with self.counting:
-            self.pending -= 1
-            self.unstarted -= 0 if is_started else 1
-        if failure is None:
-            result.set_result(outputs)
-        else:
-            result.set_exception(failure)
+        try:
+            if failure is None:
+                result.set_result(outputs)
+            else:
+                result.set_exception(failure)
+        finally:  # a later collective must not overtake those that the callbacks start
+            with self.counting:
+                self.pending -= 1
+                self.unstarted -= 0 if is_started else 1
