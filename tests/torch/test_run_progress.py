@@ -12,6 +12,7 @@ from conftest import PROGRAM
 from scripted import DDP_SCRIPT
 
 sys.path.insert(0, str(PROGRAM.parent / "share/lockstep/python"))
+from lockstep._base.stepping import Cycle  # noqa: E402
 from lockstep._run.progress import loss as _loss  # noqa: E402
 
 # Each loop appends the expected loss of each step to `own`; None means that there must be none.
@@ -253,7 +254,7 @@ def test_loss_on_a_gpu_is_read_only_after_its_copy_has_arrived(monkeypatch):
     monkeypatch.setattr(
         torch.cuda, "current_stream", lambda _: SimpleNamespace(record_event=lambda: event)
     )
-    losses = _loss.Loss(SimpleNamespace(others=(), count=2), print)
+    losses = _loss.Loss(SimpleNamespace(cycle=Cycle(), count=2), print)
     losses.before_backward(torch.tensor(3.0).as_subclass(OnGpu), None)
     value = losses.take(None)
     assert value() is None
