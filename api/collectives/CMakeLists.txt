@@ -5,4 +5,5 @@ lockstep_sources(
           functions.cpp
           gradient_exchange.cpp
           launch_order.cpp
+          script_settings.cpp
   LINKS MPI::MPI_CXX nlohmann_json::nlohmann_json)

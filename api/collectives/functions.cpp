@@ -4,17 +4,13 @@
 
 #include <algorithm>
 #include <atomic>
-#include <nlohmann/json.hpp>
 #include <set>
 
 #include "api/call.h"
 #include "api/collectives/gradient_exchange.h"
-#include "comm/compress/auto_choice.h"
 #include "comm/worlds.h"
 #include "core/device/backends.h"
 #include "core/random.h"
-#include "launch/script/loop_rule.h"
-#include "launch/script/loop_settings.h"
 #include "trainer/external/abi.h"
 #include "trainer/external/python.h"
 
@@ -175,60 +171,6 @@ extern "C" int lockstep_private_connect_host(lockstep_comm* comm) {
 
 /// For `lockstep run`: the communicator prints no notes.
 extern "C" void lockstep_private_quiet(lockstep_comm* comm) { comm->ranks.set_quiet(); }
-
-/// For `lockstep run`. Returns a JSON object of the `settings` that no communicator has used, each with the
-/// note to print, or with "" if none is due. Valid until this thread's next call.
-extern "C" int lockstep_private_unused_settings(const char* const* settings, const char** json) {
-  return guarded([&] {
-    const Config config = process_config(settings);
-    for (const UnusedSetting& each : config.unused()) {
-      if (each.is_certain || each.key.starts_with("compress.")) continue;
-      std::string reason = "Lockstep executes no collective of this script to which it applies; ";
-      reason += each.key == "allreduce.name" ? "Gloo ignores it, and NCCL offers only ring and tree"
-                                             : "NCCL and Gloo ignore it";
-      if (each.key.starts_with("exchange."))
-        reason = "it applies only to Lockstep's own gradient exchange, which this script does not use";
-      config.used_if(false, reason).mark_used(each.key);
-    }
-    nlohmann::json notes = nlohmann::json::object();
-    for (const UnusedSetting& each : config.unused())
-      notes[each.key] = !each.is_default && is_new_note(each.note()) ? each.note() : "";
-    thread_local std::string text;
-    text = notes.dump();
-    pointee(json, "json") = text.c_str();
-  });
-}
-
-/// For the Python package. Checks the `settings` of a training loop, and returns a JSON object with the
-/// "settings" without presets, their "rule", and the notes on "unused" settings of rules. Valid until this
-/// thread's next call.
-extern "C" int lockstep_private_loop_rule(const char* const* settings, int ranks, int resumed,
-                                          const char** json) {
-  return guarded([&] {
-    std::vector<std::string> overrides;
-    for (; *settings != nullptr; ++settings) overrides.emplace_back(*settings);
-    const Config config = launch::with_python_settings(launch::default_loop_config(), overrides);
-    nlohmann::json answer{{"settings", launch::without_presets(overrides)},
-                          {"rule", launch::loop_rule(config, ranks, resumed != 0)},
-                          {"unused", nlohmann::json::object()}};
-    for (const UnusedSetting& each : config.unused())
-      if (each.key.starts_with("sync.") && !each.is_default) answer["unused"][each.key] = each.note();
-    thread_local std::string text;
-    text = answer.dump();
-    pointee(json, "json") = text.c_str();
-  });
-}
-
-/// For the Python package: comm::choose_by_waits() as a JSON object. Valid until this thread's next call.
-extern "C" int lockstep_private_choose_compressor(const comm::StepTime* steps, std::int64_t count,
-                                                  const char** json) {
-  return guarded([&] {
-    const comm::CompressorChoice choice = comm::choose_by_waits({steps, static_cast<std::size_t>(count)});
-    thread_local std::string text;
-    text = nlohmann::json{{"compressor", choice.compressor}, {"why", choice.why}}.dump();
-    pointee(json, "json") = text.c_str();
-  });
-}
 
 /// For `lockstep run`: see Communicator::start(). `started` belongs to the caller until it is finished.
 extern "C" int lockstep_private_start_allreduce(lockstep_comm* comm, const lockstep_buffer* buffer,
