@@ -70,3 +70,20 @@ def test_powersgd_hook_keeps_its_order_with_several_buckets(scripts):
         """,
     )
     scripts.run(NODES, ranks=2)
+
+
+def test_all_reduce_from_a_thread_without_python_frames(scripts):
+    scripts.write(
+        GROUP.format(1800),
+        """
+        import _thread
+        tensor = torch.ones(3)
+        backend = dist.group.WORLD._get_backend(torch.device("cpu"))
+        _thread.start_new_thread(backend.allreduce, ([tensor], dist.AllreduceOptions()))
+        deadline = time.monotonic() + 60
+        while (tensor != 2).any():
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+        """,
+    )
+    scripts.run(NODES, ranks=2)

@@ -16,6 +16,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from ctypes import byref, c_int64, c_void_p
 from datetime import timedelta
+from types import FrameType
 from typing import Any
 
 import torch
@@ -84,6 +85,11 @@ def _sums(tensor: torch.Tensor, op: Any) -> bool:
     """Returns whether Lockstep, rather than Gloo, performs this reduction."""
     averages = op == dist.ReduceOp.AVG and tensor.is_floating_point()
     return _is_direct(tensor) and tensor.dtype in SUMMABLE and (op == dist.ReduceOp.SUM or averages)
+
+
+def _is_autograd(caller: FrameType | None) -> bool:
+    """Returns whether C++ code of a backward pass is calling. A thread of C++ has no frame."""
+    return caller is not None and caller.f_globals.get("__name__", "").startswith("torch.autograd")
 
 
 def _numbers(tensor: torch.Tensor) -> Any:
@@ -172,11 +178,12 @@ class LockstepBackend(torch_private.Backend):
             return functools.partial(call_private, "finish", self.group.comm, started)
 
         # The script's own asynchronous calls wait their turn, because their callbacks may start
-        # further collectives. Autograd is the caller for DDP's reducer, which has no such callback.
-        is_reducer = sys._getframe(1).f_globals["__name__"].startswith("torch.autograd")
+        # further collectives. DDP's reducer has no such callback.
         is_plain = tensor.is_contiguous() and tensor.numel() > 0 and not average
-        is_early = self.connection.starts_early and is_plain and (is_reducer or not options.asyncOp)
-        early = start if is_early else None
+        early = None
+        if self.connection.starts_early and is_plain:
+            is_synchronous = not getattr(options, "asyncOp", True)
+            early = start if is_synchronous or _is_autograd(sys._getframe().f_back) else None
         return self._submit(lambda: _write(tensor, reduce), tensors, options, early)
 
     def broadcast(self, tensors: list[torch.Tensor], options: Any) -> Any:
