@@ -38,7 +38,10 @@ def test_asynchronous_calls_and_their_callbacks_keep_their_order(scripts):
         for turn in range(6):
             time.sleep(0.02 * ((rank + turn) % ranks))
             a, b, c = (torch.full((100_003,), each * (rank + 1.0)) for each in (1, 10, 100))
-            dist.all_reduce(a, dist.ReduceOp.AVG, async_op=True)
+            average = dist.all_reduce(a, dist.ReduceOp.AVG, async_op=True)
+            if turn % 2:  # otherwise, the pending average alone keeps the later calls in order
+                average.wait()
+                time.sleep(0.1 * rank)
             first = dist.all_reduce(a, async_op=True).get_future()
             nested = first.then(lambda _: dist.all_reduce(c))
             time.sleep(0.02 * rank)
