@@ -29,4 +29,3 @@ time_to_accuracy() {
 
 table time-to-accuracy.md time_to_accuracy
 table ddp.txt "$bench/ddp/compare.py" "$program" --only 'PyTorch|DDP, 4|Lockstep$' --rounds 9
-"$bench/traffic/time_to_loss.py" "$program" --output .

@@ -17,18 +17,9 @@ import torch
 import torch.distributed as dist
 import torch.nn.functional as F
 from torch import nn
-from torch.distributed.algorithms.ddp_comm_hooks import (
-    default_hooks,
-    post_localSGD_hook,
-    powerSGD_hook,
-)
-from torch.distributed.algorithms.model_averaging.averagers import PeriodicModelAverager
-from torch.distributed.optim import PostLocalSGDOptimizer
-from torch.optim import Optimizer
 
 CONTEXT, HEADS, LORA_RANK = 32, 4, 4
 VALIDATION_SAMPLES = 128
-WARM_UP_STEPS = 8  # uncompressed steps of PyTorch's methods
 UNTIMED_STEPS = 8  # a whole period of across_sites
 
 
@@ -95,10 +86,10 @@ def link_bytes() -> int:
     return 0
 
 
-def distribute(model: Gpt, method: str, bucket_mib: float | None) -> nn.Module:
+def distribute(model: Gpt, method: str) -> nn.Module:
     """Returns the model under DDP, or under FSDP2 with bf16 weights and fp32 gradients."""
     if method == "ddp":
-        return nn.parallel.DistributedDataParallel(model, bucket_cap_mb=bucket_mib)
+        return nn.parallel.DistributedDataParallel(model)
     from torch.distributed.device_mesh import init_device_mesh
     from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 
@@ -112,25 +103,6 @@ def distribute(model: Gpt, method: str, bucket_mib: float | None) -> nn.Module:
     for layer in *model.blocks, model:
         fully_shard(layer, mesh=mesh, mp_policy=policy)
     return model
-
-
-def with_pytorch_method(model: nn.Module, optimizer: Optimizer, method: str) -> Optimizer:
-    """Applies one of PyTorch's own ways to send less, such as "powersgd:4" for rank 4."""
-    assert isinstance(model, nn.parallel.DistributedDataParallel)
-    name, _, level = method.partition(":")
-    if name == "powersgd":
-        state = powerSGD_hook.PowerSGDState(None, int(level), start_powerSGD_iter=WARM_UP_STEPS)
-        model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
-    elif name == "post_local_sgd":
-        alone = dist.new_subgroups(1)[0]
-        local = post_localSGD_hook.PostLocalSGDState(None, alone, WARM_UP_STEPS, False)
-        model.register_comm_hook(local, post_localSGD_hook.post_localSGD_hook)
-        # The averages then follow the steps whose number is a multiple of the period.
-        averager = PeriodicModelAverager(int(level), warmup_steps=WARM_UP_STEPS - 1)
-        return PostLocalSGDOptimizer(optimizer, averager)
-    else:
-        model.register_comm_hook(None, getattr(default_hooks, f"{name}_compress_hook"))
-    return optimizer
 
 
 def evaluate(model: nn.Module, validation: torch.Tensor, count: int) -> float:
@@ -148,9 +120,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("text", type=Path)
     parser.add_argument("--method", choices=["ddp", "fsdp", "lora"], default="ddp")
-    parser.add_argument("--pytorch", help="fp16, bf16, powersgd:RANK or post_local_sgd:PERIOD")
     parser.add_argument("--fused", action="store_true", help="use the fused AdamW")
-    parser.add_argument("--bucket-mib", type=float)
     parser.add_argument("--rate", type=float, default=3e-3)
     for name, default in dict(width=128, layers=2, batch=8, steps=400, seed=0).items():
         parser.add_argument(f"--{name}", type=int, default=default)
@@ -167,11 +137,9 @@ def main() -> None:
     torch.manual_seed(args.seed)
     inner = Gpt(len(characters), args.width, args.layers)
     parameters = sum(each.numel() for each in inner.parameters())
-    model = distribute(inner, args.method, args.bucket_mib)
+    model = distribute(inner, args.method)
     trained = [each for each in model.parameters() if each.requires_grad]
-    optimizer: Optimizer = torch.optim.AdamW(trained, fused=args.fused)
-    if args.pytorch:
-        optimizer = with_pytorch_method(model, optimizer, args.pytorch)
+    optimizer = torch.optim.AdamW(trained, fused=args.fused)
     generator = torch.Generator().manual_seed(1000 * args.seed + dist.get_rank())
     marks = []  # the time and the bytes after each step
     curve = []

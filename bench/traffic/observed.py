@@ -1,7 +1,7 @@
 """observed.py METHOD SCRIPT ARGS: runs an unedited DDP script with one of PyTorch's ways to send
 less, and writes the seconds of each step to steps.json.
 
-METHOD is none, bf16, fp16, powersgd:RANK, or alone, which sends nothing.
+METHOD is none, bf16, fp16, powersgd:RANK, post_local_sgd:PERIOD, or alone, which sends nothing.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ import torch.distributed as dist
 from torch.distributed.algorithms.ddp_comm_hooks import (
     debugging_hooks,
     default_hooks,
+    post_localSGD_hook,
     powerSGD_hook,
 )
+from torch.distributed.algorithms.model_averaging.averagers import PeriodicModelAverager
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
@@ -51,6 +53,15 @@ def construct_with_method(model: DistributedDataParallel, *arguments: Any, **opt
     if name == "powersgd":
         state = powerSGD_hook.PowerSGDState(None, int(level), start_powerSGD_iter=EXACT_STEPS)
         model.register_comm_hook(state, blocking_powersgd)
+    elif name == "post_local_sgd":
+        own = dist.new_subgroups(1)[0]
+        local = post_localSGD_hook.PostLocalSGDState(None, own, EXACT_STEPS, False)
+        model.register_comm_hook(local, post_localSGD_hook.post_localSGD_hook)
+        # The averages follow the steps whose number is a multiple of the period.
+        averager = PeriodicModelAverager(int(level), warmup_steps=int(level) - 1)
+        register_optimizer_step_post_hook(
+            lambda *_: averager.average_parameters(model.parameters())
+        )
     elif name == "alone":
         model.register_comm_hook(None, debugging_hooks.noop_hook)
     elif name != "none":

@@ -1,67 +1,149 @@
 #!/usr/bin/env python3
-"""Measures the step time against R, the time of an fp32 all-reduce divided by the compute time,
-under torchrun and under `lockstep run`. It prints a table of docs/benchmarks/communication.md.
+"""Measures the time to a validation loss against R, the time of an fp32 all-reduce divided by the
+compute time, under torchrun and under `lockstep run`. It prints the tables of "Time to a loss" in
+docs/benchmarks/communication.md, and draws time-to-loss.svg.
 
 The script is run_image_classification.py from the examples of transformers, unedited. It fine-tunes
-DINOv2-small on Fashion-MNIST, on two emulated hosts with one rank each.
+DINOv2-small on Fashion-MNIST, on two emulated hosts with one rank each. A method's loss does not
+depend on the link, so each one trains once per seed, and its steps are timed on each link.
 
-It needs the script's packages, and what tests/cluster/slow_link.sh needs. The same command
-continues an interrupted measurement.
+It needs the script's packages, matplotlib, and what tests/cluster/slow_link.sh needs. The same
+command continues an interrupted measurement.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import math
 import re
 import statistics
 import subprocess
 from pathlib import Path
+from typing import NamedTuple
 
+import matplotlib.pyplot as plt
+from curves import TOLERANCE, Curve, gaps_text, mean_curve, seconds_text
 from launchers import HERE, SLOW_LINK, launch_command
 from torchvision.datasets import FashionMNIST
 
 MODEL, PARAMETERS = "facebook/dinov2-small", 22.06e6
-SIDE, BATCH, IMAGES = 42, 16, 1024
-LINKS = (0.1, 1), (1, 1), (6, 1), (6, 4), (20, 1)  # R, and the microbatches of a batch
+SIDE, BATCH, STEPS = 56, 16, 32
+SEEDS = 10, 11, 12
+HOPELESS_GAP = 0.15  # a setting with this gap in its first seed gets no others
+LINKS = (0.1, 1), (1, 1), (6, 1), (20, 1), (6, 4)  # R, and the microbatches of a batch
 AUTO = "compress.name=auto"
-METHODS = "none", "bf16", "powersgd:8", AUTO  # the first ones are those of observed.py
+# A method takes the first of its settings that reaches the loss. Those with "=" are Lockstep's, and
+# the others are for observed.py.
+METHODS = {
+    "torchrun": ["none"],
+    "bf16 hook": ["bf16"],
+    "PowerSGD hook": ["powersgd:4", "powersgd:16", "powersgd:64"],
+    "post-local SGD": ["post_local_sgd:8", "post_local_sgd:4", "post_local_sgd:2"],
+    "Lockstep, auto": [AUTO],
+}
+
+
+class Run(NamedTuple):
+    seconds: list[float]  # of each step
+    curve: Curve  # the validation loss by step
+    selected: str  # by compress.name=auto
 
 
 class Benchmark:
     def __init__(self, args: argparse.Namespace) -> None:
         self.program, self.script = args.program.resolve(), args.script.resolve()
         self.output: Path = args.output.resolve()
-        images = FashionMNIST(args.data, download=True)
-        for index in range(IMAGES):
-            image, label = images[index]
-            (self.output / "train" / str(label)).mkdir(parents=True, exist_ok=True)
-            image.save(self.output / "train" / str(label) / f"{index}.png")
+        self.trained: dict[str, list[Curve]] = {}
+        for split, count in ("train", 2 * BATCH * STEPS), ("validation", 256):
+            images = FashionMNIST(args.data, train=split == "train", download=True)
+            for index in range(0 if (self.output / split).exists() else count):
+                image, label = images[index]
+                (self.output / split / str(label)).mkdir(parents=True, exist_ok=True)
+                image.save(self.output / split / str(label) / f"{index}.png")
         processor = {"image_processor_type": "BitImageProcessor", "size": {"shortest_edge": SIDE}}
         (self.output / "preprocessor_config.json").write_text(json.dumps(processor))
 
-    def step_s(
-        self, method: str, mbit: int, parts: int, steps: int, timed: int
-    ) -> tuple[float, str]:
-        """Returns the median of the last `timed` steps, and what `auto` has selected."""
-        stored = self.output / f"{method}-{mbit}-{parts}.json"
-        log = stored.with_suffix(".log")
+    def run(self, setting: str, mbit: int, steps: int, parts: int = 1, seed: int = 0) -> Run:
+        """Returns a launch, which it runs unless that is stored. One with a seed also evaluates."""
+        stored = self.output / f"{setting} {mbit} {steps} {parts} {seed}.json".replace(" ", "_")
         if not stored.exists():
             options = (
                 f"--model_name_or_path={MODEL} --image_processor_name=. --train_dir=train "
-                "--remove_unused_columns=false --do_train --use_cpu --ddp_backend=gloo "
-                f"--per_device_train_batch_size={BATCH // parts} --max_steps={steps} "
-                f"--gradient_accumulation_steps={parts} --save_strategy=no"
+                "--validation_dir=validation --remove_unused_columns=false --do_train --use_cpu "
+                f"--ddp_backend=gloo --per_device_train_batch_size={BATCH // parts} "
+                f"--gradient_accumulation_steps={parts} --max_steps={steps} --learning_rate=3e-5 "
+                f"--warmup_steps=4 --seed={seed} --save_strategy=no"
             ).split()
-            script = [str(HERE / "observed.py"), "none" if method == AUTO else method]
-            script += [str(self.script), *options, f"--output_dir={self.output / 'model'}"]
+            options.append(f"--output_dir={self.output / 'model'}")
+            if seed:
+                options += ["--eval_strategy=steps", "--eval_steps=4", "--eval_delay=24"]
+            ours = setting.split() if "=" in setting else None
+            script = [str(HERE / "observed.py"), "none" if ours else setting, str(self.script)]
             command = [SLOW_LINK, "--mbit", str(mbit), "--"]
-            command += launch_command(self.program, [AUTO] if method == AUTO else None, script, 1)
+            command += launch_command(self.program, ours, script + options, 1)
+            log = stored.with_suffix(".log")
             with log.open("w") as file:
                 subprocess.run(command, cwd=self.output, stdout=file, stderr=file, check=True)
-            (self.output / "steps.json").rename(stored)
-        selected = "".join(re.findall(r"auto selects (\w+)", log.read_text()))
-        return statistics.median(json.loads(stored.read_text())[-timed:]), selected
+            seconds = json.loads((self.output / "steps.json").read_text())
+            logged = json.loads((self.output / "model/trainer_state.json").read_text())["log_history"]
+            curve = [(each["step"], each["eval_loss"]) for each in logged if "eval_loss" in each]
+            selected = "".join(re.findall(r"auto selects (\w+)", log.read_text()))
+            stored.write_text(json.dumps([seconds, curve, selected]))
+        return Run(*json.loads(stored.read_text()))
+
+    def compute_s(self, parts: int) -> float:
+        return statistics.median(self.run("alone", 0, 16, parts).seconds[3:])
+
+    def mbit(self, ratio: float, parts: int) -> int:
+        """Returns the rate of the link. On two ranks, an all-reduce sends each gradient once."""
+        return round(32 * PARAMETERS / 1e6 / (ratio * self.compute_s(parts)))
+
+    def curves(self, setting: str) -> list[Curve]:
+        curves = self.trained[setting] = [self.run(setting, 0, STEPS, seed=SEEDS[0]).curve]
+        if setting == "none" or curves[0][-1][1] < self.curves("none")[0][-1][1] + HOPELESS_GAP:
+            curves += [self.run(setting, 0, STEPS, seed=seed).curve for seed in SEEDS[1:]]
+        return curves
+
+    def steps_to_target(self, setting: str) -> float:
+        """Returns where the mean curve reaches the target, or infinity."""
+        target = mean_curve(self.curves("none"))[-1][1] + TOLERANCE
+        setting = "none" if setting == "compress.name=none" else setting  # the same sum of two terms
+        curves = self.curves(setting)
+        curve = mean_curve(curves) if len(curves) == len(SEEDS) else []
+        for (before, above), (step, loss) in zip(curve, curve[1:]):
+            if loss <= target:
+                share = (above - target) / (above - loss) if above > target else 0
+                return before + share * (step - before)
+        return math.inf
+
+    def step_s(self, setting: str, ratio: float, parts: int) -> tuple[float, str]:
+        """Returns the time of a step after the first ones, and the setting that has run."""
+        mbit = self.mbit(ratio, parts)
+        if found := re.search(r"(?:post_local_sgd:|sync.period=)(\d+)", setting):
+            period = int(found[1])
+            return statistics.mean(self.run(setting, mbit, 4 + period, parts).seconds[4:]), setting
+        # Few steps suffice if the link takes most of their time.
+        is_slow = ratio > 1 and setting in ("none", "bf16")
+        steps, steady = (3, 1) if is_slow else (12, 5) if ratio > 1 else (20, 10)
+        timed = self.run(setting, mbit, steps, parts)
+        setting = f"compress.name={timed.selected}" if setting == AUTO else setting
+        return statistics.median(timed.seconds[-steady:]), setting
+
+
+def draw(speed_ups: dict[str, dict[float, float]], file: Path) -> None:
+    plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 11})
+    figure, axes = plt.subplots(figsize=(7.5, 3.6), layout="constrained")
+    colours = ["#555555", "#e69f00", "#009e73", "#cc79a7", "#0072b2", "#56b4e9"]
+    for (method, points), colour, marker in zip(speed_ups.items(), colours, "s^vDoP"):
+        label = method if points else f"{method} (misses the loss)"
+        axes.plot(list(points), list(points.values()), label=label, color=colour, marker=marker)
+    axes.set(xscale="log", xlabel="R: time of an fp32 all-reduce / compute time", ylim=(0, None))
+    axes.set(ylabel="speed-up to the same loss")
+    axes.set_xticks(list(speed_ups["torchrun"]), [f"{each:g}" for each in speed_ups["torchrun"]])
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(frameon=False)
+    figure.savefig(file, metadata={"Date": None, "Creator": None})
 
 
 def main() -> None:
@@ -69,21 +151,40 @@ def main() -> None:
     parser.add_argument("program", type=Path, help="the lockstep executable")
     parser.add_argument("script", type=Path, help="run_image_classification.py")
     parser.add_argument("--data", default="runs/data", help="where torchvision keeps Fashion-MNIST")
-    parser.add_argument("--output", type=Path, default=Path("runs/real-sizes"))
-    benchmark = Benchmark(parser.parse_args())
-    print("| R | Microbatches | Mbit/s | Compute (ms) |", " | ".join(METHODS), "| Selected |")
+    parser.add_argument("--output", type=Path, default=Path("runs/time-to-loss"))
+    parser.add_argument("--chosen", help="the settings that --choose has selected at R = 20")
+    args = parser.parse_args()
+    benchmark = Benchmark(args)
+    methods = {**METHODS, **({"Lockstep, --choose": [args.chosen]} if args.chosen else {})}
+    speed_ups: dict[str, dict[float, float]] = {method: {} for method in methods}
+    print("| R | Microbatches | Mbit/s | Compute (ms) | Setting | Step / compute | Speed-up |")
     for ratio, parts in LINKS:
-        compute_s = benchmark.step_s("alone", 0, parts, 20, 16)[0]
-        # On two ranks, an all-reduce sends each gradient once.
-        mbit = round(32 * PARAMETERS / 1e6 / (ratio * compute_s))
-        cells = [f"{ratio:g}", str(parts), f"{mbit:,}", f"{1e3 * compute_s:.0f}"]
-        for method in METHODS:
-            # Few steps suffice if the link takes most of their time.
-            is_slow = ratio > 1 and method in ("none", "bf16")
-            steps = (4, 2) if is_slow else (14, 6) if ratio > 1 else (28, 12)
-            step_s, selected = benchmark.step_s(method, mbit, parts, *steps)
-            cells.append(f"{step_s / compute_s:.2f}")
-        print("|", " | ".join(cells), f"| `{selected}` |", flush=True)
+        link = f"{ratio:g} | {parts} | {benchmark.mbit(ratio, parts):,}"
+        compute_s = benchmark.compute_s(parts)
+        baseline_s = benchmark.steps_to_target("none") * benchmark.step_s("none", ratio, parts)[0]
+        for method, own in methods.items():
+            reaching = (s for s in own if s == AUTO or benchmark.steps_to_target(s) < math.inf)
+            if own == [args.chosen] and ratio != 20:
+                continue
+            if (setting := next(reaching, None)) is None:
+                continue
+            step_s, setting = benchmark.step_s(setting, ratio, parts)
+            speed_up = baseline_s / (benchmark.steps_to_target(setting) * step_s)
+            if parts == 1:
+                speed_ups[method][ratio] = speed_up
+            times = f"{1e3 * compute_s:.0f} | `{setting}` | {step_s / compute_s:.2f}"
+            print(f"| {link} | {times} | {speed_up:.2f} |", flush=True)
+    print("\n| Setting | Steps to the target | Gap in the final loss |")
+    for setting, curves in list(benchmark.trained.items()):
+        steps = seconds_text(benchmark.steps_to_target(setting))
+        print(f"| `{setting}` | {steps} | {gaps_text(curves, benchmark.curves('none'))} |")
+    whole = benchmark.run(AUTO, benchmark.mbit(6, 1), STEPS, seed=SEEDS[0])
+    print(
+        f"\nEnd to end at R = 6, `auto` takes {sum(whole.seconds[:24]):.1f} s for 24 steps, "
+        f"{1e3 * statistics.median(whole.seconds[8:24]):.0f} ms per step after its choice, and has "
+        f"a gap of {gaps_text([whole.curve], benchmark.curves('none'))}."
+    )
+    draw(speed_ups, benchmark.output / "time-to-loss.svg")
 
 
 if __name__ == "__main__":
