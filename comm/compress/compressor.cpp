@@ -88,7 +88,6 @@ void Compressor::commit_or_restore(Stream& stream) {
 void Compressor::exchange(FlatSpan gradients, FlatSpan scratch, const StepNumbers& numbers,
                           FlatSpan nonfinite, Collectives& collectives, Stream& stream) {
   clock_.start(stream);
-  commit_or_restore_more(stream);
   if (!feedback_ && average_in_place(gradients, nonfinite, stream)) return mark(Phase::decode, stream);
   const std::int64_t count = group().count;
   const FlatSpan mean = scratch.part(0, count);
@@ -97,6 +96,7 @@ void Compressor::exchange(FlatSpan gradients, FlatSpan scratch, const StepNumber
   const Turn turn{numbers, values, mean, collectives, stream};
   const bool on_host = context_.device.kind == DeviceKind::cpu;
   if (on_host && unit.in != 0 && average_tiles(tiles_of(gradients, unit, nonfinite), turn)) return;
+  commit_or_restore_more(stream);
   pack(gradients, values, unit.in, nonfinite, stream);
   if (unit.in == 0) {  // a rate of 0: nothing to move by
     vector::fill(mean, 0, stream);

@@ -183,7 +183,7 @@ class Compressor {
   }
   /// On the host: the whole exchange tile by tile, with the bits of average(). Only the turn's `mean` may be
   /// used, as scratch. Collective, enqueues. False, on every rank: average() is needed, and nothing was
-  /// enqueued.
+  /// enqueued. It also does the work of commit_or_restore_more().
   virtual bool average_tiles(const GroupTiles& /*tiles*/, const Turn& /*turn*/) { return false; }
   /// State besides the residual. The reader's scope may lack it (another compressor wrote it): start anew.
   virtual void save_more(StateWriter& /*writer*/) const {}

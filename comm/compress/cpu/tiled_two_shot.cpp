@@ -88,7 +88,11 @@ void TiledTwoShot::reduce_own(const Step& step, const Wires& wires) const {
     const Range packed{chunk.first + tile.first, tile.count};
     sum_tile(step, wires, tile, mean);
     scale_tile(mean, mean, 1.0f / static_cast<float>(chunks_.size()), tile.count);
-    if (step.owner_residual != nullptr) add_tile(step.owner_residual + tile.first, mean, tile.count);
+    if (step.owner_residual != nullptr) {
+      float* committed = step.owner_committed + tile.first;
+      if (*step.tiles.accepted != 0) std::copy_n(step.owner_residual + tile.first, tile.count, committed);
+      add_tile(committed, mean, tile.count);
+    }
     codec_.encode_part(mean, tile, payload, {step.owner_key, tile.first});
     codec_.decode_part(payload, tile, sent, Codec::Into::replace);
     if (step.owner_residual != nullptr) {

@@ -16,7 +16,8 @@ class TiledTwoShot {
   /// What differs from one exchange to the next.
   struct Step {
     GroupTiles tiles;
-    float* owner_residual = nullptr;  ///< of this rank's chunk; null without error feedback
+    float* owner_residual = nullptr;   ///< of this rank's chunk; null without error feedback
+    float* owner_committed = nullptr;  ///< its other copy; the exchange commits or restores it
     std::uint32_t chunk_key = 0, owner_key = 0;
   };
 

@@ -61,6 +61,7 @@ bool TwoShot::average_in_place(FlatSpan gradients, FlatSpan nonfinite, Stream& s
 bool TwoShot::two_shot_of_tiles(const GroupTiles& tiles, const Turn& turn) {
   const TiledTwoShot::Step step{.tiles = tiles,
                                 .owner_residual = owner_.current().as<float>().data(),
+                                .owner_committed = owner_.committed().as<float>().data(),
                                 .chunk_key = key(turn, "chunk", context().rank),
                                 .owner_key = key(turn, "owner", context().rank)};
   tiled_two_shot_->run(
