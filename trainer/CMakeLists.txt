@@ -151,11 +151,11 @@ lockstep_library(
           sync/async/parameter_server.cpp
           sync/async/server_client.cpp
           sync/async/service_thread.cpp
-          sync/bounded_staleness.cpp
           sync/bulk.cpp
           sync/choco.cpp
           sync/delayed.cpp
           sync/delayed_gradients.cpp
+          sync/delayed_losses.cpp
           sync/delta_channel.cpp
           sync/delta_mean.cpp
           sync/diloco.cpp
@@ -172,6 +172,7 @@ lockstep_library(
           sync/registry.cpp
           sync/replica_mean.cpp
           sync/slowmo.cpp
+          sync/weight_prediction.cpp
           sync/wire_costs.cpp
           weights/foreign_weights.cpp
           weights/pickle.cpp

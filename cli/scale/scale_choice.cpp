@@ -23,7 +23,7 @@ int rule_groups(const ScaleRequest& request, const Config& config, int ranks) {
   return ranks % 2 == 0 ? 2 : ranks;
 }
 
-std::vector<SettingList> ladder(int ranks, int groups) {
+std::vector<SettingList> ladder(int ranks, int groups, bool of_script) {
   const std::string of_groups = "sync.hybrid.groups=" + std::to_string(groups);
   // Without staleness, the defaults of `hybrid` are local SGD between its groups.
   SettingList averaging{"sync.name=hybrid", of_groups, "sync.hybrid.staleness=0"};
@@ -32,7 +32,10 @@ std::vector<SettingList> ladder(int ranks, int groups) {
   averaging.insert(averaging.end(), {"sync.period=4", "compress.name=int4"});
   SettingList sites{"preset=across_sites"};
   if (groups != 2) sites.push_back(of_groups);
-  return {{"compress.name=int8"}, {"compress.name=int4"}, {"compress.name=powersgd"}, averaging, sites};
+  std::vector<SettingList> all{
+      {"compress.name=int8"}, {"compress.name=int4"}, {"compress.name=powersgd"}, averaging, sites};
+  if (!of_script) all.push_back({"sync.name=delayed", "compress.name=int4"});
+  return all;
 }
 
 /// Returns the settings that undo the user's own rule and compression rules.
@@ -58,7 +61,8 @@ void plan_choice(const ScaleRequest& request, const Config& config, scaling::Wan
   const Config own = config.untracked();
   std::vector<SettingList> all{{"compress.name=none"}};
   const int ranks = wanted.ranks.front();
-  if (wanted.settings.empty()) wanted.settings = ladder(ranks, rule_groups(request, own, ranks));
+  if (wanted.settings.empty())
+    wanted.settings = ladder(ranks, rule_groups(request, own, ranks), !request.script.empty());
   for (const SettingList& each : wanted.settings)
     if (each != all.front()) all.push_back(each);
   const SettingList exact = exact_settings(own);

@@ -88,6 +88,17 @@ def test_a_dataset_that_the_epoch_hook_changes(project, workers):
     assert_weights(project.weights(), by_lightning(project)[1])
 
 
+def test_epoch_hook_changes_the_true_weights_under_a_delayed_rule(project):
+    hook = """
+    class Net(Base):
+        def on_train_epoch_start(self):
+            if self.current_epoch == 2: self.net[2].bias.data.add_(100)
+    """
+    write(project, hook)
+    project.train("train.steps=12", "sync={name: delayed, delayed: {warmup_steps: 1}}", ranks=2)
+    assert project.weights()["net.2.bias"].mean() == pytest.approx(100, abs=1)
+
+
 def test_changes_in_place_reach_the_workers_and_a_resume(project):
     hook = """
     import numpy

@@ -101,8 +101,8 @@ TEST_F(MaskedLoss, fields_without_any_target_do_not_count) {
 TEST_F(MaskedLoss, ranks_and_microbatches_do_not_change_the_training) {
   for (const std::string rule : {"bulk", "delayed", "bounded_staleness"}) {
     const Overrides base =
-        masked_ + Overrides{"sync.name=" + rule, "sync.delayed.warmup_steps=1",
-                            "sync.bounded_staleness.warmup_steps=1", "train.clip_norm=0.5"};
+        masked_ + Overrides{"sync.name=" + rule, "sync.delayed={warmup_steps: 1, predict: off}",
+                            "sync.bounded_staleness={warmup_steps: 1, predict: off}", "train.clip_norm=0.5"};
     const Outcome whole = run(rule, 1, base + Overrides{"batch.microbatch=12"});
     for (const auto& [ranks, microbatch] : {std::pair{1, 1}, {3, 4}, {4, 2}, {5, 1}}) {
       const std::string name = rule + std::to_string(ranks);

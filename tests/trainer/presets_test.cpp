@@ -74,7 +74,9 @@ class ConvergenceWarning : public SavedRuns {
 
 TEST_F(ConvergenceWarning, names_a_setting_for_the_rules_that_fall_behind) {
   for (const std::string rule : {"delayed", "bounded_staleness"})
-    EXPECT_NE(warning({"sync=" + rule}, 1).find("rate.peak"), std::string::npos) << rule;
+    EXPECT_NE(warning({"sync=" + rule, "sync." + rule + ".predict=off"}, 1).find("rate.peak"),
+              std::string::npos)
+        << rule;
   for (const std::string rule : {"local_sgd", "slowmo", "gossip", "easgd", "diloco", "hybrid"})
     EXPECT_NE(warning({"sync=" + rule}).find("preset=across_sites"), std::string::npos) << rule;
 }
@@ -83,6 +85,7 @@ TEST_F(ConvergenceWarning, is_absent_for_presets_and_neutral_settings) {
   for (const std::string preset : {"none", "fast_network", "slow_network", "across_sites"})
     EXPECT_EQ(warning({"preset=" + preset}), "");
   EXPECT_EQ(warning({"sync=delayed", "sync.delayed.steps=0"}), "");
+  EXPECT_EQ(warning({"sync=delayed"}), "");
   EXPECT_EQ(warning({"sync=local_sgd", "sync.period=1"}), "");
   EXPECT_EQ(warning({"sync=local_sgd"}, 1), "");
   EXPECT_EQ(warning({"sync=hybrid", "sync.hybrid.asynchronous=true"}), "");

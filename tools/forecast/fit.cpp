@@ -7,6 +7,7 @@
 #include <numbers>
 
 #include "comm/link_text.h"
+#include "trainer/setup/synchronisation.h"
 
 namespace lockstep::forecast {
 
@@ -136,6 +137,12 @@ void Forecaster::fit_network() {
   }
 }
 
+/// A weight prediction repeats the optimizer's update, whose time only a study has measured.
+double Forecaster::prediction_s(const StepLoad& load) const {
+  const bool predicts = trainer::sync_options(*load.config, 1).traits.predicts;
+  return predicts && !measured_.points.empty() ? measured_.points.front().update_s : 0;
+}
+
 void Forecaster::fit_compute(const StepLoad& load) {
   const MeasuredPoint& reference = measured_.points.front();
   const std::int64_t batch = scaled_batch(reference, *load.config, Scaling::weak);
@@ -145,6 +152,7 @@ void Forecaster::fit_compute(const StepLoad& load) {
   else if (reference.work_s > 0 && ranks_on_node(reference, 1) == 1)
     curve.scale(reference.work_s / curve.at(batch));  // the reference was measured more often
   fitted_.backward = reference.backward;
+  fitted_.prediction_s = -prediction_s(load);  // the measured steps include it
   fitted_.jitter = measured_.jitter;
   for (const MeasuredPoint& point : measured_.points) {
     fitted_.jitter = point.jitter.value_or(fitted_.jitter);
@@ -179,6 +187,7 @@ Machine Forecaster::machine(const StepLoad& load, Scaling scaling) const {
     std::tie(machine.inside, machine.inside_costs) = std::pair(*overrides_.inside, comm::MessageCosts{});
   if (overrides_.across && link_measured())
     machine.collective_s = 0;  // it includes the misfit of the measured link
+  machine.prediction_s = (other_compute() ? 0 : machine.prediction_s) + prediction_s(load);
   if (!other_compute()) {
     machine.compute_s = machine.curve.at(load.batch);
     return machine;

@@ -66,6 +66,7 @@ class Forecaster {
   [[nodiscard]] ForecastRow hold_out(const StepLoad& load) const;
   [[nodiscard]] std::string check_text() const;
   void fit_network();
+  [[nodiscard]] double prediction_s(const StepLoad& load) const;
   void fit_compute(const StepLoad& load);
   [[nodiscard]] bool other_compute() const { return overrides_.compute_s || overrides_.node_flops; }
   [[nodiscard]] bool link_measured() const {

@@ -36,7 +36,8 @@ struct Machine {
   std::map<std::string, double> encode_s_per_byte = {};  ///< see NetworkTimes
   ComputeCurve curve = {};              ///< how compute time varies with the batch size; empty: in proportion
   std::optional<double> backward = {};  ///< its fraction of the compute time; none: by FLOPs
-  double contention = 1;  ///< factor of the compute time when `contending` or more ranks share a node
+  double prediction_s = 0;  ///< what a rule's weight prediction adds to a step, beyond `compute_s`
+  double contention = 1;    ///< factor of the compute time when `contending` or more ranks share a node
   int contending = 2;
 
   [[nodiscard]] comm::VirtualNetwork network(int ranks) const;

@@ -33,7 +33,8 @@ MeasuredPoint measured_point(const scaling::Row& row) {
                       .batch = row.point->batch,
                       .step_s = 1e-3 * step.value,
                       .uncertainty = std::isfinite(step.high) ? step.high / step.value - 1 : 0,
-                      .encoding_s = 1e-3 * row.phases.encoding};
+                      .encoding_s = 1e-3 * row.phases.encoding,
+                      .update_s = 1e-3 * row.phases.update};
   const scaling::Waits& waits = row.waits;
   const double work_ms = row.traced_ms - waits.communication - waits.uneven_samples - waits.uneven_work;
   if (work_ms > 0 && row.phases.backward > 0) point.backward = std::min(1.0, row.phases.backward / work_ms);

@@ -20,6 +20,7 @@ struct MeasuredPoint {
   double uncertainty = 0;  ///< relative half-width of its confidence interval; 0: unknown
   double work_s = 0;  ///< the step of the average rank without encoding and waits for other ranks; 0: unknown
   double encoding_s = 0;                             ///< per exchange of all gradients; 0: unknown
+  double update_s = 0;                               ///< of the optimizer; 0: unknown
   std::optional<double> jitter = {}, backward = {};  ///< see Machine
 };
 

@@ -57,6 +57,7 @@ ForecastRow work_of(const StepLoad& load, const Machine& machine, int ranks, int
   const int sharing = std::min({ranks, machine.ranks_per_node, machine.contending});
   row.even_s = machine.compute_s * share *
                std::lerp(1.0, machine.contention, (sharing - 1.0) / (machine.contending - 1));
+  row.even_s += machine.prediction_s;
   return row;
 }
 

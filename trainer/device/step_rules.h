@@ -53,8 +53,8 @@ struct LossScaling {
   std::int32_t grow_after = 2000;
   float least = 1;
   float most = 16777216;  // 2^24
-  /// Gradients are divided by the scale before they are exchanged: the state of a compressor must not depend
-  /// on it.
+  /// Gradients are divided by the scale before they are exchanged: the state of a compressor, and gradients
+  /// in flight, must not depend on it.
   bool unscale_early = false;
 };
 

@@ -41,6 +41,7 @@ struct UpdateArrays {
   FlatSpan used, update_counts;
   NormPass pass = NormPass::both;
   FlatSpan squares = {};  ///< two f64 per slot: the squared norms of the values and of the update direction
+  bool commits = true;    ///< false: `first` and `second` are only read
 };
 
 class Updater {

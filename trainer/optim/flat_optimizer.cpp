@@ -104,8 +104,8 @@ void FlatOptimizer::track_usage() {
     counts[i] = static_cast<float>(resumed_updates_ - missed_[i]);
   update_counts_ = make_array(device_, Dtype::f32, std::ssize(counts));
   copy_from_host(counts.data(), update_counts_.span);
-  if (!sharded_) return;
   copied_counts_ = make_array(device_, Dtype::f32, std::ssize(counts));
+  if (!sharded_) return;
   std::vector<SlotSpec> empty;
   for (const Slot& slot : whole_.slots()) empty.push_back({.name = slot.name, .shape = Shape{0}});
   counter_.layout = SlotLayout(std::move(empty));
@@ -134,6 +134,13 @@ void FlatOptimizer::step(FlatSpan values, FlatSpan gradients, const StepScalars*
         stream);
 }
 
+void FlatOptimizer::preview(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
+                            FlatSpan working, FlatSpan used) {
+  update_ranges(
+      {.values = values, .gradients = gradients, .working = working, .used = used, .commits = false}, scalars,
+      stream);
+}
+
 FlatSpan FlatOptimizer::measure_norms(FlatSpan values, FlatSpan gradients, const StepScalars* scalars,
                                       Stream& stream, FlatSpan used) {
   vector::fill(squares_.span, 0, stream);
@@ -150,15 +157,17 @@ void FlatOptimizer::update_ranges(const UpdateArrays& whole, const StepScalars* 
     const std::int64_t slots = std::ssize(layout.slots());
     UpdateArrays arrays{.values = whole.values.part(range.first, range.count),
                         .gradients = whole.gradients.part(range.first, range.count),
-                        .pass = whole.pass};
+                        .pass = whole.pass,
+                        .commits = whole.commits};
     if (whole.working.count > 0) arrays.working = whole.working.part(range.first, range.count);
     if (!memories_.empty()) arrays.first = memories_[0].span.part(offset, range.count);
     if (memories_.size() > 1) arrays.second = memories_[1].span.part(offset, range.count);
     if (whole.pass != NormPass::both) arrays.squares = squares_.span.part(2 * first_slot, 2 * slots);
     if (counts.count > 0) {
-      if (sharded_) vector::cast(counts, copied_counts_.span, stream);
+      const bool copies = sharded_ || !whole.commits;
+      if (copies) vector::cast(counts, copied_counts_.span, stream);
       arrays.used = whole.used.part(first_slot, slots);
-      arrays.update_counts = (sharded_ ? copied_counts_.span : counts).part(first_slot, slots);
+      arrays.update_counts = (copies ? copied_counts_.span : counts).part(first_slot, slots);
     }
     update(*updater, arrays, scalars, stream);
   }

@@ -34,6 +34,8 @@ class FlatOptimizer : public Optimizer {
   void take_momentum(std::int64_t after, bool refreshed) override;
   void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream, FlatSpan working,
             FlatSpan used) final;
+  void preview(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
+               FlatSpan working, FlatSpan used) final;
   [[nodiscard]] FlatSpan measure_norms(FlatSpan values, FlatSpan gradients, const StepScalars* scalars,
                                        Stream& stream, FlatSpan used) final;
   [[nodiscard]] int state_bytes_per_parameter() const noexcept final;
@@ -73,7 +75,8 @@ class FlatOptimizer : public Optimizer {
   std::vector<TensorPiece> pieces_;
   FlatArray squares_;  ///< UpdateArrays::squares of all slots, with UpdateScope::norms
   /// A slot may be in several ranges of a shard, or in none. So the ranges advance a copy of the update
-  /// counts, and `counter_`, which has all slots but no elements, advances the original.
+  /// counts, and `counter_`, which has all slots but no elements, advances the original. A preview also
+  /// advances the copy.
   FlatArray copied_counts_;
   OwnedRange counter_;
   Device device_;

@@ -13,6 +13,7 @@
 #include "core/config/registry.h"
 #include "core/device/step_scalars.h"
 #include "core/device/stream.h"
+#include "core/error.h"
 #include "core/tensor/parameters.h"
 #include "core/tensor/state.h"
 #include "trainer/checkpoint/tensor_piece.h"
@@ -64,6 +65,11 @@ class Optimizer {
   /// parameters with grad=None in torch.optim.
   virtual void step(FlatSpan values, FlatSpan gradients, const StepScalars* scalars, Stream& stream,
                     FlatSpan working = {}, FlatSpan used = {}) = 0;
+  /// Like step(), but the optimizer's state stays as it is. Not for a sharded() or opaque() optimizer.
+  virtual void preview(FlatSpan /*values*/, FlatSpan /*gradients*/, const StepScalars* /*scalars*/,
+                       Stream& /*stream*/, FlatSpan /*working*/, FlatSpan /*used*/) {
+    throw Error(Fault::internal, "this optimizer cannot preview an update");
+  }
   /// For a shard with UpdateScope::norms, call before step(). Enqueues this rank's terms of the squared
   /// norms, and returns the array, which the caller must all-reduce.
   [[nodiscard]] virtual FlatSpan measure_norms(FlatSpan values, FlatSpan gradients,

@@ -60,18 +60,24 @@ std::string memory_lines(const ModelPlan& model, const Optimizer& optimizer, con
   const ShardPlan shards = coarsest_shards(layout, options, model.batches.shard.ranks);
   const double optimizer_bytes =
       static_cast<double>(shards.largest_shard()) * optimizer.state_bytes_per_parameter();
+  const SyncTraits& rule = options.sync.traits;
+  const double delay_bytes = 4 * elements * static_cast<double>(rule.arrays);
+  const char* const prediction = rule.predicts ? "; the prediction repeats each optimizer update" : "";
   const double activations = model.profile.activation_bytes,
                weights = array + model.profile.other_weight_bytes;
   return "memory per rank\n" + format("  weights      %s\n", memory_text(weights).c_str()) +
          format("  gradients    %s (%d arrays)\n", memory_text(gradient_bytes).c_str(), gradient_arrays) +
          format("  optimizer    %s", memory_text(optimizer_bytes).c_str()) +
          (options.shard ? "; " + shards.text(optimizer.state_bytes_per_parameter()) : "") + "\n" +
+         (rule.delay > 0 ? format("  delay        %s (%lld arrays)%s\n", memory_text(delay_bytes).c_str(),
+                                  static_cast<long long>(rule.arrays), prediction)
+                         : "") +
          format("  activations  %s\n", memory_text(activations).c_str()) +
          (image_bytes > 0
               ? format("  images       %s\n", memory_text(static_cast<double>(image_bytes)).c_str())
               : "") +
-         format("  total        %s\n", memory_text(weights + gradient_bytes + optimizer_bytes + activations +
-                                                   static_cast<double>(image_bytes))
+         format("  total        %s\n", memory_text(weights + gradient_bytes + optimizer_bytes + delay_bytes +
+                                                   activations + static_cast<double>(image_bytes))
                                            .c_str()) +
          format("  checkpoint   %s more on rank 0 while a checkpoint is written\n",
                 memory_text(array + (train.real("ema") > 0 ? 4.0 * elements : 0) + optimizer_bytes).c_str());

@@ -198,8 +198,6 @@ void RunContext::make_engine(const StateReader& state, std::int64_t first_step) 
   engine = std::make_unique<StepEngine>(replica, *optimizer, *gradients, step, *compute);
 
   for (const std::string& text : compression_notes(config, engine->compression(), layout)) note(text);
-  const std::string warmup = warmup_text(step.sync, plan.steps);
-  note(warmup.empty() ? engine->sync_text() : warmup);
   if (world.size() > 1) note(period_text(step.sync, plan.steps));
   if (world.size() == 1 && engine->compression().any())
     note(
@@ -296,6 +294,8 @@ void RunContext::start(RunLog& run_log, const TrainingOptions& run_options) {
   log = &run_log;
   options = run_options;
   restore();
+  const std::string warmup = warmup_text(run_plan.sync, plan.steps);
+  note(warmup.empty() ? engine->sync_text() : warmup);
   loader->seek(progress.next);
   log_start();
   StateWriter writer(constants);

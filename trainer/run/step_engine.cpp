@@ -305,6 +305,7 @@ void StepEngine::load_replica(const StateReader& reader) {
 }
 
 bool StepEngine::load_own(const StateReader& reader) {
+  synchroniser_->load_own(reader.scope("sync"));
   const StateReader replica = reader.scope(kReplicaScope);
   if (keeps_one_model() || !replica.any() || !synchroniser_->same_groups(replica.scope("sync"))) return false;
   load_replica(replica);
@@ -316,6 +317,8 @@ void StepEngine::save_own(StateWriter& writer) const {
   StateWriter compression_state = writer.scope("compression");
   compression().save(compression_state);
   model_.save_own(writer);
+  StateWriter rule = writer.scope("sync");
+  synchroniser_->save_own(rule);
   writer.scope(kReplicaScope).all_of(own_model_);
 }
 

@@ -90,7 +90,8 @@ class StepEngine {
 
   void save(StateWriter& writer) const;
   void load(const StateReader& reader);
-  /// Saves per-rank state: compression state, the optimizer shard, and the local replica before averaging.
+  /// Saves per-rank state: compression state, the optimizer shard, predicted weights, and the local replica
+  /// before averaging.
   void save_own(StateWriter& writer) const;
   /// Blocks until the streams are idle after an error. Throws the failure of the compute stream, if any.
   void synchronize();

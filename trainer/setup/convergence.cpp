@@ -18,8 +18,8 @@ struct SlowRule {
 };
 
 constexpr std::string_view kForStaleGradients =
-    "lower rate.peak, because stale gradients are less stable with momentum or Adam; or set "
-    "preset=slow_network instead";
+    "set sync.name=delayed with its default settings, or lower rate.peak, because stale gradients are less "
+    "stable with momentum or Adam";
 constexpr std::string_view kForAveraging = "set preset=slow_network or preset=across_sites instead";
 
 constexpr std::array kSlowRules{
@@ -35,7 +35,7 @@ constexpr std::array kSlowRules{
 
 /// Of the forms of `hybrid`, only the synchronous one with stale updates fell behind.
 bool keeps_up(const SyncOptions& sync) {
-  return sync.traits.bulk() ||
+  return sync.traits.bulk() || (sync.traits.predicts && sync.traits.delay == 1) ||
          (sync.name == "hybrid" && (sync.traits.asynchronous || sync.settings.integer("staleness") == 0));
 }
 

@@ -183,8 +183,9 @@ StepOptions step_options(const Config& config, const BatchPlan& plan, Device dev
       if (rank < workers)
         options.replica_microbatches += data::shard_of(rank, workers, plan.shard.per_step).count;
   }
-  options.rule.scaling.unscale_early =
-      options.rule.scaling.dynamic && options.sync.traits.bulk() && options.exchange.compression.any();
+  const bool outlasts_scale =
+      options.sync.traits.delay > 0 || (options.sync.traits.bulk() && options.exchange.compression.any());
+  options.rule.scaling.unscale_early = options.rule.scaling.dynamic && outlasts_scale;
   return options;
 }
 

@@ -234,8 +234,6 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
                              hint + ", or sync.name to bulk");
   };
   const bool diverging = rule.local() && ranks > 1, decoupled = diverging || rule.lead > 0;
-  exclude(rule.delay > 0 && train_.text("precision") == "f16",
-          "applies gradients after the loss scale of f16 may have changed", "set train.precision to bf16");
   exclude(diverging && train_.boolean("reproducible"),
           "cannot be reproducible: local updates depend on the number of ranks",
           "set train.reproducible to false");

@@ -98,7 +98,8 @@ std::int64_t Microbatches::recording_key(std::int64_t j) const {
 }
 
 models::Pass Microbatches::pass_of(std::int64_t j, FlatSpan statistics) {
-  models::Pass pass = site_.replica.pass(models::Mode::train, site_.replica.store().values());
+  models::Pass pass = site_.replica.pass(models::Mode::train,
+                                         predicted_.count > 0 ? predicted_ : site_.replica.store().values());
   if (gradient_tree_) pass.gradients = gradient_tree_->target(static_cast<int>(j));
   pass.statistics = statistics.part(0, pass.state.count);
   pass.used = agreement_.usage_in(statistics);
@@ -116,6 +117,7 @@ void Microbatches::run(std::int64_t j, const StepOpening& opening, Synchroniser&
   models::Module& model = site_.replica.module();
   const int index = static_cast<int>(j);
   const FlatSpan statistics = statistics_tree_ ? statistics_tree_->target(index) : agreement_.statistics();
+  if (j == 0) predicted_ = synchroniser.predicted_weights(opening.step);
   const models::Pass pass = pass_of(j, statistics);
   const auto end_phase = [&](StepPhase ended) {
     site_.kernels.end_phase(agreement_.scalars(), ended, site_.compute);

@@ -53,6 +53,7 @@ class Microbatches {
   Memory weights_;                         ///< one LossWeight per head; empty if all are always 1
   std::vector<const float*> head_scales_;  ///< their gradient factors
   std::int64_t unscaled_ = 0;              ///< gradients of this step that were divided by the loss scale
+  FlatSpan predicted_;                     ///< see Synchroniser::predicted_weights()
   /// In reproducible mode.
   std::unique_ptr<comm::TreeAccumulator> gradient_tree_, statistics_tree_;
   FlatArray position_;  ///< for CUDA graphs: one i64, the microbatch's first sample

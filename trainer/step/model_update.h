@@ -27,6 +27,11 @@ class ModelUpdate {
   /// which all-gathers the new parameters on `communication`. `used` has the usage flags of the microbatches
   /// that produced `gradients` (StepReduction::usage()).
   void run(FlatSpan gradients, FlatSpan used, Stream& communication);
+  /// Enqueues Optimizer::preview() of `values` with this rank's own gradients.
+  void preview(FlatSpan values, const StepScalars* scalars, FlatSpan used) {
+    optimizer_.preview(values, site_.replica.store().gradients(), scalars, site_.compute,
+                       site_.replica.working(), used);
+  }
   /// Call instead of run() if `step` has no gradient to apply. A step that is enqueued again counts once.
   void idle(std::int64_t step) noexcept;
   [[nodiscard]] std::int64_t idle_steps() const noexcept { return idle_steps_; }

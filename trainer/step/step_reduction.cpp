@@ -88,6 +88,12 @@ void StepReduction::agree(Stream& stream, std::int64_t microbatches, comm::Colle
 void StepReduction::begin_wait() { site_.kernels.begin_wait(scalars(), site_.compute); }
 void StepReduction::end_wait() { site_.kernels.end_wait(scalars(), site_.compute); }
 
+void StepReduction::await(const Event& event) {
+  begin_wait();
+  site_.compute.wait(event);
+  end_wait();
+}
+
 void StepReduction::add_first_squares(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(0, 1), site_.compute);
 }
@@ -109,11 +115,7 @@ void StepReduction::confirm(Stream& stream, comm::Collectives* among) {
 
 void StepReduction::decide(FlatSpan gradients) {
   vector::sum_of_squares(gradients, squares_.span.part(1, 1), site_.compute);
-  if (confirmed_.state()) {
-    begin_wait();
-    site_.compute.wait(std::exchange(confirmed_, {}));
-    end_wait();
-  }
+  if (confirmed_.state()) await(std::exchange(confirmed_, {}));
   site_.kernels.finish(scalars(), static_cast<const double*>(squares_.span.data), tail_of(statistics_.span),
                        receipt_.confirmation(), rule_, site_.compute);
 }

@@ -60,6 +60,8 @@ class StepReduction {
   /// Enqueue the start and end timestamps of the communication wait that the step reports.
   void begin_wait();
   void end_wait();
+  /// Enqueues a wait of the compute stream between those two.
+  void await(const Event& event);
   /// Enqueues the sum of squares of the gradients that are ready first. Call once in every step, or never.
   void add_first_squares(FlatSpan gradients);
   /// Collective over `among`, in place of add_first_squares() after a reduce-scatter on `stream`. Enqueues

@@ -68,6 +68,8 @@ struct SyncTraits {
   std::int64_t delay = 0;     ///< steps between a gradient and its update
   std::int64_t lead = 0;      ///< steps that a rank may run ahead of the slowest
   std::int64_t warmup_steps = 0;  ///< first steps without delay
+  bool predicts = false;          ///< each step also estimates an update in flight
+  std::int64_t arrays = 0;        ///< of the model's size, that a delay needs
   std::int64_t fragments = 1;     ///< groups of buckets exchanged in turn within a period
   float residual_decay = 1;       ///< of compressed deltas
   bool scales_deltas = false;     ///< an outer learning rate multiplies all that is compressed

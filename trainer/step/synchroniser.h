@@ -49,6 +49,9 @@ class Synchroniser {
   [[nodiscard]] virtual std::int64_t agrees_every() const noexcept { return 1; }
   [[nodiscard]] bool agrees_in(std::int64_t step) const noexcept { return (step + 1) % agrees_every() == 0; }
 
+  /// The first microbatch begins. Returns the weights for the step's passes, and enqueues their working copy.
+  /// Empty: the replica's own.
+  [[nodiscard]] virtual FlatSpan predicted_weights(std::int64_t /*step*/) { return {}; }
   /// The last microbatch begins; earlier ones have added their gradients already.
   virtual void begin(const comm::StepNumbers& /*numbers*/) {}
   /// All losses of the step are enqueued, but backward is not: an all-reduce started here overlaps with it.
@@ -101,6 +104,10 @@ class Synchroniser {
   /// Returns the step at which the run resumes.
   virtual std::int64_t save_alone(StateWriter& /*writer*/, std::int64_t steps) const { return steps; }
   virtual void load(const StateReader& /*reader*/) {}
+  /// State that differs between ranks although their replicas are identical. load_own() follows load(), and
+  /// gets nothing if the number of ranks has changed.
+  virtual void save_own(StateWriter& /*writer*/) const {}
+  virtual void load_own(const StateReader& /*reader*/) {}
   /// Whether the rule's state was saved with the current groups, so that saved replicas can be restored.
   [[nodiscard]] virtual bool same_groups(const StateReader& /*reader*/) const { return true; }
 };

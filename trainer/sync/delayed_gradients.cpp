@@ -1,5 +1,7 @@
 #include "trainer/sync/delayed_gradients.h"
 
+#include <spdlog/fmt/fmt.h>
+
 #include <algorithm>
 #include <string>
 #include <utility>
@@ -12,19 +14,52 @@
 
 namespace lockstep::trainer {
 
-DelayedGradients::DelayedGradients(const SyncContext& site, std::int64_t delay, std::int64_t warmup)
-    : site_(site), undelayed_(kBulk.make({}, site)), delay_(delay), warmup_(warmup) {
+namespace {
+
+/// Keys of the saved state. Releases without a prediction have neither.
+constexpr auto kPredicts = "predicts", kPrediction = "prediction";
+
+}  // namespace
+
+DelayedGradients::DelayedGradients(const Options& options, const SyncContext& site)
+    : site_(site),
+      undelayed_(kBulk.make({}, site)),
+      delay_(site.options.sync.traits.delay),
+      warmup_(site.options.sync.traits.warmup_steps),
+      predicts_(site.options.sync.traits.predicts),
+      keeps_saved_mode_(options.text("predict") == "auto"),
+      losses_(site_, delay_),
+      prediction_(site_, delay_) {
   const comm::Compression& compression = site.exchange.compression();
   if (!compression.any()) return;
   zero_tail_ = make_array(site.step.replica.device(), Dtype::f32, kTailElements);
   nonfinite_ = make_array(site.step.replica.device(), Dtype::i64, 1);
   // 1-bit Adam must apply an exact gradient before it freezes its second moment.
   if (compression.options().momentum.kind == comm::MomentumKind::frozen &&
-      compression.exact_steps() - compression.exact_from() <= delay)
-    warmup_ = std::max(warmup, compression.exact_steps());
+      compression.exact_steps() - compression.exact_from() <= delay_)
+    warmup_ = std::max(warmup_, compression.exact_steps());
 }
 
-DelayedGradients::~DelayedGradients() { DelayedGradients::drop(); }
+DelayedGradients::~DelayedGradients() {
+  for (const Sum& sum : sums_) sum.summed.wait();
+}
+
+std::string DelayedGradients::text() const {
+  const SyncOptions& sync = site_.options.sync;
+  std::string text = fmt::format("{}: after {} synchronous steps, gradients are applied {} step(s) later; ",
+                                 sync.name, warmup_, delay_);
+  if (sync.traits.lead > 0) text += "a rank may run that many steps ahead of the slowest; ";
+  if (predicts_) return text + prediction_.text();
+  text += "weights are not predicted";
+  if (keeps_saved_mode_) text += ", as earlier in this run, unless you set sync." + sync.name + ".predict=on";
+  return text;
+}
+
+/// The losses of step t - delay + 1 directly follow the gradients that step t applies. Without a prediction
+/// they have no lag, because it would change the running statistics of runs of earlier releases.
+std::int64_t DelayedGradients::loss_lag() const noexcept {
+  return std::max(site_.options.sync.traits.lead, predicts_ ? delay_ - 1 : 0);
+}
 
 DelayedGradients::Sum DelayedGradients::make_sum() const {
   const Device device = site_.step.replica.device();
@@ -39,17 +74,20 @@ DelayedGradients::Sum DelayedGradients::make_sum() const {
 void DelayedGradients::drop() {
   for (const Sum& sum : sums_) sum.summed.wait();
   sums_.clear();
+  losses_.drop();
+  prediction_.drop();
 }
 
-void DelayedGradients::await(const Event& event) {
-  site_.agreement.begin_wait();
-  site_.step.compute.wait(event);
-  site_.agreement.end_wait();
+/// An evaluation leaves other weights in the working copy.
+FlatSpan DelayedGradients::predicted_weights(std::int64_t step) {
+  const FlatSpan weights = step < warmup_ ? FlatSpan{} : prediction_.weights();
+  if (weights.count > 0) site_.step.replica.refresh_working(weights, site_.step.compute);
+  return weights;
 }
 
 void DelayedGradients::begin(const comm::StepNumbers& numbers) {
   numbers_ = numbers;
-  staleness_ = 0;
+  staleness_ = reports_age_ = 0;
   applied_reports_ = warms_up() ? nullptr : std::make_shared<std::vector<comm::BucketReport>>();
   if (loaded_) std::ranges::for_each(sums_, [&](Sum& sum) { sum.step += numbers.step; });
   loaded_ = false;
@@ -58,7 +96,7 @@ void DelayedGradients::begin(const comm::StepNumbers& numbers) {
   undelayed_->begin(numbers);
 }
 
-void DelayedGradients::losses_ready() { warms_up() ? undelayed_->losses_ready() : send_losses(); }
+void DelayedGradients::losses_ready() { warms_up() ? undelayed_->losses_ready() : losses_.send(); }
 
 void DelayedGradients::gradients_ready(int slots, const Event& ready) {
   if (warms_up()) undelayed_->gradients_ready(slots, ready);
@@ -66,7 +104,10 @@ void DelayedGradients::gradients_ready(int slots, const Event& ready) {
 
 void DelayedGradients::update() {
   if (warms_up()) return undelayed_->update();
+  if (predicts_) prediction_.before_update();
+  reports_age_ = losses_.receive(loss_lag());
   send(std::ssize(sums_) < delay_ ? apply_nothing() : apply_oldest());
+  if (predicts_) prediction_.after_update(numbers_);
 }
 
 /// Steps without a delay may have left squares of their first gradients.
@@ -77,7 +118,6 @@ void DelayedGradients::decide(FlatSpan gradients) {
 
 DelayedGradients::Sum DelayedGradients::apply_nothing() {
   site_.model.idle(numbers_.step);
-  receive_losses(false);
   decide(gradients().part(0, 0));
   return make_sum();
 }
@@ -95,9 +135,8 @@ void DelayedGradients::check_oldest() {
 
 DelayedGradients::Sum DelayedGradients::apply_oldest() {
   check_oldest();
-  await(sums_.front().summed);
+  site_.agreement.await(sums_.front().summed);
   sums_.front().receipt.check(&site_.agreement.scalars()->skip, site_.step.compute);
-  receive_losses(true);
   Sum oldest = std::move(sums_.front());
   sums_.pop_front();
   if (oldest.reports) applied_reports_ = oldest.reports;
@@ -108,7 +147,7 @@ DelayedGradients::Sum DelayedGradients::apply_oldest() {
 
 /// Starts the all-reduce of this step's gradients.
 void DelayedGradients::send(Sum sum) {
-  if (sum.used.span.count > 0) copy_usage(sum.used.span);
+  if (sum.used.span.count > 0) losses_.copy_usage(sum.used.span);
   vector::cast(gradients(), sum.gradients.span, site_.step.compute);
   const bool compressed = site_.exchange.compression().any();
   if (compressed) open_verdict(sum);
@@ -179,6 +218,22 @@ void DelayedGradients::save(StateWriter& writer) const {
     save_slots(slots, site_.step.replica.store().layout(), sums_[i].gradients.span);
     save_usage(writer.scope("unused " + std::to_string(i)), sums_[i].used.span);
   }
+  losses_.save(writer, loss_lag(), std::ssize(sums_));
+  writer.integer(kPredicts, predicts_ ? 1 : 0);
+  if (!prediction_.uses_own_gradient()) prediction_.save(writer.scope(kPrediction));
+}
+
+std::int64_t DelayedGradients::save_alone(StateWriter& writer, std::int64_t steps) const {
+  writer.integer(kPredicts, predicts_ ? 1 : 0);
+  return steps;
+}
+
+void DelayedGradients::save_own(StateWriter& writer) const {
+  if (prediction_.uses_own_gradient()) prediction_.save(writer.scope(kPrediction));
+}
+
+void DelayedGradients::load_own(const StateReader& reader) {
+  if (predicts_ && !sums_.empty()) prediction_.load(reader.scope(kPrediction));
 }
 
 DelayedGradients::Saved DelayedGradients::saved_in(const StateReader& reader) const {
@@ -193,7 +248,9 @@ DelayedGradients::Saved DelayedGradients::saved_in(const StateReader& reader) co
 
 void DelayedGradients::load(const StateReader& reader) {
   drop();
+  if (keeps_saved_mode_ && reader.any()) predicts_ = reader.has(kPredicts) && reader.integer(kPredicts) != 0;
   const Saved saved = saved_in(reader);
+  losses_.load(reader, saved.first, saved.end, saved.share);
   for (std::int64_t i = saved.first; i < saved.end; ++i) {
     const StateReader slots = reader.scope("sum " + std::to_string(i));
     const StateReader unused = reader.scope("unused " + std::to_string(i));
@@ -209,6 +266,7 @@ void DelayedGradients::load(const StateReader& reader) {
     }
     if (sum.used.span.count > 0) copy_from_host(used.data(), sum.used.span);
   }
+  load_own(reader);  // a prediction from the last update is shared
   loaded_ = true;
 }
 

@@ -1,6 +1,7 @@
-// Base class of synchronisation rules with delayed gradients. Each step starts the all-reduce of its
-// gradients, which overlaps with the next `delay` steps, and applies the one started `delay` steps earlier.
-// Replicas stay bitwise identical. The pending results are shared run state, the same on all ranks.
+// The synchronisation rule with delayed gradients. Each step starts the all-reduce of its gradients, which
+// overlaps with the next `delay` steps, and applies the one started `delay` steps earlier. Replicas stay
+// bitwise identical. The pending results are shared run state, the same on all ranks. The gradients are
+// computed at predicted weights (weight_prediction.h).
 //
 // The first steps of a run have no delay, because gradients change fast there.
 //
@@ -11,64 +12,56 @@
 #include <cstddef>
 #include <deque>
 #include <memory>
+#include <string>
 #include <vector>
 
 #include "core/device/memory.h"
 #include "trainer/step/synchroniser.h"
+#include "trainer/sync/delayed_losses.h"
+#include "trainer/sync/weight_prediction.h"
 
 namespace lockstep::trainer {
 
-class DelayedGradients : public Synchroniser {
+class DelayedGradients final : public Synchroniser {
  public:
-  /// `warmup`: steps without delay.
-  DelayedGradients(const SyncContext& site, std::int64_t delay, std::int64_t warmup);
+  DelayedGradients(const Options& options, const SyncContext& site);
   ~DelayedGradients() override;
 
   /// A CUDA graph cannot wait for work that an earlier graph started.
-  [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept final { return false; }
-  [[nodiscard]] std::int64_t averaged_microbatches() const noexcept final {
+  [[nodiscard]] bool recordable_in(std::int64_t /*step*/) const noexcept override { return false; }
+  [[nodiscard]] std::int64_t averaged_microbatches() const noexcept override {
     return site_.options.global_microbatches;
   }
-  [[nodiscard]] std::int64_t delay() const noexcept final { return delay_; }
-  [[nodiscard]] std::int64_t overlap_in(std::int64_t step) const noexcept final {
+  [[nodiscard]] std::int64_t delay() const noexcept override { return delay_; }
+  [[nodiscard]] std::int64_t overlap_in(std::int64_t step) const noexcept override {
     return step < warmup_ ? 0 : delay_;
   }
-  [[nodiscard]] std::int64_t staleness() const noexcept final { return staleness_; }
-  [[nodiscard]] BucketReports delayed_reports() const final { return applied_reports_; }
+  [[nodiscard]] std::int64_t staleness() const noexcept override { return staleness_; }
+  [[nodiscard]] BucketReports delayed_reports() const override { return applied_reports_; }
+  [[nodiscard]] std::int64_t reports_age() const noexcept override { return reports_age_; }
+  [[nodiscard]] std::string text() const override;
 
-  void begin(const comm::StepNumbers& numbers) final;
-  void losses_ready() final;
-  void gradients_ready(int slots, const Event& ready) final;
-  void update() final;
+  [[nodiscard]] FlatSpan predicted_weights(std::int64_t step) override;
+  void begin(const comm::StepNumbers& numbers) override;
+  void losses_ready() override;
+  void gradients_ready(int slots, const Event& ready) override;
+  void update() override;
 
   /// A skipped step also discards the gradients in flight, which may be non-finite too.
-  void skipped() final { drop(); }
+  void skipped() override { drop(); }
   void save(StateWriter& writer) const override;
+  std::int64_t save_alone(StateWriter& writer, std::int64_t steps) const override;
+  void save_own(StateWriter& writer) const override;
   void load(const StateReader& reader) override;
+  void load_own(const StateReader& reader) override;
 
- protected:
-  /// Discards the all-reduces in flight. Blocks until no message uses the arrays.
-  virtual void drop();
-  /// Enqueues the all-reduce of the step's losses and statistics.
-  virtual void send_losses() = 0;
-  /// Enqueues receiving the inputs of this step's decision. If `applies`, the oldest gradients have arrived
-  /// and are applied; otherwise the step updates nothing and the delay grows by one.
-  virtual void receive_losses(bool applies) = 0;
-  /// Enqueues copying this step's all-reduced usage flags, on the compute or the exchange stream. Follows
-  /// receive_losses() and the update.
-  virtual void copy_usage(FlatSpan to) = 0;
-
-  [[nodiscard]] const SyncContext& site() const noexcept { return site_; }
-  /// Enqueues a wait for `event`, which counts in the step's reported wait time.
-  void await(const Event& event);
+ private:
   /// The range [first, end) of saved gradients that are within the allowed delay.
   struct Saved {
     std::int64_t first = 0, end = 0;
     float share = 1;  ///< their weight, if the number of microbatches has changed
   };
-  [[nodiscard]] Saved saved_in(const StateReader& reader) const;
 
- private:
   /// An all-reduce that is in flight or complete.
   struct Sum {
     std::int64_t step = 0;  ///< the step that started it; relative to the next step while `loaded_`
@@ -80,6 +73,10 @@ class DelayedGradients : public Synchroniser {
     Event summed;
   };
 
+  /// Discards the all-reduces in flight. Blocks until no message uses the arrays.
+  void drop();
+  [[nodiscard]] Saved saved_in(const StateReader& reader) const;
+  [[nodiscard]] std::int64_t loss_lag() const noexcept;
   [[nodiscard]] bool warms_up() const noexcept { return numbers_.step < warmup_; }
   [[nodiscard]] FlatSpan gradients() const { return site_.step.replica.store().gradients(); }
   [[nodiscard]] Sum make_sum() const;
@@ -97,7 +94,11 @@ class DelayedGradients : public Synchroniser {
   std::unique_ptr<Synchroniser> undelayed_;
   std::int64_t delay_;
   std::int64_t warmup_;
-  std::int64_t staleness_ = 0;
+  bool predicts_;
+  bool keeps_saved_mode_;  ///< a checkpoint decides `predicts_`
+  DelayedLosses losses_;
+  WeightPrediction prediction_;
+  std::int64_t staleness_ = 0, reports_age_ = 0;
   comm::StepNumbers numbers_;  ///< of the step that is being enqueued
   std::deque<Sum> sums_;       ///< the oldest first; at most `delay_`
   bool loaded_ = false;        ///< no step has been enqueued since load()

@@ -1,7 +1,7 @@
 """Connects a module's parameters to the trainer's flat arrays.
 
 A contiguous f32 or complex parameter becomes a view of its master value. Others are copied from it
-before each step.
+before each step. Under a delayed rule, training passes get predicted values instead.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import torch
 from torch import nn
 
 from .._base import abi
+from .._base.library import LockstepError
 from .._base.messages import listing, note
 from .._base.torch_private import foreach_copy_
 from .model import hidden_matrices
@@ -77,6 +78,9 @@ class Parameters:
         self.arrays: dict[int, list[torch.Tensor]] = {}
         self.values: list[torch.Tensor] = []
         self.loaded = 0  # the address of the trainer's weights in the last pass
+        self.true_values: list[torch.Tensor] = []
+        self.is_predicted = False  # whether the last pass had other values for training
+        self.edited: torch.Tensor | bool = False  # whether a pass has changed predicted values
         self._scratch: torch.Tensor | None = None
         self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
 
@@ -120,7 +124,8 @@ class Parameters:
 
     def initialise(self, call: abi.Pass) -> None:
         """Copies the initial weights into the trainer's array."""
-        for view, parameter in zip(self._views(call.parameters, self.all), self.all):
+        self.true_values = self._views(call.parameters, self.all)
+        for view, parameter in zip(self.true_values, self.all):
             view.copy_(parameter)
         self.load(call)
         # These are the offsets of the trainable parameters in the trainer's arrays, in bytes.
@@ -133,6 +138,7 @@ class Parameters:
         """
         addresses = call.parameters
         self.loaded = addresses[0]
+        self.is_predicted = call.mode == abi.TRAIN and self.loaded != self.true_values[0].data_ptr()
         if weights:
             start = weights(call.step).data_ptr()
             frozen = addresses[len(self.offsets) : len(self.all)]
@@ -162,6 +168,26 @@ class Parameters:
                     self.values[i].data.copy_(parameter)
         self.addresses = addresses
 
+    @contextlib.contextmanager
+    def watching_predicted(self) -> Iterator[None]:
+        """Records whether the block changes predicted values, without waiting for the GPU."""
+        if not self.is_predicted:
+            yield
+            return
+        values = self.trainable_array(self.loaded)[0]
+        before = values.sum()
+        yield
+        self.edited = self.edited | ((values.sum() - before).abs() > 0)
+
+    def reject_edits(self, rule: str) -> None:
+        """Raises if a pass has changed predicted values, because the true ones lack that change."""
+        if self.edited:
+            raise LockstepError(
+                "the training pass or one of its hooks changes weights, as a clamp or a mask does, "
+                f"but under sync.name '{rule}' it gets predicted weights, which are not kept",
+                f"set sync.{rule}.predict=off, or change the weights after the optimizer's step",
+            )
+
     def gradient_views(self, call: abi.Pass) -> list[torch.Tensor]:
         return self._views(call.gradients, self.trainable)
 
@@ -188,7 +214,9 @@ class Parameters:
     @contextlib.contextmanager
     def masters(self, address: int | None = None) -> Iterator[None]:
         """In this block the trainable parameters are the master values, by default those of the
-        last pass."""
+        last pass, or the true ones if those were predicted."""
+        if address is None and self.is_predicted:
+            address = self.true_values[0].data_ptr()
         loaded = self.values[0].data_ptr()
         values = self.trainable_array(address or loaded)[1]
         is_loaded = address in (None, loaded)
@@ -205,7 +233,7 @@ class Parameters:
     def detach(self) -> None:
         """Gives each parameter a copy of its master value, so that later edits leave the master
         intact."""
-        for parameter, value in zip(self.all, self.values):
+        for parameter, value in zip(self.all, self.true_values if self.is_predicted else self.values):
             parameter.data = value.to(parameter.dtype, copy=True)
 
     def release(self) -> None:

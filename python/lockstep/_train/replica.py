@@ -41,6 +41,7 @@ from .state.weights import other_constants
 
 
 BATCH_NORMS = nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d
+PASSES_PER_EDIT_CHECK = 16  # the check waits for the GPU
 
 
 def holds_tensor(parameter: nn.Parameter, attribute: str) -> bool:
@@ -316,6 +317,8 @@ class Replica(Runner):
         # evaluation.
         if self.passes in (0, 8, 128, 2048, 32768) or (self.training and not training):
             self._check_constants()
+        if self.passes % PASSES_PER_EDIT_CHECK == 0 or not training:
+            self.parameters.reject_edits(self.settings.rule)
         self.passes += 1
         if training != self.training:
             self.set_training(training)
@@ -334,7 +337,7 @@ class Replica(Runner):
                 self.before_step(call)
         self.state.load(call.buffers)
         if call.mode == abi.TRAIN:
-            with self.collectives.active():
+            with self.collectives.active(), self.parameters.watching_predicted():
                 self._train(call)
             return
         if training:

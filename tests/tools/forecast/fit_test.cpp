@@ -116,6 +116,18 @@ TEST(ForecastFit, more_ranks_are_not_more_efficient_than_the_measured_ones) {
   }
 }
 
+TEST(ForecastFit, a_weight_prediction_costs_one_measured_update) {
+  const StepLoad bulk = ring_load();
+  StepLoad delayed = bulk;
+  delayed.config = std::make_shared<const Config>(
+      Config::parse(bulk.config->resolved(), "delayed", {"sync.name=delayed"}, bulk.config->schema()));
+  const Measurements measured{.points = {{.batch = 64, .step_s = 1, .work_s = 1, .update_s = 0.1}}};
+  const Forecaster of_bulk(bulk, measured, {}), of_delayed(delayed, measured, {});
+  EXPECT_NEAR(row_at(of_bulk, delayed, 2).compute_s, 1.1, 1e-9);
+  EXPECT_NEAR(row_at(of_delayed, delayed, 2).compute_s, 1, 1e-9);
+  EXPECT_NEAR(row_at(of_delayed, bulk, 2).compute_s, 0.9, 1e-9);
+}
+
 TEST(ForecastFit, overrides_replace_what_was_measured) {
   const StepLoad load = ring_load();
   const Forecaster fast(load, on_nodes(load), {.across = comm::Line{0, 1e-15}});

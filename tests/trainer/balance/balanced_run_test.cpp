@@ -26,8 +26,9 @@ class BalancedRun : public SavedRuns {
   }
 
   const VirtualClock clock_;
-  const Overrides base_{"batch.global=24", "train.steps=24", "rate.peak=0.01", "sync.delayed.warmup_steps=2",
-                        "sync.bounded_staleness.warmup_steps=2"};
+  const Overrides base_{"batch.global=24", "train.steps=24", "rate.peak=0.01",
+                        "sync.delayed={warmup_steps: 2, predict: off}",
+                        "sync.bounded_staleness={warmup_steps: 2, predict: off}"};
 };
 
 TEST_F(BalancedRun, masked_labels_give_the_same_training_under_gradient_rules) {

@@ -3,6 +3,7 @@
 #include <cmath>
 #include <cstring>
 #include <limits>
+#include <map>
 
 #include "core/device/backends.h"
 #include "core/vector/vector.h"
@@ -58,6 +59,22 @@ TEST_P(GpuOptimizer, five_steps_agree_with_the_host) {
     host.step(scalars_of(t), t);
     gpu.step(scalars_of(t), t);
     ASSERT_LT(difference(host, gpu), 1e-6) << "after step " << t;
+  }
+}
+
+TEST_P(GpuOptimizer, preview_equals_the_step_that_follows_it) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  OptimizerRig host(slots(), GetParam().optimizer, GetParam().settings);
+  OptimizerRig gpu(slots(), GetParam().optimizer, GetParam().settings, kGpu);
+  for (OptimizerRig* rig : {&host, &gpu}) rig->step(scalars_of(0), 0);
+  std::map<std::string, std::vector<float>> before;
+  for (const Slot& slot : gpu.layout().slots()) before[slot.name] = gpu.value(slot.name);
+  host.step(scalars_of(1), 1);
+  for (const bool previews : {true, false}) {
+    for (const auto& [name, values] : before) gpu.set_value(name, values);
+    gpu.previews = previews;
+    gpu.step(scalars_of(1), 1);
+    EXPECT_LT(difference(host, gpu), 1e-6) << previews;
   }
 }
 

@@ -44,6 +44,12 @@ INSTANTIATE_TEST_SUITE_P(
                     Overrides{"sync.name=gossip", "compress.name=int8"},
                     Overrides{"sync.name=local_sgd", "compress.name=bf16"},
                     Overrides{"sync.name=delayed", "sync.delayed.warmup_steps=1", "compress.name=topk"},
+                    Overrides{"sync.name=delayed", "sync.delayed.warmup_steps=1", "optimizer.name=lamb"},
+                    Overrides{"sync.name=delayed", "sync.delayed={steps: 2, warmup_steps: 1}",
+                              "optimizer.name=adamw", "rate.peak=0.01", "train.clip_norm=0.1"},
+                    Overrides{"sync.name=bounded_staleness", "sync.bounded_staleness.warmup_steps=1",
+                              "model.mlp.hidden=[9, 16]", "optimizer.name=muon", "rate.peak=0.01"},
+                    Overrides{"sync.name=delayed", "sync.delayed.warmup_steps=1", "optimizer.shard=true"},
                     Overrides{"sync.name=local_sgd"}, Overrides{"sync.name=diloco"},
                     Overrides{"train.clip_norm=0.1", "exchange.first_bucket_mib=0.0001"},
                     Overrides{"optimizer.name=lamb", "optimizer.shard=true", "train.clip_norm=0.5"}));

@@ -286,6 +286,17 @@ TEST_F(GpuTraining, frozen_layers_delayed_updates_and_an_ema_follow_the_host) {
   }
 }
 
+TEST_F(GpuTraining, delayed_gradients_survive_a_changing_loss_scale) {
+  LOCKSTEP_NEEDS_VISIBLE_GPU();
+  const Overrides late = with(kMlp, with(kEager, {"sync=delayed", "sync.delayed.warmup_steps=0"}));
+  const Overrides half = with(late, {"train.precision=f16"});
+  expect_close(run("images", late, "f32").losses,
+               run("images", with(half, {"train.loss_scale=256"}), "f16").losses, 3e-2f);
+  const Told large = run("images", with(half, {"train.loss_scale=16777216", "train.steps=40"}), "large");
+  EXPECT_NE(large.notes.back().find("overflowed"), std::string::npos) << large.notes.back();
+  EXPECT_LT(large.losses.back(), 0.5f);
+}
+
 TEST_F(GpuTraining, an_absent_gpu_is_named_with_the_cure) {
   LOCKSTEP_NEEDS_VISIBLE_GPU();
   try {

@@ -3,6 +3,7 @@
 
 #include <gtest/gtest.h>
 
+#include <functional>
 #include <memory>
 #include <string>
 #include <utility>
@@ -61,12 +62,14 @@ class OptimizerRig {
       static_cast<void>(optimizer_->measure_norms(store_.values(), store_.gradients(),
                                                   static_cast<const StepScalars*>(scalars_.span.data),
                                                   *stream_, used_.span));
-    optimizer_->step(store_.values(), store_.gradients(), static_cast<const StepScalars*>(scalars_.span.data),
-                     *stream_, working, used_.span);
+    std::invoke(previews ? &Optimizer::preview : &Optimizer::step, *optimizer_, store_.values(),
+                store_.gradients(), static_cast<const StepScalars*>(scalars_.span.data), *stream_, working,
+                used_.span);
     stream_->synchronize();
   }
 
   bool measures_norms = false;  ///< for a shard with UpdateScope::norms
+  bool previews = false;
 
  private:
   static std::vector<float> normals(const Slot& slot, const std::string& purpose, std::uint64_t index) {

@@ -59,9 +59,16 @@ TEST(BoundedStaleness, rank_goes_on_until_it_is_as_far_ahead_as_the_bound) {
     EXPECT_TRUE(gets_ahead(bounded(bound), bound, kLong)) << bound;
     EXPECT_FALSE(gets_ahead(bounded(bound), bound + 1, kShort)) << bound;
   }
-  // Negative control: there ranks wait for each other's losses.
-  EXPECT_FALSE(
-      gets_ahead({"sync.name=delayed", "sync.delayed.steps=3", "sync.delayed.warmup_steps=0"}, 1, kShort));
+}
+
+/// A step that needed its own losses would wait for all gradients that were sent before them.
+TEST(Delayed, waits_only_for_the_losses_that_follow_the_gradients_it_applies) {
+  constexpr std::chrono::milliseconds kLong(1000 * kHung_s), kShort(100);
+  Overrides delayed{"sync.name=delayed", "sync.delayed.steps=3", "sync.delayed.warmup_steps=0"};
+  EXPECT_TRUE(gets_ahead(delayed, 2, kLong));
+  EXPECT_FALSE(gets_ahead(delayed, 3, kShort));
+  delayed.emplace_back("sync.delayed.predict=off");
+  EXPECT_FALSE(gets_ahead(delayed, 1, kShort));
 }
 
 TEST(BoundedStaleness, gradient_older_than_the_bound_is_a_fault) {
@@ -101,7 +108,7 @@ TEST(BoundedStaleness, warm_up_that_leaves_no_step_with_a_delay_is_told_in_its_p
       static_cast<void>(
           run_recorded(scratch.path(), overrides, 2, {.run_directory = scratch.path()}, record));
       EXPECT_EQ(record.noted(key), warmup > 5) << rule << " " << warmup;
-      EXPECT_EQ(record.noted("steps later"), warmup == 5 && rule != "delayed") << rule << " " << warmup;
+      EXPECT_EQ(record.noted("step(s) later"), warmup == 5) << rule << " " << warmup;
     }
   }
 }

@@ -137,7 +137,7 @@ TEST(CompressedRules, optimizer_state_is_averaged_with_less_traffic_than_the_del
 
 /// At density 1 and without masking, DGC only moves the momentum from the optimizer to the compressor.
 TEST(CompressedRules, delayed_momentum_is_applied_once) {
-  const Overrides delayed{"sync.name=delayed", "sync.delayed={steps: 2, warmup_steps: 1}",
+  const Overrides delayed{"sync.name=delayed", "sync.delayed={steps: 2, warmup_steps: 1, predict: off}",
                           "optimizer.sgd.weight_decay=0"};
   const Overrides dgc =
       joined(delayed, {"compress={name: dgc, min_elements: 16, dgc: {density: 1, mask: false}}"});

@@ -139,9 +139,12 @@ TEST(Delayed, gradient_that_is_not_finite_is_told_with_its_samples) {
 
 /// A step's sum and new values of a sharded optimizer travel one behind the other.
 TEST(Delayed, with_a_sharded_optimizer_is_the_same_training) {
-  const Overrides whole = delayed(1, {"optimizer.name=adamw"});
-  const Overrides sharded = delayed(1, {"optimizer.name=adamw", "optimizer.shard=true"});
-  EXPECT_EQ(train_once("images", sharded, 3), train_once("images", whole, 3));
+  // Reproducible mode predicts from the last update, as a sharded optimizer must.
+  for (const char* mode : {"sync.delayed.predict=off", "train.reproducible=true"}) {
+    const Overrides whole = delayed(1, {"optimizer.name=adamw", mode});
+    const Overrides sharded = delayed(1, {"optimizer.name=adamw", mode, "optimizer.shard=true"});
+    EXPECT_EQ(train_once("images", sharded, 3), train_once("images", whole, 3)) << mode;
+  }
 }
 
 }  // namespace

@@ -257,10 +257,19 @@ class CpuUpdater final : public Updater {
         const Slot& slot = layout_.slots()[i];
         SlotArrays own = arrays_of(slot, arrays, missed_[i]);
         if (arrays.pass != NormPass::both) own.squares = arrays.squares.as<double>().subspan(2 * i, 2);
+        if (!arrays.commits) {
+          own.first = copy_into(first_, own.first);
+          own.second = copy_into(second_, own.second);
+        }
         if (factors_[i] != 0) update_slot(slot, factors_[i], own);
       }
     });
     if (arrays.working.count > 0) vector::cast(arrays.values, arrays.working, stream);
+  }
+
+  static std::span<float> copy_into(std::vector<float>& scratch, std::span<const float> state) {
+    scratch.assign(state.begin(), state.end());
+    return scratch;
   }
 
   static SlotArrays arrays_of(const Slot& slot, const UpdateArrays& arrays, std::int64_t missed) {
@@ -273,6 +282,7 @@ class CpuUpdater final : public Updater {
   const SlotLayout& layout_;
   RateFactors factors_;
   MissedSteps missed_;
+  std::vector<float> first_, second_;  // the state of one slot, in an update that does not commit it
   // Of muon(): an update as the slot is stored, and in canonical order.
   std::vector<float> stored_, canonical_;
   Orthogonal orthogonal_;

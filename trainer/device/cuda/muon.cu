@@ -23,7 +23,7 @@ __device__ __forceinline__ bool is_unused(const MuonMatrix& matrix, const float*
 template <class Gradient>
 __global__ void momentum_kernel(const Tile* tiles, const MuonMatrix* matrices, const float* used,
                                 float* momenta, const Gradient* gradients, double* squares, MuonRule rule,
-                                const StepScalars* scalars) {
+                                const StepScalars* scalars, bool commits) {
   if (scalars->skip != kSkipNone) return;
   __shared__ double room[32];
   const Tile tile = tiles[blockIdx.x];
@@ -33,7 +33,7 @@ __global__ void momentum_kernel(const Tile* tiles, const MuonMatrix* matrices, c
   for (int i = static_cast<int>(threadIdx.x); i < count; i += static_cast<int>(blockDim.x)) {
     float momentum = momenta[tile.first + i];
     const double u = muon_direction(to_float(gradients[tile.first + i]), momentum, numbers);
-    momenta[tile.first + i] = momentum;
+    if (commits) momenta[tile.first + i] = momentum;
     sum += u * u;
   }
   sum = block_sum(sum, room);
@@ -60,7 +60,7 @@ __device__ __forceinline__ std::int64_t place_of(const MuonMatrix& matrix, std::
 template <class Element, class Gradient>
 __global__ void load_kernel(const Tile* tiles, const MuonMatrix* matrices, const float* momenta,
                             const Gradient* gradients, const float* scales, Element* x, MuonRule rule,
-                            const StepScalars* scalars) {
+                            const StepScalars* scalars, bool commits) {
   if (scalars->skip != kSkipNone) return;
   const Tile tile = tiles[blockIdx.x];
   const MuonMatrix matrix = matrices[tile.slot];
@@ -68,7 +68,10 @@ __global__ void load_kernel(const Tile* tiles, const MuonMatrix* matrices, const
   const float scale = scales[tile.slot];
   for (int k = static_cast<int>(threadIdx.x); k < tile.count; k += static_cast<int>(blockDim.x)) {
     const std::int64_t i = tile.first + k;
-    const float u = muon_look(to_float(gradients[i]), momenta[i], numbers);
+    const float gradient = to_float(gradients[i]);
+    float momentum = momenta[i];
+    const float u =
+        commits ? muon_look(gradient, momentum, numbers) : muon_direction(gradient, momentum, numbers);
     x[place_of(matrix, i)] = from_float<Element>(u * scale);
   }
 }
@@ -177,14 +180,14 @@ void MuonMatrices::load(const UpdateArrays& arrays, const MuonRule& rule, const 
   const cudaStream_t on = native(stream);
   auto* const momenta = static_cast<float*>(arrays.first.data);
   const auto* const gradients = static_cast<const Gradient*>(arrays.gradients.data);
-  momentum_kernel<<<tile_count_, kBlockThreads, 0, on>>>(at<Tile>(tiles_), at<MuonMatrix>(matrices_),
-                                                         static_cast<const float*>(arrays.used.data), momenta,
-                                                         gradients, at<double>(squares_), rule, scalars);
+  momentum_kernel<<<tile_count_, kBlockThreads, 0, on>>>(
+      at<Tile>(tiles_), at<MuonMatrix>(matrices_), static_cast<const float*>(arrays.used.data), momenta,
+      gradients, at<double>(squares_), rule, scalars, arrays.commits);
   scales_kernel<<<matrix_count_, 32, 0, on>>>(at<MuonMatrix>(matrices_), at<double>(squares_),
                                               at<float>(scales_));
   load_kernel<<<tile_count_, kBlockThreads, 0, on>>>(at<Tile>(tiles_), at<MuonMatrix>(matrices_), momenta,
                                                      gradients, at<float>(scales_), at<Element>(x_), rule,
-                                                     scalars);
+                                                     scalars, arrays.commits);
   check_launch("Muon's momentum");
 }
 

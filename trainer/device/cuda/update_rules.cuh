@@ -99,6 +99,7 @@ struct LarsUpdate {
 struct LambUpdate {
   AdamRule rule;
   const float* ratios;
+  bool are_stored;  ///< false: it has discarded them
   using Shared = AdamShared;
   using Numbers = AdamNumbers;
   __device__ Shared prepare(const StepScalars& scalars) const { return adam_shared(rule, scalars); }
@@ -107,8 +108,9 @@ struct LambUpdate {
     numbers.rate *= ratios[code / 2];
     return numbers;
   }
-  __device__ __forceinline__ float element(float w, float /*g*/, float& first, float& second,
+  __device__ __forceinline__ float element(float w, float g, float& first, float& second,
                                            const Numbers& n) const {
+    if (!are_stored) adam_moments(w, g, first, second, n);
     return w - n.rate * adam_direction(w, first, second, n, Root{});
   }
 };

@@ -53,6 +53,7 @@ struct Pointers {
   const void* gradients;
   float *first, *second;
   void* working;
+  bool commits;
 };
 
 /// `Working` is float where there is no working copy.
@@ -78,8 +79,8 @@ __global__ void __launch_bounds__(kBlockThreads)
 #pragma unroll
     for (int k = 0; k < 4; ++k) w[k] = rule.element(w[k], g[k], m[k], v[k], numbers);
     store(arrays.values, i, w);
-    if constexpr (kMovesMoments) store(arrays.first, i, m);
-    if constexpr (kMovesMoments && kTwoMoments) store(arrays.second, i, v);
+    if (kMovesMoments && arrays.commits) store(arrays.first, i, m);
+    if (kMovesMoments && kTwoMoments && arrays.commits) store(arrays.second, i, v);
     if constexpr (!std::is_same_v<Working, float>) store_working(static_cast<Working*>(arrays.working), i, w);
   }
 }
@@ -109,6 +110,7 @@ __global__ void moments_kernel(Pointers arrays, const Tile* tiles, const SlotTil
       sum.first += static_cast<double>(w[k]) * w[k];
       sum.second += direction * direction;
     }
+    if (!arrays.commits) continue;
     store(arrays.first, quad, m);
     store(arrays.second, quad, v);
   }
@@ -118,9 +120,9 @@ __global__ void moments_kernel(Pointers arrays, const Tile* tiles, const SlotTil
 }
 
 Pointers pointers_of(const UpdateArrays& arrays) {
-  return {static_cast<float*>(arrays.values.data), arrays.gradients.data,
-          static_cast<float*>(arrays.first.data), static_cast<float*>(arrays.second.data),
-          arrays.working.data};
+  return {
+      static_cast<float*>(arrays.values.data), arrays.gradients.data, static_cast<float*>(arrays.first.data),
+      static_cast<float*>(arrays.second.data), arrays.working.data,   arrays.commits};
 }
 
 template <bool kTwoMoments, bool kMovesMoments, class Rule>
@@ -208,7 +210,9 @@ class CudaUpdater final : public Updater {
     check_launch("moments");
     if (arrays.pass == NormPass::measure) return add_slot_squares(tables_, arrays.squares, scalars, on);
     lamb_ratios(tables_, arrays.squares, scalars, on);
-    launch<true, false>(arrays, tables_, LambUpdate{rule, tables_.ratios()}, scalars, on);
+    const LambUpdate descent{rule, tables_.ratios(), arrays.commits};
+    if (arrays.commits) return launch<true, false>(arrays, tables_, descent, scalars, on);
+    launch<true>(arrays, tables_, descent, scalars, on);
   }
 
   void muon(const UpdateArrays& arrays, const MuonRule& rule, const StepScalars* scalars,
