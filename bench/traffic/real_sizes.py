@@ -72,7 +72,7 @@ class Benchmark:
                 f"--model_name_or_path={MODEL} --image_processor_name=. --train_dir=train "
                 "--validation_dir=validation --remove_unused_columns=false --do_train --use_cpu "
                 f"--ddp_backend=gloo --per_device_train_batch_size={BATCH // parts} "
-                f"--gradient_accumulation_steps={parts} --max_steps={steps} --learning_rate=3e-5 "
+                f"--gradient_accumulation_steps={parts} --max_steps={steps} --learning_rate=1e-5 "
                 f"--warmup_steps=4 --seed={seed} --save_strategy=no"
             ).split()
             options.append(f"--output_dir={self.output / 'model'}")

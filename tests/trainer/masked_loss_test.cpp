@@ -141,7 +141,7 @@ TEST_F(MaskedLoss, counting_ahead_survives_skipped_steps) {
                                              "train.on_nonfinite=skip",
                                              "train.steps=18",
                                              "sync.name=bounded_staleness",
-                                             "sync.bounded_staleness.warmup_steps=0",
+                                             "sync.bounded_staleness={warmup_steps: 0, predict: off}",
                                              "optimizer=adamw",
                                              "rate.peak=0.001"};
   run("whole", 1, base + Overrides{"batch.microbatch=12"});
