@@ -10,11 +10,9 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import json
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 import torch
@@ -24,14 +22,13 @@ from ..._base.auto_compression import Choice
 from ..._base.buckets import Bucket
 from ..._base.exchange import Exchange
 from ..._base.group import Group
-from ..._base.kept.code import write_json
 from ..._base.relaxed.rule import for_library
-from ..._base.run_files import COMPRESSORS_FILE
 from ..options import Options
 from ..run_directory import RunDirectory
 from . import device_exchange
 from .device_codecs import Ranks
 from .groups import Groups
+from .stored_choices import StoredChoices
 
 RATE = 1.0  # residuals are not weighted by the learning rate, as in PyTorch's own PowerSGD hook
 # Small buckets let encoding overlap with sending, as under `lockstep train`.
@@ -56,17 +53,13 @@ class Context:
     options: Options
     groups: Groups
     directory: RunDirectory
+    stored: StoredChoices
     averages: list[Average] = field(default_factory=list)
     reduce_scatters: list[object] = field(default_factory=list)  # those that fsdp.py compresses
     reasons: set[str] = field(default_factory=set)  # those that warn_not_applied() has printed
     notes: set[str] = field(default_factory=set)  # those that note_once() has printed
     shards: bool = False  # fsdp.within_nodes has seen a call of fully_shard()
     choices: list[Choice] = field(default_factory=list)
-    selected: dict[str, str] = field(default_factory=dict)  # by `auto`, also in earlier launches
-
-    @property
-    def selections_path(self) -> Path:
-        return Path(self.directory.path, COMPRESSORS_FILE)
 
     def choice(self, group: Group, exact_steps: int) -> Choice:
         """Returns the compressor of a new exchange. A resumed run keeps what `auto` has selected,
@@ -77,13 +70,10 @@ class Context:
         def announce(reason: str) -> None:
             self.note_once(reason)
             self.note_noise(choice.name)
-            self.selected[key] = choice.name
-            with contextlib.suppress(OSError):  # the next launch would only choose again
-                if self.directory.rank == 0:
-                    write_json(self.selections_path, self.selected)
+            self.stored.add(key, choice.name)
 
-        name = self.selected.get(key, self.options.compression.name)
-        if key in self.selected:
+        name = self.stored.names.get(key, self.options.compression.name)
+        if key in self.stored.names:
             self.note_once(f"compress.name=auto keeps {name}, which an earlier launch has selected")
         choice = Choice(name, group, exact_steps, announce)
         self.choices.append(choice)
@@ -338,20 +328,12 @@ class Average:
 def prepare(options: Options, groups: Groups, directory: RunDirectory) -> Context:
     """Returns the job's context. It is the active one if the job compresses."""
     global _context
-    context = Context(options, groups, directory)
+    context = Context(options, groups, directory, StoredChoices(directory))
     if options.compression.label and len(groups.everyone) > 1:
         _context = context
     if options.compression.name == "auto":
-        context.selected = groups.world.broadcast_object(_selections(context.selections_path))
+        context.stored.load(groups.world)
     return context
-
-
-def _selections(path: Path) -> dict[str, str]:
-    """Returns what `auto` has selected in earlier launches of this run."""
-    try:
-        return dict(json.loads(path.read_text()))
-    except (OSError, ValueError, TypeError):
-        return {}
 
 
 def active_context() -> Context | None:

@@ -80,8 +80,8 @@ class Settings(Observer):
                 self.context.note_once(
                     f"compress.name=auto was still trying {each.name} when the script ended"
                 )
-        if self.context.selected and not stopped and self.directory.rank == 0:
-            self.context.selections_path.unlink(missing_ok=True)
+        if not stopped:
+            self.context.stored.delete()
         for average in self.context.averages:
             average.report()
         unused = self.report() + self.unused_by_rule
