@@ -1,5 +1,6 @@
-"""observed.py METHOD SCRIPT ARGS: runs an unedited DDP script with one of PyTorch's ways to send
-less, and writes the seconds of each step to steps.json.
+"""observed.py METHOD SEEDS SCRIPT ARGS: runs an unedited DDP script with one of PyTorch's ways to
+send less. It does so once for each of the SEEDS, such as 1,2, which replaces {seed} in ARGS, and
+writes the seconds of each step to steps-SEED.json.
 
 METHOD is none, bf16, fp16, powersgd:RANK, post_local_sgd:PERIOD, or alone, which sends nothing.
 """
@@ -10,6 +11,7 @@ import json
 import runpy
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -28,12 +30,13 @@ EXACT_STEPS = 2  # the fewest that PowerSGD's hook accepts; Lockstep has as many
 name, _, level = sys.argv[1].partition(":")
 construct = DistributedDataParallel.__init__
 marks: list[float] = []
+averagers: list[Callable[[], None]] = []
 
 
 def after_step(*_: object) -> None:
+    for average in averagers:
+        average()
     marks.append(time.monotonic())
-    if dist.get_rank() == 0:
-        Path("steps.json").write_text(json.dumps([b - a for a, b in zip(marks, marks[1:])]))
 
 
 def blocking_powersgd(state: Any, bucket: Any) -> Any:
@@ -59,17 +62,20 @@ def construct_with_method(model: DistributedDataParallel, *arguments: Any, **opt
         model.register_comm_hook(local, post_localSGD_hook.post_localSGD_hook)
         # The averages follow the steps whose number is a multiple of the period.
         averager = PeriodicModelAverager(int(level), warmup_steps=int(level) - 1)
-        register_optimizer_step_post_hook(
-            lambda *_: averager.average_parameters(model.parameters())
-        )
+        averagers[:] = [lambda: averager.average_parameters(model.parameters())]
     elif name == "alone":
         model.register_comm_hook(None, debugging_hooks.noop_hook)
     elif name != "none":
         model.register_comm_hook(None, getattr(default_hooks, f"{name}_compress_hook"))
-    register_optimizer_step_post_hook(after_step)
-    marks.append(time.monotonic())
+    marks[:] = [time.monotonic()]
 
 
 setattr(DistributedDataParallel, "__init__", construct_with_method)  # noqa: B010
-sys.argv = sys.argv[2:]
-runpy.run_path(sys.argv[0], run_name="__main__")
+register_optimizer_step_post_hook(after_step)
+seeds, *command = sys.argv[2:]
+for seed in seeds.split(","):
+    sys.argv = [each.replace("{seed}", seed) for each in command]
+    runpy.run_path(sys.argv[0], run_name="__main__")
+    if dist.get_rank() == 0:
+        seconds = [later - earlier for earlier, later in zip(marks, marks[1:])]
+        Path(f"steps-{seed}.json").write_text(json.dumps(seconds))

@@ -28,11 +28,14 @@ from launchers import HERE, SLOW_LINK, launch_command
 from torchvision.datasets import FashionMNIST
 
 MODEL, PARAMETERS = "facebook/dinov2-small", 22.06e6
-SIDE, BATCH, STEPS = 56, 16, 32
+SIDE, BATCH = 56, 16
+# The target follows torchrun's loss at TARGET_STEP. Other methods may reach it in a later step.
+TARGET_STEP, STEPS = 24, 32
 SEEDS = 10, 11, 12
-HOPELESS_GAP = 0.15  # a setting with this gap in its first seed gets no others
 LINKS = (0.1, 1), (1, 1), (6, 1), (20, 1), (6, 4)  # R, and the microbatches of a batch
 AUTO = "compress.name=auto"
+# This candidate of `lockstep scale --choose` is timed only where the link bounds `auto`.
+LOCAL_SGD = "sync.name=local_sgd sync.local_sgd.momentum=keep sync.period=4 compress.name=int4"
 # A method takes the first of its settings that reaches the loss. Those with "=" are Lockstep's, and
 # the others are for observed.py.
 METHODS = {
@@ -41,12 +44,13 @@ METHODS = {
     "PowerSGD hook": ["powersgd:4", "powersgd:16", "powersgd:64"],
     "post-local SGD": ["post_local_sgd:8", "post_local_sgd:4", "post_local_sgd:2"],
     "Lockstep, auto": [AUTO],
+    "Lockstep, local SGD with int4": [LOCAL_SGD],
 }
 
 
 class Run(NamedTuple):
-    seconds: list[float]  # of each step
-    curve: Curve  # the validation loss by step
+    seconds: list[float]  # of each step of the first seed
+    curves: list[Curve]  # the validation loss by step
     selected: str  # by compress.name=auto
 
 
@@ -64,33 +68,39 @@ class Benchmark:
         processor = {"image_processor_type": "BitImageProcessor", "size": {"shortest_edge": SIDE}}
         (self.output / "preprocessor_config.json").write_text(json.dumps(processor))
 
-    def run(self, setting: str, mbit: int, steps: int, parts: int = 1, seed: int = 0) -> Run:
-        """Returns a launch, which it runs unless that is stored. One with a seed also evaluates."""
-        stored = self.output / f"{setting} {mbit} {steps} {parts} {seed}.json".replace(" ", "_")
+    def run(
+        self, setting: str, mbit: int, steps: int, parts: int = 1, seeds: tuple[int, ...] = (0,)
+    ) -> Run:
+        """Returns a launch, which it runs unless that is stored."""
+        stored = self.output / f"{setting} {mbit} {steps} {parts}.json".replace(" ", "_")
         if not stored.exists():
             options = (
                 f"--model_name_or_path={MODEL} --image_processor_name=. --train_dir=train "
                 "--validation_dir=validation --remove_unused_columns=false --do_train --use_cpu "
                 f"--ddp_backend=gloo --per_device_train_batch_size={BATCH // parts} "
                 f"--gradient_accumulation_steps={parts} --max_steps={steps} --learning_rate=1e-5 "
-                f"--warmup_steps=4 --seed={seed} --save_strategy=no"
+                "--lr_scheduler_type=constant_with_warmup --warmup_steps=4 --save_strategy=no"
             ).split()
-            options.append(f"--output_dir={self.output / 'model'}")
-            if seed:
-                options += ["--eval_strategy=steps", "--eval_steps=4", "--eval_delay=24"]
+            options += ["--seed={seed}", f"--output_dir={self.output}/model-{{seed}}"]
+            if steps == STEPS:
+                options += ["--eval_strategy=steps", "--eval_steps=4", "--eval_delay=20"]
             ours = setting.split() if "=" in setting else None
-            script = [str(HERE / "observed.py"), "none" if ours else setting, str(self.script)]
+            script = [str(HERE / "observed.py"), "none" if ours else setting]
+            script += [",".join(map(str, seeds)), str(self.script), *options]
             command = [SLOW_LINK, "--mbit", str(mbit), "--"]
-            command += launch_command(self.program, ours, script + options, 1)
+            command += launch_command(self.program, ours, script, 1)
             log = stored.with_suffix(".log")
             with log.open("w") as file:
                 subprocess.run(command, cwd=self.output, stdout=file, stderr=file, check=True)
-            seconds = json.loads((self.output / "steps.json").read_text())
-            logged = json.loads((self.output / "model/trainer_state.json").read_text())["log_history"]
-            curve = [(each["step"], each["eval_loss"]) for each in logged if "eval_loss" in each]
+            seconds = json.loads((self.output / f"steps-{seeds[0]}.json").read_text())
             selected = "".join(re.findall(r"auto selects (\w+)", log.read_text()))
-            stored.write_text(json.dumps([seconds, curve, selected]))
+            stored.write_text(json.dumps([seconds, list(map(self._logged_curve, seeds)), selected]))
         return Run(*json.loads(stored.read_text()))
+
+    def _logged_curve(self, seed: int) -> Curve:
+        state = json.loads((self.output / f"model-{seed}/trainer_state.json").read_text())
+        evaluations = (each for each in state["log_history"] if "eval_loss" in each)
+        return [(each["step"], each["eval_loss"]) for each in evaluations]
 
     def compute_s(self, parts: int) -> float:
         return statistics.median(self.run("alone", 0, 16, parts).seconds[3:])
@@ -100,17 +110,14 @@ class Benchmark:
         return round(32 * PARAMETERS / 1e6 / (ratio * self.compute_s(parts)))
 
     def curves(self, setting: str) -> list[Curve]:
-        curves = self.trained[setting] = [self.run(setting, 0, STEPS, seed=SEEDS[0]).curve]
-        if setting == "none" or curves[0][-1][1] < self.curves("none")[0][-1][1] + HOPELESS_GAP:
-            curves += [self.run(setting, 0, STEPS, seed=seed).curve for seed in SEEDS[1:]]
-        return curves
+        setting = "none" if setting == "compress.name=none" else setting  # the same sums
+        self.trained[setting] = self.run(setting, 0, STEPS, seeds=SEEDS).curves
+        return self.trained[setting]
 
     def steps_to_target(self, setting: str) -> float:
         """Returns where the mean curve reaches the target, or infinity."""
-        target = mean_curve(self.curves("none"))[-1][1] + TOLERANCE
-        setting = "none" if setting == "compress.name=none" else setting  # the same sum of two terms
-        curves = self.curves(setting)
-        curve = mean_curve(curves) if len(curves) == len(SEEDS) else []
+        target = dict(mean_curve(self.curves("none")))[TARGET_STEP] + TOLERANCE
+        curve = mean_curve(self.curves(setting))
         for (before, above), (step, loss) in zip(curve, curve[1:]):
             if loss <= target:
                 share = (above - target) / (above - loss) if above > target else 0
@@ -122,7 +129,7 @@ class Benchmark:
         mbit = self.mbit(ratio, parts)
         if found := re.search(r"(?:post_local_sgd:|sync.period=)(\d+)", setting):
             period = int(found[1])
-            return statistics.mean(self.run(setting, mbit, 4 + period, parts).seconds[4:]), setting
+            return statistics.mean(self.run(setting, mbit, 6 + period, parts).seconds[6:]), setting
         # Few steps suffice if the link takes most of their time.
         is_slow = ratio > 1 and setting in ("none", "bf16")
         steps, steady = (3, 1) if is_slow else (12, 5) if ratio > 1 else (20, 10)
@@ -152,21 +159,17 @@ def main() -> None:
     parser.add_argument("script", type=Path, help="run_image_classification.py")
     parser.add_argument("--data", default="runs/data", help="where torchvision keeps Fashion-MNIST")
     parser.add_argument("--output", type=Path, default=Path("runs/time-to-loss"))
-    parser.add_argument("--chosen", help="the settings that --choose has selected at R = 20")
-    args = parser.parse_args()
-    benchmark = Benchmark(args)
-    methods = {**METHODS, **({"Lockstep, --choose": [args.chosen]} if args.chosen else {})}
-    speed_ups: dict[str, dict[float, float]] = {method: {} for method in methods}
+    benchmark = Benchmark(parser.parse_args())
+    speed_ups: dict[str, dict[float, float]] = {method: {} for method in METHODS}
     print("| R | Microbatches | Mbit/s | Compute (ms) | Setting | Step / compute | Speed-up |")
     for ratio, parts in LINKS:
         link = f"{ratio:g} | {parts} | {benchmark.mbit(ratio, parts):,}"
         compute_s = benchmark.compute_s(parts)
         baseline_s = benchmark.steps_to_target("none") * benchmark.step_s("none", ratio, parts)[0]
-        for method, own in methods.items():
+        for method, own in METHODS.items():
             reaching = (s for s in own if s == AUTO or benchmark.steps_to_target(s) < math.inf)
-            if own == [args.chosen] and ratio != 20:
-                continue
-            if (setting := next(reaching, None)) is None:
+            setting = next(reaching, None)
+            if setting is None or (setting == LOCAL_SGD and (ratio < 6 or parts > 1)):
                 continue
             step_s, setting = benchmark.step_s(setting, ratio, parts)
             speed_up = baseline_s / (benchmark.steps_to_target(setting) * step_s)
@@ -178,11 +181,11 @@ def main() -> None:
     for setting, curves in list(benchmark.trained.items()):
         steps = seconds_text(benchmark.steps_to_target(setting))
         print(f"| `{setting}` | {steps} | {gaps_text(curves, benchmark.curves('none'))} |")
-    whole = benchmark.run(AUTO, benchmark.mbit(6, 1), STEPS, seed=SEEDS[0])
+    whole = benchmark.run(AUTO, benchmark.mbit(6, 1), STEPS, seeds=SEEDS[:1])
     print(
-        f"\nEnd to end at R = 6, `auto` takes {sum(whole.seconds[:24]):.1f} s for 24 steps, "
-        f"{1e3 * statistics.median(whole.seconds[8:24]):.0f} ms per step after its choice, and has "
-        f"a gap of {gaps_text([whole.curve], benchmark.curves('none'))}."
+        f"\nEnd to end at R = 6, `auto` takes {sum(whole.seconds[:20]):.1f} s for 20 steps, "
+        f"{1e3 * statistics.median(whole.seconds[8:20]):.0f} ms per step after its choice, and has "
+        f"a gap of {gaps_text(whole.curves, benchmark.curves('none'))}."
     )
     draw(speed_ups, benchmark.output / "time-to-loss.svg")
 
