@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# readme.sh LOCKSTEP FASHION [OUTPUT]: measures the README's figures again on this machine, which takes about 45 minutes on two
-# cores. FASHION is the directory of Fashion-MNIST's IDX files. OUTPUT (runs/readme) gets the figure and one file per table of
-# docs/benchmarks. The same command continues an interrupted measurement. It needs torchvision, transformers, h5py and matplotlib.
+# readme.sh LOCKSTEP FASHION [OUTPUT]: measures the README's figures of training again on this machine.
+# FASHION is the directory of Fashion-MNIST's IDX files. OUTPUT (runs/readme) gets one file per table of docs/benchmarks. The
+# same command continues an interrupted measurement. It needs torchvision, transformers and h5py.
 set -euo pipefail
 bench=$(dirname "$(realpath "$0")") program=$(realpath "$1") fashion=$(realpath "$2")
 mkdir -p "${3:-runs/readme}" && cd "${3:-runs/readme}"

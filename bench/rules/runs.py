@@ -1,4 +1,4 @@
-"""Trains configs/shakespeare_char_gpt.yaml on four ranks, and keeps each result under the hash of
+"""Trains configs/shakespeare_char_gpt.yaml, and keeps each result under the hash of
 its settings."""
 
 import dataclasses
@@ -35,6 +35,7 @@ class Runs:
     data: pathlib.Path
     folder: pathlib.Path
     cached_only: bool = False
+    ranks: int = RANKS
 
     def get(self, settings: Sequence[str], link: Sequence[str] = ()) -> Optional[dict[str, Any]]:
         """The summary and the log of a run, or None if it is not cached and may not run.
@@ -57,7 +58,15 @@ class Runs:
     ) -> dict[str, Any]:
         shutil.rmtree(directory, ignore_errors=True)
         command = [str(ROOT / "tests/cluster/slow_link.sh"), *link, "--"] if link else []
-        command += ["mpirun", "-n", str(RANKS), "--bind-to", "none", str(self.program), "train"]
+        command += [
+            "mpirun",
+            "-n",
+            str(self.ranks),
+            "--bind-to",
+            "none",
+            str(self.program),
+            "train",
+        ]
         command += [str(ROOT / "configs/shakespeare_char_gpt.yaml"), "--run-dir", str(directory)]
         for setting in [f"data.files={self.data}", *COMMON, *settings]:
             command += ["--set", setting]

@@ -233,7 +233,9 @@ class Parameters:
     def detach(self) -> None:
         """Gives each parameter a copy of its master value, so that later edits leave the master
         intact."""
-        for parameter, value in zip(self.all, self.true_values if self.is_predicted else self.values):
+        for parameter, value in zip(
+            self.all, self.true_values if self.is_predicted else self.values
+        ):
             parameter.data = value.to(parameter.dtype, copy=True)
 
     def release(self) -> None:

@@ -311,14 +311,16 @@ class Replica(Runner):
         )
         raise LockstepError(f"{listing(names)} seemed constant, but changed during training", hint)
 
+    def _run_due_checks(self, evaluation_begins: bool) -> None:
+        # This check reads the whole frozen model, so it runs ever more rarely.
+        if evaluation_begins or self.passes in (0, 8, 128, 2048, 32768):
+            self._check_constants()
+        if evaluation_begins or self.passes % PASSES_PER_EDIT_CHECK == 0:
+            self.parameters.reject_edits(self.settings.rule)
+
     def forward(self, call: abi.Pass) -> None:
         training = call.mode != abi.EVALUATE
-        # The check reads the whole frozen model, so it runs ever more rarely, and before each
-        # evaluation.
-        if self.passes in (0, 8, 128, 2048, 32768) or (self.training and not training):
-            self._check_constants()
-        if self.passes % PASSES_PER_EDIT_CHECK == 0 or not training:
-            self.parameters.reject_edits(self.settings.rule)
+        self._run_due_checks(evaluation_begins=self.training and not training)
         self.passes += 1
         if training != self.training:
             self.set_training(training)
