@@ -32,10 +32,13 @@ SIDE, BATCH = 56, 16
 # The target follows torchrun's loss at TARGET_STEP. Other methods may reach it in a later step.
 TARGET_STEP, STEPS = 24, 32
 SEEDS = 10, 11, 12
+# On the fastest link, methods differ less than launches do, so the close ones alternate so often.
+ROUNDS = 3
 LINKS = (0.1, 1), (1, 1), (6, 1), (20, 1), (6, 4)  # R, and the microbatches of a batch
 AUTO = "compress.name=auto"
 # This candidate of `lockstep scale --choose` is timed only where the link bounds `auto`.
 LOCAL_SGD = "sync.name=local_sgd sync.local_sgd.momentum=keep sync.period=4 compress.name=int4"
+CLOSE = "none", "bf16", AUTO
 # A method takes the first of its settings that reaches the loss. Those with "=" are Lockstep's, and
 # the others are for observed.py.
 METHODS = {
@@ -72,7 +75,10 @@ class Benchmark:
         self, setting: str, mbit: int, steps: int, parts: int = 1, seeds: tuple[int, ...] = (0,)
     ) -> Run:
         """Returns a launch, which it runs unless that is stored."""
-        stored = self.output / f"{setting} {mbit} {steps} {parts}.json".replace(" ", "_")
+        name = f"{setting} {mbit} {steps} {parts}" + (
+            f" {seeds[0]}" if 0 < seeds[0] < ROUNDS else ""
+        )
+        stored = self.output / f"{name}.json".replace(" ", "_")
         if not stored.exists():
             options = (
                 f"--model_name_or_path={MODEL} --image_processor_name=. --train_dir=train "
@@ -133,9 +139,14 @@ class Benchmark:
         # Few steps suffice if the link takes most of their time.
         is_slow = ratio > 1 and setting in ("none", "bf16")
         steps, steady = (3, 1) if is_slow else (12, 5) if ratio > 1 else (20, 10)
-        timed = self.run(setting, mbit, steps, parts)
-        setting = f"compress.name={timed.selected}" if setting == AUTO else setting
-        return statistics.median(timed.seconds[-steady:]), setting
+        timed = [self.run(setting, mbit, steps, parts)]
+        for seed in range(1, ROUNDS if ratio < 1 and setting in CLOSE else 1):
+            launches = {each: self.run(each, mbit, steps, parts, (seed,)) for each in CLOSE}
+            timed.append(launches[setting])
+        if setting == AUTO:
+            setting = f"compress.name={statistics.mode(each.selected for each in timed)}"
+        medians = (statistics.median(each.seconds[-steady:]) for each in timed)
+        return statistics.median(medians), setting
 
 
 def draw(speed_ups: dict[str, dict[float, float]], file: Path) -> None:
