@@ -121,11 +121,13 @@ def test_own_optimizer_predicts_from_the_last_update_and_resumes(project):
 def test_pass_that_changes_predicted_weights_stops_and_resumes_without_them(project):
     project.write("""
         def model(task):
-            net = network()
+            net = network(nn.BatchNorm1d(16))
             def clamp(*_):
                 net[0].weight.data.clamp_(-0.41, 0.41)
             net.register_forward_pre_hook(clamp)
             return net
     """)
-    assert "set sync.delayed.predict=off" in project.train(*DELAYED, ranks=2, status=2)
+    # The moving average has training passes of its own, which may change its weights.
+    said = project.train(*DELAYED, "train.ema=0.5", ranks=2, status=2)
+    assert "set sync.delayed.predict=off" in said
     assert project.resume("sync.delayed.predict=off", ranks=2)["steps"] == STEPS

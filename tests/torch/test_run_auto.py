@@ -4,7 +4,7 @@ import re
 
 import pytest
 import torch
-from conftest import PROGRAM, launch
+from conftest import PROGRAM, launch, require_on_time, with_growing_margin
 from harness import overrides
 from scripted import DDP_SCRIPT
 from test_run_sharding import FSDP, SINGLE_RANK_NODES, distance, train
@@ -75,15 +75,22 @@ def test_compresses_fsdp_on_a_slow_link(scripts, settings):
 
 @pytest.mark.parametrize("is_sharded", [False, True], ids=["ddp", "replicas"])
 def test_keeps_the_plain_path_if_the_steps_do_not_wait(scripts, is_sharded):
-    slow = "torch.nn.Tanh.forward = lambda _, x: time.sleep(0.3) or x.tanh()"
     unused = """
     from lockstep._run.distributed import compression
-    assert compression.active_context().averages[0].exchange is None
+    print("exchange:", compression.active_context().averages[0].exchange)
     """
     script = FSDP if is_sharded else DDP_SCRIPT + "for _ in range(8): step()"
-    scripts.write("import time, torch", slow, script, unused)
-    scripts.run(*overrides([AUTO, *(SINGLE_RANK_NODES if is_sharded else [])]), ranks=2)
+
+    def attempt(factor):
+        slow = f"torch.nn.Tanh.forward = lambda _, x: time.sleep({0.3 * factor}) or x.tanh()"
+        scripts.write("import time, torch", slow, script, unused)
+        scripts.run(*overrides([AUTO, *(SINGLE_RANK_NODES if is_sharded else [])]), ranks=2)
+        step, wait = re.search(r"([\d.]+) ms with none \(wait ([\d.]+) ms", scripts.log).groups()
+        require_on_time(float(wait) < 0.05 * float(step), "the ranks waited for a busy machine")
+
+    with_growing_margin(attempt)
     assert selected(scripts.log) == ["none"] and not scripts.warnings()
+    assert scripts.log.count("exchange: None") == 2
     assert "unused_settings" not in scripts.read("summary.json")
 
 

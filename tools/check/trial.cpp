@@ -115,6 +115,8 @@ Config trial_config(const Config& config, int ranks) {
                                     "checkpoint.keep=100", "checkpoint.best=false",
                                     "device.cuda.tune=false"});  // tuning may choose other kernels each time
   const trainer::RunPlan plan = trainer::plan_run(trial, {.ranks = 1});
+  if (plan.conflicts.empty() && plan.sync.traits.delay > 0)  // a trial is shorter than the usual warm-up
+    return trial.with({"sync." + plan.sync.name + ".warmup_steps=1"});
   if (plan.conflicts.empty() && !plan.sync.traits.asynchronous && plan.sync.interval() <= kLongestInterval)
     return trial;
   return trial.with({"sync.name=bulk", "train.gradients=f32"});  // bf16 gradients cannot be accumulated

@@ -63,6 +63,7 @@ std::string examine(Replica& replica, const Microbatch& batch, FlatSpan statisti
 std::string diagnose_nonfinite(Replica& replica, data::Loader& loader, std::int64_t microbatches,
                                comm::Control& control, Stream& compute) {
   const FlatArray statistics = make_array(replica.device(), Dtype::f32, replica.store().state().count);
+  replica.refresh_working(replica.store().values(), compute);  // it may hold predicted weights
   std::string mine;
   // A pass may communicate, so every rank runs all of them.
   for (std::int64_t j = 0; j < microbatches; ++j) {

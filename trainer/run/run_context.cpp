@@ -227,6 +227,7 @@ void RunContext::restore() {
   note(samples_text(found, workload->training_data().spec().samples));
   const UsedAhead ahead = used_ahead(found);
   for (const std::string& text : drop_other_kinds(found, kinds_of(*this))) note(text);
+  add_missing_prediction(found.shared, run_plan.sync);
   const std::int64_t first = first_unused_step(found, ahead, run_plan.sync.traits, plan.steps);
   if (first > found.step) ModelUpdate::add_idle_steps(found.shared, first - found.step);
   if (!replica.store().frozen_layout().slots().empty())

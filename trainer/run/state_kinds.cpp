@@ -68,6 +68,13 @@ void add_missing_kinds(StateMap& shared, const std::optional<Config>& written_by
   save_kinds(writer, kinds);
 }
 
+void add_missing_prediction(StateMap& shared, const SyncOptions& sync) {
+  constexpr auto kPredicts = "sync/predicts";
+  const StateReader saved(shared);
+  if (sync.traits.delay > 0 && saved_kind(saved, "sync") == sync.name && !saved.has(kPredicts))
+    StateWriter(shared).integer(kPredicts, 0);
+}
+
 std::vector<std::string> drop_other_kinds(Checkpoint& checkpoint, const StateKinds& expected) {
   std::vector<std::string> notes;
   for (const auto& [scope, kind, version] : expected) {

@@ -31,6 +31,8 @@ void save_kinds(StateWriter& shared, const StateKinds& kinds);
 
 /// Infers the kinds of a checkpoint that lacks them from its other entries or from the config that wrote it.
 void add_missing_kinds(StateMap& shared, const std::optional<Config>& written_by);
+/// Records that a delayed rule has not predicted its weights, if an earlier release wrote its checkpoint.
+void add_missing_prediction(StateMap& shared, const SyncOptions& sync);
 
 /// Removes scopes whose kind differs from `expected` and returns a note for each. Throws Fault::checkpoint
 /// for a version newer than this program supports.

@@ -11,9 +11,9 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Bytes that StepScalars take in staging memory.
+/// Bytes of staging memory for the StepScalars at the end of a step, and at its start.
 constexpr std::size_t kBeforeNorm = 256;
-static_assert(sizeof(StepScalars) <= kBeforeNorm);
+static_assert(2 * sizeof(StepScalars) <= kBeforeNorm);
 
 }  // namespace
 
@@ -21,6 +21,7 @@ static_assert(sizeof(StepScalars) <= kBeforeNorm);
 struct StepEngine::Record {
   StepResult result;
   Memory scalars;  ///< where the device's StepScalars are copied to, followed by what LocalNorm measured
+  [[nodiscard]] StepScalars* at_start() const { return static_cast<StepScalars*>(scalars.data()) + 1; }
   [[nodiscard]] void* own_norm() const { return static_cast<std::byte*>(scalars.data()) + kBeforeNorm; }
   std::int64_t overlap = 0;  ///< see Synchroniser::overlap_in()
   bool finished = false;
@@ -110,6 +111,7 @@ std::shared_ptr<StepEngine::Record> StepEngine::open_record(const StepOpening& o
   record->scalars = std::move(staging_.back());
   staging_.pop_back();
   reduction_.open(opening, requests.stop);
+  if (own_norm_) reduction_.read(record->at_start());  // the norm includes this loss scale
   return record;
 }
 
@@ -203,7 +205,7 @@ StepResult StepEngine::collect() {
   }
   result.loss = scalars.loss;
   if (own_norm_) {
-    const double unscaled = static_cast<double>(scalars.gradient_scale) / static_cast<double>(scalars.mean);
+    const double unscaled = 1 / static_cast<double>(flight.record->at_start()->loss_scale);
     result.own_square = own_norm_->sum(flight.record->own_norm()) * unscaled * unscaled;
   }
   result.gradient_norm = scalars.gradient_norm;

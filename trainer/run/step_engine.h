@@ -103,7 +103,7 @@ class StepEngine {
   bool load_own(const StateReader& reader);
   /// Whether all replicas hold the same parameters after each step.
   [[nodiscard]] bool keeps_one_model() const noexcept { return !options_.sync.traits.local(); }
-  /// True if there is no per-rank state, so that each rank holds a complete checkpoint's contents.
+  /// True if there is no per-rank state except a prediction, so that each rank holds all that matters.
   [[nodiscard]] bool ranks_alike() const noexcept {
     return !model_.sharded() && !compression().any() && keeps_one_model();
   }

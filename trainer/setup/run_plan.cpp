@@ -234,6 +234,9 @@ std::vector<Error> RunPlanner::rule_conflicts(const SyncTraits& rule, int ranks)
                              hint + ", or sync.name to bulk");
   };
   const bool diverging = rule.local() && ranks > 1, decoupled = diverging || rule.lead > 0;
+  constexpr std::int64_t kLongestHalfDelay = 4;  // one overflow halves the loss scale for each step in flight
+  exclude(rule.delay > kLongestHalfDelay && train_.text("precision") == "f16",
+          "with a delay above 4 steps learns of an overflow of f16 too late", "set train.precision to bf16");
   exclude(diverging && train_.boolean("reproducible"),
           "cannot be reproducible: local updates depend on the number of ranks",
           "set train.reproducible to false");

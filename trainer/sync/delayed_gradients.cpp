@@ -16,7 +16,7 @@ namespace lockstep::trainer {
 
 namespace {
 
-/// Keys of the saved state. Releases without a prediction have neither.
+/// Keys of the saved state. add_missing_prediction() supplies the first for older checkpoints.
 constexpr auto kPredicts = "predicts", kPrediction = "prediction";
 
 }  // namespace
@@ -50,9 +50,10 @@ std::string DelayedGradients::text() const {
                                  sync.name, warmup_, delay_);
   if (sync.traits.lead > 0) text += "a rank may run that many steps ahead of the slowest; ";
   if (predicts_) return text + prediction_.text();
-  text += "weights are not predicted";
-  if (keeps_saved_mode_) text += ", as earlier in this run, unless you set sync." + sync.name + ".predict=on";
-  return text;
+  if (!keeps_saved_mode_) return text + "weights are not predicted";
+  return text +
+         "weights are not predicted, as earlier in this run. That can cost much loss, so consider sync." +
+         sync.name + ".predict=on";
 }
 
 /// The losses of step t - delay + 1 directly follow the gradients that step t applies. Without a prediction
@@ -248,7 +249,7 @@ DelayedGradients::Saved DelayedGradients::saved_in(const StateReader& reader) co
 
 void DelayedGradients::load(const StateReader& reader) {
   drop();
-  if (keeps_saved_mode_ && reader.any()) predicts_ = reader.has(kPredicts) && reader.integer(kPredicts) != 0;
+  if (keeps_saved_mode_ && reader.has(kPredicts)) predicts_ = reader.integer(kPredicts) != 0;
   const Saved saved = saved_in(reader);
   losses_.load(reader, saved.first, saved.end, saved.share);
   for (std::int64_t i = saved.first; i < saved.end; ++i) {

@@ -79,7 +79,8 @@ class Parameters:
         self.values: list[torch.Tensor] = []
         self.loaded = 0  # the address of the trainer's weights in the last pass
         self.true_values: list[torch.Tensor] = []
-        self.is_predicted = False  # whether the last pass had other values for training
+        self.marked: torch.Tensor | None = None  # the sum of other values before a training pass
+        self.was_predicted = False  # whether the last pass has trained at other values
         self.edited: torch.Tensor | bool = False  # whether a pass has changed predicted values
         self._scratch: torch.Tensor | None = None
         self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
@@ -138,7 +139,7 @@ class Parameters:
         """
         addresses = call.parameters
         self.loaded = addresses[0]
-        self.is_predicted = call.mode == abi.TRAIN and self.loaded != self.true_values[0].data_ptr()
+        self.marked, self.was_predicted = None, False
         if weights:
             start = weights(call.step).data_ptr()
             frozen = addresses[len(self.offsets) : len(self.all)]
@@ -168,16 +169,17 @@ class Parameters:
                     self.values[i].data.copy_(parameter)
         self.addresses = addresses
 
-    @contextlib.contextmanager
-    def watching_predicted(self) -> Iterator[None]:
-        """Records whether the block changes predicted values, without waiting for the GPU."""
-        if not self.is_predicted:
-            yield
-            return
-        values = self.trainable_array(self.loaded)[0]
-        before = values.sum()
-        yield
-        self.edited = self.edited | ((values.sum() - before).abs() > 0)
+    def mark_predicted(self) -> None:
+        """Call before a training pass whose values may be predicted."""
+        if self.loaded != self.true_values[0].data_ptr():
+            self.marked = self.trainable_array(self.loaded)[0].sum()
+
+    def compare_predicted(self) -> None:
+        """Records whether that pass has changed them, without waiting for the GPU. Call it after
+        the backward pass, which a pass with the moving average of the weights does not have."""
+        if self.marked is not None:
+            self.was_predicted = True
+            self.edited |= (self.trainable_array(self.loaded)[0].sum() - self.marked).abs() > 0
 
     def reject_edits(self, rule: str) -> None:
         """Raises if a pass has changed predicted values, because the true ones lack that change."""
@@ -213,13 +215,12 @@ class Parameters:
 
     @contextlib.contextmanager
     def masters(self, address: int | None = None) -> Iterator[None]:
-        """In this block the trainable parameters are the master values, by default those of the
-        last pass, or the true ones if those were predicted."""
-        if address is None and self.is_predicted:
-            address = self.true_values[0].data_ptr()
+        """In this block the trainable parameters are the master values, by default the true
+        ones."""
+        address = address or self.true_values[0].data_ptr()
         loaded = self.values[0].data_ptr()
-        values = self.trainable_array(address or loaded)[1]
-        is_loaded = address in (None, loaded)
+        values = self.trainable_array(address)[1]
+        is_loaded = address == loaded
         own = {i: self.all[i].data for i in range(len(values)) if i in self.copied or not is_loaded}
         for i in own:
             self.all[i].data = values[i]
@@ -234,7 +235,7 @@ class Parameters:
         """Gives each parameter a copy of its master value, so that later edits leave the master
         intact."""
         for parameter, value in zip(
-            self.all, self.true_values if self.is_predicted else self.values
+            self.all, self.true_values if self.was_predicted else self.values
         ):
             parameter.data = value.to(parameter.dtype, copy=True)
 

@@ -339,7 +339,8 @@ class Replica(Runner):
                 self.before_step(call)
         self.state.load(call.buffers)
         if call.mode == abi.TRAIN:
-            with self.collectives.active(), self.parameters.watching_predicted():
+            self.parameters.mark_predicted()
+            with self.collectives.active():
                 self._train(call)
             return
         if training:
@@ -422,6 +423,7 @@ class Replica(Runner):
         )
         with self.collectives.active():
             self.gradients.run(mean, self.scalar_at(call.scale), backward)
+        self.parameters.compare_predicted()
         if self.gradients.order:
             self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
         self.used_all = all(backward.used)

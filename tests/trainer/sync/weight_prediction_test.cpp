@@ -6,6 +6,7 @@
 #include "tests/trainer/recorded_run.h"
 #include "tests/trainer/sync/rule_runs.h"
 #include "trainer/recipe/recipe.h"
+#include "trainer/run/state_kinds.h"
 
 namespace lockstep::trainer::weight_prediction_test {
 namespace {
@@ -51,6 +52,17 @@ TEST(WeightPrediction, resumed_run_stays_without_it_unless_it_is_turned_on) {
   const Hashes unpredicted = resumed("off");
   EXPECT_EQ(resumed("auto"), unpredicted);
   EXPECT_NE(resumed("on"), unpredicted);
+}
+
+/// A rescue checkpoint of such a release has no state of the rule at all.
+TEST(WeightPrediction, is_off_after_a_checkpoint_of_an_earlier_release_with_the_same_rule) {
+  for (const std::string rule : {"delayed", "bulk"}) {
+    StateMap shared;
+    StateWriter writer(shared);
+    save_kinds(writer, {{"sync", rule, 2}});
+    add_missing_prediction(shared, {.name = "delayed", .traits = {.delay = 1}});
+    EXPECT_EQ(StateReader(shared).has("sync/predicts"), rule == "delayed");
+  }
 }
 
 TEST(WeightPrediction, log_says_what_it_predicts_from) {
