@@ -97,7 +97,7 @@ void WeightPrediction::drop() {
 }
 
 /// The oldest of `delay_` estimates is not used again.
-void WeightPrediction::save(StateWriter writer) const {
+void WeightPrediction::save(const StateWriter& writer) const {
   if (!is_valid_) return;
   const SlotLayout& layout = site_.step.replica.store().layout();
   StateWriter weights = writer.scope("weights");

@@ -36,7 +36,7 @@ class WeightPrediction {
   /// Call if the updates in flight are discarded.
   void drop();
 
-  void save(StateWriter writer) const;
+  void save(const StateWriter& writer) const;
   /// Without a saved prediction, the next step computes at the true weights.
   void load(const StateReader& reader);
 
