@@ -64,7 +64,7 @@ class Benchmark:
         self.trained: dict[str, list[Curve]] = {}
         for split, count in ("train", 2 * BATCH * STEPS), ("validation", 256):
             images = FashionMNIST(args.data, train=split == "train", download=True)
-            for index in range(0 if (self.output / split).exists() else count):
+            for index in range(count):
                 image, label = images[index]
                 (self.output / split / str(label)).mkdir(parents=True, exist_ok=True)
                 image.save(self.output / split / str(label) / f"{index}.png")
