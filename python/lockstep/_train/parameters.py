@@ -81,7 +81,6 @@ class Parameters:
         self.true_values: list[torch.Tensor] = []
         self.marked: torch.Tensor | None = None  # the sum of other values before a training pass
         self.was_predicted = False  # whether the last pass has trained at other values
-        self.edited: torch.Tensor | bool = False  # whether a pass has changed predicted values
         self._scratch: torch.Tensor | None = None
         self.flat_arrays: dict[int, tuple[torch.Tensor, list[torch.Tensor]]] = {}
 
@@ -174,16 +173,13 @@ class Parameters:
         if self.loaded != self.true_values[0].data_ptr():
             self.marked = self.trainable_array(self.loaded)[0].sum()
 
-    def compare_predicted(self) -> None:
-        """Records whether that pass has changed them, without waiting for the GPU. Call it after
-        the backward pass, which a pass with the moving average of the weights does not have."""
-        if self.marked is not None:
-            self.was_predicted = True
-            self.edited |= (self.trainable_array(self.loaded)[0].sum() - self.marked).abs() > 0
-
     def reject_edits(self, rule: str) -> None:
-        """Raises if a pass has changed predicted values, because the true ones lack that change."""
-        if self.edited:
+        """Raises if that pass has changed them, because the true ones lack that change. Call it
+        after the backward pass, which a pass with the moving average of the weights does not have."""
+        if self.marked is None:
+            return
+        self.was_predicted = True
+        if (self.trainable_array(self.loaded)[0].sum() - self.marked).abs() > 0:
             raise LockstepError(
                 "the training pass or one of its hooks changes weights, as a clamp or a mask does, "
                 f"but under sync.name '{rule}' it gets predicted weights, which are not kept",

@@ -41,7 +41,6 @@ from .state.weights import other_constants
 
 
 BATCH_NORMS = nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d
-PASSES_PER_EDIT_CHECK = 16  # the check waits for the GPU
 
 
 def holds_tensor(parameter: nn.Parameter, attribute: str) -> bool:
@@ -315,8 +314,6 @@ class Replica(Runner):
         # This check reads the whole frozen model, so it runs ever more rarely.
         if evaluation_begins or self.passes in (0, 8, 128, 2048, 32768):
             self._check_constants()
-        if evaluation_begins or self.passes % PASSES_PER_EDIT_CHECK == 0:
-            self.parameters.reject_edits(self.settings.rule)
 
     def forward(self, call: abi.Pass) -> None:
         training = call.mode != abi.EVALUATE
@@ -423,7 +420,7 @@ class Replica(Runner):
         )
         with self.collectives.active():
             self.gradients.run(mean, self.scalar_at(call.scale), backward)
-        self.parameters.compare_predicted()
+        self.parameters.reject_edits(self.settings.rule)
         if self.gradients.order:
             self.gradients.merge_hooks(call.bucket_ends[: call.bucket_count])
         self.used_all = all(backward.used)
