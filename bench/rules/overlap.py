@@ -17,6 +17,8 @@ from runs import Runs
 
 STEPS, EVALUATE_EVERY, TOLERANCE = 400, 20, 0.03
 RECIPE = ["batch.global=72", "run.log_every=1", "eval.microbatches=8"]
+# The rule's default of 100 synchronous steps would be a quarter of this run.
+RULES = {"bulk": [], "delayed": ["sync.name=delayed", "sync.delayed.warmup_steps=30"]}
 # R, and the settings of both rules
 LINKS = (1, ["batch.microbatch=36"]), (6, ["batch.microbatch=9", "compress.name=int4"])
 
@@ -50,10 +52,8 @@ def main() -> None:
         mbit = round(8 * alone["summary"]["wire_bytes_per_step"] / 1e3 / (ratio * step_ms(alone)))
         length = [f"train.steps={STEPS}", f"eval.every_steps={EVALUATE_EVERY}"]
         results: dict[str, Any] = {
-            rule: runs.get(
-                [*RECIPE, *settings, *length, f"sync.name={rule}"], ["--mbit", str(mbit)]
-            )
-            for rule in ("bulk", "delayed")
+            rule: runs.get([*RECIPE, *settings, *length, *own], ["--mbit", str(mbit)])
+            for rule, own in RULES.items()
         }
         target = results["bulk"]["summary"]["eval"]["loss"] + TOLERANCE
         for rule, result in results.items():
